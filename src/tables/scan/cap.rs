@@ -1,7 +1,8 @@
-//! Caps a scan at a number of rows, and shares them fairly among its partitions.
+//! Caps a scan at a number of rows, divided fairly among its partitions.
 //!
-//! A limit takes rows in partition order, so repeated runs would never reach the later partitions of a busy topic. A cap
-//! gives every partition an equal share instead, and shortens the ranges, so that their ends are positions to resume from.
+//! A limit takes rows in partition order, so repeated runs would never reach the later partitions of a busy topic. A
+//! cap gives every partition an equal share instead, and shortens the ranges so that the next run can resume from their
+//! end offsets.
 
 use std::collections::BTreeMap;
 
@@ -34,8 +35,8 @@ impl Backlog {
 }
 
 impl TopicScan {
-    /// Returns a scan of `rows` rows, or of all rows if there are fewer. Rows that cannot be shared equally go to the
-    /// partitions in turn, beginning at `first_partition`.
+    /// Returns a scan of `rows` rows, or of all rows if there are fewer. If the rows do not divide evenly, the
+    /// remainder is assigned to the partitions round-robin, starting at `first_partition`.
     ///
     /// # Errors
     /// The errors of [`ScanReader::next_batch`](crate::ScanReader::next_batch).
@@ -75,8 +76,8 @@ impl TopicScan {
         Ok(CappedScan { scan, next_partition })
     }
 
-    /// Advances every backlog past its quota of rows, or to its end, and returns the number of rows passed. All
-    /// partitions are read together, in growing windows, because not every offset has a row.
+    /// Advances every backlog past its quota of rows, or to its end, and returns the number of rows consumed. Not every
+    /// offset holds a row, so the partitions are read together in windows of growing size.
     fn fill_quotas(&self, backlogs: &mut BTreeMap<i32, Backlog>) -> Result<u64, ScanError> {
         let mut rows = 0;
         let mut growth: u64 = 1;

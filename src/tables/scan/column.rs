@@ -1,7 +1,7 @@
 //! Builds a column of keys or values: collects the cells record by record, and returns an Arrow array.
 //!
-//! Cells are validated when the column is finished, all rows at once. Only if that fails are the invalid rows searched
-//! one by one.
+//! Cells are validated in bulk when the column is finished. Rows are checked individually only if that validation
+//! fails.
 
 use std::sync::Arc;
 
@@ -17,25 +17,27 @@ use super::schema::{Binary, PrimitiveSerdeFormat};
 
 /// The collected cells of a column.
 enum ColumnValueBuffer {
-    /// 16 bytes each: the value itself, or its length, its first bytes, and its position.
+    /// Arrow views of 16 bytes each. A view holds either a short value inline, or the value's length, prefix and
+    /// location.
     Views(Vec<u128>),
-    /// All bytes in one buffer, and the end of each value.
+    /// The concatenated values, and the end offset of each value.
     Run { ends: Vec<i64>, bytes: Vec<u8> },
     /// Values of a fixed width, in their original big-endian format.
     Fixed { width: usize, bytes: Vec<u8> },
 }
 
-/// Builds a column; see the module.
+/// Builds an Arrow column from record keys or values.
 pub(super) struct ColumnBuilder {
     decoding: PrimitiveSerdeFormat,
     binary: Binary,
     cells: ColumnValueBuffer,
     nulls: NullBufferBuilder,
-    /// Rows with the wrong length, and their bytes.
+    /// The index and raw bytes of each row whose length does not match the fixed width.
     bad: Vec<(usize, Vec<u8>)>,
 }
 
-/// A finished column, and the rows that could not be decoded, with their bytes; they are null in the column.
+/// A finished column, with the index and raw bytes of each row that failed to decode. Those rows are null in the
+/// column.
 pub(super) struct DecodedArrowColumn {
     pub(super) array: ArrayRef,
     pub(super) bad: Vec<(usize, Vec<u8>)>,
@@ -51,7 +53,8 @@ impl ColumnBuilder {
         ColumnBuilder { decoding, binary, cells, nulls: NullBufferBuilder::new(0), bad: Vec::new() }
     }
 
-    /// Returns whether the added values must be in one of the blocks that `finish` gets.
+    /// Returns whether the column stores views, in which case every pushed value must lie in a block passed to
+    /// `finish`.
     pub(super) fn wants_blocks(&self) -> bool {
         matches!(self.cells, ColumnValueBuffer::Views(_))
     }
@@ -64,7 +67,7 @@ impl ColumnBuilder {
         }
     }
 
-    /// Adds a value at `offset` of block number `block`.
+    /// Appends a value that is located at `offset` in the block with index `block`.
     #[inline]
     pub(super) fn push(&mut self, value: Option<&[u8]>, block: u32, offset: u32) {
         match (&mut self.cells, value) {
@@ -100,7 +103,7 @@ impl ColumnBuilder {
                 Ok(DecodedArrowColumn { array: numbers(self.decoding, &bytes, nulls), bad: self.bad })
             }
             ColumnValueBuffer::Views(views) => {
-                // An array without long values keeps no block: a null or empty block in the list breaks importers.
+                // Drop the blocks if all values are inline: a null or empty block in the list breaks Arrow importers.
                 let long = views.iter().any(|view| *view as u32 > MAX_INLINE_VIEW_LEN);
                 let blocks = if long { blocks.to_vec() } else { Vec::new() };
                 let array = BinaryViewArray::try_new(ScalarBuffer::from(views), blocks, nulls)?;
@@ -122,7 +125,7 @@ impl ColumnBuilder {
     }
 }
 
-/// Returns the batch with its views on copies, if they use less than a quarter of the blocks that they keep in memory.
+/// Copies the batch's view columns into compact buffers if they use less than a quarter of the blocks they keep alive.
 pub(super) fn compacted(batch: RecordBatch) -> Result<RecordBatch, ArrowError> {
     let views = |column: &ArrayRef| {
         column.as_binary_view_opt().cloned().or_else(|| Some(column.as_string_view_opt()?.clone().to_binary_view()))
@@ -140,7 +143,7 @@ pub(super) fn compacted(batch: RecordBatch) -> Result<RecordBatch, ArrowError> {
     RecordBatch::try_new(batch.schema(), batch.columns().iter().map(copy).collect::<Result<_, _>>()?)
 }
 
-/// Returns the view of `value`, which is at `offset` of block number `block`.
+/// Returns the Arrow view of `value`, which is located at `offset` in the block with index `block`.
 #[inline]
 fn view(value: &[u8], block: u32, offset: u32) -> u128 {
     let length = value.len() as u32;
@@ -188,7 +191,7 @@ fn run(
     }
     let rows = ends.len() - 1;
     let bad = invalid_utf8_rows((0..rows).map(|row| &values[ends[row] as usize..ends[row + 1] as usize]));
-    // The bytes of a null cell must be valid text as well.
+    // Arrow requires valid UTF-8 even in null cells.
     let mut sanitized = values.to_vec();
     for (row, _) in &bad {
         sanitized[ends[*row] as usize..ends[*row + 1] as usize].fill(b'?');
@@ -212,7 +215,7 @@ fn numbers(decoding: PrimitiveSerdeFormat, bytes: &[u8], nulls: Option<NullBuffe
         PrimitiveSerdeFormat::Int32 => array::<Int32Type, 4>(bytes, nulls, i32::from_be_bytes),
         PrimitiveSerdeFormat::Float32 => array::<Float32Type, 4>(bytes, nulls, f32::from_be_bytes),
         PrimitiveSerdeFormat::Float64 => array::<Float64Type, 8>(bytes, nulls, f64::from_be_bytes),
-        // Bytes and text have no fixed width and never get here.
+        // Binary and text have no fixed width, so they never reach this function.
         PrimitiveSerdeFormat::Int64 | PrimitiveSerdeFormat::Binary | PrimitiveSerdeFormat::Utf8 => {
             array::<Int64Type, 8>(bytes, nulls, i64::from_be_bytes)
         }

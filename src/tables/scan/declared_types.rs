@@ -1,7 +1,7 @@
-//! Reads values with a schema into declared types that the Avro and Protobuf decoders do not produce.
+//! Supports declared column types that the Avro and Protobuf decoders do not produce.
 //!
-//! A DataFrame's schema contains such types: small integers, categoricals, and large or fixed-size lists. They are decoded
-//! as a wider type, and then cast without loss.
+//! DataFrame schemas often contain such types: small integers, categoricals, and large or fixed-size lists. Values are
+//! decoded as a wider type, and then cast losslessly to the declared type.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use strandline_codecs::recast;
 use strandline_columns::types::{item_of, names, retyped, with_children};
 use strandline_columns::{BadValue, MismatchReason};
 
-/// Returns the columns to decode for these declared columns.
+/// Returns the `declared` schema with each type replaced by one that the decoders support.
 pub(super) fn decodable(declared: &Schema) -> SchemaRef {
     let fields: Fields =
         declared.fields().iter().map(|field| retyped(field, decodable_type(field.data_type()))).collect();

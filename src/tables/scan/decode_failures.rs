@@ -1,4 +1,4 @@
-//! The cells of a batch that could not be decoded, and the notices about values that could.
+//! Decode failures of individual cells, and warnings about values that did decode.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,22 +12,23 @@ use super::schema::error_fields;
 use strandline_columns::model::ModelFindings;
 use strandline_columns::{BadValue, count};
 
-/// What a reader has found in the values so far, for warnings to the user.
+/// The warnings that a reader has accumulated while decoding values.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DecodeWarnings {
-    /// The fields that have no column, although all fields were wanted, because the columns were inferred from a sample.
-    /// Each has the number of records with this field.
+    /// The fields that were dropped because the sample used for schema inference did not contain them, although the
+    /// caller requested all fields. Maps each field to the number of records that contain it.
     pub left_out: BTreeMap<String, u64>,
-    /// The columns that [`ScanSchema::untyped`](super::ScanSchema::untyped) has found in the rows of a scan.
+    /// The columns in which a non-string value may have been read as text. See
+    /// [`ScanSchema::untyped`](super::ScanSchema::untyped).
     pub untyped: BTreeSet<String>,
-    /// The warnings about values that were read otherwise than they were probably meant.
+    /// Warnings about values that were probably not interpreted as the producer intended.
     pub warnings: BTreeSet<String>,
-    /// What the columns of a model have had.
+    /// The results of checking the values against a model's required fields and allowed choices.
     pub of_model: ModelFindings,
 }
 
 impl DecodeWarnings {
-    /// Adds the notices about further rows.
+    /// Merges in the warnings from another set of rows.
     pub(super) fn add(&mut self, other: DecodeWarnings) {
         other.left_out.into_iter().for_each(|(field, records)| count(&mut self.left_out, field, records));
         self.untyped.extend(other.untyped);
@@ -35,7 +36,7 @@ impl DecodeWarnings {
         self.of_model.add(other.of_model);
     }
 
-    /// Returns the warnings about all values so far.
+    /// Returns the value warnings and the model warnings collected so far.
     pub fn all_warnings(&self) -> Vec<String> {
         self.warnings.iter().cloned().chain(self.of_model.warnings()).collect()
     }
@@ -50,7 +51,7 @@ pub(super) struct DecodeFailure {
     pub(super) bad: BadValue,
 }
 
-/// The first problem of each row, if it has one.
+/// The first decode failure in each row of a batch.
 pub(super) struct DecodeFailures {
     rows: usize,
     by_row: BTreeMap<usize, DecodeFailure>,
@@ -61,7 +62,7 @@ impl DecodeFailures {
         DecodeFailures { rows, by_row: BTreeMap::new() }
     }
 
-    /// Adds the invalid cells of the key or the value, which were expected in the format `wanted`.
+    /// Records invalid cells of the key or value column. `wanted` is the expected format.
     pub(super) fn note(
         &mut self,
         column: &'static str,
@@ -73,12 +74,12 @@ impl DecodeFailures {
         }
     }
 
-    /// Returns the problem of the first row that has one.
+    /// Returns the index and the failure of the first row that failed.
     pub(super) fn first(&self) -> Option<(usize, &DecodeFailure)> {
         self.by_row.first_key_value().map(|(row, problem)| (*row, problem))
     }
 
-    /// Returns the error column: null for rows without a problem.
+    /// Builds the error column, which is null for rows that decoded successfully.
     pub(super) fn column(&self) -> Result<ArrayRef, ArrowError> {
         let mut columns = StringBuilder::new();
         let mut bytes = BinaryBuilder::new();

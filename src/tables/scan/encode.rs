@@ -42,19 +42,19 @@ pub(super) struct RowEncoder {
     tombstones: Option<BooleanArray>,
 }
 
-/// The source of keys or values.
+/// The Arrow data that keys or values are encoded from.
 enum KeyOrValueArrowArrays {
     Cells(BinaryColumnValues),
     /// The columns of a JSON object.
     Object(Vec<ArrayRef>),
-    /// The columns of a value with a schema, in the types that are written.
+    /// The columns of a schema-encoded value, cast to the types that the writer expects.
     Schema(ArrayRef),
-    /// The number of the first row in its table, for values that are written already.
+    /// For pre-encoded values: the index of this batch's first row in the whole table.
     Encoded(usize),
     Lacking,
 }
 
-/// The bytes of a column.
+/// A column whose cells are read as raw bytes.
 enum BinaryColumnValues {
     Null,
     Small(BinaryArray),
@@ -63,7 +63,7 @@ enum BinaryColumnValues {
     Fixed(FixedSizeBinaryArray),
 }
 
-/// The source of the next row's key or value.
+/// Encodes the key or the value of each row.
 enum KeyOrValueRowEncoder<'a> {
     Cells(&'a BinaryColumnValues),
     Object(JsonRowWriter<'a>),
@@ -72,22 +72,21 @@ enum KeyOrValueRowEncoder<'a> {
     Lacking,
 }
 
-/// The headers of all rows, one after the other.
+/// The flattened headers of all rows.
 struct HeaderColumnValues {
     ends: OffsetBuffer<i64>,
     nulls: Option<NullBuffer>,
     keys: BinaryColumnValues,
     values: BinaryColumnValues,
-    /// The null buffer of the pairs.
+    /// The null buffer of the header key-value pairs.
     pairs: Option<NullBuffer>,
 }
 
-/// A row's record, or the reason why it has none.
+/// The record for a row, or the error that prevented encoding it.
 pub(super) type RowEncodeResult<'a> = Result<ProducerRecord<'a>, ClientError>;
 
 impl ArrowProducePlan {
-    /// Calls `sink` with the record of each row of `batch`, or with the reason why it has none, without sending
-    /// anything.
+    /// Encodes each row of `batch` and passes the record, or the encoding error, to `sink`. Nothing is sent.
     ///
     /// # Errors
     /// An error if the columns do not match the plan's schema.
@@ -106,7 +105,8 @@ impl ArrowProducePlan {
 }
 
 impl RowEncoder {
-    /// Casts the columns of `batch`, whose schema is the plan's. It begins with row `first` of its table.
+    /// Casts the columns of `batch`, which must match the plan's schema. `first` is the index of the batch's first row
+    /// in the whole table.
     pub(super) fn new(plan: &ArrowProducePlan, batch: &RecordBatch, first: usize) -> Result<RowEncoder, ArrowError> {
         let source = |recipe: &KeyOrValueEncodingPlan| -> Result<KeyOrValueArrowArrays, ArrowError> {
             Ok(match recipe {
@@ -143,8 +143,8 @@ impl RowEncoder {
         self.count
     }
 
-    /// Calls `sink` with the records of the rows from `start` on, until it returns `false`. Returns the row at which it
-    /// stopped.
+    /// Passes the record for each row to `sink`, starting at row `start`, until `sink` returns `false`. Returns the
+    /// index of the row at which it stopped.
     pub(super) fn each(
         &self,
         plan: &ArrowProducePlan,
@@ -160,7 +160,7 @@ impl RowEncoder {
             headers.clear();
             let mut problem = self.headers.as_ref().and_then(|cells| cells.get(row, &mut headers).err());
             if plan.has_schema_id {
-                // Readers prefer the header, which belongs to the value that the row came from.
+                // Drop a schema ID header copied from the source record: readers would prefer it to the new value's ID.
                 headers.retain(|header| header.key != VALUE_HEADER);
             }
             if plan.has_key_id {
@@ -311,13 +311,13 @@ impl HeaderColumnValues {
                 )));
             }
         };
-        // If the column is a slice, only its own part is cast.
+        // If the column is a slice, cast only the entries in that slice.
         let from = ends[0];
         let to = ends[ends.len() - 1];
         let pairs = pairs.slice(from as usize, (to - from) as usize);
         let ends = OffsetBuffer::new(ends.iter().map(|end| end - from).collect());
         let Some(fields) = pairs.as_struct_opt() else {
-            // A list of nulls, which usually means that all lists are empty.
+            // The item type is null, which usually means that all lists are empty.
             let none = Some(NullBuffer::new_null(pairs.len()));
             return Ok(Some(HeaderColumnValues {
                 ends,
@@ -359,8 +359,8 @@ impl HeaderColumnValues {
     }
 }
 
-/// Expands dictionaries and run-end encoded arrays. Text and bytes become views of 16 bytes per row that refer to the
-/// original values, because the expanded values may be larger than an array can be.
+/// Expands dictionary and run-end encoded arrays. Strings and binary values become 16-byte views of the original
+/// values, because full copies could exceed the maximum size of an array.
 fn unpack(array: &ArrayRef) -> Result<ArrayRef, ArrowError> {
     let kind = match (array.data_type(), flat(array.data_type())) {
         (DataType::Dictionary(..) | DataType::RunEndEncoded(..), DataType::Utf8 | DataType::LargeUtf8) => {
@@ -381,7 +381,7 @@ fn unpack(array: &ArrayRef) -> Result<ArrayRef, ArrowError> {
     }
 }
 
-/// Expands a run-end encoded array to this type. The values are cast before they are expanded, not after.
+/// Expands a run-end encoded array to type `kind`. The values are cast before they are expanded.
 fn expand_runs<T: RunEndIndexType>(array: &ArrayRef, kind: &DataType) -> Result<ArrayRef, ArrowError> {
     let Some(runs) = array.as_run_opt::<T>() else { return recast(array, kind) };
     let values = recast(&unpack(runs.values())?, kind)?;
@@ -389,7 +389,7 @@ fn expand_runs<T: RunEndIndexType>(array: &ArrayRef, kind: &DataType) -> Result<
     take(&values, &rows, None)
 }
 
-/// Casts a column of integers to int64, except uint64, which stays as it is.
+/// Casts an integer column to int64. A uint64 column is returned unchanged.
 fn integers(column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
     let flat = unpack(column)?;
     match flat.data_type() {
@@ -399,7 +399,7 @@ fn integers(column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
     }
 }
 
-/// Converts a column of timestamps or dates to milliseconds since 1970, and notes in the plan if digits are lost.
+/// Converts a timestamp or date column to Unix milliseconds, and records in the plan whether precision was lost.
 fn millis(column: &ArrayRef, plan: &ArrowProducePlan) -> Result<Int64Array, ArrowError> {
     let flat = unpack(column)?;
     let per_second = match flat.data_type() {
@@ -430,7 +430,7 @@ fn millis(column: &ArrayRef, plan: &ArrowProducePlan) -> Result<Int64Array, Arro
     Ok(numbers.unary(|number| number.div_euclid(divisor)))
 }
 
-/// Parses ISO 8601 strings as milliseconds since 1970.
+/// Parses ISO 8601 strings into Unix milliseconds.
 fn parse_millis(column: &ArrayRef, plan: &ArrowProducePlan) -> Result<Int64Array, ArrowError> {
     let parse = |text: &str| {
         let Some(nanos) = parse_nanos(text) else {
@@ -442,14 +442,14 @@ fn parse_millis(column: &ArrayRef, plan: &ArrowProducePlan) -> Result<Int64Array
         {
             is_truncated.get_or_init(|| ());
         }
-        // A year has four digits, so the result fits.
+        // Years have four digits, so the cast cannot overflow.
         Ok(nanos.div_euclid(1_000_000) as i64)
     };
     let texts = recast(column, &DataType::LargeUtf8)?;
     texts.as_string::<i64>().iter().map(|text| text.map(parse).transpose()).collect()
 }
 
-/// Converts numbers to the format of Kafka's serializers.
+/// Encodes numbers as big-endian bytes, as Kafka's serializers do.
 fn big_endian(numbers: &ArrayRef) -> Result<FixedSizeBinaryArray, ArrowError> {
     fn bytes<T: ArrowPrimitiveType, const N: usize>(
         array: &ArrayRef,

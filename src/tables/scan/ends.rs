@@ -1,4 +1,5 @@
-//! Finds the offsets of a scan's first and last rows. Markers, aborted records and compaction leave offsets without a row.
+//! Finds the offsets of a scan's first and last rows. Transaction markers, aborted records and compaction leave offsets
+//! that hold no row.
 
 use std::collections::HashMap;
 
@@ -12,7 +13,7 @@ use crate::schema::{ScanColumn, ScanSchema};
 use crate::source::PartitionOffsetRange;
 
 impl TopicScan {
-    /// Returns its ranges without the offsets after its limit.
+    /// Returns the scan's ranges, truncated at the last row within the scan's limit.
     ///
     /// # Errors
     /// The errors of [`ScanReader::next_batch`](crate::ScanReader::next_batch).
@@ -39,7 +40,7 @@ impl TopicScan {
     }
 
     /// Returns the range of the last `rows` rows in each partition. All partitions are searched backwards together, in
-    /// growing steps.
+    /// windows of growing size.
     ///
     /// # Errors
     /// The errors of [`ScanReader::next_batch`](crate::ScanReader::next_batch).

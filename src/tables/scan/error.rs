@@ -1,4 +1,4 @@
-//! The errors of reading a topic as a table, and of sending a table to one.
+//! Errors from reading a topic as a table and from sending a table to a topic.
 
 use arrow_schema::ArrowError;
 use strandline_client::ClientError;
@@ -7,7 +7,7 @@ use strandline_log::ReadError;
 use strandline_record::BatchError;
 use strandline_registry::client::RegistryError;
 
-/// An error of a scan.
+/// An error from a scan.
 #[derive(Debug, thiserror::Error)]
 pub enum ScanError {
     /// An invalid argument.
@@ -23,7 +23,7 @@ pub enum ScanError {
         partition: TopicPartition,
         /// The offset that the scan reads next.
         from: Offset,
-        /// The log start offset now.
+        /// The current log start offset.
         log_start: Offset,
     },
     /// The log was truncated below the end offset of the scan (its leader lost the records in a failover).
@@ -33,10 +33,10 @@ pub enum ScanError {
         partition: TopicPartition,
         /// The end offset of the scan.
         end: Offset,
-        /// The log end offset now.
+        /// The current log end offset.
         log_end: Offset,
     },
-    /// Compaction removed records that were selected for the scan, because their keys have newer ones.
+    /// Compaction removed records that the scan had selected, because newer records with the same keys were written.
     #[error(
         "compaction replaced {records} of the selected records of topic {topic} before they were read: start a new scan"
     )]
@@ -46,7 +46,7 @@ pub enum ScanError {
         /// The number of missing records.
         records: u64,
     },
-    /// The log's files were deleted with their topic or their data dir.
+    /// The log's files were deleted along with the topic or the data directory.
     #[error("the log of {partition} no longer exists: its topic or the data directory was deleted")]
     Removed {
         /// The partition.
@@ -63,7 +63,7 @@ pub enum ScanError {
     /// The object store cannot be read.
     #[error("{0}")]
     Store(String),
-    /// A batch is damaged.
+    /// A record batch is corrupt.
     #[error("{partition}: {source}")]
     Batch {
         /// The partition.
@@ -85,7 +85,7 @@ pub enum ScanError {
         /// The reason.
         reason: String,
     },
-    /// A field of a JSON value does not fit the type of its column.
+    /// A field of a JSON value does not match the type of its column.
     #[error("the record at offset {offset} of {partition} has {field} = {value}, {problem}")]
     Field {
         /// The partition.
@@ -94,19 +94,19 @@ pub enum ScanError {
         offset: Offset,
         /// The path of the field.
         field: String,
-        /// Its value, as JSON.
+        /// The field's value, as JSON.
         value: String,
-        /// Why it does not fit.
+        /// Why the value does not match the column type.
         problem: String,
     },
-    /// Records have fields or types that the scan's columns, which were inferred from a sample, lack.
+    /// Some records contain fields or types that are missing from the schema inferred from a sample.
     /// [`TopicScan::widened`](super::TopicScan::widened) adds them.
     #[error("some records contain fields or types that are missing from the schema, which was inferred from a sample")]
     Outgrown,
-    /// A client error: the cluster did not answer, or returned an error.
+    /// A client error: the cluster did not respond, or returned an error.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// The schema registry did not answer, or refused a request.
+    /// The schema registry did not respond, or rejected a request.
     #[error(transparent)]
     Registry(#[from] RegistryError),
     /// An Arrow error.
@@ -125,7 +125,7 @@ impl From<strandline_codecs::Error> for ScanError {
 }
 
 impl From<ScanError> for ArrowError {
-    /// Returns the error for a reader behind Arrow's interface.
+    /// Converts the error so that it can be returned through Arrow's reader interface.
     fn from(error: ScanError) -> ArrowError {
         match error {
             ScanError::Arrow(error) => error,
@@ -134,7 +134,7 @@ impl From<ScanError> for ArrowError {
     }
 }
 
-/// An error that ends the sending of a table. An error of a single row is reported for that row.
+/// An error that aborts sending a table. Errors that affect a single row are reported per row instead.
 #[derive(Debug, thiserror::Error)]
 pub enum ArrowProduceError {
     /// An invalid argument; nothing was sent.
@@ -148,7 +148,7 @@ pub enum ArrowProduceError {
         /// The reason.
         source: ArrowError,
     },
-    /// The schema registry did not answer, or refused the schema of the values.
+    /// The schema registry did not respond, or rejected the value schema.
     #[error(transparent)]
     Registry(#[from] RegistryError),
     /// The producer failed.

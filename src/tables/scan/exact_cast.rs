@@ -17,7 +17,7 @@ use strandline_columns::types::item_of;
 /// Casts `column` to the type of `field`. Rounding to a narrower floating-point type adds a warning.
 ///
 /// # Errors
-/// Any other value would change.
+/// Fails if the cast would change a value in any other way.
 pub(crate) fn exact_cast(
     column: &ArrayRef,
     field: &Field,
@@ -109,7 +109,8 @@ impl CastCheck<'_> {
     }
 }
 
-/// Returns the values in a type with one representation per value; `None` if parsing them as `target` is always exact.
+/// Converts the values to a type with one representation per value. Returns `None` if parsing them as `target` is
+/// always exact.
 fn comparable(values: &ArrayRef, target: &DataType) -> Result<Option<ArrayRef>, ArrowError> {
     use DataType::*;
     let widest = match (values.data_type(), target) {

@@ -1,13 +1,13 @@
-//! The format `auto`, for keys and for values: the first of these rules that holds for a sample decides.
+//! Format detection (`auto`) for keys and values. The first rule that holds for a sample determines the format.
 //!
-//! | format | if |
+//! | format | condition |
 //! |---|---|
-//! | `schema` | the registry knows the id of each, and each can be decoded, unless the reader tolerates errors |
-//! | `json` | each is a JSON object |
-//! | `text` | each is printable UTF-8, in which tabs and line breaks count as printable |
-//! | `binary` | otherwise, and if the topic has none |
+//! | `schema` | the registry knows every schema ID, and every payload decodes (not checked if the reader tolerates errors) |
+//! | `json` | every payload is a JSON object |
+//! | `text` | every payload is printable UTF-8, including tabs and line breaks |
+//! | `binary` | no other rule holds, or the topic has no payloads |
 //!
-//! Nulls do not count. If the scan has only nulls or no records, a sample of the whole topic decides.
+//! Nulls are ignored. If the scan is empty or contains only nulls, the whole topic is sampled instead.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -21,14 +21,14 @@ use super::ScanError;
 use super::scan::{INFERRED_FROM, ScanOptions, TopicScan};
 use super::schema::{DecodeErrorPolicy, PrimitiveSerdeFormat, ScanColumn, ScanSchema, SchemaOrigin};
 
-/// Returns the schemas of one topic's keys or values; `None` if there is no registry. A call may read a topic, so it is made
-/// only for records that have the id of a schema.
+/// Returns the schemas for one topic's keys or values, or `None` if there is no registry. A call may have to read a
+/// topic, so it is made only for records that carry a schema ID.
 pub type SchemaLookup = Arc<dyn Fn(ColumnForm) -> Result<Option<Arc<ValueSchemas>>, ScanError> + Send + Sync>;
 
 /// A format that `auto` can choose.
 #[derive(Debug, Clone)]
 pub enum DetectedPayloadFormat {
-    /// Data with these schemas.
+    /// Payloads encoded with these schemas.
     Schema(Arc<ValueSchemas>),
     /// JSON objects.
     Json,
@@ -39,7 +39,7 @@ pub enum DetectedPayloadFormat {
 }
 
 impl DetectedPayloadFormat {
-    /// Returns the name by which users choose it.
+    /// Returns the user-facing name of the format.
     pub fn name(&self) -> &'static str {
         match self {
             DetectedPayloadFormat::Schema(_) => "schema",
@@ -50,8 +50,8 @@ impl DetectedPayloadFormat {
     }
 }
 
-/// Returns `schema` for the names of the formats with a registry, which `send_table` takes, and any other name unchanged.
-/// Each record names its schema, so a reader needs no more than that.
+/// Maps the registry-backed format names that `send_table` accepts to `schema`, and returns other names unchanged. Each
+/// record identifies its own schema, so a reader does not need the specific format.
 pub fn for_reading(name: &str) -> &str {
     if matches!(name, "avro" | "protobuf" | "json-schema") { "schema" } else { name }
 }
@@ -62,7 +62,7 @@ pub fn printable(bytes: &[u8]) -> Option<&str> {
     str::from_utf8(bytes).ok().filter(|text| text.chars().all(is_printable))
 }
 
-/// What the keys or values so far have in common.
+/// Tracks which formats are consistent with the keys or values seen so far.
 #[derive(Default)]
 struct PayloadFormatDetector {
     has_data: bool,
@@ -98,7 +98,7 @@ fn is_object(json: &[u8]) -> bool {
     json.trim_ascii_start().starts_with(b"{") && raw::is_json(json)
 }
 
-/// Returns whether the registry has the schema with this id.
+/// Returns whether the registry contains a schema with this ID.
 fn is_known(schemas: &ValueSchemas, id: &SchemaKey) -> Result<bool, ScanError> {
     match schemas.get(id) {
         Ok(_) => Ok(true),
@@ -108,10 +108,12 @@ fn is_known(schemas: &ValueSchemas, id: &SchemaKey) -> Result<bool, ScanError> {
 }
 
 impl TopicScan {
-    /// Returns the format of the keys ([`ColumnForm::Key`]) or the values, from about `rows` records, or from all if it is `None`.
+    /// Detects the format of the keys ([`ColumnForm::Key`]) or the values from about `rows` records, or from all
+    /// records if `rows` is `None`.
     ///
     /// # Errors
-    /// The errors of [`ScanReader::next_batch`](super::ScanReader::next_batch), and of a registry that does not answer.
+    /// The errors of [`ScanReader::next_batch`](super::ScanReader::next_batch), and errors from an unavailable
+    /// registry.
     pub fn format(
         &self,
         form: ColumnForm,
@@ -138,7 +140,8 @@ impl TopicScan {
         let Some(schemas) = catalog(form)? else { return Ok(found.plain_format()) };
         schemas.set_topic(self.topic());
         for (index, id) in found.ids.iter().enumerate() {
-            // One request rules out most data that only looks as if it had IDs.
+            // Prefetch only after the first ID is confirmed: one request rules out most data that merely resembles
+            // schema IDs.
             if index == 1 {
                 schemas.prefetch(found.ids.iter().copied())?;
             }
@@ -146,7 +149,7 @@ impl TopicScan {
                 return Ok(found.plain_format());
             }
         }
-        // Other bytes may begin like an id, as the int64 16777216 does.
+        // Unrelated bytes, such as the int64 16777216, can start with a valid schema ID.
         let is_usable = self.scan_schema.on_error != DecodeErrorPolicy::Raise || surveyed.sample_decodes(&schemas)?;
         Ok(if is_usable { DetectedPayloadFormat::Schema(schemas) } else { found.plain_format() })
     }
@@ -179,7 +182,7 @@ impl TopicScan {
         let sample = self.sample_or_all(rows).with_shape(scan_schema)?;
         let mut result = decode(&sample);
         if matches!(result, Err(ScanError::Outgrown)) {
-            // A value that outgrows the types must not hide an undecodable value in another range.
+            // An `Outgrown` error must not mask an undecodable value in another range.
             result = sample
                 .each_range()
                 .map(|part| decode(&part))
@@ -192,9 +195,11 @@ impl TopicScan {
         }
     }
 
-    /// Returns the format for a reader that needs fields, from about `rows` records, or from all if it is `None`. It is JSON if
-    /// any value is a JSON object, also after the id of a schema. Otherwise it is `schema` if the registry knows any id. Other
-    /// values decide nothing, so the result may be `None`.
+    /// Detects the value format for a reader that requires fields, from about `rows` records, or from all records if
+    /// `rows` is `None`.
+    ///
+    /// Returns JSON if any value is a JSON object, with or without a schema ID prefix. Otherwise returns `schema` if
+    /// the registry knows any of the schema IDs, and `None` if it does not.
     ///
     /// # Errors
     /// The errors of [`TopicScan::format`].
@@ -206,7 +211,7 @@ impl TopicScan {
         let mut has_object = false;
         let mut ids = HashSet::new();
         let sample = self.sample_or_all(rows);
-        // The first range usually decides.
+        // Check the first range on its own, because it is usually enough to decide.
         let first = sample.each_range().next().filter(|_| sample.ranges.len() > 1);
         for part in first.into_iter().chain([sample]) {
             part.look(ColumnForm::Value, &mut |value, header| {
@@ -231,8 +236,8 @@ impl TopicScan {
         Ok(None)
     }
 
-    /// Returns the same scan with the format `auto` for its keys, its values or both, which must be bytes so far. The types
-    /// are inferred from about `rows` records, or from all if it is `None`.
+    /// Applies format detection to the keys, the values or both in `scan_schema`, where they must still be raw bytes.
+    /// Types are inferred from about `rows` records, or from all records if `rows` is `None`.
     ///
     /// # Errors
     /// The errors of [`TopicScan::format`], [`TopicScan::infer_json`] and [`TopicScan::infer_schemas`].
@@ -264,8 +269,8 @@ impl TopicScan {
         Ok(ScanSchema { json: Some(Arc::new(fields)), inferred: SchemaOrigin::Fields, ..scan_schema })
     }
 
-    /// Returns the same rows for a person: with the format `auto` for the keys, the values or both, as in
-    /// [`TopicScan::auto_shape`]. It reads all records. The caller must read the result immediately.
+    /// Returns a scan of the same rows for display, with the formats of the keys, the values or both detected as in
+    /// [`TopicScan::auto_shape`]. Detection reads all records. The caller must read the returned scan immediately.
     ///
     /// # Errors
     /// The errors of [`TopicScan::auto_shape`].
@@ -273,7 +278,7 @@ impl TopicScan {
         let has = |wanted| self.scan_schema.columns.iter().any(|(_, column)| *column == wanted);
         let parts = [keys && has(ScanColumn::Key), values && has(ScanColumn::Value)];
         let detect = || {
-            // Null keys look the same in every format, so they are not worth a sample of the whole topic.
+            // Null keys look the same in every format, so do not sample the whole topic if all keys are null.
             let detects_keys = parts[0] && (self.offsets() == 0 || self.has_keys()?);
             self.auto_shape(self.scan_schema.clone(), [detects_keys, parts[1]], catalog, None)
         };
@@ -300,7 +305,7 @@ impl TopicScan {
         Ok(has_keys)
     }
 
-    /// Returns a scan of all records of its topic.
+    /// Returns a scan of the entire topic.
     pub(super) fn whole_topic(&self) -> Result<TopicScan, ScanError> {
         TopicScan::new(
             self.source.clone(),
@@ -310,7 +315,7 @@ impl TopicScan {
 }
 
 impl ScanSchema {
-    /// Returns the names of the formats of its keys and its values.
+    /// Returns the names of the key format and the value format.
     pub fn formats(&self) -> (&'static str, &'static str) {
         let key = match (&self.key_schemas, &self.key_json) {
             (Some(_), _) => "schema",

@@ -1,4 +1,4 @@
-//! The column of headers: list<struct<key: utf8, value: binary>>, in their order and including duplicates.
+//! The headers column, of type `list<struct<key: utf8, value: binary>>`. Header order and duplicates are preserved.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ impl HeadersBuilder {
             self.keys.append_value(String::from_utf8_lossy(header.key));
             self.values.append_option(header.value);
         }
-        // A batch of rows ends long before this overflows: see `rows`.
+        // Record batches are size-limited (see `rows`), so this count stays far below overflow.
         self.ends.push(i32::try_from(self.count).unwrap_or(i32::MAX));
     }
 

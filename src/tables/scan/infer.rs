@@ -1,4 +1,4 @@
-//! Infers the columns of a scan of JSON values or of values with schemas, from a sample or from all records.
+//! Schema inference for JSON and schema-encoded values, from a sample or from all records.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -16,11 +16,11 @@ use super::scan::{INFERRED_FROM, TopicScan};
 use super::schema::{DecodeErrorPolicy, ScanSchema, SchemaOrigin};
 
 impl TopicScan {
-    /// Infers the schema of JSON values from about `rows` records. They are from the beginning, the end and between of
-    /// each partition, because fields may change while a topic grows. A field without any value has the type null.
+    /// Infers the schema of JSON values from about `rows` records. The sample covers the start, middle and end of each
+    /// partition, because fields may change over time. A field that never has a value gets the null type.
     ///
-    /// If the scan has no JSON object, for example because it is the table of a quiet hour, the fields are those of the
-    /// topic's other records. The schema is empty if these have none either.
+    /// If the scan contains no JSON objects, for example because it covers an idle hour, the fields are inferred from
+    /// the rest of the topic. If that finds no fields either, the schema is empty.
     ///
     /// # Errors
     /// [`ScanError::Invalid`] if the records have values and none of them is a JSON object, or they have too many
@@ -40,8 +40,8 @@ impl TopicScan {
         Ok(schema)
     }
 
-    /// Returns the path of each column, or field within one, that is text and would be a date or a timestamp with
-    /// [`DateFields::All`]. It reads a sample.
+    /// Returns the paths of the string columns and nested fields that [`DateFields::All`] would parse as dates or
+    /// timestamps. This reads a sample.
     ///
     /// # Errors
     /// The errors of [`TopicScan::infer_json`].
@@ -87,8 +87,8 @@ impl TopicScan {
         }
     }
 
-    /// Returns the same scan with column types that fit every value. Use it for a scan whose columns were inferred from
-    /// a sample, after a reader has returned [`ScanError::Outgrown`]. It reads all records.
+    /// Returns a copy of the scan whose column types fit every value. Call this after a reader returns
+    /// [`ScanError::Outgrown`] for a schema inferred from a sample. This reads all records.
     ///
     /// # Errors
     /// The errors of [`TopicScan::infer_json`] and [`TopicScan::infer_schemas`].
@@ -106,7 +106,7 @@ impl TopicScan {
         }
     }
 
-    /// Infers the schema of all JSON values, in which the lists and objects of `kept` [stay](Inference::keep).
+    /// Infers the schema from all JSON values, [preserving](Inference::keep) the list and object types in `kept`.
     ///
     /// # Errors
     /// The errors of [`TopicScan::infer_json`].
@@ -123,8 +123,8 @@ impl TopicScan {
         let json = match &self.scan_schema.schemas {
             Some(schemas) => {
                 let all = self.infer_schemas(schemas, None)?;
-                // The columns refer to the known fields by their indexes, so each stays in its place. One that only other
-                // records have keeps its type.
+                // Columns refer to known fields by index, so those fields keep their positions. A known field that does
+                // not occur in the scanned records keeps its type.
                 let by_name: HashMap<&str, &FieldRef> =
                     all.fields().iter().map(|field| (field.name().as_str(), field)).collect();
                 let old = known.iter().map(|field| by_name.get(field.name().as_str()).copied().unwrap_or(field));
@@ -149,9 +149,9 @@ impl TopicScan {
         Ok(Schema::new(with_untyped(schema.fields(), &untyped)))
     }
 
-    /// Returns the columns of values with schemas, from about `rows` records, or from all if it is `None`; for
-    /// [`ColumnForm::Key`], the column of the key. Without any record, the schema has the fields of the topic's other records,
-    /// or none.
+    /// Infers the columns of schema-encoded values, or the key column for [`ColumnForm::Key`], from about `rows`
+    /// records, or from all records if `rows` is `None`. If the scan is empty, the fields are inferred from the rest of
+    /// the topic, and the result may have no fields.
     ///
     /// # Errors
     /// [`ScanError::Registry`]; [`ScanError::Invalid`] if there are records, and none has a schema.
@@ -191,8 +191,8 @@ impl TopicScan {
         })
     }
 
-    /// Returns the type of the column of keys, from about `rows` records, or from all if it is `None`; null if no record
-    /// has a key.
+    /// Infers the type of the key column from about `rows` records, or from all records if `rows` is `None`. Returns
+    /// the null type if no record has a key.
     ///
     /// # Errors
     /// The errors of [`TopicScan::infer_schemas`].
@@ -204,7 +204,7 @@ impl TopicScan {
     }
 }
 
-/// Adds the path of each date and timestamp in a type, which is at `path`.
+/// Appends to `paths` the path of every date and timestamp within `kind`. `path` is the path of `kind` itself.
 fn add_dates(kind: &DataType, path: &[String], paths: &mut Vec<Vec<String>>) {
     match kind {
         DataType::Date32 | DataType::Timestamp(..) => paths.push(path.to_vec()),

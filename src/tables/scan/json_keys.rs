@@ -1,4 +1,4 @@
-//! Keys that are JSON objects, as one column of structs.
+//! Decodes JSON object keys into a single struct column.
 
 use std::sync::Arc;
 
@@ -13,8 +13,9 @@ use super::decode_failures::{DecodeFailures, DecodeWarnings};
 use super::scan::{INFERRED_FROM, TopicScan};
 
 impl TopicScan {
-    /// Infers the fields of JSON keys from about `rows` records, or from all if it is `None`. If the scan has no such key,
-    /// the fields are those of the topic's other records. A field without any value is text.
+    /// Infers the fields of JSON keys from about `rows` records, or from all records if `rows` is `None`. If the scan
+    /// has no JSON keys, the fields are inferred from the rest of the topic. A field that never has a value is typed as
+    /// a string.
     ///
     /// # Errors
     /// [`ScanError::Invalid`] for too many fields, and the errors of [`ScanReader::next_batch`](super::ScanReader::next_batch).
@@ -38,7 +39,7 @@ fn infer(scan: &TopicScan, date_fields: &DateFields) -> Result<Fields, ScanError
     Ok(schema.fields().iter().map(|field| Field::new(field.name(), settled(field.data_type()), true)).collect())
 }
 
-/// Builds the column.
+/// Builds a struct column from JSON keys.
 pub(super) struct JsonKeyColumnBuilder {
     fields: Fields,
     json: JsonBuilder,
@@ -56,7 +57,7 @@ impl JsonKeyColumnBuilder {
         self.nulls.append(key.is_some());
     }
 
-    /// Returns the column, and whether a valid key does not fit its inferred type.
+    /// Returns the column, and whether any valid key failed to match its inferred type.
     pub(super) fn finish(
         mut self,
         problems: &mut DecodeFailures,

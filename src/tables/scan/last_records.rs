@@ -16,18 +16,18 @@ use super::scan::TopicScan;
 use super::schema::{ScanColumn, ScanSchema};
 use super::selection::SelectedOffsetsByPartition;
 
-/// The search for the last records of a scan. Its memory grows with the keys, not with the records.
+/// An incremental search for the latest record of each key. Memory usage grows with the number of keys, not records.
 pub struct LatestByKeySearch {
     scan: TopicScan,
     reader: ScanReader,
-    /// Only records before this time count.
+    /// If set, only records before this time are considered.
     before: Option<Timestamp>,
     has_later: bool,
     keys: KeyIndex,
 }
 
 impl LatestByKeySearch {
-    /// Begins the search among the records of a scan, or among those `before` a time.
+    /// Starts a search over `scan`, optionally limited to records with timestamps earlier than `before`.
     ///
     /// # Errors
     /// The errors of [`TopicScan::with_shape`].
@@ -43,7 +43,7 @@ impl LatestByKeySearch {
         Ok(LatestByKeySearch { scan: scan.clone(), reader, before, has_later: false, keys: KeyIndex::default() })
     }
 
-    /// Reads the next batch of keys. Returns `false` if there is none.
+    /// Reads the next batch of keys. Returns `false` when the scan is exhausted.
     ///
     /// # Errors
     /// The errors of [`ScanReader::next_batch`].
@@ -81,12 +81,12 @@ impl LatestByKeySearch {
         self.reader.take_lost()
     }
 
-    /// Returns whether compaction may have replaced a record before the time with one after it.
+    /// Returns whether compaction may have replaced a record older than the `before` cutoff with a newer record.
     pub fn may_lack_history(&self) -> bool {
         self.has_later && self.reader.progress().has_gaps()
     }
 
-    /// Returns the scan of the records that were found.
+    /// Returns a scan of the latest records found.
     pub fn scan(&self) -> TopicScan {
         let mut offsets = BTreeMap::<i32, Vec<Offset>>::new();
         for record in self.keys.current_records() {

@@ -1,46 +1,46 @@
-//! Topics as tables: converts record batches, from a mapped log or from a cluster, to Arrow arrays; and Arrow tables to
-//! records.
+//! Topics as tables: converts Kafka record batches, from a memory-mapped log or a cluster, to Arrow arrays, and
+//! converts Arrow tables to records.
 //!
-//! | file | what is in it |
+//! | module | contents |
 //! |---|---|
 //! | [`schema`] | the columns of a scan and their types: [`ScanSchema`] |
 //! | [`source`] | the sources of record batches: [`ScanSource`], [`PartitionCursor`], a log in this process ([`LocalLogSource`]) |
-//! | [`fetch`] | the same over a socket, from any Kafka cluster ([`KafkaFetchSource`]) |
+//! | [`fetch`] | a source that fetches from any Kafka cluster ([`KafkaFetchSource`]) |
 //! | `ranges` | one cursor over many ranges of a source |
 //! | `monitor` | progress and cancellation from another thread ([`ScanMonitor`]) |
-//! | `paths` | columns that are fields within objects: [`FieldPath`] |
-//! | `rows`, `row_positions`, `column`, `headers`, `decode_failures` | from chunks of batches to the columns of a `RecordBatch` |
+//! | `paths` | columns that select nested fields: [`FieldPath`] |
+//! | `rows`, `row_positions`, `column`, `headers`, `decode_failures` | decoding chunks of batches into `RecordBatch` columns |
 //! | [`scan`] | a bounded snapshot ([`TopicScan`]) |
-//! | `reader`, `parallel` | the reader of its rows ([`ScanReader`]), which decodes values on all cores |
-//! | `time_range` | the rows between two times, in a log that is not sorted by time ([`TimeRange`]) |
+//! | `reader`, `parallel` | the scan's reader ([`ScanReader`]), which decodes values in parallel |
+//! | `time_range` | filtering by time in a log with out-of-order timestamps ([`TimeRange`]) |
 //! | `ends` | the offsets of the first and last rows |
-//! | `cap` | a number of rows that the partitions share fairly ([`CappedScan`]) |
+//! | `cap` | a row cap divided fairly among partitions ([`CappedScan`]) |
 //! | `missing` | rows that were deleted before they were read ([`GapPolicy`]) |
-//! | `exact_cast` | casts to requested types that change no value silently |
+//! | `exact_cast` | casts that never change a value silently |
 //! | `sample` | the records from which formats and types are inferred |
 //! | `schema_prefetch` | requesting the schemas of many records concurrently |
-//! | `infer`, `untyped` | inferring the columns of values, and values that the sample had no type for |
-//! | [`formats`], `json_keys` | the format `auto`; keys that are JSON objects |
+//! | `infer`, `untyped` | schema inference, and fields whose type the sample did not reveal |
+//! | [`formats`], `json_keys` | format detection (`auto`); JSON object keys |
 //! | `selection`, `last_records` | a scan of chosen offsets ([`SelectedOffsetsByPartition`]), such as the last record of each key ([`LatestByKeySearch`]) |
 //! | [`index`] | the index from keys and groups to rows, for `latest`, views and pipelines |
-//! | [`find`] | searching topics for a text |
-//! | `stored` | what codecs read from topics: a registry's schemas, the newest Protobuf messages |
+//! | [`find`] | full-text search over topics |
+//! | `stored` | topic data that the codecs need: a registry's schemas, the newest Protobuf messages |
 //! | [`store`] | topics in an object store as sources |
-//! | [`follow`] | a topic's records as they arrive, for a single reader or a group member ([`TopicTailReader`]) |
+//! | [`follow`] | tailing a topic, standalone or in a consumer group ([`TopicTailReader`]) |
 //! | [`parts`] | splitting scans, and sending them to another process ([`TopicScanSpec`]) |
-//! | [`plan`] | the use of each table column in the records ([`ArrowProducePlan`]) |
-//! | `plan_schemas` | a declared or an inferred schema for the keys and values of that plan |
-//! | `encode`, `objects` | from the rows of a `RecordBatch` to keys, values, headers; to JSON objects |
-//! | [`send`] | sending a stream of `RecordBatch`es with a producer ([`ArrowTableProducer`]), also at a [`ReplayRate`] |
-//! | [`error`] | the errors |
+//! | [`plan`] | the mapping from table columns to record fields ([`ArrowProducePlan`]) |
+//! | `plan_schemas` | declared or inferred key and value schemas for that plan |
+//! | `encode`, `objects` | encoding `RecordBatch` rows as keys, values and headers; as JSON objects |
+//! | [`send`] | producing a stream of `RecordBatch`es ([`ArrowTableProducer`]), optionally at a [`ReplayRate`] |
+//! | [`error`] | the error types |
 //!
-//! A chunk of uncompressed record batches becomes one buffer of the arrays without a copy: the bytes of a mapped
-//! segment, or of a fetch response. Keys and values are views into it (Arrow's `BinaryView`), 16 bytes each. The
-//! compressed batches of a chunk are decompressed once into one separate buffer, and viewed in the same way. For
-//! libraries without view types the bytes are copied into one contiguous buffer (`LargeBinary`, `Binary`).
+//! Reading uncompressed record batches is zero-copy: each chunk of a mapped segment or a fetch response becomes an
+//! Arrow buffer, and keys and values are 16-byte views into it (Arrow's `BinaryView`). A chunk's compressed batches are
+//! decompressed once into a separate buffer, and viewed in the same way. For libraries without view types, the bytes
+//! are copied into one contiguous buffer (`LargeBinary`, `Binary`).
 //!
-//! Each buffer covers only the chunk it came from, so an array keeps no more than that part of the map alive. It stays
-//! valid even if the segment's file, its topic or its broker is deleted.
+//! Each buffer covers only the chunk it came from, so an array keeps only that part of the memory map alive. The array
+//! stays valid even if the segment file, the topic or the broker is deleted.
 //!
 //! In the other direction, keys and values are borrowed from the columns until the producer has copied them into its
 //! batches. A `RecordBatch` is processed in slices, so that even a very large one needs little additional memory.

@@ -1,7 +1,7 @@
 //! Rows that a scan would have returned, but that retention or DeleteRecords has deleted.
 //!
-//! Deleted offsets are known exactly. Deleted timestamps are not, so a time range counts as complete only if the log
-//! still shows a record from before the range.
+//! Deleted offsets are known exactly, but the timestamps of deleted records are not. A time range therefore counts as
+//! complete only if the log still contains a record from before the range.
 
 use std::fmt;
 use std::ops::Range;
@@ -76,7 +76,7 @@ impl fmt::Display for ExpiredTimeRange {
 }
 
 impl TopicScan {
-    /// Returns the same scan with another policy for deleted offsets.
+    /// Sets the policy for deleted offsets.
     pub fn with_gap_policy(self, gap_policy: GapPolicy) -> TopicScan {
         TopicScan { gap_policy, ..self }
     }
@@ -86,7 +86,7 @@ impl TopicScan {
         self.gap_policy
     }
 
-    /// Returns the bounds of the partitions when the scan was created. A scan that was built from parts has none.
+    /// Returns the partitions' offset ranges at the time the scan was created. Empty for a scan rebuilt from a spec.
     pub fn initial_logs(&self) -> &[PartitionOffsetRange] {
         &self.initial_logs
     }
@@ -94,7 +94,7 @@ impl TopicScan {
     /// Returns the partitions among `logs` that may have lost records at or after the scan's start time.
     ///
     /// # Errors
-    /// The errors of the source.
+    /// Fails if reading from the source fails.
     pub fn expired_time_ranges(&self, logs: &[PartitionOffsetRange]) -> Result<Vec<ExpiredTimeRange>, ScanError> {
         let Some(start_time) = self.times.start else { return Ok(Vec::new()) };
         let is_empty = self.times.end.is_some_and(|end_time| end_time <= start_time);
@@ -117,7 +117,7 @@ impl TopicScan {
             return Ok(Vec::new());
         }
 
-        // An end offset may have moved a range's start back, so the range alone does not show where the time begins.
+        // An end offset may have moved a range's start back, so look up the offset of the start time again.
         let time_offsets = self.source.offsets_for_time(&partitions, start_time)?;
         let mut expired = Vec::new();
         for log in suspects {
@@ -130,11 +130,11 @@ impl TopicScan {
         Ok(expired)
     }
 
-    /// Like [`TopicScan::since`], but keeps the deleted start of a range unless an older record follows it. A reader then
-    /// reaches the gap and applies its policy.
+    /// Like [`TopicScan::since`], but keeps the deleted prefix of a range unless a surviving record is older than
+    /// `timestamp`. A reader then reaches the gap and applies its gap policy.
     ///
     /// # Errors
-    /// The errors of the source.
+    /// Fails if reading from the source fails.
     pub fn since_keeping_gaps(&self, timestamp: Timestamp) -> Result<TopicScan, ScanError> {
         let mut recent = self.since(timestamp)?;
         if recent.ranges == self.ranges {

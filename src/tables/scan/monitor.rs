@@ -1,7 +1,7 @@
 //! Lets another thread observe and cancel blocking scan work.
 //!
-//! One call, such as schema inference, creates many readers from a source that other calls share. So the monitor belongs to
-//! the thread that runs the call.
+//! The monitor is thread-local, because a single call such as schema inference creates many readers from a source that
+//! other calls share.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -36,12 +36,12 @@ impl ScanMonitor {
         work()
     }
 
-    /// Fails the work's current and future waits for a cluster.
+    /// Cancels the monitored work: its current and future waits for the cluster fail.
     pub fn cancel(&self) {
         self.cancellation.begin();
     }
 
-    /// Returns the offsets that the work's current reader has read, and their total.
+    /// Returns the number of offsets that the current reader has read, and the total number to read.
     pub fn progress(&self) -> Option<(u64, u64)> {
         *self.progress.lock()
     }

@@ -1,7 +1,7 @@
-//! Converts rows to JSON objects, with the id of a JSON Schema in front if they have one.
+//! Encodes rows as JSON objects, prefixed with a schema ID if they use a JSON Schema.
 //!
-//! Nulls are written (`"a":null`), and numbers that are not finite are null by default. With a schema, an infinite number is
-//! an error.
+//! Nulls are written explicitly (`"a":null`), and non-finite numbers become null by default. With a schema, an infinite
+//! number is an error.
 
 use std::sync::{Arc, OnceLock};
 
@@ -12,24 +12,24 @@ use strandline_codecs::json_schema::write::{Framing, RowValidator};
 use strandline_columns::encoder::{self, Encoder, Format};
 use strandline_json::write::Style;
 
-/// How to create a JSON object.
+/// Describes how to encode table columns as a JSON object.
 #[derive(Debug)]
 pub(super) struct JsonEncodingPlan {
-    /// The indexes of its columns in the table.
+    /// The table indexes of the columns to encode.
     pub(super) columns: Vec<usize>,
     pub(super) fields: Vec<FieldRef>,
     pub(super) format: Format,
     /// The schema of the values, if they have one.
     framing: Option<Framing>,
-    /// The warning about the first row that may be meant otherwise than it was written.
+    /// The first warning about data that may not have been encoded as the user intended.
     pub(super) warning: OnceLock<String>,
 }
 
 impl JsonEncodingPlan {
-    /// Creates the recipe for these columns, with their indexes in the table.
+    /// Creates a plan for `columns`, given as pairs of table index and field.
     ///
     /// # Errors
-    /// The column whose type cannot be written as JSON, and what to do.
+    /// Returns the first column whose type cannot be written as JSON, with advice on how to fix it.
     pub(super) fn new<'a>(
         columns: &[(usize, &'a Field)],
         style: Style,
@@ -51,7 +51,7 @@ impl JsonEncodingPlan {
         Ok(JsonEncodingPlan { columns, fields, format: style.into(), framing: None, warning })
     }
 
-    /// Returns the same recipe with the id of a schema in front.
+    /// Makes the plan prefix each value with a schema ID and reject infinite numbers.
     pub(super) fn with_schema(self, framing: Framing) -> JsonEncodingPlan {
         let warning = framing.warning.clone().map(OnceLock::from).unwrap_or_default();
         let format = Format { refuses_infinity: true, ..self.format };
@@ -59,7 +59,7 @@ impl JsonEncodingPlan {
     }
 }
 
-/// Writes one row after the other into the same buffer.
+/// Encodes rows as JSON one at a time, reusing a single buffer.
 pub(super) struct JsonRowWriter<'a> {
     recipe: &'a JsonEncodingPlan,
     row: JsonRowEncoder,
@@ -69,12 +69,12 @@ pub(super) struct JsonRowWriter<'a> {
 
 enum JsonRowEncoder {
     Object(encoder::ObjectEncoder),
-    /// The only column is the value itself.
+    /// The single column is written as the whole value, without an enclosing object.
     Alone(Encoder),
 }
 
 impl<'a> JsonRowWriter<'a> {
-    /// Creates it for these columns, which must match the recipe.
+    /// Creates a writer for `columns`, which must match the plan.
     pub(super) fn new(recipe: &'a JsonEncodingPlan, columns: &[ArrayRef]) -> Result<JsonRowWriter<'a>, ArrowError> {
         let row = match (&recipe.framing, &recipe.fields[..], columns) {
             (Some(framing), [field], [column]) if framing.top.is_alone() => {
@@ -93,7 +93,7 @@ impl<'a> JsonRowWriter<'a> {
     /// Returns the JSON object of a row.
     ///
     /// # Errors
-    /// The reason why it cannot be written.
+    /// Returns a message that explains why the row cannot be encoded.
     pub(super) fn write(&mut self, row: usize) -> Result<&[u8], String> {
         self.buffer.clear();
         let prefix = self.recipe.framing.as_ref().map_or(&[][..], |framing| &framing.prefix);

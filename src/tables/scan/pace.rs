@@ -1,25 +1,26 @@
-//! When the rows of a table are due, if it is replayed as if it were live.
+//! Paces the replay of a table according to its timestamps, to simulate a live stream.
 
 use std::time::Duration;
 
 use strandline_common::ids::Timestamp;
 
-/// The speed of a replay. The first row with a timestamp is due at once, and so is each row that is older than one before it.
+/// The speed of a replay. The first row with a timestamp is due immediately, as is any row that is older than a
+/// preceding row.
 #[derive(Debug, Clone, Copy)]
 pub struct ReplayRate {
-    /// The seconds of timestamps that pass in one second.
+    /// Seconds of event time per second of wall-clock time.
     speed: f64,
-    /// The first timestamp, and when it was due.
+    /// The first row's timestamp, and the monotonic time at which that row was due.
     first: Option<(Timestamp, Duration)>,
 }
 
 impl ReplayRate {
-    /// Creates it; `None` unless `speed` is above 0.
+    /// Creates a replay rate. Returns `None` unless `speed` is positive.
     pub fn new(speed: f64) -> Option<ReplayRate> {
         (speed > 0.0).then_some(ReplayRate { speed, first: None })
     }
 
-    /// Returns how long a row must wait from `now` on, which is a time on the monotonic clock.
+    /// Returns the time remaining until a row with `timestamp` is due. `now` is on the monotonic clock.
     pub(super) fn wait(&mut self, timestamp: Timestamp, now: Duration) -> Duration {
         let (first, began) = *self.first.get_or_insert((timestamp, now));
         let seconds = timestamp.saturating_sub(first).max(0) as f64 / 1000.0 / self.speed;

@@ -1,4 +1,4 @@
-//! Cuts chunks of a log into parts, and converts the parts on all cores.
+//! Splits log chunks into parts and decodes the parts in parallel.
 
 use std::num::NonZero;
 use std::ops::Range;
@@ -16,10 +16,10 @@ use strandline_record::{Batch, batches};
 use super::ScanError;
 use super::rows::ArrowRowsBuilder;
 
-/// The largest number of threads for one scan. With more, reading the log is the limit.
+/// The maximum number of threads per scan. Beyond this, reading the log is the bottleneck.
 const MAX_THREADS: usize = 16;
 
-/// Consecutive record batches of a partition, and the offsets to read of them.
+/// Consecutive record batches from one partition, and the offset range to read from them.
 pub(super) struct PartitionBatchRange {
     pub(super) partition: Arc<TopicPartition>,
     pub(super) range: Range<Offset>,
@@ -27,7 +27,7 @@ pub(super) struct PartitionBatchRange {
     pub(super) aborted: Option<AbortedProducers>,
 }
 
-/// How much more a part takes.
+/// The remaining byte and row capacity of a part.
 pub(super) struct ParallelDecodeCapacity {
     pub(super) bytes: usize,
     pub(super) rows: usize,
@@ -51,7 +51,7 @@ impl BatchSizeEstimator {
         if !batch.is_compressed() {
             return stored;
         }
-        // A damaged batch is reported when it is decoded.
+        // A corrupt batch is reported later, when it is decoded.
         let measure = || batch.body(DECOMPRESSED_LIMIT).map_or(1, |body| (body.as_bytes().len() / stored).max(1));
         stored.saturating_mul(*self.ratio.get_or_insert_with(measure))
     }
@@ -67,8 +67,9 @@ impl PartitionBatchRange {
         rows.add_chunk(&self.partition, &self.bytes, self.range, self.aborted.as_mut())
     }
 
-    /// Keeps the record batches that use up the room, and returns the others. A slice with aborted transactions stays
-    /// whole, because their markers decide about the batches after them. So does a damaged one, whose reader reports it.
+    /// Keeps enough record batches to fill `room`, and returns the rest. A range with aborted transactions is never
+    /// split, because transaction markers affect the batches that follow them. A range is not split at a corrupt batch
+    /// either, so that the reader reports the corruption.
     pub(super) fn split_off(
         &mut self,
         room: &mut ParallelDecodeCapacity,
@@ -91,21 +92,21 @@ impl PartitionBatchRange {
     }
 }
 
-/// Returns the number of threads that convert parts.
+/// Returns the number of decoding threads.
 pub(super) fn threads() -> usize {
     static THREADS: LazyLock<usize> =
         LazyLock::new(|| thread::available_parallelism().map_or(1, NonZero::get).min(MAX_THREADS));
     *THREADS
 }
 
-/// Converts all parts, on this thread and on others, and returns the results in the order of the parts.
+/// Converts all parts in parallel, on the calling thread and on helper threads. Returns the results in input order.
 pub(super) fn map<P: Send, R: Send>(parts: Vec<P>, convert: impl Fn(P) -> R + Sync) -> Vec<R> {
     let others = threads().min(parts.len()).saturating_sub(1);
     let waiting = Mutex::new(parts.into_iter().enumerate());
     let next = || waiting.lock().next();
     let work = || std::iter::from_fn(next).map(|(index, part)| (index, convert(part))).collect::<Vec<_>>();
     let mut done = thread::scope(|scope| {
-        // If the system refuses a thread, the others convert its parts.
+        // If a thread cannot be spawned, the remaining threads do its share of the work.
         let start = |_| thread::Builder::new().name("strandline-scan".to_owned()).spawn_scoped(scope, work).ok();
         let started: Vec<_> = (0..others).filter_map(start).collect();
         let mut done = work();

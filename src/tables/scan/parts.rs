@@ -1,8 +1,9 @@
-//! Splits scans, and converts them to plain data, from which another process can read the same rows.
+//! Splits scans, and converts them to plain data so that another process can read the same rows.
 //!
-//! A [`TopicScan`] is plain data except for its source, which has logs or connections of this process. [`TopicScanSpec`] is
-//! everything else. Another process opens the topic itself and combines both with [`TopicScan::of_parts`]. The topic's id is
-//! included, so that a topic that was deleted and created again is not mistaken for the one that was scanned.
+//! A [`TopicScan`] is plain data except for its source, which holds this process's logs or connections. A
+//! [`TopicScanSpec`] contains everything else. Another process opens the topic itself and rebuilds the scan with
+//! [`TopicScan::from_parts`]. The spec includes the topic ID, so that a recreated topic is not mistaken for the
+//! original.
 
 use std::sync::Arc;
 
@@ -21,21 +22,21 @@ use super::time_range::TimeRange;
 pub struct TopicScanSpec {
     /// The topic's name.
     pub topic: String,
-    /// Its id; [`Uuid::ZERO`] if it is not known.
+    /// The topic ID, or [`Uuid::ZERO`] if it is unknown.
     pub topic_id: Uuid,
     /// The offsets to read.
     pub ranges: Vec<PartitionOffsetRange>,
     /// The columns.
     pub scan_schema: ScanSchema,
-    /// The largest number of rows in one record batch.
+    /// The maximum number of rows per record batch.
     pub batch_rows: usize,
-    /// The largest number of rows in total.
+    /// The maximum number of rows in total.
     pub limit: Option<u64>,
-    /// Whether records of open and aborted transactions are left out.
+    /// Whether records in open and aborted transactions are excluded.
     pub read_committed: bool,
-    /// The timestamps of the rows.
+    /// The time range to read.
     pub times: TimeRange,
-    /// The only offsets that have rows, if not all do.
+    /// If set, only these offsets are read.
     pub selection: Option<SelectedOffsetsByPartition>,
 }
 
@@ -55,10 +56,10 @@ impl TopicScan {
         }
     }
 
-    /// Creates a scan from these parts and `source`; sends no request to the source.
+    /// Rebuilds a scan from a spec and a source, without sending any requests.
     ///
     /// # Errors
-    /// [`ScanError::Invalid`] for conflicting columns, batches without rows, and ranges that end before they begin.
+    /// [`ScanError::Invalid`] if the columns are inconsistent, `batch_rows` is 0, or a range is negative or reversed.
     pub fn of_parts(source: SharedScanSource, parts: TopicScanSpec) -> Result<TopicScan, ScanError> {
         let TopicScanSpec {
             topic: _,
@@ -104,12 +105,12 @@ impl TopicScan {
         })
     }
 
-    /// Splits the scan into `count` scans with about the same number of offsets each, which together have its rows;
-    /// into fewer if there are fewer offsets.
+    /// Splits the scan into `count` scans of roughly equal offset counts, which together cover the same rows. Returns
+    /// fewer scans if there are fewer than `count` offsets.
     ///
     /// # Errors
-    /// [`ScanError::Invalid`] if `count` is 0, and for a scan with a limit, because its parts could not count each
-    /// other's rows.
+    /// [`ScanError::Invalid`] if `count` is 0, or if the scan has a limit, which independent parts could not enforce
+    /// together.
     pub fn splits(&self, count: usize) -> Result<Vec<TopicScan>, ScanError> {
         if count == 0 {
             return Err(ScanError::Invalid("the number of parts is 0: it must be at least 1".to_owned()));
@@ -121,7 +122,7 @@ impl TopicScan {
         }
         let total: u64 = self.ranges.iter().map(|range| (range.end - range.start).max(0) as u64).sum();
         let count = (count as u64).min(total).max(1);
-        // The end of the current part, as a position in all ranges one after the other.
+        // The end of part number `part` (counting from 1), as a position in the concatenated ranges.
         let end_of = |part: u64| (u128::from(total) * u128::from(part) / u128::from(count)) as u64;
         let mut parts = Vec::new();
         let mut part = Vec::new();

@@ -1,23 +1,23 @@
-//! Columns that are named by a path into the objects of a value, such as `meta.at`.
+//! Columns that select a nested field of the value by a dotted path, such as `meta.at`.
 //!
-//! At each level, the field with the longest matching name is taken, so a field whose name has a dot comes first.
+//! At each level, the longest matching field name wins, so a field whose name contains a dot takes precedence.
 
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, BooleanArray};
 use arrow_schema::{ArrowError, DataType, Fields};
 use arrow_select::nullif::nullif;
 
-/// The path to a field within the objects of a value.
+/// The path to a nested field of a record's value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FieldPath {
-    /// The outermost field, by its index in [`ScanSchema::json`](super::ScanSchema::json).
+    /// The index of the top-level field in [`ScanSchema::json`](super::ScanSchema::json).
     pub field: usize,
-    /// The names of the fields within it, from the outside in.
+    /// The names of the nested fields, from outermost to innermost.
     pub names: Vec<String>,
 }
 
 impl FieldPath {
-    /// Returns the path that `text` spells in these fields, with or without the prefix `value.`.
+    /// Resolves the dotted path `text` against `fields`. The path may have a `value.` prefix.
     pub fn find(fields: &Fields, text: &str) -> Option<FieldPath> {
         FieldPath::resolve_dotted(fields, text)
             .or_else(|| FieldPath::resolve_dotted(fields, text.strip_prefix("value.")?))
@@ -36,7 +36,7 @@ impl FieldPath {
         })
     }
 
-    /// Returns the type at the end of the path, if the outermost field has the type `outer`.
+    /// Returns the type of the nested field, given the type of the top-level field.
     pub(super) fn data_type(&self, outer: &DataType) -> Option<DataType> {
         let found = self.names.iter().try_fold(outer, |kind, name| match kind {
             DataType::Struct(fields) => fields.find(name).map(|(_, field)| field.data_type()),
@@ -45,7 +45,7 @@ impl FieldPath {
         found.cloned()
     }
 
-    /// Returns the values at the end of the path. They are null if an object on the way is null.
+    /// Extracts the nested field from the top-level column `outer`. A value is null if any enclosing struct is null.
     pub(super) fn values(&self, outer: &ArrayRef) -> Result<ArrayRef, ArrowError> {
         self.names.iter().try_fold(outer.clone(), |objects, name| {
             let inner = objects.as_struct_opt().and_then(|objects| objects.column_by_name(name));

@@ -1,17 +1,17 @@
-//! Decides the use of each table column in the records: once, from the schema, before any row is read.
+//! Maps table columns to record fields. The plan is built once from the schema, before any row is read.
 //!
-//! | part of the record | source column | or |
+//! | record field | source column | alternative |
 //! |---|---|---|
 //! | key, value | bytes or text, unchanged; numbers, big-endian | several columns: a JSON object |
-//! | partition | integers; if null, the key selects the partition | one number for all |
+//! | partition | integers; if null, the key selects the partition | a fixed partition |
 //! | timestamp | timestamps (without a zone: UTC), dates, ISO 8601 strings, int64 milliseconds; if null, the current time | |
 //! | headers | list<struct<key, value>> or map, of text and bytes | |
 //!
-//! A number has the size of Kafka's serializer for its type: int16, int32, int64, float32 or float64. Other types use
-//! the next larger one: int8 and uint8 are sent as int16, uint16 as int32, uint32 as int64, float16 as float32; uint64
-//! has none. All of them may be dictionary or run-end encoded.
+//! Numbers are encoded as by Kafka's serializers, which support int16, int32, int64, float32 and float64. Other types
+//! are widened: int8 and uint8 to int16, uint16 to int32, uint32 to int64, and float16 to float32. uint64 is not
+//! supported. Any column may be dictionary or run-end encoded.
 //!
-//! If no columns are named for the value, it has all the others, except the row numbers of pandas.
+//! By default, the value contains all columns that have no other role, except a pandas row index.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, OnceLock};
@@ -32,23 +32,23 @@ use super::schema::ScanColumn;
 use strandline_columns::types::{flat, item_of};
 use strandline_json::write::Style;
 
-/// Why a row gets no value.
+/// The error message for when no column remains for the value.
 pub(super) const NO_VALUE: &str =
     "no column is left for the value, because the other options use all of them: name a column for the value";
 
 /// The source of a record's key or value.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum KeyOrValueColumnMapping {
-    /// Nothing: it is null.
+    /// Always null.
     #[default]
     Null,
     /// The bytes of one column.
     Column(String),
     /// A JSON object of these columns.
     Object(Vec<String>),
-    /// A JSON object of all columns without another use.
+    /// A JSON object of all columns that have no other role.
     Rest,
-    /// The same, with the columns of the key.
+    /// Like `Rest`, but also includes the key columns.
     RestAndKey,
 }
 
@@ -64,24 +64,24 @@ pub enum PartitioningStrategy {
     Column(String),
 }
 
-/// The use of each table column.
+/// Specifies which table columns supply each record field.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ArrowProduceOptions {
-    /// The key.
+    /// The source of the record key.
     pub key: KeyOrValueColumnMapping,
-    /// The value.
+    /// The source of the record value.
     pub value: KeyOrValueColumnMapping,
-    /// The partition.
+    /// How each record's partition is chosen.
     pub partition: PartitioningStrategy,
-    /// The column of timestamps; if `None`, each record has the time at which it is sent.
+    /// The timestamp column. If `None`, records are stamped with the time at which they are sent.
     pub timestamp: Option<String>,
-    /// Whether the default value has that column too.
+    /// Whether the default value also includes the timestamp column.
     pub keeps_timestamp: bool,
-    /// The column of headers.
+    /// The headers column.
     pub headers: Option<String>,
-    /// The column of booleans that marks the rows whose records have no value.
+    /// A boolean column that marks the rows to send as tombstones.
     pub tombstones: Option<String>,
-    /// Whether JSON without a schema has `NaN` and `Infinity` instead of null.
+    /// Whether schemaless JSON encodes non-finite numbers as `NaN` and `Infinity` instead of null.
     pub allow_nan: bool,
 }
 
@@ -94,23 +94,26 @@ pub struct ArrowProducePlan {
     pub(super) timestamp: Option<usize>,
     pub(super) headers: Option<usize>,
     pub(super) tombstones: Option<usize>,
-    /// Whether each value begins with the id of its schema.
+    /// Whether each value is prefixed with a schema ID.
     pub(super) has_schema_id: bool,
-    /// The same for each key.
+    /// Whether each key is prefixed with a schema ID.
     pub(super) has_key_id: bool,
     /// Whether the keys or the values have a declared schema.
     pub(super) is_declared: bool,
-    /// The column of timestamps if its digits are nowhere else, and whether one of them was cut to milliseconds.
+    /// The name of the timestamp column, if the key and value do not also store it. The `OnceLock` is set once a
+    /// timestamp loses precision by truncation to milliseconds.
     pub(super) only_timestamp: Option<(String, OnceLock<()>)>,
-    /// A column that takes the place of a scanned field in the value, although no option has named it.
+    /// A record column name, such as `timestamp`, that the default value includes alongside `value.<name>`. That column
+    /// takes the field name that the scanned `value.<name>` column originally had, which triggers a warning.
     pub(super) hiding: Option<&'static str>,
-    /// The warning about a column of a value with a schema whose types a scan has lost.
+    /// For values with an inferred schema: a warning about a column whose original types were lost when a scan read it
+    /// as text.
     pub(super) untyped: Option<String>,
-    /// If the schema of the values was inferred, the sentence with which the error of a value ends.
+    /// If the value schema was inferred, a hint on declaring it explicitly, which is appended to value encoding errors.
     pub(super) declaration: Option<String>,
 }
 
-/// How to create a key or a value.
+/// How to encode a key or a value.
 #[derive(Debug)]
 pub(super) enum KeyOrValueEncodingPlan {
     Null,
@@ -130,7 +133,7 @@ pub(super) enum ResolvedPartitioning {
     Column(usize),
 }
 
-/// How the cells of a column are converted to bytes, after dictionaries and runs are expanded.
+/// How a column's cells are converted to bytes, after dictionary and run-end encoding are expanded.
 pub(super) enum CellToBytesConversion {
     /// All cells are null.
     Null,
@@ -141,7 +144,7 @@ pub(super) enum CellToBytesConversion {
 }
 
 impl ArrowProduceOptions {
-    /// Returns the names of the columns that have a use, other than being a field of the default value.
+    /// Returns the names of the columns that are excluded from the default value because they have another role.
     pub fn used(&self) -> HashSet<&String> {
         let mut used = HashSet::new();
         for mapping in
@@ -158,7 +161,7 @@ impl ArrowProduceOptions {
         used
     }
 
-    /// Returns the names of the columns of the default value.
+    /// Returns the names of the columns that make up the default value.
     pub(super) fn rest(&self, schema: &Schema) -> Vec<String> {
         let used = self.used();
         let rest =
@@ -168,7 +171,7 @@ impl ArrowProduceOptions {
 }
 
 impl KeyOrValueColumnMapping {
-    /// Returns the columns that it names.
+    /// Returns the explicitly named columns.
     pub fn names(&self) -> &[String] {
         match self {
             KeyOrValueColumnMapping::Column(name) => std::slice::from_ref(name),
@@ -179,10 +182,10 @@ impl KeyOrValueColumnMapping {
 }
 
 impl ArrowProducePlan {
-    /// Finds the columns, and checks that their types suit their use.
+    /// Resolves the columns in `options` against `schema`, and checks that each column's type suits its role.
     ///
     /// # Errors
-    /// [`ArrowProduceError::Invalid`] for a missing column, with the names of all columns, or for a type without a byte format.
+    /// [`ArrowProduceError::Invalid`] if a column is missing or has an unsupported type.
     pub fn new(schema: &Schema, options: &ArrowProduceOptions) -> Result<ArrowProducePlan, ArrowProduceError> {
         let columns = ColumnIndexByName::of(schema);
         let rest = options.rest(schema);
@@ -274,7 +277,7 @@ impl ArrowProducePlan {
         })
     }
 
-    /// Returns the partition of all records, if there is only one.
+    /// Returns the target partition if all records go to the same one.
     pub(super) fn fixed_partition(&self) -> Option<i32> {
         match self.partition {
             ResolvedPartitioning::At(partition) => Some(partition),
@@ -283,7 +286,8 @@ impl ArrowProducePlan {
     }
 }
 
-/// Adds the column at `index` as a last column `key`, cast to its type; a UUID becomes text. The original is kept if it `keep_original`.
+/// Appends a copy of the column at `index` as the field `key`, cast to that field's type. UUIDs are formatted as text.
+/// The original column is removed unless `keep_original` is set.
 pub fn with_key(
     batches: impl RecordBatchReader,
     (index, keep_original): (usize, bool),
@@ -295,7 +299,7 @@ pub fn with_key(
     let convert = move |keys: &ArrayRef| match keys.as_fixed_size_binary_opt().filter(|_| has_uuids) {
         Some(uuids) => Ok(hyphenated_uuids(uuids)),
         None => match flat(keys.data_type()) {
-            // Arrow is built without the database of zones, so it can show only an offset.
+            // Arrow is built without the time zone database, so it can only format fixed offsets.
             DataType::Timestamp(unit, Some(zone)) if !zone.starts_with(['+', '-']) => {
                 recast(&recast(keys, &DataType::Timestamp(unit, Some("+00:00".into())))?, &kind)
             }
@@ -307,25 +311,25 @@ pub fn with_key(
     let batches = batches.map(move |batch| {
         let batch = batch?;
         let columns = kept.iter().map(|at| batch.column(*at).clone()).chain([convert(batch.column(index))?]);
-        // The plan uses only the schema of the reader, not the names in its batches.
+        // The plan takes column names from the reader's schema, so the batches need no names.
         RecordBatch::try_from_iter(columns.map(|column| ("", column)))
     });
     RecordBatchIterator::new(batches, Schema::new(fields).into())
 }
 
-/// Returns UUIDs as text.
+/// Formats UUIDs as hyphenated strings.
 fn hyphenated_uuids(uuids: &FixedSizeBinaryArray) -> ArrayRef {
     let text = |bytes: Option<&[u8]>| Some(Uuid(bytes?.try_into().ok()?).hyphenated());
     Arc::new(uuids.iter().map(text).collect::<LargeStringArray>())
 }
 
-/// Returns the names of the columns that a scan has beside the fields of its values.
+/// Returns the names of a scan's built-in columns, as opposed to the fields decoded from values.
 fn record_column_names() -> impl Iterator<Item = &'static str> {
     ScanColumn::ALL.into_iter().chain([ScanColumn::Error]).map(|column| column.name())
 }
 
-/// Returns the names of a value's fields. A scan shows the field `timestamp` as the column `value.timestamp`, so that column
-/// gets its name back, unless another column of the value has it.
+/// Returns the field name that each column gets in the value. A scan exposes a field named `timestamp` as the column
+/// `value.timestamp`, so such prefixes are stripped again, unless another column already has the unprefixed name.
 pub(super) fn names_in_value(columns: &[Field]) -> Vec<String> {
     let is_record_column = |name: &&str| record_column_names().any(|own| own == *name);
     let name = |column: &Field| {
@@ -335,7 +339,7 @@ pub(super) fn names_in_value(columns: &[Field]) -> Vec<String> {
     columns.iter().map(name).collect()
 }
 
-/// Returns the recipe of a JSON object of the columns with these names.
+/// Plans a JSON object made of the named columns.
 fn object(
     columns: &ColumnIndexByName<'_>,
     what: &str,
@@ -365,7 +369,7 @@ pub(super) fn json_recipe(what: &str, columns: &[(usize, &Field)]) -> Result<Jso
 /// The columns of a table, by name.
 struct ColumnIndexByName<'a> {
     schema: &'a Schema,
-    /// The index of each name; `None` if several columns have it.
+    /// The index of each column, or `None` if the name is ambiguous.
     by_name: HashMap<&'a str, Option<usize>>,
 }
 
@@ -397,15 +401,15 @@ fn invalid_column(what: &str, field: &Field, instead: &str) -> ArrowProduceError
     ArrowProduceError::Invalid(format!("{what}: column {:?} is {}: {instead}", field.name(), field.data_type()))
 }
 
-/// Returns whether a column has the row numbers of pandas: files and tables that it writes have them in a column with this
-/// name, if rows were removed or sorted. Several such columns are the levels of an index, which are data.
+/// Returns whether `field` is a pandas row index, which pandas writes as `__index_level_0__` after rows are filtered or
+/// sorted. A multi-level index is treated as data.
 fn is_row_numbers(schema: &Schema, field: &Field) -> bool {
     field.name() == "__index_level_0__"
         && field.data_type().is_integer()
         && schema.column_with_name("__index_level_1__").is_none()
 }
 
-/// Returns how the cells of a column are converted to bytes, if they can be.
+/// Returns how to convert cells of type `kind` to bytes, or `None` if the type is not supported.
 pub(super) fn unpacking(kind: &DataType) -> Option<CellToBytesConversion> {
     use DataType::*;
     Some(match flat(kind) {

@@ -1,4 +1,4 @@
-//! Gives the keys and values of an [`ArrowProducePlan`] a schema: one that is declared, or one that is inferred from the columns.
+//! Attaches declared or inferred schemas to the keys and values of an [`ArrowProducePlan`].
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -20,11 +20,11 @@ use super::source::SharedScanSource;
 use super::stored::newest_messages;
 
 impl ArrowProducePlan {
-    /// Like [`ArrowProducePlan::new`], with declared schemas for the keys and for the values. A column that the schema of the values
-    /// names is in the value, even if it has another use.
+    /// Like [`ArrowProducePlan::new`], with declared key and value schemas. A column that the value schema names is
+    /// included in the value, even if it also has another role.
     ///
     /// # Errors
-    /// Those of [`ArrowProducePlan::new`].
+    /// The errors of [`ArrowProducePlan::new`].
     pub fn declared(
         schema: &Schema,
         options: &ArrowProduceOptions,
@@ -69,15 +69,15 @@ impl ArrowProducePlan {
         Ok(plan)
     }
 
-    /// Returns the same plan with values that are written already. `has_timestamp` says whether they have the column of
-    /// timestamps as a field.
+    /// Makes the plan use pre-encoded values. `has_timestamp` indicates whether those values include the timestamp
+    /// column as a field.
     #[must_use]
     pub fn with_values(mut self, values: EncodedValues, has_timestamp: bool) -> ArrowProducePlan {
         self.only_timestamp.take_if(|_| has_timestamp);
         ArrowProducePlan { value: KeyOrValueEncodingPlan::Encoded(Box::new(values)), ..self }
     }
 
-    /// Returns the first row that gets no record, with the reason. Nothing is sent.
+    /// Returns the index of the first row that cannot be encoded, and the reason. Nothing is sent.
     ///
     /// # Errors
     /// [`ArrowProduceError::Invalid`] if the batches cannot be read.
@@ -102,14 +102,16 @@ impl ArrowProducePlan {
         Ok(found)
     }
 
-    /// Returns the same plan with values that have a schema of this type. It is that of the topic's subject, or is inferred from
-    /// the columns and registered. `source` has the records of the topic, which decide among Protobuf's messages.
-    /// `first` has the first rows, which show the columns without values.
+    /// Makes the plan encode values with a schema of type `kind`. The schema comes from the topic's registry subject,
+    /// or is inferred from the columns and registered. For Protobuf, the topic's existing records in `source` determine
+    /// the message type. `first` is the table's first batch, which reveals the all-null columns.
     ///
-    /// This is the only way into inference, whose results are frozen: a case that a declared schema solves gets no rule there.
+    /// This is the only entry point to schema inference, whose results are frozen. Do not add inference rules for cases
+    /// that a declared schema solves.
     ///
     /// # Errors
-    /// [`ArrowProduceError::Registry`], [`ArrowProduceError::Invalid`] for a column that the format cannot have.
+    /// [`ArrowProduceError::Registry`] if a registry request fails, and [`ArrowProduceError::Invalid`] for a column
+    /// that the format cannot represent.
     pub fn inferred<'a>(
         self,
         kind: SchemaType,
@@ -130,12 +132,13 @@ impl ArrowProducePlan {
                 }
             };
             let mut fields: Vec<Field> = indexes.iter().map(|index| schema.field(*index).clone()).collect();
-            // A table without rows and without types, such as an empty list, says nothing about a schema.
+            // No schema can be inferred from a table without rows or types, such as an empty list.
             if first.is_none() && fields.iter().all(|field| field.data_type().is_null()) {
                 return Ok(self);
             }
             for (at, name) in names_in_value(&fields).into_iter().enumerate() {
-                // Only JSON allows a point in a name, and a schema that has such a property keeps it.
+                // Only JSON Schema allows dots in names. Keep the `value.` prefix if the existing schema has that
+                // property.
                 let is_renamed = name != *fields[at].name();
                 if is_renamed
                     && !(kind == SchemaType::Json

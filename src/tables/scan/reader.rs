@@ -1,7 +1,8 @@
 //! Reads a scan, batch by batch.
 //!
-//! Values with fields are decoded on all cores. The reader collects a few parts of the log for each core, waits until
-//! all of them are decoded, and returns them in their order. So no thread outlives a call, and memory is bounded.
+//! JSON and schema-encoded values are decoded in parallel. The reader collects a few parts of the log per thread, waits
+//! until all of them are decoded, and returns them in order. As a result, no thread outlives a call, and memory usage
+//! is bounded.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -31,34 +32,35 @@ use super::source::{PartitionCursor, PartitionOffsetRange, RangeReadOptions, Sha
 use super::time_range::TimeRange;
 use super::{ScanError, monitor};
 
-/// About how many bytes are collected for one record batch.
+/// The approximate maximum number of bytes collected for one record batch.
 const BATCH_BYTES: usize = 32 << 20;
-/// About how many decompressed bytes a thread decodes to one record batch.
+/// The approximate decompressed size of a part, which one thread decodes into one record batch.
 const PART_BYTES: usize = 2 << 20;
-/// How many such parts are collected for each thread. With more, a thread waits less for the others.
+/// The number of parts collected per thread. More parts reduce the time that threads spend waiting for each other.
 const PARTS_PER_THREAD: usize = 4;
-/// How many fetched bytes are collected for decoding. With one more chunk (8 MiB), the read-ahead (16 MiB) and the sample
-/// cache (16 MiB), a remote scan buffers at most 64 MiB.
+/// The maximum number of fetched bytes collected for decoding. Together with one more chunk (8 MiB), the read-ahead (16
+/// MiB) and the sample cache (16 MiB), a remote scan buffers at most 64 MiB.
 const REMOTE_BYTES: usize = 24 << 20;
-/// How many bytes the size of a scan is estimated from.
+/// The number of bytes sampled to estimate the size of a scan.
 const ESTIMATE_BYTES: u64 = 4 << 20;
 
 impl TopicScan {
-    /// Reads the scan from its beginning, in its own columns.
+    /// Returns a reader that starts at the beginning of the scan and uses the scan's schema.
     pub fn reader(&self) -> ScanReader {
         self.read_as(self.schema(), self.scan_schema.clone())
     }
 
-    /// Reads the scan from its beginning, for a table with all its rows. If its columns were inferred and a value does
-    /// not fit, this ends with [`ScanError::Outgrown`], and [`TopicScan::widened`] returns columns that fit.
+    /// Returns a reader for callers that materialize the whole table. If the schema was inferred and a value does not
+    /// match it, the reader fails with [`ScanError::Outgrown`]. The caller can then retry with [`TopicScan::widened`].
     pub fn reader_of_all(&self) -> ScanReader {
         ScanReader { may_outgrow: self.scan_schema.is_inferred(), ..self.reader() }
     }
 
-    /// Reads the scan in the types of `wanted`, which must have the same column names in the same order.
+    /// Returns a reader that casts rows to the types in `wanted`, which must have the scan's column names in the same
+    /// order.
     ///
     /// # Errors
-    /// [`ScanError::Invalid`] for other names, and for types to which its own cannot be cast.
+    /// [`ScanError::Invalid`] if the names differ, or a column cannot be cast to the requested type.
     pub fn reader_in(&self, wanted: &Schema) -> Result<ScanReader, ScanError> {
         let own = self.schema();
         let names = |schema: &Schema| schema.fields().iter().map(|field| field.name().clone()).collect::<Vec<_>>();
@@ -87,7 +89,8 @@ impl TopicScan {
                 return Err(ScanError::Invalid(format!("column {name:?} is {from}: it cannot be read as {to}")));
             }
         }
-        // The names of inner fields and the nullability stay as they are here; the types are the wanted ones.
+        // Use the requested types, but keep the scan's nullability. Types that differ only in nested field names need
+        // no cast.
         let fields = own.fields().iter().zip(wanted.fields()).map(|(own, wanted)| {
             let same = own.data_type().equals_datatype(wanted.data_type());
             if same { own.as_ref().clone() } else { own.as_ref().clone().with_data_type(wanted.data_type().clone()) }
@@ -134,13 +137,13 @@ impl TopicScan {
         }
     }
 
-    /// Returns the number of its offsets, but no more than its limit.
+    /// Returns the number of offsets in the scan, capped at its limit.
     pub fn offsets(&self) -> u64 {
         let offsets: u64 = self.ranges.iter().map(|range| (range.end - range.start) as u64).sum();
         offsets.min(self.limit.unwrap_or(u64::MAX))
     }
 
-    /// Returns about how many bytes of the log it has, by the size of its first record batches.
+    /// Estimates the number of log bytes that the scan covers, by extrapolating from its first record batches.
     ///
     /// # Errors
     /// The errors of [`ScanReader::next_batch`].
@@ -168,8 +171,8 @@ impl TopicScan {
         Ok(size.saturating_mul(self.offsets()) / offsets.max(1))
     }
 
-    /// Returns the number of rows from the headers of the record batches, without decompressing or decoding them. A scan
-    /// with times also reads the timestamps of the records.
+    /// Counts the rows using only the record batch headers where possible, without decompressing or decoding. A scan
+    /// with a time range also has to read the record timestamps.
     ///
     /// # Errors
     /// The errors of [`ScanReader::next_batch`].
@@ -229,12 +232,12 @@ pub struct ScanProgress {
 }
 
 impl ScanProgress {
-    /// Returns the number of offsets in the scan, but no more than its limit.
+    /// Returns the number of offsets in the scan, capped at its limit.
     pub fn total(&self) -> u64 {
         self.offsets
     }
 
-    /// Returns whether an offset so far had neither a record nor a marker, because compaction has removed it.
+    /// Returns whether the reader has passed any offsets that compaction removed.
     pub fn has_gaps(&self) -> bool {
         self.has_gaps.load(Ordering::Relaxed)
     }
@@ -253,7 +256,7 @@ struct ActivePartitionScan {
     at: Offset,
 }
 
-/// Rows that were built, and how many of them were returned.
+/// A decoded record batch, and the number of its rows that have been returned.
 struct ReadyRows {
     batch: RecordBatch,
     positions: RowPositions,
@@ -262,28 +265,28 @@ struct ReadyRows {
 
 /// Reads a scan, batch by batch.
 pub struct ScanReader {
-    /// The schema in which the rows are built, and the schema in which they are returned.
+    /// The schema in which rows are decoded. They are cast to `schema` before they are returned.
     own: SchemaRef,
     schema: SchemaRef,
     scan_schema: ScanSchema,
     source: SharedScanSource,
     waiting: VecDeque<PartitionOffsetRange>,
-    /// Reads all ranges. It is opened by the first read.
+    /// The cursor over all ranges, opened on the first read.
     cursor: Option<Box<dyn PartitionCursor>>,
     demand: FetchDemand,
     is_sample: bool,
     current: Option<ActivePartitionScan>,
-    /// Whether several threads decode its values.
+    /// Whether values are decoded on multiple threads.
     is_parallel: bool,
-    /// What is left of a chunk that was larger than a part.
+    /// The remainder of a chunk that did not fit in one part.
     rest: Option<PartitionBatchRange>,
-    /// The parts that the threads have decoded, in their order.
+    /// The parts that were decoded in parallel, in scan order.
     decoded: VecDeque<Result<DecodedArrowRows, ScanError>>,
-    /// Rows that were built but not returned yet.
+    /// Decoded rows that have not been returned yet.
     ready: Option<ReadyRows>,
     last_row: Option<(i32, Offset)>,
     gap_policy: GapPolicy,
-    /// The skipped offsets that the caller has yet to take.
+    /// The skipped offset ranges that the caller has not retrieved yet.
     lost: Vec<LostRange>,
     batch_rows: usize,
     left: u64,
@@ -293,7 +296,7 @@ pub struct ScanReader {
     /// The number of selected rows that were not returned yet.
     missing: u64,
     may_outgrow: bool,
-    /// The error to return after the rows before it.
+    /// An error that is deferred until the preceding rows have been returned.
     failed: Option<ScanError>,
     notices: DecodeWarnings,
     has_misfits: bool,
@@ -306,17 +309,17 @@ impl ScanReader {
         ScanReader { is_sample: true, ..self }
     }
 
-    /// Returns the schema of its batches.
+    /// Returns the schema of the record batches.
     pub fn schema(&self) -> SchemaRef {
         self.schema.clone()
     }
 
-    /// Returns its progress, which another thread may read.
+    /// Returns the reader's progress, which can be read from another thread.
     pub fn progress(&self) -> Arc<ScanProgress> {
         self.progress.clone()
     }
 
-    /// Returns the notices about the values so far.
+    /// Returns the decode warnings collected so far.
     pub fn notices(&self) -> &DecodeWarnings {
         &self.notices
     }
@@ -326,7 +329,7 @@ impl ScanReader {
         self.last_row
     }
 
-    /// Returns whether the reader has stopped before the end of its ranges, at its limit or at an error.
+    /// Returns whether the reader stopped because it reached its row limit or an error.
     pub fn has_stopped_early(&self) -> bool {
         self.left == 0
     }
@@ -336,12 +339,12 @@ impl ScanReader {
         std::mem::take(&mut self.lost)
     }
 
-    /// Returns whether a valid JSON value so far is null because it does not fit the inferred type of its column.
+    /// Returns whether any valid JSON value was replaced with null because it did not match its column's inferred type.
     pub fn has_lost_values(&self) -> bool {
         self.has_misfits && self.scan_schema.schemas.is_none() && self.scan_schema.on_error == DecodeErrorPolicy::Null
     }
 
-    /// Returns the next rows; `None` at the end. After an error there are no more.
+    /// Returns the next record batch, or `None` at the end. After an error, all later calls return `None`.
     ///
     /// # Errors
     /// [`ScanError::Gone`] for deleted rows under [`GapPolicy::Fail`], and errors of reading, decompressing and decoding. The rows
@@ -389,7 +392,7 @@ impl ScanReader {
         Ok(Some(RecordBatch::try_new(self.schema.clone(), cast.collect::<Result<_, _>>()?)?))
     }
 
-    /// Collects the rows of one batch; returns `None` if there are none.
+    /// Decodes the next batch of rows. Returns `None` if no rows remain.
     fn build(&mut self) -> Result<Option<ReadyRows>, ScanError> {
         if let Some(error) = self.failed.take() {
             return Err(error);
@@ -406,14 +409,15 @@ impl ScanReader {
             Some(error) if batch.num_rows() == 0 => Err(error),
             failed => {
                 self.failed = failed;
-                // A mapped segment takes no memory of this process, but a response does.
+                // Compact remote batches: views keep whole fetch responses on the heap, whereas mapped segments cost no
+                // heap memory.
                 let batch = if self.source.is_local() { batch } else { compacted(batch)? };
                 Ok(Some(ReadyRows { batch, positions, returned: 0 }))
             }
         }
     }
 
-    /// Converts the next chunks on this thread; returns `None` if they have no rows.
+    /// Decodes the next chunks on the calling thread. Returns `None` if no rows remain.
     fn collect(&mut self) -> Result<Option<DecodedArrowRows>, ScanError> {
         let scan_schema = self.scan_schema.clone();
         let selection = self.selection.clone();
@@ -450,7 +454,7 @@ impl ScanReader {
         }
     }
 
-    /// Collects parts for all threads, and decodes them. An error of the source follows the parts before it.
+    /// Collects parts for all threads and decodes them. A source error is queued after the parts that precede it.
     fn decode_parts(&mut self) {
         let mut parts = Vec::new();
         let mut error = None;
@@ -495,7 +499,7 @@ impl ScanReader {
         Ok(())
     }
 
-    /// Returns the next record batches of the source, and applies the gap policy.
+    /// Returns the next chunk from the source, applying the gap policy.
     fn next_chunk(&mut self) -> Result<Option<PartitionBatchRange>, ScanError> {
         loop {
             let next = self.read_chunk();
@@ -506,7 +510,7 @@ impl ScanReader {
         }
     }
 
-    /// Continues the current partition at `log_start`. Returns `false` if the read must fail instead.
+    /// Resumes the current partition at `log_start`. Returns `false` if the read must fail instead.
     fn skip_gap(&mut self, log_start: Offset) -> bool {
         let Some(open) = self.current.take() else { return false };
         let offsets = open.at..log_start.min(open.range.end);
@@ -518,7 +522,7 @@ impl ScanReader {
 
         self.missing = self.missing.saturating_sub(selected.unwrap_or(0) as u64);
         self.progress.done.fetch_add(offsets.end.abs_diff(offsets.start), Ordering::Relaxed);
-        // A cursor cannot continue a range after an error, so the remaining ranges get a new one.
+        // A cursor cannot resume a range after an error, so the next read opens a new cursor for the remaining ranges.
         self.cursor = None;
         if offsets.end < open.range.end {
             self.waiting.push_front(PartitionOffsetRange { start: offsets.end, ..open.range });

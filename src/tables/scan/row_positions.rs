@@ -5,7 +5,7 @@ use strandline_common::ids::Offset;
 
 /// The positions of the rows of one record batch.
 pub(crate) struct RowPositions {
-    /// Each partition with the exclusive end of its rows.
+    /// The run-length encoded partition column, as pairs of partition and exclusive end row.
     pub(crate) partition_runs: Vec<(i32, usize)>,
     pub(crate) offsets: ScalarBuffer<Offset>,
 }

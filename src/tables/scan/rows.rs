@@ -39,7 +39,7 @@ const INFERRED_TYPE_HINT: &str = "its type was inferred from other records, so p
 pub(super) struct ArrowRowsBuilder<'a> {
     scan_schema: &'a ScanSchema,
     schema: SchemaRef,
-    /// The run-length encoded partition column: each partition with the exclusive end of its rows.
+    /// The run-length encoded partition column, as pairs of partition and exclusive end row.
     partition_runs: Vec<(Arc<TopicPartition>, usize)>,
     offsets: Vec<Offset>,
     timestamps: Vec<i64>,
@@ -73,7 +73,7 @@ pub(super) struct ArrowRowsBuilder<'a> {
     selected: Option<&'a [Offset]>,
 }
 
-/// The collected rows.
+/// A decoded record batch, with its errors, warnings and row positions.
 pub(super) struct DecodedArrowRows {
     /// The rows, truncated at the first decoding failure under [`DecodeErrorPolicy::Raise`].
     pub(super) batch: RecordBatch,
@@ -322,7 +322,7 @@ impl<'a> ArrowRowsBuilder<'a> {
         Ok(())
     }
 
-    /// Adds a record whose key and value are at these positions of block number `block`.
+    /// Adds a record whose key and value are at the given byte positions in the block with index `block`.
     #[inline]
     fn push(&mut self, record: &RecordView<'_>, block: u32, [key_position, value_position]: [u32; 2]) {
         self.offsets.push(record.offset);

@@ -17,7 +17,7 @@ use crate::scan::TopicScan;
 use crate::schema::{ScanColumn, ScanSchema};
 use crate::source::PartitionOffsetRange;
 
-/// The largest sample that is kept, in bytes.
+/// The maximum size of a cached sample, in bytes.
 const MAX_SAMPLE_BYTES: usize = 8 << 20;
 
 /// The keys, values and headers of the scan that `spec` describes.
@@ -34,7 +34,7 @@ impl TopicScan {
             return self.clone();
         }
         let filled: Vec<_> = self.ranges.iter().copied().filter(|range| range.start < range.end).collect();
-        // A partition may end in transaction markers, so its share has a minimum.
+        // Sample at least 30 offsets per partition, because a partition may end in transaction markers.
         let share = (rows / filled.len().max(1) as u64).max(30);
 
         let mut ranges = Vec::new();
@@ -53,18 +53,18 @@ impl TopicScan {
         TopicScan { ranges, limit: None, ..self.clone() }
     }
 
-    /// Returns a scan of about `rows` records, or of all if it is `None`.
+    /// Returns a scan of about `rows` records, or of all records if `rows` is `None`.
     pub(super) fn sample_or_all(&self, rows: Option<usize>) -> TopicScan {
         rows.map_or_else(|| self.clone(), |rows| self.sample(rows as u64))
     }
 
-    /// Returns a scan for each range. A scan with a limit stays whole.
+    /// Returns a separate scan for each range. A scan with a limit is not split.
     pub(super) fn each_range(&self) -> impl Iterator<Item = TopicScan> {
         let size = if self.limit.is_some() { usize::MAX } else { 1 };
         self.ranges.chunks(size).map(|ranges| TopicScan { ranges: ranges.to_vec(), ..self.clone() })
     }
 
-    /// Passes each non-null key or value to `look`, with the header that identifies its schema.
+    /// Passes each non-null key or value to `visitor`, along with its schema ID header, if any.
     pub(crate) fn look(&self, form: ColumnForm, look: SampleVisitor<'_>) -> Result<(), ScanError> {
         let scan = self.with_shape(ScanSchema::of(&[ScanColumn::Key, ScanColumn::Value, ScanColumn::Headers]))?;
         let spec = scan.parts();

@@ -1,8 +1,8 @@
-//! A scan: fixed offsets of a topic's partitions, which can be read as record batches repeatedly.
+//! A scan: a fixed set of offset ranges in a topic, which can be read repeatedly as record batches.
 //!
-//! A [`TopicScan`] is a value with a source, offsets and columns. Its end is fixed when it is created, so each
-//! [`ScanReader`](super::ScanReader) returns the same rows, or reports those that are gone. The partitions follow one another, each in
-//! the order of its offsets.
+//! A [`TopicScan`] consists of a source, offset ranges and columns. Its end offsets are fixed at creation, so every
+//! [`ScanReader`](super::ScanReader) returns the same rows, or reports that some were deleted. Partitions are read one
+//! after another, each in offset order.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,9 +19,9 @@ use super::selection::SelectedOffsetsByPartition;
 use super::source::{PartitionOffsetRange, SharedScanSource};
 use super::time_range::{TimeRange, find_late_records};
 
-/// The default of the largest number of rows in a record batch.
+/// The default maximum number of rows per record batch.
 pub const BATCH_ROWS: usize = 1 << 16;
-/// The default of about how many records the fields of JSON values are inferred from.
+/// The default sample size for schema inference, in records.
 pub const INFERRED_FROM: usize = 1_000;
 
 /// The start or end of a scan in each partition.
@@ -31,11 +31,12 @@ pub enum ScanBound {
     Earliest,
     /// After the last record.
     Latest,
-    /// This offset.
+    /// The same offset in every partition.
     Offset(Offset),
-    /// An offset for each partition; a partition without an entry starts at its first record, or ends after its last.
+    /// An offset for each partition. A partition without an entry starts at its first record, or ends after its last
+    /// record.
     Offsets(BTreeMap<i32, Offset>),
-    /// This time: the scan has no older record if this is its start, and only older ones if this is its end.
+    /// A timestamp, which is inclusive as a start bound and exclusive as an end bound.
     Time(Timestamp),
 }
 
@@ -44,7 +45,8 @@ impl ScanBound {
         if let ScanBound::Time(timestamp) = self { Some(*timestamp) } else { None }
     }
 
-    /// Parses a duration back from `now`: "500ms", "90s", "15m", "12h", "7d". Returns `None` for any other text.
+    /// Parses a duration such as "500ms", "90s", "15m", "12h" or "7d", and returns the time that long before `now`.
+    /// Returns `None` if `text` is not a duration.
     pub fn ago(text: &str, now: Timestamp) -> Option<ScanBound> {
         let millis = units::millis(text)?;
         Some(ScanBound::Time(now.saturating_sub(millis.round() as i64)))
@@ -54,19 +56,19 @@ impl ScanBound {
 /// The options of a scan.
 #[derive(Debug, Clone)]
 pub struct ScanOptions {
-    /// The start.
+    /// The start position (inclusive).
     pub start: ScanBound,
-    /// The end: the record at this position is not included.
+    /// The end position (exclusive).
     pub end: ScanBound,
-    /// The partitions; `None` for all.
+    /// The partitions to read, or `None` for all partitions.
     pub partitions: Option<Vec<i32>>,
     /// The columns.
     pub scan_schema: ScanSchema,
-    /// The largest number of rows in one record batch.
+    /// The maximum number of rows per record batch.
     pub batch_rows: usize,
-    /// The largest number of rows in total.
+    /// The maximum number of rows in total.
     pub limit: Option<u64>,
-    /// Whether records of open and aborted transactions are left out.
+    /// Whether records in open and aborted transactions are excluded.
     pub read_committed: bool,
 }
 
@@ -85,7 +87,7 @@ impl Default for ScanOptions {
     }
 }
 
-/// Fixed offsets and columns of a topic; see the module.
+/// A bounded snapshot of a topic, with fixed offset ranges and columns.
 #[derive(Debug, Clone)]
 pub struct TopicScan {
     pub(super) source: SharedScanSource,
@@ -95,9 +97,9 @@ pub struct TopicScan {
     pub(super) limit: Option<u64>,
     pub(super) read_committed: bool,
     pub(super) times: TimeRange,
-    /// The only offsets that have rows, if not all do.
+    /// If set, only these offsets are read.
     pub(super) selection: Option<SelectedOffsetsByPartition>,
-    /// Whether records in its times may follow its last offsets.
+    /// Whether records within the time range may exist past the end offsets.
     pub(super) may_lack_rows: bool,
     pub(super) gap_policy: GapPolicy,
     /// See [`TopicScan::initial_logs`].
@@ -105,16 +107,17 @@ pub struct TopicScan {
 }
 
 impl TopicScan {
-    /// Creates a scan and fixes its offsets.
+    /// Creates a scan and resolves its offset ranges.
     ///
     /// # Errors
-    /// [`ScanError::Invalid`] for a missing partition and conflicting columns; the errors of the source.
+    /// [`ScanError::Invalid`] if a partition does not exist or the columns conflict. Also fails if reading from the
+    /// source fails.
     pub fn new(source: SharedScanSource, options: ScanOptions) -> Result<TopicScan, ScanError> {
         TopicScan::searching(source, options, false)
     }
 
-    /// Like [`TopicScan::new`]. With `to_end`, a scan that ends at a time searches even a remote topic to its end for older
-    /// records; otherwise see [`TopicScan::may_lack_rows`].
+    /// Like [`TopicScan::new`]. If `to_end` is set and the scan has an end time, even a remote topic is searched to its
+    /// end for out-of-order records. Otherwise that search is bounded: see [`TopicScan::may_lack_rows`].
     ///
     /// # Errors
     /// The errors of [`TopicScan::new`].
@@ -168,7 +171,7 @@ impl TopicScan {
         })
     }
 
-    /// Returns whether records before its end time may be missing, because a remote topic was not searched to its end.
+    /// Returns whether records before the end time may be missing, because a remote topic was not searched to its end.
     pub fn may_lack_rows(&self) -> bool {
         self.may_lack_rows
     }
@@ -188,12 +191,12 @@ impl TopicScan {
         &self.scan_schema
     }
 
-    /// Returns the Arrow schema of its batches.
+    /// Returns the Arrow schema of the scan's record batches.
     pub fn schema(&self) -> SchemaRef {
         self.scan_schema.schema()
     }
 
-    /// Returns the same rows in another shape.
+    /// Returns a scan of the same rows with different columns.
     ///
     /// # Errors
     /// [`ScanError::Invalid`] for conflicting columns.
@@ -202,10 +205,10 @@ impl TopicScan {
         Ok(TopicScan { scan_schema, ..self.clone() })
     }
 
-    /// Returns the same records with the columns, the size of batches and the limit of these options.
+    /// Returns a scan of the same records that uses the columns, batch size and limit from the given options.
     ///
     /// # Errors
-    /// The errors of [`TopicScan::of_parts`].
+    /// The errors of [`TopicScan::from_parts`].
     pub fn read_with(
         &self,
         ScanOptions { scan_schema, batch_rows, limit, .. }: ScanOptions,
@@ -214,17 +217,17 @@ impl TopicScan {
         Ok(TopicScan::of_parts(self.source.clone(), parts)?.with_gap_policy(self.gap_policy))
     }
 
-    /// Returns the source of its records.
+    /// Returns the scan's source.
     pub fn source(&self) -> &SharedScanSource {
         &self.source
     }
 
-    /// Returns the same scan with at most this many rows.
+    /// Returns a copy of the scan that is limited to at most `limit` rows.
     pub fn with_limit(&self, limit: u64) -> TopicScan {
         TopicScan { limit: Some(self.limit.map_or(limit, |known| known.min(limit))), ..self.clone() }
     }
 
-    /// Returns the same scan with only these offsets; partitions without a range are left out.
+    /// Returns a copy of the scan restricted to `ranges`. Partitions that are not in `ranges` are dropped.
     pub fn within(&self, ranges: &[PartitionOffsetRange]) -> TopicScan {
         let narrowed = self.ranges.iter().filter_map(|own| {
             let wanted = ranges.iter().find(|range| range.partition == own.partition)?;
@@ -245,10 +248,10 @@ impl TopicScan {
         Ok(offsets.saturating_sub(rows))
     }
 
-    /// Returns the same scan without the records that are older than `timestamp`.
+    /// Returns a copy of the scan that excludes records older than `timestamp`.
     ///
     /// # Errors
-    /// The errors of the source.
+    /// Fails if the source's timestamp lookup fails.
     pub fn since(&self, timestamp: Timestamp) -> Result<TopicScan, ScanError> {
         let partitions: Vec<i32> = self.ranges.iter().map(|range| range.partition).collect();
         let found = self.source.offsets_for_time(&partitions, timestamp)?;
@@ -260,9 +263,9 @@ impl TopicScan {
         Ok(TopicScan { ranges: later.collect(), times, ..self.clone() })
     }
 
-    /// Returns a scan that has all rows before `timestamp`, and decodes as few others as it can.
+    /// Returns a scan that includes all rows before `timestamp`, and skips later rows where possible.
     pub fn mostly_before(&self, timestamp: Timestamp) -> TopicScan {
-        // A reader counts the rows of a selection, and would miss the later ones.
+        // A reader expects every selected row, and would report the filtered rows as missing.
         if self.selection.is_some() {
             return self.clone();
         }

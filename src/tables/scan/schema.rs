@@ -5,12 +5,12 @@
 //! | `partition` | int32 | never |
 //! | `offset` | int64 | never |
 //! | `timestamp` | timestamp[ms, UTC] | if the record has none |
-//! | `key`, `value` | bytes, unless a [`PrimitiveSerdeFormat`] gives another type | if the record's is null |
+//! | `key`, `value` | bytes, unless a [`PrimitiveSerdeFormat`] specifies another type | if the key or value is null |
 //! | `headers` | list<struct<key: utf8, value: binary>> | never: an empty list |
-//! | the fields of a value with JSON or a schema, in its place | the type in the schema | if the value lacks the field |
+//! | the fields of a JSON or schema-encoded value, in place of `value` | the type in the schema | if the field is missing |
 //! | `error`, optional | struct<column: utf8, bytes: binary, reason: utf8> | if everything could be decoded |
 //!
-//! A header's key that is not UTF-8 has replacement characters, as in Kafka's own clients.
+//! Invalid UTF-8 in a header key is decoded with replacement characters, as in Kafka's own clients.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -25,37 +25,38 @@ use strandline_columns::settled;
 use strandline_columns::types::laid_out;
 pub use strandline_columns::{Binary, DateFields, SchemaOrigin};
 
-/// Why a value may lack a column of the table that was sent. `python/strandline/_sql/hints.py` has the same sentence.
+/// A hint that explains why a sent column may be missing from the value. Duplicated in
+/// `python/strandline/_sql/hints.py`.
 pub const MOVED_COLUMNS: &str = "If the column was passed to send_table() as key= or timestamp=, read the key or \
                                  timestamp column: send_table() omits it from the value unless keep=True";
 
-/// The content of a column of a scan.
+/// The part of a record that a scan column contains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ScanColumn {
     /// The partition of the record.
     Partition,
-    /// Its offset in the partition.
+    /// The record's offset in the partition.
     Offset,
-    /// Its timestamp.
+    /// The record's timestamp.
     Timestamp,
-    /// Its key.
+    /// The record's key.
     Key,
-    /// Its value.
+    /// The record's value.
     Value,
-    /// Its headers.
+    /// The record's headers.
     Headers,
-    /// A field of its JSON value: by its index in [`ScanSchema::json`].
+    /// A top-level field of the value, identified by its index in [`ScanSchema::json`].
     Field(usize),
-    /// A field within an object of its value: by its index in [`ScanSchema::paths`].
+    /// A nested field of the value, identified by its index in [`ScanSchema::paths`].
     Path(usize),
-    /// Whether its value is null. The fields of such a value are the same as those of an empty object.
+    /// Whether the value is null. The field columns alone cannot distinguish a null value from an empty object.
     Tombstone,
-    /// The part of it that could not be decoded, and the reason: see [`DecodeErrorPolicy::Column`].
+    /// The key or value that could not be decoded, and the reason. See [`DecodeErrorPolicy::Column`].
     Error,
 }
 
 impl ScanColumn {
-    /// The columns that every record has, in the order of a scan.
+    /// The columns that every record has, in their default order.
     pub const ALL: [ScanColumn; 6] = [
         ScanColumn::Partition,
         ScanColumn::Offset,
@@ -65,7 +66,7 @@ impl ScanColumn {
         ScanColumn::Headers,
     ];
 
-    /// Returns its default name.
+    /// Returns the column's default name.
     pub fn name(self) -> &'static str {
         match self {
             ScanColumn::Partition => "partition",
@@ -90,15 +91,15 @@ pub enum PrimitiveSerdeFormat {
     Binary,
     /// Text in UTF-8 (StringSerializer).
     Utf8,
-    /// A signed number of two bytes (ShortSerializer).
+    /// A 16-bit signed integer (ShortSerializer).
     Int16,
-    /// A signed number of four bytes (IntegerSerializer).
+    /// A 32-bit signed integer (IntegerSerializer).
     Int32,
-    /// A signed number of eight bytes (LongSerializer).
+    /// A 64-bit signed integer (LongSerializer).
     Int64,
-    /// A floating point number of four bytes (FloatSerializer).
+    /// A 32-bit floating-point number (FloatSerializer).
     Float32,
-    /// A floating point number of eight bytes (DoubleSerializer).
+    /// A 64-bit floating-point number (DoubleSerializer).
     Float64,
 }
 
@@ -113,7 +114,7 @@ impl PrimitiveSerdeFormat {
         PrimitiveSerdeFormat::Float64,
     ];
 
-    /// Returns the name by which users choose it.
+    /// Returns the user-facing name of the format.
     pub fn name(self) -> &'static str {
         match self {
             PrimitiveSerdeFormat::Binary => "binary",
@@ -126,7 +127,7 @@ impl PrimitiveSerdeFormat {
         }
     }
 
-    /// Returns the decoding with this name; `what` is part of the error message.
+    /// Parses a format name. `what` names the option in the error message.
     ///
     /// # Errors
     /// [`ScanError::Invalid`], with the valid names.
@@ -139,7 +140,7 @@ impl PrimitiveSerdeFormat {
         })
     }
 
-    /// Returns the number of bytes of a value; `None` if it varies.
+    /// Returns the width of a value in bytes, or `None` for variable-width formats.
     pub(super) fn width(self) -> Option<usize> {
         self.data_type(Binary::View).primitive_width()
     }
@@ -160,20 +161,21 @@ impl PrimitiveSerdeFormat {
 /// What to do with a record that cannot be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum DecodeErrorPolicy {
-    /// The scan ends with [`ScanError::Decode`].
+    /// The scan fails with [`ScanError::Decode`].
     #[default]
     Raise,
-    /// The cell is null; for a JSON value that is not an object, all its cells.
+    /// The cell becomes null. If a JSON value is not an object, all of its fields become null.
     Null,
-    /// Like [`DecodeErrorPolicy::Null`], with an additional column that has the name (key or value), the bytes and the reason:
-    /// `error`, a struct<column: utf8, bytes: binary, reason: utf8> that is null if there is no error.
+    /// Like [`DecodeErrorPolicy::Null`], but adds an `error` column of type `struct<column: utf8, bytes: binary,
+    /// reason: utf8>`. It holds the name of the failed column (`key` or `value`), the raw bytes and the reason, and is
+    /// null for rows without an error.
     Column,
 }
 
 impl DecodeErrorPolicy {
     const ALL: [DecodeErrorPolicy; 3] = [DecodeErrorPolicy::Raise, DecodeErrorPolicy::Null, DecodeErrorPolicy::Column];
 
-    /// Its name.
+    /// Returns the user-facing name of the policy.
     pub fn name(self) -> &'static str {
         match self {
             DecodeErrorPolicy::Raise => "raise",
@@ -197,25 +199,25 @@ impl DecodeErrorPolicy {
 /// The columns of a scan: their content, names and types.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScanSchema {
-    /// The columns in order, each with its name.
+    /// The name and content of each column, in order.
     pub columns: Vec<(String, ScanColumn)>,
     /// The format of the key.
     pub key: PrimitiveSerdeFormat,
     /// The format of the value, unless it is JSON.
     pub value: PrimitiveSerdeFormat,
-    /// The fields of a JSON value; `None` for other values.
+    /// The fields of JSON or schema-encoded values, or `None` if values are not decoded into fields.
     pub json: Option<SchemaRef>,
-    /// The paths of the columns that are fields within objects.
+    /// The paths of the columns that select nested fields.
     pub paths: Vec<FieldPath>,
-    /// The schemas of the value, if it has any: the fields are then theirs, and not those of JSON.
+    /// The value schemas, if values are schema-encoded. The fields in `json` then come from these schemas.
     pub schemas: Option<Arc<ValueSchemas>>,
-    /// The schemas of the key, if it has any, and the type of its column.
+    /// The key schemas and the type of the key column, if keys are schema-encoded.
     pub key_schemas: Option<(Arc<ValueSchemas>, DataType)>,
     /// The fields of the key, if it is a JSON object.
     pub key_json: Option<Fields>,
-    /// The origin of the value's fields.
+    /// Whether the value's fields were declared or inferred.
     pub inferred: SchemaOrigin,
-    /// The JSON fields that are inferred as a date or a timestamp if all their strings are in ISO 8601.
+    /// The JSON fields to infer as dates or timestamps, provided that all their values are ISO 8601 strings.
     pub date_fields: DateFields,
     /// The memory layout of bytes and text.
     pub binary: Binary,
@@ -224,7 +226,7 @@ pub struct ScanSchema {
 }
 
 impl Default for ScanSchema {
-    /// Returns all columns, as bytes, without a copy.
+    /// Returns a schema with all record columns, where keys and values are zero-copy bytes.
     fn default() -> ScanSchema {
         ScanSchema {
             columns: ScanColumn::ALL.iter().map(|column| (column.name().to_owned(), *column)).collect(),
@@ -244,7 +246,7 @@ impl Default for ScanSchema {
 }
 
 impl ScanSchema {
-    /// Returns only these columns of the records, as bytes, without a copy.
+    /// Returns a schema with only the given record columns, where keys and values are zero-copy bytes.
     pub fn of(columns: &[ScanColumn]) -> ScanSchema {
         ScanSchema {
             columns: columns.iter().map(|column| (column.name().to_owned(), *column)).collect(),
@@ -252,14 +254,14 @@ impl ScanSchema {
         }
     }
 
-    /// Selects columns. Each of `wanted` is a new name and a content: a column of the record, `value` for all fields of
-    /// a JSON value, one of its fields, a [path](FieldPath), or `value.field` if a column of the record has the field's name. The default is
-    /// all columns. A column of tombstones stays.
+    /// Selects columns, or all columns if `wanted` is `None`. Each entry in `wanted` pairs an output name with a
+    /// source: a record column, `value` for all fields of a JSON value, a single field, a [path](FieldPath), or
+    /// `value.field` for a field whose name collides with a record column. An existing tombstone column is kept.
     ///
-    /// If `value` means all fields, each has its own name; if another column has that name, such as `timestamp`, the
-    /// field is called `value.timestamp`.
+    /// When `value` expands to all fields, each field keeps its own name. A field whose name is already taken, such as
+    /// `timestamp`, becomes `value.timestamp`.
     ///
-    /// If no record has shown the fields yet, a name that no column has is a field without values.
+    /// If inference has not found any fields yet, an unknown name is treated as an all-null field.
     ///
     /// # Errors
     /// [`ScanError::Invalid`] for a missing column, with the names of all columns, and for conflicting names.
@@ -339,14 +341,14 @@ impl ScanSchema {
         self.inferred != SchemaOrigin::No || self.key_schemas.is_some() || self.key_json.is_some()
     }
 
-    /// Returns the same shape with only these of its columns: fields that occur later are left out.
+    /// Returns a schema with only `columns`. Fields that are discovered later are not added.
     pub fn only(self, columns: Vec<(String, ScanColumn)>) -> ScanSchema {
         let inferred = if self.inferred == SchemaOrigin::Fields { SchemaOrigin::Types } else { self.inferred };
         ScanSchema { columns, inferred, ..self }
     }
 
-    /// Returns the same shape with fields of these types; if all fields are wanted, new ones become columns after the
-    /// other fields of the value.
+    /// Returns a copy of the schema with the field types in `json`. If all fields were requested, new fields are added
+    /// as columns after the existing fields.
     pub(super) fn widened(&self, json: Schema) -> ScanSchema {
         let known = self.json.as_ref().map_or(0, |json| json.fields().len());
         let mut columns = self.columns.clone();
@@ -359,7 +361,7 @@ impl ScanSchema {
         ScanSchema { json: Some(Arc::new(json)), columns, ..self.clone() }
     }
 
-    /// Checks that no two columns have the same name or the same content, and that JSON can be decoded to its fields.
+    /// Checks that no two columns have the same name or content, and that the JSON decoder supports the field types.
     ///
     /// # Errors
     /// [`ScanError::Invalid`].
@@ -423,7 +425,7 @@ impl ScanSchema {
 }
 
 impl ScanSchema {
-    /// Returns the type of the column of keys.
+    /// Returns the type of the key column.
     pub(super) fn key_type(&self) -> DataType {
         match &self.key_schemas {
             Some((_, kind)) => laid_out(kind, self.binary),
@@ -436,7 +438,7 @@ impl ScanSchema {
         path.data_type(&self.json_field(path.field))
     }
 
-    /// Returns the index of the value's field that a column shows, whole or in part.
+    /// Returns the index of the top-level value field that `column` reads from, if any.
     pub fn field_of(&self, column: ScanColumn) -> Option<usize> {
         match column {
             ScanColumn::Field(index) => Some(index),
@@ -450,7 +452,7 @@ impl ScanSchema {
         field.map_or(DataType::Null, |field| self.shown_type(field, false))
     }
 
-    /// Returns whether the parts of a field that have had no value are shown as text.
+    /// Returns whether the null-typed parts of `field`, for which inference saw no values, are exposed as text.
     pub(super) fn settles(&self, field: &Field) -> bool {
         if self.schemas.is_some() { settles(field) } else { self.inferred != SchemaOrigin::No }
     }
@@ -460,8 +462,8 @@ impl ScanSchema {
         if self.schemas.is_some() { laid_out(&kind, self.binary) } else { kind }
     }
 
-    /// Returns the fields of the value that the columns need: each once, with their schema. All are nullable, because a
-    /// value may lack them. Types are as in [`ScanSchema::schema`], or with `raw` as they were inferred.
+    /// Returns the indexes and the schema of the distinct value fields that the columns need. All fields are nullable,
+    /// because a value may omit them. Types are as in [`ScanSchema::schema`], or exactly as inferred if `raw` is set.
     pub(super) fn json_wanted(&self, raw: bool) -> Option<(Vec<usize>, SchemaRef)> {
         let json = self.json.as_ref()?;
         let mut seen = HashSet::new();
@@ -476,7 +478,7 @@ impl ScanSchema {
     }
 }
 
-/// Inserts these fields at `at`, each with its name, or with the prefix `value.` if another column has that name.
+/// Inserts columns for `fields` at index `at`. A field whose name is already taken gets the prefix `value.`.
 fn insert_fields(columns: &mut Vec<(String, ScanColumn)>, at: usize, names: &[String], fields: &[usize]) {
     let mut taken: HashSet<String> = columns.iter().map(|(name, _)| name.clone()).collect();
     let named = fields.iter().map(|index| {

@@ -1,4 +1,5 @@
-//! Requests the schemas of many records concurrently. A decoder would request each one when it reaches its first record.
+//! Fetches the schemas of many records concurrently. Otherwise the decoder would fetch them one at a time, as it
+//! encounters them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,7 +10,8 @@ use strandline_record::batches;
 
 use crate::parallel::PartitionBatchRange;
 
-/// Requests the schemas of these records. This takes an extra pass, so it runs only while the scan keeps finding new schemas.
+/// Fetches the schemas used by the records in `slices`. This costs an extra pass, so it runs only while the scan keeps
+/// finding new schemas.
 pub(crate) fn prefetch_schemas<'a>(schemas: &Arc<ValueSchemas>, slices: impl Iterator<Item = &'a PartitionBatchRange>) {
     if schemas.take_download_count() < 2 {
         return;
@@ -23,6 +25,6 @@ pub(crate) fn prefetch_schemas<'a>(schemas: &Arc<ValueSchemas>, slices: impl Ite
             keys.extend(schemas.keys_of(records));
         }
     }
-    // The decoder reports damaged batches and registry errors, after the rows that precede them.
+    // Ignore errors: the decoder reports corrupt batches and registry errors after the rows that precede them.
     drop(schemas.prefetch(keys));
 }

@@ -1,4 +1,4 @@
-//! A scan of chosen offsets, such as those of the last record of each key. Only their records are decoded.
+//! Restricts a scan to selected offsets, such as the latest record of each key. Only the selected records are decoded.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,12 +10,13 @@ use super::scan::TopicScan;
 use super::source::PartitionOffsetRange;
 use super::time_range::TimeRange;
 
-/// Offsets by partition, in ascending order. Each has had a row, so a reader that finds none reports an error.
+/// Selected offsets by partition, in ascending order. Each offset held a row when it was selected, so a missing row is
+/// an error.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SelectedOffsetsByPartition(Arc<BTreeMap<i32, Vec<Offset>>>);
 
 impl SelectedOffsetsByPartition {
-    /// Creates it from offsets in any order.
+    /// Creates a selection, sorting and deduplicating the offsets.
     pub fn new(mut offsets: BTreeMap<i32, Vec<Offset>>) -> SelectedOffsetsByPartition {
         for offsets in offsets.values_mut() {
             offsets.sort_unstable();
@@ -24,7 +25,7 @@ impl SelectedOffsetsByPartition {
         SelectedOffsetsByPartition(Arc::new(offsets))
     }
 
-    /// Returns its offsets in this range of a partition.
+    /// Returns the selected offsets of `partition` that fall within `range`.
     pub fn within(&self, partition: i32, range: &Range<Offset>) -> &[Offset] {
         let all = self.0.get(&partition).map_or(&[][..], Vec::as_slice);
         let rest = &all[all.partition_point(|offset| *offset < range.start)..];
@@ -33,14 +34,16 @@ impl SelectedOffsetsByPartition {
 }
 
 impl TopicScan {
-    /// Returns the same scan with only these of its rows, which were selected among those `before` a time, if there is one.
+    /// Returns a copy of the scan that reads only the offsets in `selection`. `before` is the time cutoff that was used
+    /// to make the selection, if any.
     pub fn with_selection(&self, selection: SelectedOffsetsByPartition, before: Option<Timestamp>) -> TopicScan {
-        // The selected records are in its times. The end stays, because it says that later records are left out.
+        // The selected records are already within the time range. The end is kept to record that later records were
+        // excluded.
         let times = TimeRange { start: None, end: before.or(self.times.end) };
         TopicScan { selection: Some(selection), times, ..self.clone() }
     }
 
-    /// Returns its number of rows without its limit, if a selection decides it.
+    /// Returns the scan's row count, ignoring its limit, if the selection alone determines that count.
     pub(super) fn selected_rows(&self) -> Option<u64> {
         let selection = self.selection.as_ref().filter(|_| self.times.start.is_none())?;
         Some(
@@ -51,7 +54,8 @@ impl TopicScan {
         )
     }
 
-    /// Returns the offsets of about `rows` rows at the beginning, the end and between of a range, if it has a selection.
+    /// Returns ranges that cover about `rows` selected rows from the start, middle and end of `range`. Returns `None`
+    /// if the scan has no selection.
     pub(super) fn selected_samples(
         &self,
         range: PartitionOffsetRange,

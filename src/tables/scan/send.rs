@@ -1,8 +1,9 @@
-//! Sends the rows of a stream of `RecordBatch`es to a topic, as records of a producer.
+//! Produces the rows of a stream of `RecordBatch`es to a topic.
 //!
-//! It works in steps on the caller's own thread, because the stream may run any code, even in another language. A step
-//! sends rows until its time is up, and the next step continues there. Memory use is limited to the producer's
-//! `buffer.memory` and one `RecordBatch`: results are collected while the next rows are sent.
+//! Sending runs in time slices on the caller's thread, because the stream may execute arbitrary code, even in another
+//! language. Each call sends rows until its deadline, and the next call resumes from there. Delivery results are
+//! collected while later rows are sent, so memory usage is limited to the producer's `buffer.memory` plus one
+//! `RecordBatch`.
 
 use std::fmt;
 use std::time::Duration;
@@ -20,7 +21,7 @@ use super::encode::RowEncoder;
 use super::pace::ReplayRate;
 use super::plan::{ArrowProducePlan, KeyOrValueEncodingPlan};
 
-/// The number of rows that are prepared at once, because a `RecordBatch` may have any number of them.
+/// The number of rows to prepare at a time, because a `RecordBatch` can be arbitrarily large.
 const SLICE_ROWS: usize = 8192;
 /// The number of rows between two checks of the clock.
 const ROWS_PER_CLOCK_CHECK: usize = 64;
@@ -28,14 +29,14 @@ const ROWS_PER_CLOCK_CHECK: usize = 64;
 /// A trait object, so that the loop over the rows is compiled in this optimized crate instead of the caller's.
 type Batches<'a> = dyn Iterator<Item = Result<RecordBatch, ArrowError>> + 'a;
 
-/// Sends a table; see the module.
+/// Sends the rows of a table to a topic, one time slice per call.
 pub struct ArrowTableProducer<'a> {
     plan: ArrowProducePlan,
     bulk: BulkProducer<'a>,
     clock: SharedClock,
     /// The rest of the current `RecordBatch`.
     batch: Option<RecordBatch>,
-    /// A slice of it, and the index of the next row.
+    /// The slice of the batch that is being sent, and the index of its next row.
     slice: Option<(RowEncoder, usize)>,
     /// The number of rows before the slice.
     sent: u64,
@@ -48,7 +49,7 @@ impl<'a> ArrowTableProducer<'a> {
     /// Creates a sender for the topic of `bulk`. Sends nothing yet.
     ///
     /// # Errors
-    /// [`ArrowProduceError::Invalid`] for a partition that the topic lacks.
+    /// [`ArrowProduceError::Invalid`] if the plan's fixed partition does not exist.
     pub fn new(plan: ArrowProducePlan, bulk: BulkProducer<'a>) -> Result<ArrowTableProducer<'a>, ArrowProduceError> {
         if let Some(partition) = plan.fixed_partition() {
             let topic = bulk.topic();
@@ -75,16 +76,16 @@ impl<'a> ArrowTableProducer<'a> {
         })
     }
 
-    /// Returns the same sender, which holds back each row until its timestamp is due at this pace.
+    /// Delays each row until its timestamp is due at the given replay rate. `None` disables pacing.
     pub fn at_pace(self, pace: Option<ReplayRate>) -> ArrowTableProducer<'a> {
         ArrowTableProducer { pace, ..self }
     }
 
-    /// Sends rows for about this time. Returns whether all rows are done: each was written, or is known to have failed.
-    /// Every call must pass the same `batches`, which have the plan's schema.
+    /// Sends rows for approximately `within`. Returns `true` once every row has been delivered or has failed. Every
+    /// call must pass the same `batches`, which must match the plan's schema.
     ///
     /// # Errors
-    /// An error that ends the sending; the rows that were accepted by then are still sent.
+    /// Fails on an error that aborts the whole table. Rows that the producer has already accepted are still sent.
     pub fn advance(&mut self, batches: &mut Batches<'_>, within: Duration) -> Result<bool, ArrowProduceError> {
         let deadline = self.clock.monotonic() + within;
         while !self.ended {
@@ -94,7 +95,8 @@ impl<'a> ArrowTableProducer<'a> {
             }
             let oldest = self.oldest;
             self.send(deadline)?;
-            // The caller checks an older timestamp against retention before the stream can block.
+            // Return if the oldest timestamp changed, so that the caller can check it against retention before the
+            // stream blocks.
             if self.slice.is_some() || self.oldest != oldest || self.clock.monotonic() >= deadline {
                 return Ok(false);
             }
@@ -107,12 +109,12 @@ impl<'a> ArrowTableProducer<'a> {
         self.bulk.counts()
     }
 
-    /// Returns the oldest timestamp in the table's column of timestamps, among the rows so far.
+    /// Returns the oldest value seen so far in the timestamp column.
     pub fn oldest(&self) -> Option<Timestamp> {
         self.oldest
     }
 
-    /// Returns the warnings about rows so far that were written otherwise than they may be meant.
+    /// Returns warnings about rows that may not have been encoded as the user intended.
     pub fn warnings(&self) -> Vec<String> {
         let mut cell_warnings: Vec<String> = match &self.plan.value {
             KeyOrValueEncodingPlan::Object(object) => object.warning.get().into_iter().cloned().collect(),
@@ -145,8 +147,8 @@ impl<'a> ArrowTableProducer<'a> {
         cell_warnings.into_iter().chain(name_warning).chain(timestamp_warning).collect()
     }
 
-    /// Returns the results of the rows, which are numbered from 0: complete after [`ArrowTableProducer::advance`] has returned
-    /// `true`.
+    /// Returns the delivery results, with rows numbered from 0. The report is complete once
+    /// [`ArrowTableProducer::advance`] has returned `true`.
     pub fn into_report(self) -> BulkSendReport {
         self.bulk.into_report()
     }
@@ -154,7 +156,7 @@ impl<'a> ArrowTableProducer<'a> {
     /// Prepares the next slice; returns `false` if there is none.
     fn prepare(&mut self, batches: &mut Batches<'_>) -> Result<bool, ArrowProduceError> {
         let data_error = |row| move |source| ArrowProduceError::Data { row, source };
-        // Most of the earlier rows are done by now.
+        // Collect delivery results, since most earlier rows have completed by this point.
         self.bulk.harvest();
         loop {
             let batch = match self.batch.take() {
@@ -176,7 +178,7 @@ impl<'a> ArrowTableProducer<'a> {
         }
     }
 
-    /// Sends rows of the slice, and removes it after its last row.
+    /// Sends rows from the current slice, and clears the slice after its last row.
     fn send(&mut self, deadline: Duration) -> Result<(), ArrowProduceError> {
         let Some((rows, next)) = &mut self.slice else { return Ok(()) };
         let bulk = &mut self.bulk;

@@ -35,7 +35,7 @@ pub struct PartitionOffsetRange {
 pub struct RawRecordBatches {
     /// Whole batches.
     pub batches: Bytes,
-    /// For committed reads: the aborted transactions in them, by producer and first offset.
+    /// For `read_committed` reads: the producer ID and first offset of each aborted transaction in these batches.
     pub aborted: Vec<(ProducerId, Offset)>,
 }
 
@@ -46,7 +46,7 @@ pub struct RangeReadOptions {
     pub read_committed: bool,
     /// How much the reader expects to consume.
     pub demand: FetchDemand,
-    /// Whether this read prepares another one, for which a remote source caches the batches.
+    /// Whether this read is a sample for a later read. A remote source caches sampled batches.
     pub is_sample: bool,
 }
 
@@ -55,7 +55,7 @@ pub trait PartitionCursor: Send {
     /// Returns the next batches; `None` when the cursor has reached its end offset.
     ///
     /// # Errors
-    /// Errors of the log or the cluster. After an error, do not call it again.
+    /// Fails if the log or the cluster cannot be read. The cursor must not be used after an error.
     fn next(&mut self) -> Result<Option<RawRecordBatches>, ScanError>;
 }
 
@@ -64,7 +64,7 @@ pub trait ScanSource: fmt::Debug + Send + Sync {
     /// Returns the topic.
     fn topic(&self) -> &str;
 
-    /// Returns the topic's id; [`Uuid::ZERO`] if it is not known.
+    /// Returns the topic ID, or [`Uuid::ZERO`] if it is unknown.
     fn topic_id(&self) -> Uuid {
         Uuid::ZERO
     }
@@ -79,36 +79,36 @@ pub trait ScanSource: fmt::Debug + Send + Sync {
         true
     }
 
-    /// Returns a source of the same records that skips CRC verification; `None` if this source always verifies.
-    /// Remote segments are always verified.
+    /// Returns a copy of the source that skips CRC verification, or `None` if this source always verifies. Remote
+    /// segments are always verified.
     fn without_crc_checks(&self) -> Option<SharedScanSource> {
         None
     }
 
-    /// Returns the partitions, with their first offset and the offset after the last readable record.
+    /// Returns each partition's range of readable offsets.
     ///
     /// # Errors
-    /// Errors of the cluster.
+    /// Fails if a request to the cluster fails.
     fn bounds(&self, read_committed: bool) -> Result<Vec<PartitionOffsetRange>, ScanError>;
 
     /// Returns each partition's first offset whose timestamp is at least `timestamp`. Partitions without such a record
     /// are omitted.
     ///
     /// # Errors
-    /// Errors of the log or the cluster.
+    /// Fails if the log or the cluster cannot be read.
     fn offsets_for_time(&self, partitions: &[i32], timestamp: Timestamp) -> Result<BTreeMap<i32, Offset>, ScanError>;
 
     /// Opens a cursor over `range`. Batches are not split, so the first chunk may begin before `range.start`.
     ///
     /// # Errors
-    /// Errors of the log or the cluster.
+    /// Fails if the log or the cluster cannot be read.
     fn open(&self, range: PartitionOffsetRange, read_committed: bool) -> Result<Box<dyn PartitionCursor>, ScanError>;
 
-    /// Opens one cursor that reads ahead across `ranges`. It returns `None` at the end of each range, and then continues with
-    /// the next. A source that reads one range at a time returns no cursor.
+    /// Opens a single cursor that reads ahead across `ranges`. The cursor yields `None` at the end of each range, and
+    /// then continues with the next range. Sources that read one range at a time return no cursor.
     ///
     /// # Errors
-    /// Errors of the cluster.
+    /// Fails if a request to the cluster fails.
     fn open_concurrent(
         &self,
         _ranges: &[PartitionOffsetRange],

@@ -1,4 +1,4 @@
-//! Reads what codecs need from topics: the schemas of a registry, and the Protobuf messages that a topic has.
+//! Reads the topic data that codecs need: a registry's schemas, and the Protobuf message types that a topic uses.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -15,14 +15,14 @@ use crate::schema::{ScanColumn, ScanSchema};
 use crate::source::{PartitionOffsetRange, SharedScanSource};
 use crate::{ArrowProduceError, ScanError};
 
-/// How many records at the end of a partition are looked at, and in how many partitions with records.
+/// The number of offsets to sample at the end of each non-empty partition, for up to `MAX_PARTITIONS` partitions.
 const TAIL_OFFSETS: i64 = 20;
 const MAX_PARTITIONS: usize = 8;
 
-/// Returns the schemas in `_schemas`, the topic of a registry.
+/// Loads the schemas from a schema registry's `_schemas` topic.
 ///
 /// # Errors
-/// The errors of a scan.
+/// Fails if scanning the topic fails.
 pub fn stored_schemas(source: SharedScanSource, form: ColumnForm) -> Result<Arc<ValueSchemas>, ScanError> {
     let scan_schema = ScanSchema::of(&[ScanColumn::Key, ScanColumn::Value]);
     let mut image = RegistryImage::default();
@@ -32,7 +32,7 @@ pub fn stored_schemas(source: SharedScanSource, form: ColumnForm) -> Result<Arc<
         let values = batch.column(1).as_binary_view();
         for row in (0..batch.num_rows()).filter(|row| keys.is_valid(*row)) {
             let value = values.is_valid(row).then(|| values.value(row));
-            // A damaged record is that of one schema, which is then missing.
+            // Skip a corrupt record. Only the schema that it describes is lost.
             if let Ok(Some(record)) = Record::decode(keys.value(row), value) {
                 image.replay(record);
             }
@@ -41,7 +41,8 @@ pub fn stored_schemas(source: SharedScanSource, form: ColumnForm) -> Result<Arc<
     Ok(ValueSchemas::of_image(image, form))
 }
 
-/// Returns the result of [`newest_indexes`]; nothing if the client may not read the topic.
+/// Runs [`newest_indexes`] on a blocking thread. Returns an empty set if the topic does not exist or the client is not
+/// authorized to read it.
 pub(crate) async fn newest_messages(
     source: SharedScanSource,
 ) -> Result<HashSet<(SchemaKey, Vec<usize>)>, ArrowProduceError> {
@@ -51,12 +52,12 @@ pub(crate) async fn newest_messages(
             Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::TOPIC_AUTHORIZATION_FAILED) => Ok(HashSet::new()),
             _ => Err(error.into()),
         },
-        // The records may have been deleted meanwhile, or be damaged.
+        // Ignore other errors: the records may be corrupt, or may have been deleted concurrently.
         found => Ok(found.unwrap_or_default()),
     }
 }
 
-/// Returns the schemas of the newest records, each with the indexes of its message.
+/// Returns the distinct pairs of schema ID and Protobuf message indexes in the topic's newest records.
 fn newest_indexes(source: SharedScanSource) -> Result<HashSet<(SchemaKey, Vec<usize>)>, ScanError> {
     let scan = TopicScan::new(source, ScanOptions { read_committed: false, ..ScanOptions::default() })?;
     let filled = scan.ranges().iter().filter(|range| range.start < range.end).take(MAX_PARTITIONS);

@@ -1,4 +1,4 @@
-//! Tables are compared with the records they came from.
+//! Tests that compare scanned tables with the records they came from.
 
 mod tables;
 
@@ -50,7 +50,7 @@ fn new_log(partition: i32) -> Log {
     Log::open(options).unwrap().0
 }
 
-/// Appends rows as one record batch; their offsets continue those of the log.
+/// Appends rows as one record batch. The log assigns the offsets.
 fn append(log: &mut Log, rows: &[Row], codec: Codec) {
     let mut builder = BatchBuilder::new(BatchOptions { compression: Compression::new(codec), ..Default::default() });
     for row in rows {
@@ -81,7 +81,7 @@ fn batches(scan: &TopicScan) -> Vec<RecordBatch> {
     std::iter::from_fn(|| reader.next_batch().unwrap()).collect()
 }
 
-/// Returns a column of bytes or text in any layout.
+/// Returns the cells of a binary or string column, whatever its memory layout.
 fn cells(batch: &RecordBatch, name: &str) -> Vec<Option<Vec<u8>>> {
     let column = batch.column_by_name(name).unwrap();
     let column = arrow_cast::cast(column, &DataType::LargeBinary).unwrap();
@@ -297,7 +297,7 @@ fn infer_json_falls_back_to_whole_topic_without_json_objects() {
     };
     let km = vec![Field::new("km", DataType::Float64, true).to_string()];
     assert_eq!(schema(&[Some(b"{\"km\":2.5}")], 1).unwrap(), km);
-    // A tombstone and null are no objects, but rows.
+    // A tombstone and a JSON null are valid rows, but contribute no fields.
     assert_eq!(schema(&[Some(b"{\"km\":2.5}"), None, Some(b"null")], 1).unwrap(), km);
     for values in [&[][..], &[None, Some(&b"null"[..])]] {
         assert_eq!(schema(values, 0).unwrap(), Vec::<String>::new());
@@ -306,7 +306,7 @@ fn infer_json_falls_back_to_whole_topic_without_json_objects() {
     let expected = "no record is a JSON object with fields: the value of the record at offset 1 of t-0 is not json: \
                 it is Avro in schema registry format (schema id 7)";
     assert!(error.contains(expected), "{error}");
-    // Any name may become a field.
+    // With an empty inferred schema, any requested name is accepted as a field.
     let wanted = ["offset", "km", "value.key"].map(|name| (name.to_owned(), name.to_owned()));
     let inferred = schema::SchemaOrigin::Fields;
     let scan_schema = ScanSchema { json: Some(Arc::new(Schema::empty())), inferred, ..ScanSchema::default() };
@@ -331,7 +331,7 @@ fn widened_scan_fits_records_missed_by_the_sample() {
         let fields = schema.fields().iter().skip(4).map(|f| format!("{}: {}", f.name(), f.data_type()));
         fields.collect::<Vec<_>>().join(", ").split(", headers").next().unwrap().to_owned()
     };
-    // A reader that cannot start again uses text for a field without values, which fits any value.
+    // A reader that cannot restart reads an all-null field as text, which can hold any value.
     assert_eq!(types(&sampled), "n: Int64, late: Utf8, inner: Struct()");
     let mut reader = sampled.reader();
     assert_eq!(reader.next_batch().unwrap().unwrap().num_rows(), 200);

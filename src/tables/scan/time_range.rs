@@ -1,9 +1,10 @@
-//! The rows of a scan between two times.
+//! Filters a scan's rows by timestamp.
 //!
-//! A log is not sorted by time. The time index finds the first record at or after a time, so no row is before the
-//! offset of the start. But an older record may follow the offset of the end anywhere, and the header of a batch has only
-//! its largest timestamp. So the rest of the log is searched once, when the scan is created, and the scan ends after the
-//! last record that is in its times. Readers leave out the other records between its offsets.
+//! A log is not sorted by time. The time index finds the first record at or after a given time, so no matching row
+//! precedes the start offset. However, an out-of-order record can appear anywhere after the end offset, and a batch
+//! header stores only the maximum timestamp. The rest of the log is therefore searched once, when the scan is created,
+//! and the scan is extended to the last record in the time range. Readers filter out the records that fall outside the
+//! time range.
 
 use std::ops::Range;
 
@@ -16,22 +17,22 @@ use super::ScanError;
 use super::ranges::open_ranges;
 use super::source::{PartitionOffsetRange, RangeReadOptions, SharedScanSource};
 
-/// How many bytes of a remote topic are searched by default.
+/// The default byte limit when searching a remote topic for out-of-order records.
 const REMOTE_BYTES: usize = 16 << 20;
-/// How many more bytes are searched to finish the partition in which that limit is reached.
+/// The extra bytes allowed for finishing the partition in which `REMOTE_BYTES` is reached.
 const GRACE_BYTES: usize = 8 << 20;
 
-/// The timestamps of the rows of a scan. With a bound, records without a timestamp are left out.
+/// A half-open range of record timestamps. If either bound is set, records without a timestamp are excluded.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TimeRange {
-    /// The first timestamp.
+    /// The start time (inclusive).
     pub start: Option<Timestamp>,
-    /// The timestamp after the last.
+    /// The end time (exclusive).
     pub end: Option<Timestamp>,
 }
 
 impl TimeRange {
-    /// Returns whether there is no bound.
+    /// Returns whether the range is unbounded.
     pub fn is_all(&self) -> bool {
         self.start.is_none() && self.end.is_none()
     }
@@ -44,7 +45,7 @@ impl TimeRange {
                 && self.end.is_none_or(|end| timestamp < end))
     }
 
-    /// Returns whether the header of a batch shows that none of its records is in these times.
+    /// Returns whether the batch header alone proves that none of the batch's records is in the time range.
     pub(super) fn excludes(&self, batch: &Batch<'_>) -> bool {
         match batch.timestamp_type() {
             TimestampType::LogAppendTime => !self.contains(batch.max_timestamp()),
@@ -52,7 +53,8 @@ impl TimeRange {
         }
     }
 
-    /// Returns the number of records of a batch in these times and offsets, and the offset of the last one.
+    /// Counts the batch's records that are in both the time range and the offset `range`. Also returns the offset of
+    /// the last match.
     pub(super) fn find(&self, batch: &Batch<'_>, range: &Range<Offset>) -> Result<(u64, Option<Offset>), BatchError> {
         let mut count = 0;
         let mut last = None;
@@ -71,13 +73,15 @@ impl TimeRange {
 
 /// The result of a search for out-of-order records.
 pub(super) struct LateRecords {
-    /// For each range, the offset after its last record in the times, or its start if there is none.
+    /// For each searched range, the offset after its last record in the time range, or the range's start if there is
+    /// none.
     pub(super) ends: Vec<Offset>,
     /// Whether the byte limit left records unsearched.
     pub(super) is_partial: bool,
 }
 
-/// Searches the ranges that follow a scan for records in its times. With `to_end`, a remote search has no byte limit.
+/// Searches `rests`, the offset ranges after a scan's end, for records within `times`. With `to_end`, a remote search
+/// has no byte limit.
 pub(super) fn find_late_records(
     source: &SharedScanSource,
     times: TimeRange,

@@ -1,4 +1,4 @@
-//! Finds values that became text because their field had no value when the types were inferred, or no type holds them.
+//! Detects values that were read as text because their field was all null during inference, or had mixed types.
 
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, RecordBatch};
@@ -8,7 +8,7 @@ use strandline_columns::WITHOUT_STRINGS;
 use super::schema::{ScanColumn, ScanSchema};
 
 impl ScanSchema {
-    /// Returns a warning for each column that has text although its values are no strings.
+    /// Returns a warning for each mixed-type column that is read as text although none of its values are strings.
     pub(super) fn text_warnings(&self) -> impl Iterator<Item = String> {
         self.columns.iter().filter_map(|(name, column)| {
             let ScanColumn::Field(index) = column else { return None };
@@ -20,7 +20,8 @@ impl ScanSchema {
         })
     }
 
-    /// Returns the columns of a batch in which a number, a list or the like may have become text.
+    /// Returns the columns of `batch` in which a non-string value, such as a number or a list, may have been read as
+    /// text.
     pub fn untyped<'a>(&'a self, batch: &'a RecordBatch) -> impl Iterator<Item = &'a String> {
         self.columns.iter().zip(batch.columns()).filter_map(|((name, column), array)| {
             let field = self.json.as_ref()?.fields().get(self.field_of(*column)?)?;

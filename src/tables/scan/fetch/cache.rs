@@ -1,4 +1,4 @@
-//! Keeps the batches that sampling downloaded, until the scan that follows has read them.
+//! Caches the record batches fetched during sampling, so that the following scan can reuse them.
 
 use std::collections::BTreeMap;
 
@@ -9,20 +9,22 @@ use strandline_record::batches;
 
 use crate::source::PartitionOffsetRange;
 
-/// The capacity in bytes. Later chunks are not cached, because a scan needs the earlier ones first.
+/// The cache capacity in bytes. A full cache ignores new chunks instead of evicting, because a scan needs the earliest
+/// chunks first.
 const CAPACITY: usize = 16 << 20;
 
-/// A part of a range.
+/// A piece of an offset range, which is either cached or must be fetched.
 #[derive(Debug)]
 pub(super) enum RangePart {
     Cached(FetchedChunk),
     Missing(PartitionOffsetRange),
 }
 
-/// Chunks of one topic.
+/// The cached chunks of one topic.
 #[derive(Debug, Default)]
 pub(super) struct ChunkCache {
-    /// By `read_committed`, partition and first offset. A chunk contains every batch from there to its next offset.
+    /// Keyed by `read_committed`, partition and first offset. A chunk contains every batch from its first offset up to
+    /// its `next_offset`.
     chunks: BTreeMap<(bool, i32, Offset), FetchedChunk>,
     bytes: usize,
 }
@@ -44,7 +46,7 @@ impl ChunkCache {
         }
     }
 
-    /// Returns the chunks that overlap a range, each with its first offset.
+    /// Returns the first offset and the contents of each chunk that overlaps `range`.
     pub(super) fn overlapping(
         &self,
         range: PartitionOffsetRange,

@@ -22,7 +22,8 @@ impl PendingRange {
     }
 }
 
-/// Returns `None` or an error at the end of each range, and then continues with the next range.
+/// A cursor over several ranges. It returns `None` or an error at the end of each range, and then continues with the
+/// next range.
 pub(crate) struct KafkaFetchCursor {
     pending: VecDeque<PendingRange>,
     /// Fetches the missing parts, in the same order.
@@ -63,7 +64,7 @@ impl KafkaFetchCursor {
         KafkaFetchCursor { pending, scheduler, next_index: 0, options }
     }
 
-    /// Continues with the next range.
+    /// Skips the rest of the current range.
     pub(crate) fn skip_range(&mut self) {
         self.next_index += self.pending.pop_front().map_or(0, |pending| pending.missing_parts());
     }

@@ -1,4 +1,4 @@
-//! Reads a topic of any Kafka cluster: record batches are slices of the brokers' responses.
+//! Reads a topic from any Kafka cluster. Record batches are zero-copy slices of the fetch responses.
 //!
 //! The calls block on the client's runtime, so they must not be made on the runtime's own threads.
 
@@ -27,27 +27,27 @@ use crate::sample::SampledRows;
 use crate::source::{PartitionCursor, PartitionOffsetRange, RangeReadOptions, ScanSource, SharedScanSource};
 use crate::{ScanError, monitor};
 
-/// What one read of a source leaves for the next.
+/// State that carries over between reads of the same source.
 #[derive(Default)]
 struct SharedReadState {
     estimates: FetchEstimates,
     chunks: ChunkCache,
-    /// Whether the next read belongs to the call that has just validated the cache.
+    /// Whether the cache was just validated on behalf of the next read, which can then skip validation.
     is_validated: bool,
     sampled_rows: Option<Arc<SampledRows>>,
 }
 
-/// The source; see the module.
+/// A scan source that fetches a topic from a Kafka cluster.
 #[derive(Clone)]
 pub struct KafkaFetchSource {
     topic: Arc<str>,
     /// The topic ID, once it is known. A recreated topic has a different ID.
     topic_id: Arc<OnceLock<Uuid>>,
     network: Arc<NetworkClient>,
-    /// How long a call may make no progress.
+    /// How long a call may go without progress before it times out.
     within: Duration,
     check_crcs: bool,
-    /// Ends the calls that wait.
+    /// Interrupts blocked calls.
     stop: Shutdown,
     shared: Arc<Mutex<SharedReadState>>,
     prefetched: Option<Arc<PrefetchedOffsets>>,
@@ -60,7 +60,7 @@ impl fmt::Debug for KafkaFetchSource {
 }
 
 impl KafkaFetchSource {
-    /// Creates a source for a topic in the cluster of `network`. A call fails after `within`.
+    /// Creates a source for a topic in the cluster of `network`. Calls time out after `within`.
     pub fn new(network: Arc<NetworkClient>, topic: &str, within: Duration) -> KafkaFetchSource {
         KafkaFetchSource {
             topic: topic.into(),
@@ -74,13 +74,13 @@ impl KafkaFetchSource {
         }
     }
 
-    /// Returns the same source, restricted to the topic with this id; [`Uuid::ZERO`] means any.
+    /// Restricts the source to the topic with this ID. [`Uuid::ZERO`] accepts any ID.
     pub fn with_id(self, topic_id: Uuid) -> KafkaFetchSource {
         let known = if topic_id.is_zero() { OnceLock::new() } else { OnceLock::from(topic_id) };
         KafkaFetchSource { topic_id: Arc::new(known), ..self }
     }
 
-    /// Returns the same source, whose calls fail at once after this signal.
+    /// Makes the source's calls fail immediately once `stop` is signaled.
     pub fn until(self, stop: &Shutdown) -> KafkaFetchSource {
         KafkaFetchSource { stop: stop.clone(), ..self }
     }
@@ -90,15 +90,15 @@ impl KafkaFetchSource {
         KafkaFetchSource { check_crcs: false, shared: Arc::default(), ..self.clone() }
     }
 
-    /// Returns the id of the cluster, once a broker has reported it.
+    /// Returns the cluster ID, once a broker has reported it.
     pub fn cluster_id(&self) -> Option<String> {
         self.network.view().cluster_id.clone()
     }
 
-    /// Returns the first offset on the disk of a partition's leader. Earlier records are in an object store.
+    /// Returns the first offset on the partition leader's local disk. Earlier records are in an object store.
     ///
     /// # Errors
-    /// Errors of the cluster.
+    /// Fails if the request to the cluster fails.
     pub fn local_start(&self, partition: i32) -> std::result::Result<Offset, ScanError> {
         let network = self.network.clone();
         let name = self.name(partition);
@@ -106,19 +106,19 @@ impl KafkaFetchSource {
         self.wait(async move { local_start(&network, &name, within).await })
     }
 
-    /// Returns whether the topic with this name is still the same, according to the current metadata.
+    /// Returns `false` if the cached metadata shows that the topic was recreated with a different ID.
     fn is_same(&self) -> bool {
         let id = self.network.view().topic_id(&self.topic);
         id.is_zero() || *self.topic_id.get_or_init(|| id) == id
     }
 
-    /// Blocks until the future has run on the runtime. A thread that outlives the runtime gets an error.
+    /// Spawns the future on the runtime and blocks until it completes. Fails if the runtime has shut down.
     fn wait<T: Send + 'static>(
         &self,
         future: impl Future<Output = Result<T>> + Send + 'static,
     ) -> std::result::Result<T, ScanError> {
         let mut task = self.network.connector().runtime.spawn(future);
-        // A task ends early only if its runtime ends.
+        // The task is cancelled only when its runtime shuts down.
         let result = self.block_on(async { (&mut task).await.map_err(|_| ClientError::Closed("client"))? });
         task.abort();
         Ok(result?)
@@ -146,7 +146,7 @@ impl KafkaFetchSource {
         let partitions: Vec<i32> = ranges.iter().map(|range| range.partition).collect();
         let local_starts = self.wait(async move {
             match source.look_up(&partitions, EARLIEST_LOCAL, false).await {
-                // Brokers of this age have no tiered storage.
+                // Brokers too old to support this lookup have no tiered storage.
                 Err(error) if error.code() == Some(ErrorCode::UNSUPPORTED_VERSION) => Ok(BTreeMap::new()),
                 result => result,
             }
@@ -162,14 +162,14 @@ impl KafkaFetchSource {
         self.shared.lock().sampled_rows = Some(Arc::new(rows));
     }
 
-    /// Returns the current uncommitted bounds of these partitions.
+    /// Returns the current offset ranges of these partitions, including uncommitted records.
     fn log_bounds(&self, partitions: Vec<i32>) -> std::result::Result<Vec<PartitionOffsetRange>, ScanError> {
         let source = self.clone();
         self.wait(async move { source.current_bounds(Some(&partitions), false).await })
     }
 
-    /// Runs `sample` for a read that follows immediately. The cache is validated beforehand, when it is usually empty, which
-    /// saves that read a round trip.
+    /// Runs `sample` ahead of a read that follows immediately. The cache is validated before sampling, while it is
+    /// usually still empty, which saves the read a round trip.
     pub(crate) fn sample_for_next_read<T>(
         &self,
         ranges: &[PartitionOffsetRange],
@@ -182,8 +182,8 @@ impl KafkaFetchSource {
         Ok(sampled)
     }
 
-    /// Empties the cache unless the topic still contains the cached parts of these ranges. A scan of deleted records then fails
-    /// whether or not they were sampled.
+    /// Clears the cache if the topic was recreated or no longer contains the cached ranges. This makes a scan of
+    /// deleted records fail consistently, whether or not they were sampled.
     fn validate_cache(
         &self,
         ranges: &[PartitionOffsetRange],
@@ -205,7 +205,7 @@ impl KafkaFetchSource {
         Ok(())
     }
 
-    /// Converts the error of a fetch of `range`. Records that were removed get their own error.
+    /// Converts a fetch error for `range` into a scan error, with specific variants for deleted and truncated records.
     fn explain(&self, range: PartitionOffsetRange, error: ClientError) -> ScanError {
         if error.code() != Some(ErrorCode::OFFSET_OUT_OF_RANGE) {
             return error.into();
@@ -283,7 +283,7 @@ impl ScanSource for KafkaFetchSource {
         }
         let cursor = KafkaFetchCursor::new(self, ranges.iter().map(|range| (self, *range)), options);
 
-        // The cursor owns its cached chunks and frees them as it advances, so a scan that has been read holds no memory.
+        // The cursor owns its cached chunks and frees them as it advances, so a finished scan retains no data.
         if !options.is_sample {
             let mut shared = self.shared.lock();
             shared.sampled_rows = None;

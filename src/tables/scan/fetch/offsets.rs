@@ -18,10 +18,10 @@ use crate::source::PartitionOffsetRange;
 
 type OffsetsByPartition = HashMap<TopicPartition, Offset>;
 
-/// A topic's offsets from a lookup that covered many topics.
+/// One topic's share of a batched offset lookup.
 #[derive(Debug)]
 pub(super) struct PrefetchedOffsets {
-    /// Includes uncommitted records.
+    /// The offset range of each partition, including uncommitted records.
     pub(super) bounds: Vec<PartitionOffsetRange>,
     /// A timestamp, and each partition's offset for it.
     pub(super) by_time: Option<(Timestamp, BTreeMap<i32, Offset>)>,
@@ -32,7 +32,7 @@ impl KafkaFetchSource {
         retrying(&self.network, self.within, || self.network.refresh(MetadataRequestScope::Topics(topics), false)).await
     }
 
-    /// Returns the topic's metadata, and remembers its id.
+    /// Returns the topic's metadata from `view`, and caches the topic ID.
     fn metadata_in(&self, view: &MetadataSnapshot) -> Result<Arc<CachedTopicMetadata>> {
         match (view.topics.get(&self.topic), view.errors.get(&self.topic)) {
             (Some(topic), None) => {
@@ -63,7 +63,7 @@ impl KafkaFetchSource {
         Ok(found.into_iter().map(|(name, listed)| (name.partition, listed.offset)).collect())
     }
 
-    /// Returns the current bounds of these partitions, or of all.
+    /// Returns the current offset ranges of the partitions in `only`, or of all partitions.
     ///
     /// The offsets are requested from the cached leaders while the metadata is refreshed. If the metadata is unchanged, the
     /// lookup takes one round trip.
@@ -110,7 +110,7 @@ impl KafkaFetchSource {
         Ok(indexes.into_iter().filter_map(range).collect())
     }
 
-    /// Applies the source's timeout to a lookup. Time that a quota adds does not count.
+    /// Applies the source's timeout to a lookup. Time spent throttled by a quota does not count.
     async fn with_timeout<T>(&self, lookup: impl Future<Output = T>) -> Result<T> {
         let mut lookup = Some(lookup);
         retrying(&self.network, self.within, || {
@@ -120,9 +120,11 @@ impl KafkaFetchSource {
         .await
     }
 
-    /// Looks up the uncommitted bounds of many topics of one cluster together, and their offsets for an optional timestamp.
-    /// Returns sources that answer those lookups from memory. A topic whose lookup failed keeps asking the cluster, which
-    /// retries and reports its error.
+    /// Looks up the offset ranges (including uncommitted records) of many topics in one batch, along with each topic's
+    /// offsets for an optional timestamp. The topics must be in the same cluster.
+    ///
+    /// Returns sources that serve these lookups from memory. If a topic's lookup failed, its source queries the cluster
+    /// as usual, with retries and error reporting.
     pub(crate) fn prefetch_offsets(
         topics: Vec<(KafkaFetchSource, Option<Timestamp>)>,
     ) -> std::result::Result<Vec<KafkaFetchSource>, ScanError> {
@@ -143,7 +145,7 @@ impl KafkaFetchSource {
             }
             let network = &client.network;
             preconnect::to_leaders(network, &partitions);
-            // A search ends by asking every coordinator which groups have read its hits.
+            // Connect early: a search ends by asking every group coordinator which groups have read the hits.
             preconnect::to_small_cluster(network, &[BrokerConnectionPurpose::Group]);
             let lookups = join(try_bounds(network, &partitions, false), try_offsets(network, timed, false));
             let (bounds, by_time) = client.with_timeout(lookups).await?;
@@ -163,7 +165,7 @@ impl KafkaFetchSource {
     }
 }
 
-/// Returns the timestamp to look up. Negative timestamps have special meanings in Kafka, and precede every record.
+/// Maps negative timestamps to `EARLIEST`. They precede every record, but have special meanings in Kafka's ListOffsets.
 pub(super) fn lookup_time(timestamp: Timestamp) -> Timestamp {
     if timestamp < 0 { EARLIEST } else { timestamp }
 }
@@ -192,7 +194,7 @@ async fn try_bounds(
     join(try_offsets(network, at(EARLIEST), false), try_offsets(network, at(LATEST), read_committed)).await.into()
 }
 
-/// Returns the range of every partition; `None` if an offset is missing.
+/// Returns the range of every partition, or `None` if any offset is missing.
 fn to_ranges(
     partitions: &[TopicPartition],
     [starts, ends]: &[OffsetsByPartition; 2],

@@ -1,8 +1,8 @@
-//! Letters that JSON writes as escapes: Python's `json.dumps` writes `K\u00f6ln` for "Köln".
+//! Handles JSON escape sequences in searches. For example, Python's `json.dumps` writes "Köln" as `K\u00f6ln`.
 
 use std::borrow::Cow;
 
-/// Returns a regular expression that finds a text as it is, and as JSON may write it.
+/// Returns a regular expression that matches `text` either literally or with JSON escapes.
 pub(super) fn pattern(text: &str) -> String {
     text.chars().map(char_pattern).collect()
 }
@@ -21,7 +21,7 @@ fn char_pattern(letter: char) -> String {
         _ => None,
     };
     forms.extend(short.map(|short| format!(r"\\{}", regex::escape(&short.to_string()))));
-    // The digits of an escape depend on the case of the letter.
+    // Uppercase and lowercase letters have different escapes, so add both.
     for case in [letter.to_string(), letter.to_lowercase().to_string(), letter.to_uppercase().to_string()] {
         let escapes: String = case.encode_utf16().map(|unit| format!(r"\\u{unit:04x}")).collect();
         if !forms.contains(&escapes) {
@@ -31,8 +31,8 @@ fn char_pattern(letter: char) -> String {
     format!("(?:{})", forms.join("|"))
 }
 
-/// Returns a text with letters instead of their escapes, if it is JSON. ASCII characters stay escaped, because the text
-/// would be no JSON without their escapes.
+/// Decodes the `\u` escapes in `text` if it looks like JSON. ASCII and control characters stay escaped so that the
+/// result is still valid JSON.
 pub fn readable(text: &str) -> Cow<'_, str> {
     if !text.trim_start().starts_with(['{', '[', '"']) || !text.contains(r"\u") {
         return Cow::Borrowed(text);
@@ -53,7 +53,7 @@ pub fn readable(text: &str) -> Cow<'_, str> {
                 at = next + 6 * letter.len_utf16();
                 copied = at;
             }
-            // The backslash escapes the character after it.
+            // Skip the backslash and the character that it escapes.
             _ => at = next + 1 + text[next + 1..].chars().next().map_or(0, char::len_utf8),
         }
     }

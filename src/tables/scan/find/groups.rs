@@ -1,7 +1,8 @@
-//! Which groups have read a record.
+//! Determines which consumer groups have read a record.
 //!
-//! A group reads a topic if it has committed an offset for one of its partitions, or one of them is assigned to a member. It
-//! is past a record if its committed offset is greater than the record's. For a share group, that is its start offset.
+//! A group reads a topic if it has a committed offset or a member assignment for any of the topic's partitions. A group
+//! is past a record if its committed offset is greater than the record's offset. Share groups use their start offset
+//! instead.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -18,24 +19,25 @@ use crate::scan::{ScanOptions, TopicScan};
 use crate::schema::{ScanColumn, ScanSchema};
 use crate::source::SharedScanSource;
 
-/// The topic with the committed offsets of all groups.
+/// The internal topic that stores committed group offsets.
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
-/// The number of groups that are requested at the same time.
+/// The maximum number of groups to query concurrently.
 const MAX_CONCURRENT_GROUPS: usize = 256;
 
 /// The groups that read each topic, with their committed offsets by partition.
 #[derive(Debug, Default)]
 pub struct GroupOffsetsByTopic {
     by_topic: HashMap<String, BTreeMap<String, HashMap<i32, Offset>>>,
-    /// The groups that the client may not describe.
+    /// The groups that the client is not authorized to describe.
     hidden: Vec<String>,
 }
 
 impl GroupOffsetsByTopic {
-    /// Requests the offsets and the assignments of all groups of a cluster.
+    /// Fetches the committed offsets and assignments of all groups in a cluster.
     ///
     /// # Errors
-    /// The errors of the requests, unless a group was deleted meanwhile or the client may not describe it.
+    /// Fails if a request fails. Groups that were deleted concurrently, or that the client is not authorized to
+    /// describe, are skipped.
     pub fn of_cluster(admin: &Admin) -> BoxFuture<'_, Result<GroupOffsetsByTopic>> {
         Box::pin(async move {
             let mut groups = GroupOffsetsByTopic::default();
@@ -54,17 +56,17 @@ impl GroupOffsetsByTopic {
         })
     }
 
-    /// Reads the committed offsets of consumer groups from [`OFFSETS_TOPIC`] in a data dir.
+    /// Reads the committed offsets of consumer groups from [`OFFSETS_TOPIC`] in a data directory.
     ///
     /// # Errors
-    /// The errors of a scan.
+    /// Fails if scanning the topic fails.
     pub fn of_log(source: SharedScanSource) -> std::result::Result<GroupOffsetsByTopic, ScanError> {
         let scan_schema = ScanSchema::of(&[ScanColumn::Key, ScanColumn::Value]);
         let mut reader = TopicScan::new(source, ScanOptions { scan_schema, ..ScanOptions::default() })?.reader();
         let mut last = HashMap::new();
         while let Some(batch) = reader.next_batch()? {
             for (key, value) in batch.column(0).as_binary_view().iter().zip(batch.column(1).as_binary_view()) {
-                // The offset follows the version of the value.
+                // The value starts with a 2-byte version, followed by the offset.
                 let offset = value.and_then(|value| value.get(2..)?.first_chunk().copied()).map(Offset::from_be_bytes);
                 last.extend(key.and_then(commit_key).map(|key| (key, offset)));
             }
@@ -81,7 +83,7 @@ impl GroupOffsetsByTopic {
         offsets.extend(offset.map(|offset| (name.partition, offset)));
     }
 
-    /// Returns the groups that are past a hit, and the other groups that read its topic.
+    /// Splits the groups that read the hit's topic into those that are past the hit and those that are not.
     pub fn of(&self, hit: &SearchHit) -> [Vec<&str>; 2] {
         let mut past = Vec::new();
         let mut waiting = Vec::new();
@@ -92,14 +94,14 @@ impl GroupOffsetsByTopic {
         [past, waiting]
     }
 
-    /// Returns a sentence about the groups that the client may not describe, if there are any.
+    /// Returns a warning that lists the groups the client is not authorized to describe, if there are any.
     pub fn warning(&self) -> Option<String> {
         let ids = Some(self.hidden.join(", ")).filter(|ids| !ids.is_empty())?;
         Some(format!("skipped groups that this client is not authorized to describe: {ids}"))
     }
 }
 
-/// Returns the partitions that are assigned to a group's members, and those with its committed offsets.
+/// Returns a group's assigned partitions (without an offset), followed by its committed offsets.
 async fn partitions_of(admin: &Admin, id: &str) -> Result<Vec<(TopicPartition, Option<Offset>)>> {
     let Some((_, group)) = admin.describe_groups(&[id.to_owned()]).await?.pop() else { return Ok(Vec::new()) };
     let group = group?;
@@ -116,7 +118,7 @@ async fn partitions_of(admin: &Admin, id: &str) -> Result<Vec<(TopicPartition, O
     Ok(assigned.chain(committed).collect())
 }
 
-/// Returns the group and the partition in the key of a committed offset; `None` for the other records of the topic.
+/// Parses the group ID and partition from an offset commit key. Returns `None` for other record types.
 fn commit_key(key: &[u8]) -> Option<(String, TopicPartition)> {
     fn text(bytes: &[u8]) -> Option<(&str, &[u8])> {
         let (length, rest) = bytes.split_first_chunk()?;

@@ -1,8 +1,9 @@
-//! Whether a record contains a text: the one matcher of `find` and of the console.
+//! Tests whether a record contains the search text. Both `find` and the console use this matcher.
 //!
-//! A record matches if its key, its value, or the name or value of a header contains the text, in any case, as it is or
-//! with JSON's escapes. A key or value with a schema is also searched as JSON. If the text is an integer, a key also
-//! matches if it is that number in 4 or 8 bytes, as Kafka's serializers and `send_table` write it.
+//! A record matches if its key, its value, or a header name or value contains the text, either literally or with JSON
+//! escapes. Matching is case-insensitive. A key or value with a schema is also decoded and searched as JSON. If the
+//! text is an integer, it also matches a key that holds that number as 4 or 8 big-endian bytes, the encoding used by
+//! Kafka's serializers and `send_table`.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -21,21 +22,22 @@ use super::escapes;
 use crate::ScanError;
 use crate::formats::{SchemaLookup, printable};
 
-/// The number of unknown ids after which the registry is not asked for more: binary numbers look like ids too.
+/// Registry lookups stop after this many unknown schema IDs, because binary numbers can look like schema IDs.
 const MAX_UNKNOWN: usize = 100;
 
-/// A text to search for; see the module.
+/// Matches records against a search text, using the rules in the module documentation.
 #[derive(Debug)]
 pub struct TextMatcher {
     pattern: Regex,
-    /// The text's runs of ASCII letters and digits, in lower case. JSON writes them without escapes, so each match has them.
+    /// The text's ASCII alphanumeric substrings, in lowercase. JSON does not escape these characters, so every match
+    /// contains all of the substrings.
     runs: Vec<Finder<'static>>,
     has_letters: bool,
     number: Option<i64>,
 }
 
 impl TextMatcher {
-    /// Creates the matcher of a text.
+    /// Creates a matcher for `text`.
     ///
     /// # Errors
     /// [`ScanError::Invalid`] if the text is empty or too long.
@@ -55,10 +57,11 @@ impl TextMatcher {
         })
     }
 
-    /// Returns `false` if no part of these bytes contains the text. This is much faster than the pattern.
+    /// A prefilter that returns `false` if `bytes` cannot contain the text. It is much faster than the regular
+    /// expression.
     pub(super) fn may_be_in(&self, bytes: &[u8]) -> bool {
         let lower = if self.has_letters { Cow::Owned(bytes.to_ascii_lowercase()) } else { Cow::Borrowed(bytes) };
-        // The Kelvin sign and the long s are the only other letters that are a case of an ASCII letter.
+        // The Kelvin sign and the long s are the only non-ASCII characters that case-fold to ASCII letters.
         let has_other_case =
             || ["\u{212a}", "\u{17f}"].iter().any(|letter| memmem::find(bytes, letter.as_bytes()).is_some());
         self.runs.iter().all(|run| run.find(&lower).is_some()) || (self.has_letters && has_other_case())
@@ -68,12 +71,12 @@ impl TextMatcher {
         self.may_be_in(bytes) && self.pattern.is_match(bytes)
     }
 
-    /// Returns whether a record matches. This may block until the registry has answered.
+    /// Returns whether a record matches. This may block on a schema registry request.
     pub fn matches(&self, record: &RecordView<'_>, decoder: &SchemaToJsonDecoder) -> bool {
         self.matches_bytes(record) || self.matches_decoded(record, decoder)
     }
 
-    /// Returns whether the bytes of a record contain the text.
+    /// Returns whether a record's raw key, value or headers contain the text.
     pub(super) fn matches_bytes(&self, record: &RecordView<'_>) -> bool {
         let has_text = |bytes: Option<&[u8]>| bytes.is_some_and(|bytes| self.is_in(bytes));
         has_text(record.value)
@@ -88,7 +91,7 @@ impl TextMatcher {
         self.number_of(record).is_some() || has_text(ColumnForm::Value) || has_text(ColumnForm::Key)
     }
 
-    /// Returns the text as a number, if that is the record's key.
+    /// Returns the search text as an integer if the record's key is the binary encoding of that integer.
     #[inline]
     pub(super) fn number_of(&self, record: &RecordView<'_>) -> Option<i64> {
         let (number, key) = self.number.zip(record.key)?;
@@ -97,11 +100,11 @@ impl TextMatcher {
     }
 }
 
-/// Converts the keys and values of a topic that have schemas to JSON.
+/// Decodes a topic's schema-encoded keys and values to JSON.
 pub struct SchemaToJsonDecoder {
     topic: String,
     catalog: SchemaLookup,
-    /// The schemas so far, of values and of keys.
+    /// The schema caches for values (index 0) and keys (index 1).
     known: [Mutex<SchemaCache>; 2],
     problem: OnceLock<String>,
 }
@@ -110,7 +113,7 @@ pub struct SchemaToJsonDecoder {
 struct SchemaCache {
     registry: Option<Arc<ValueSchemas>>,
     schemas: HashMap<SchemaKey, Option<Arc<ParsedSchema>>>,
-    /// The number of ids that the registry lacks; [`MAX_UNKNOWN`] if it cannot be asked.
+    /// The number of IDs not found in the registry. Set to [`MAX_UNKNOWN`] if the registry is unavailable.
     unknown: usize,
 }
 
@@ -121,12 +124,12 @@ impl std::fmt::Debug for SchemaToJsonDecoder {
 }
 
 impl SchemaToJsonDecoder {
-    /// Creates the decoder of a topic.
+    /// Creates a decoder for `topic`.
     pub fn new(topic: &str, catalog: SchemaLookup) -> SchemaToJsonDecoder {
         SchemaToJsonDecoder { topic: topic.to_owned(), catalog, known: Default::default(), problem: OnceLock::new() }
     }
 
-    /// Returns the first reason why a value that seems to have a schema was not decoded.
+    /// Returns the first error from decoding a value that appeared to have a schema.
     pub fn problem(&self) -> Option<&str> {
         self.problem.get().map(String::as_str)
     }
@@ -176,13 +179,13 @@ impl SchemaToJsonDecoder {
     }
 
     fn note(&self, form: ColumnForm, reason: impl FnOnce() -> String) {
-        // Keys are often binary numbers, which only look as if they had schemas.
+        // Ignore errors for keys, which are often binary numbers that merely resemble a schema ID.
         if form != ColumnForm::Key {
             self.problem.get_or_init(reason);
         }
     }
 
-    /// Returns the key or the value for a person: as JSON if it has a schema, otherwise as in [`shown`].
+    /// Formats the key or the value for display: as JSON if it has a schema, and otherwise with [`shown`].
     pub(super) fn shown(&self, record: &RecordView<'_>, form: ColumnForm) -> Option<String> {
         self.json(record, form).or_else(|| if form == ColumnForm::Key { record.key } else { record.value }.map(shown))
     }

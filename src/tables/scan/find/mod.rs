@@ -1,14 +1,15 @@
-//! Searches topics for the records that contain a text.
+//! Full-text search over the records of topics.
 //!
-//! | file | what is in it |
+//! | file | contents |
 //! |---|---|
-//! | this one | [`TopicSearcher`] searches partitions in order, in steps, and keeps the oldest hits |
-//! | `matcher`, [`escapes`] | whether a record contains the text; the letters that JSON writes as escapes |
+//! | this file | [`TopicSearcher`] searches partitions in order, incrementally, and keeps the oldest hits |
+//! | `matcher`, [`escapes`] | matching a record against the text; JSON escape sequences |
 //! | `groups` | which groups have read a hit |
 //! | `table` | the hits as an Arrow table |
 //!
-//! Records of open and aborted transactions are searched too. The next marker of a hit's producer says how its transaction has
-//! ended, so a partition is read beyond the end of the search while a hit lacks its marker.
+//! Records in open and aborted transactions are searched too. The outcome of a hit's transaction is given by the
+//! producer's next transaction marker, so a partition is read past the end of the search range until every hit's marker
+//! is found or the log ends.
 
 pub mod escapes;
 mod groups;
@@ -33,43 +34,44 @@ use crate::scan::{ScanBound, ScanOptions, TopicScan};
 use crate::source::{PartitionCursor, PartitionOffsetRange, RangeReadOptions, RawRecordBatches, SharedScanSource};
 use crate::time_range::TimeRange;
 
-/// The default of the largest number of hits.
+/// The default maximum number of hits.
 pub const LIMIT: usize = 10_000;
 
-/// A record that contains the text. Its key, value and headers are text for a person.
+/// A record that contains the search text. The key, value and headers are formatted for display.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SearchHit {
-    /// Its partition.
+    /// The record's partition.
     pub partition: TopicPartition,
-    /// Its offset.
+    /// The record's offset.
     pub offset: Offset,
-    /// Its timestamp; -1 if it has none.
+    /// The record's timestamp, or -1 if it has none.
     pub timestamp: Timestamp,
-    /// Its key.
+    /// The record's key.
     pub key: Option<String>,
-    /// Its value.
+    /// The record's value.
     pub value: Option<String>,
-    /// Its headers.
+    /// The record's headers.
     pub headers: Vec<(String, Option<String>)>,
-    /// `committed`, `aborted` or `open`, if it is part of a transaction.
+    /// `committed`, `aborted` or `open`, if the record is part of a transaction.
     pub transaction: Option<&'static str>,
 }
 
 /// The result of a search.
 #[derive(Debug, Default)]
 pub struct SearchResult {
-    /// The oldest hits, in the order of their timestamps.
+    /// The oldest hits, sorted by timestamp.
     pub hits: Vec<SearchHit>,
-    /// Whether the limit has left out newer hits.
+    /// Whether newer hits were dropped because of the limit.
     pub has_more: bool,
-    /// The topics that the client may not read.
+    /// The topics that the client is not authorized to read.
     pub unreadable: Vec<String>,
-    /// Sentences about what else was not searched.
+    /// Messages about anything else that could not be searched.
     pub notes: Vec<String>,
 }
 
 impl SearchResult {
-    /// Returns a sentence for each reason why hits may be missing. `option` is the name of the limit.
+    /// Returns a warning for each reason that hits may be missing. `option` is the user-facing name of the limit
+    /// option.
     pub fn warnings(&self, option: &str) -> Vec<String> {
         let topics = self.unreadable.join(", ");
         let count = self.hits.len();
@@ -81,18 +83,18 @@ impl SearchResult {
     }
 }
 
-/// A topic that is searched.
+/// The source, decoder and time range of a topic being searched.
 struct TopicSearchInput {
     source: SharedScanSource,
     decoder: SchemaToJsonDecoder,
     times: TimeRange,
 }
 
-/// What is left to search of a partition.
+/// The offsets of a partition that remain to be searched.
 struct UnsearchedOffsetRange {
     topic: Arc<TopicSearchInput>,
     range: PartitionOffsetRange,
-    /// The end of the log, up to which markers are looked for.
+    /// The log end offset. The search for transaction markers stops here.
     log_end: Offset,
     cursor: RangeCursor,
 }
@@ -106,25 +108,25 @@ enum RangeCursor {
     Own(Option<Box<dyn PartitionCursor>>),
 }
 
-/// A topic to search: its source, its schemas, and the start and end positions.
+/// A topic to search: its source, its schema lookup, and the start and end positions.
 pub type SearchedTopic = (SharedScanSource, SchemaLookup, [ScanBound; 2]);
 
-/// Searches topics; see the module.
+/// An incremental text search across topics.
 pub struct TopicSearcher {
     matcher: TextMatcher,
     limit: usize,
     parts: VecDeque<UnsearchedOffsetRange>,
     shared_cursor: Option<KafkaFetchCursor>,
-    /// The hits of the current partition whose transactions have had no marker yet.
+    /// The current partition's hits that are waiting for a transaction marker, by producer ID.
     open: HashMap<ProducerId, Vec<SearchHit>>,
-    /// No record after this time can be among the oldest hits.
+    /// The timestamp cutoff: later records cannot be among the oldest `limit` hits.
     newest: Timestamp,
     found: SearchResult,
     total: u64,
 }
 
 impl TopicSearcher {
-    /// Creates a search for the oldest `limit` records with this text. It has no topics yet.
+    /// Creates a search for the oldest `limit` records that contain `text`. Topics are added separately.
     ///
     /// # Errors
     /// The errors of [`TextMatcher::new`].
@@ -161,10 +163,10 @@ impl TopicSearcher {
         Ok(())
     }
 
-    /// Adds a topic, and fixes its offsets.
+    /// Adds a topic, and resolves the offset ranges to search.
     ///
     /// # Errors
-    /// The errors of [`TopicScan::new`], unless the client may not read the topic or it was deleted.
+    /// The errors of [`TopicScan::new`]. A deleted or unauthorized topic is skipped instead.
     pub fn add(
         &mut self,
         source: SharedScanSource,
@@ -172,7 +174,7 @@ impl TopicSearcher {
         [start, end]: [ScanBound; 2],
     ) -> Result<(), ScanError> {
         let times = TimeRange { start: start.time(), end: end.time() };
-        // Timestamps need not be sorted, so records before a time may be anywhere.
+        // Timestamps may be out of order, so records before the end time can be anywhere in the log.
         let end = if times.end.is_some() { ScanBound::Latest } else { end };
         let has_early_end = end != ScanBound::Latest;
         let options = ScanOptions { start, end, read_committed: false, ..ScanOptions::default() };
@@ -200,20 +202,21 @@ impl TopicSearcher {
         Ok(())
     }
 
-    /// Returns the number of offsets that were searched, and their total.
+    /// Returns the number of offsets searched so far, and the total number to search.
     pub fn progress(&self) -> (u64, u64) {
         let left: i64 = self.parts.iter().map(|part| (part.range.end - part.range.start).max(0)).sum();
         (self.total - left as u64, self.total)
     }
 
-    /// Returns the topic, partition and offset at which another search can continue this one; `None` at its end, and while a
-    /// hit lacks its marker.
+    /// Returns the topic, partition and offset from which another search can resume. Returns `None` if the search is
+    /// finished or a hit is still waiting for its transaction marker.
     pub fn position(&self) -> Option<(&str, (i32, Offset))> {
         let part = self.parts.front().filter(|_| self.open.is_empty())?;
         Some((part.topic.source.topic(), (part.range.partition, part.range.start)))
     }
 
-    /// Skips what precedes this [position](TopicSearcher::position) in its first topic. Call it before the first step.
+    /// Resumes from a saved [position](TopicSearcher::position), which must be in the first topic. Call this before the
+    /// first step.
     pub fn skip_to(&mut self, topic: &str, (partition, offset): (i32, Offset)) {
         self.parts.retain(|part| part.topic.source.topic() != topic || part.range.partition >= partition);
         if let Some(part) = self.parts.front_mut()
@@ -227,8 +230,8 @@ impl TopicSearcher {
     /// Searches the next record batches. Returns `false` if none were left.
     ///
     /// # Errors
-    /// The errors of [`ScanReader::next_batch`](crate::ScanReader::next_batch), unless the client may not read the topic, or
-    /// the records were deleted.
+    /// The errors of [`ScanReader::next_batch`](crate::ScanReader::next_batch). Unauthorized topics and deleted records
+    /// are skipped instead.
     pub fn step(&mut self) -> Result<bool, ScanError> {
         let Some(mut part) = self.parts.pop_front() else { return Ok(false) };
         let topic = part.topic.clone();
@@ -264,16 +267,17 @@ impl TopicSearcher {
         Ok(true)
     }
 
-    /// Returns the hits so far. A hit that lacks its marker is left out, because its transaction may have ended.
+    /// Returns the hits found so far. Hits still waiting for a transaction marker are omitted, because their
+    /// transaction state is unknown.
     pub fn finish(&mut self) -> SearchResult {
         self.found.has_more |= keep_oldest(&mut self.found.hits, self.limit);
         std::mem::take(&mut self.found)
     }
 
-    /// Notes a topic that may not be read or does not exist any more; returns any other error.
+    /// Records that a topic was skipped, if `error` means that the topic is unauthorized or deleted.
     ///
     /// # Errors
-    /// The given error.
+    /// Returns `error` if it has any other cause.
     pub fn skip_topic(&mut self, topic: &str, error: ScanError) -> Result<(), ScanError> {
         let code = match &error {
             ScanError::Client(error) => error.code(),
@@ -290,7 +294,7 @@ impl TopicSearcher {
         Ok(())
     }
 
-    /// Opens one cursor for this remote range and all that follow.
+    /// Opens a single cursor for `first` and all remaining remote ranges.
     fn open_shared_cursor(&mut self, client: &KafkaFetchSource, first: &mut UnsearchedOffsetRange) {
         let mut ranges = Vec::new();
         for part in std::iter::once(first).chain(&mut self.parts) {
@@ -309,7 +313,8 @@ impl TopicSearcher {
         }
     }
 
-    /// Returns the next batches of a range, and then those that may contain the markers of its hits.
+    /// Returns the next chunk of a range. After the range ends, returns later chunks that may contain pending
+    /// transaction markers.
     fn next_chunk(&mut self, part: &mut UnsearchedOffsetRange) -> Result<Option<RawRecordBatches>, ScanError> {
         let source = part.topic.source.clone();
         if let (RangeCursor::Unopened, Some(client)) = (&part.cursor, source.as_remote()) {
@@ -332,7 +337,7 @@ impl TopicSearcher {
         chunk
     }
 
-    /// Searches the next chunk of a partition; returns whether its log has more.
+    /// Searches the next chunk of a partition. Returns whether the log has more records.
     fn read(&mut self, part: &mut UnsearchedOffsetRange) -> Result<bool, ScanError> {
         let Some(chunk) = self.next_chunk(part)? else { return Ok(false) };
         let name = TopicPartition::new(part.topic.source.topic(), part.range.partition);
@@ -416,7 +421,7 @@ impl TopicSearcher {
     }
 }
 
-/// Sorts hits by their time, and keeps the first `limit`. Returns whether there were more.
+/// Sorts hits by timestamp and keeps the first `limit`. Returns whether any were dropped.
 fn keep_oldest(hits: &mut Vec<SearchHit>, limit: usize) -> bool {
     hits.sort_by(|a, b| (a.timestamp, &a.partition, a.offset).cmp(&(b.timestamp, &b.partition, b.offset)));
     let has_more = hits.len() > limit;

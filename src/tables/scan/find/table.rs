@@ -13,10 +13,11 @@ use arrow_schema::{ArrowError, Field};
 use super::{GroupOffsetsByTopic, SearchResult};
 
 impl SearchResult {
-    /// Returns a row for each hit. The columns of groups are null if the groups are not known.
+    /// Returns a table with one row per hit. The `committed_by` and `waiting_for` columns are null if `groups` is
+    /// `None`.
     ///
     /// # Errors
-    /// An error of Arrow, which these columns do not cause.
+    /// Propagates Arrow errors, which are not expected for these columns.
     pub fn table(&self, groups: Option<&GroupOffsetsByTopic>) -> Result<RecordBatch, ArrowError> {
         let hits = || self.hits.iter();
         let times: TimestampMillisecondArray =

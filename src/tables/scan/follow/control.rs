@@ -1,4 +1,4 @@
-//! What the reader of a followed topic decides itself: which partitions are read, from where, and what is committed.
+//! Manual control of a [`TopicTailReader`]: rebalance events, seeking, pausing, and offsets for transactions.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
@@ -10,17 +10,18 @@ use strandline_network::offsets::{CommittedOffset, ConsumerGroupMetadata, LATEST
 use super::TopicTailReader;
 
 impl TopicTailReader {
-    /// Makes [`TopicTailReader::next`] return at each rebalance, which the caller then takes by [`TopicTailReader::next_rebalance`].
+    /// Makes [`TopicTailReader::next`] return at each rebalance. The caller then retrieves the event with
+    /// [`TopicTailReader::next_rebalance`].
     pub fn report_rebalances(&mut self) {
         self.events = Some(VecDeque::new());
     }
 
-    /// Takes the oldest rebalance that was reported.
+    /// Removes and returns the oldest pending rebalance event.
     pub fn next_rebalance(&mut self) -> Option<RebalanceEvent> {
         self.events.as_mut()?.pop_front()
     }
 
-    /// Continues these partitions at these offsets, which are also the next ones to commit.
+    /// Seeks each partition to the given offset, which also becomes the partition's next offset to commit.
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for a partition that is not assigned, or a negative offset.
@@ -37,7 +38,7 @@ impl TopicTailReader {
         })
     }
 
-    /// Returns no rows of these partitions until they are resumed. Rows that wait for a batch are read again then.
+    /// Pauses these partitions. Their buffered rows are dropped, and fetched again after they are resumed.
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for a partition that is not assigned.
@@ -55,7 +56,7 @@ impl TopicTailReader {
         })
     }
 
-    /// Returns rows of these partitions again.
+    /// Resumes paused partitions.
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for a partition that is not assigned.
@@ -72,17 +73,17 @@ impl TopicTailReader {
     /// Returns the offset after the last readable record of each partition of the topic.
     ///
     /// # Errors
-    /// The errors of the cluster.
+    /// Fails if a request to the cluster fails.
     pub async fn end_offsets(&self) -> Result<BTreeMap<i32, Offset>, ClientError> {
         let names = self.consumer.partitions(&self.topic).await?;
         let found = self.consumer.list_offsets(&names.into_iter().map(|name| (name, LATEST)).collect()).await?;
         Ok(found.into_iter().map(|(name, listed)| (name.partition, listed.offset)).collect())
     }
 
-    /// Returns the offsets after the returned rows for a transaction, and the identity to commit them with.
+    /// Returns the group metadata and the offsets that a transaction needs in order to commit the rows returned so far.
     ///
     /// # Errors
-    /// [`ClientError::Invalid`] without a group, and if the stream commits by itself.
+    /// [`ClientError::Invalid`] if the stream has no group or commits automatically.
     pub fn offsets_to_send(
         &self,
     ) -> Result<(ConsumerGroupMetadata, HashMap<TopicPartition, CommittedOffset>), ClientError> {

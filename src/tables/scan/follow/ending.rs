@@ -1,4 +1,4 @@
-//! Stops a followed topic at fixed end offsets.
+//! Stops a [`TopicTailReader`] at fixed end offsets.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,11 +8,11 @@ use strandline_common::ids::Offset;
 
 use super::TopicTailReader;
 
-/// The longest wait of a poll before the end is checked. A position can reach the end without returning a row.
+/// The maximum poll duration between checks for the end offsets. A partition can reach its end without returning a row.
 pub(super) const END_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 impl TopicTailReader {
-    /// Omits the rows at or after these offsets, and all rows of other partitions.
+    /// Sets the exclusive end offset of each partition. Partitions missing from `ends` return no rows.
     pub fn stop_at(&mut self, ends: BTreeMap<i32, Offset>) {
         self.ends = Some(ends);
     }
@@ -32,7 +32,7 @@ impl TopicTailReader {
         })
     }
 
-    /// Marks the end, and moves the positions past any trailing offsets without rows.
+    /// Marks the reader as finished, and advances the positions past any trailing offsets that hold no rows.
     pub(super) fn finish(&mut self) {
         self.is_at_end = true;
         let Some(ends) = &self.ends else { return };

@@ -1,16 +1,16 @@
-//! Follows a topic: returns its records as record batches, as they arrive, by default without an end.
+//! Tails a topic, returning records as Arrow record batches as they arrive. By default the stream is unbounded.
 //!
-//! A [`TopicTailReader`] reads all partitions at once, through a [`Consumer`]. Rows are in the order of their offsets within a
-//! partition, and in the order of arrival between partitions. A record batch is returned when it has `batch_rows` rows
-//! or is large, or `max_wait` after its first row arrived; it is never empty.
+//! A [`TopicTailReader`] reads all partitions concurrently through a [`Consumer`]. Rows are in offset order within a
+//! partition, and in arrival order across partitions. A record batch is returned when it reaches `batch_rows` rows or a
+//! size limit, or `max_wait` after its first row arrived. It is never empty.
 //!
-//! Without a group, each partition starts at its given offset, and new partitions are read from their first record.
-//! With a group, the group assigns the partitions; a partition starts at the committed offset, or at the given one if
-//! there is none. The offsets of a batch are committed when the next batch is requested, not before: after a failure in
-//! the middle of a batch, the batch is read again. The start of a partition is committed too, so that a restart skips
-//! nothing in a partition that has had no record.
+//! Without a consumer group, each partition starts at its given offset, and new partitions are read from their first
+//! record. With a group, the group assigns the partitions, and each starts at its committed offset, falling back to the
+//! given offset. A batch's offsets are not committed until the next batch is requested, so a batch is redelivered if
+//! processing fails midway. Each partition's start offset is committed too, so that a restart skips nothing in a
+//! partition that has not yet received a record.
 //!
-//! Collected rows are stored in this struct and not in a future, so cancelling a call loses nothing.
+//! Rows are buffered in the reader rather than in a future, so calls are cancel-safe.
 
 mod control;
 mod ending;
@@ -41,22 +41,23 @@ use super::rows::{ArrowRowsBuilder, DecodedArrowRows};
 use super::schema::{ScanColumn, ScanSchema};
 use strandline_columns::Inference;
 
-/// The default of how long rows wait for more.
+/// The default time to wait for more rows before returning a partial batch.
 pub const MAX_WAIT: Duration = Duration::from_secs(1);
-/// The longest wait of a poll, before the state of the topic is checked.
+/// The maximum poll duration between checks of the topic's metadata.
 const TOPIC_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A followed topic; see the module.
+/// Reads a topic's records as they arrive. See the module documentation for batching and commit behavior.
 pub struct TopicTailReader {
     consumer: Consumer,
     topic: Arc<str>,
     topic_id: Uuid,
-    /// Whether it also reads partitions that are added.
+    /// Whether to also read partitions that are added later.
     all: bool,
-    /// The start offset of each partition without a committed offset; without an entry, a partition starts at its first
-    /// record.
+    /// The start offset for each partition that has no committed offset. A partition missing from this map starts at
+    /// its first record.
     begins: BTreeMap<i32, Offset>,
-    /// If it starts at a time: that time, and the partitions that have reached it or have another position.
+    /// The start timestamp, if any. Earlier rows are skipped until a partition is in `started`, which holds the
+    /// partitions that have reached this time or were positioned by a seek or a committed offset.
     start: Option<Timestamp>,
     begun: BTreeSet<i32>,
     scan_schema: ScanSchema,
@@ -65,39 +66,41 @@ pub struct TopicTailReader {
     /// Whether the offsets of returned rows are committed when the next batch is requested.
     commits: bool,
     gathered: FetchedBatchBuffer,
-    /// The offsets after returned rows that are not committed yet.
+    /// The next offset to commit for each partition with uncommitted progress.
     given: HashMap<TopicPartition, CommittedOffset>,
     /// Partitions that the group has assigned, and that have no position yet.
     unplaced: Vec<TopicPartition>,
-    /// Partitions that the next poll removes.
+    /// Revoked partitions, which the next poll removes.
     going: Vec<TopicPartition>,
-    /// The rebalances that the caller has yet to take, if it takes them.
+    /// Rebalance events that the caller has not retrieved yet. `None` unless rebalance reporting is enabled.
     events: Option<VecDeque<RebalanceEvent>>,
-    /// Whether the cluster has returned metadata of the topic.
+    /// Whether the topic has appeared in the cluster's metadata.
     met: bool,
     notices: DecodeWarnings,
-    /// The offset after the returned rows of each partition.
+    /// The offset after the last returned row of each partition.
     positions: BTreeMap<i32, Offset>,
-    /// Whether the fields of JSON values are still to be inferred.
+    /// Whether the fields of JSON values still have to be inferred.
     infers: bool,
-    /// The columns to choose then; `None` for all.
+    /// The columns to select after inference, or `None` for all columns.
     columns: Option<Vec<(String, String)>>,
-    /// The offsets at which it stops, if it does.
+    /// The end offset of each partition, if the stream is bounded.
     ends: Option<BTreeMap<i32, Offset>>,
     is_at_end: bool,
-    /// Whether the assignment is complete, so that an empty one means that there is nothing to read.
+    /// Whether the assignment is complete. Only then does an empty assignment mean that there is nothing to read.
     has_assignment: bool,
     /// When the last batch was returned, on the monotonic clock.
     returned_at: Option<Duration>,
 }
 
 impl TopicTailReader {
-    /// Follows the topic of `parts`, each partition from the first offset of its range on, with its shape and
-    /// `batch_rows`; with `all`, also partitions that are added later. If `consumer` has a group, it joins the group,
-    /// and `parts` must have all partitions. The consumer must not have auto-commit enabled.
+    /// Creates a reader with the topic, schema and `batch_rows` of `parts`. Each partition starts at the beginning of
+    /// its range. If `all` is set, partitions that are added later are read too.
+    ///
+    /// If `consumer` has a group ID, the reader joins that group, and `parts` must cover all partitions. The consumer
+    /// must not have auto-commit enabled.
     ///
     /// # Errors
-    /// [`ScanError::Client`] for an error of the consumer.
+    /// [`ScanError::Client`] if the consumer fails.
     pub fn new(
         mut consumer: Consumer,
         parts: &TopicScanSpec,
@@ -141,12 +144,12 @@ impl TopicTailReader {
         })
     }
 
-    /// Infers the fields of JSON values from the first rows that have any, and then chooses these columns.
+    /// Defers JSON schema inference until the first rows with fields arrive, and then selects `columns`.
     pub fn infer_from_first_rows(&mut self, columns: Option<Vec<(String, String)>>) {
         (self.infers, self.columns) = (true, columns);
     }
 
-    /// Returns its columns.
+    /// Returns the reader's column definitions.
     pub fn scan_schema(&self) -> &ScanSchema {
         &self.scan_schema
     }
@@ -162,27 +165,27 @@ impl TopicTailReader {
         &self.positions
     }
 
-    /// Returns the schema of its batches.
+    /// Returns the Arrow schema of the record batches.
     pub fn schema(&self) -> SchemaRef {
         self.schema.clone()
     }
 
-    /// Returns the notices about the values so far.
+    /// Returns the decode warnings collected so far.
     pub fn notices(&self) -> &DecodeWarnings {
         &self.notices
     }
 
-    /// Returns the partitions that are assigned now.
+    /// Returns the currently assigned partitions.
     pub fn assignment(&self) -> Vec<TopicPartition> {
         self.consumer.assignment()
     }
 
-    /// Returns the next rows. Waits without limit, or up to `timeout`: then it returns the rows that have arrived, and
-    /// `None` if there are none. It also returns `None` for a rebalance that is reported, and at the end.
+    /// Waits for the next record batch. If `timeout` expires, returns the rows buffered so far, or `None` if there are
+    /// none. Also returns `None` when a rebalance event is pending or the end offsets are reached.
     ///
     /// # Errors
-    /// A record that cannot be decoded, which every call then reports; errors of the consumer's poll; the deletion of
-    /// the topic.
+    /// Fails if polling the consumer fails, the topic was deleted, or a record cannot be decoded. A decode error is
+    /// returned again by every later call.
     pub fn next(&mut self, timeout: Option<Duration>) -> BoxFuture<'_, Result<Option<RecordBatch>, ScanError>> {
         Box::pin(async move {
             self.is_at_end = false;
@@ -191,7 +194,7 @@ impl TopicTailReader {
             }
             self.returned_at = None;
             self.discard_revoked_offsets();
-            // The last poll may have gathered rows of a topic that was created again.
+            // The last poll may have buffered rows from a recreated topic.
             if self.consumer.network().view().topics.contains_key(&self.topic) {
                 self.check_topic_metadata()?;
             }
@@ -270,7 +273,7 @@ impl TopicTailReader {
         })
     }
 
-    /// Leaves the group, and closes all connections; the offsets of the last batch are not committed.
+    /// Leaves the group and closes all connections, without committing the last batch's offsets.
     pub fn close(&mut self, within: Duration) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.consumer.close(within).await;
@@ -281,8 +284,8 @@ impl TopicTailReader {
         self.consumer.network().connector().clock.monotonic()
     }
 
-    /// Commits, and only logs the errors of a rebalance: another member may own the partitions by now, and their rows
-    /// are read again.
+    /// Commits the offsets of the returned rows. Errors caused by a rebalance are only logged: another member may
+    /// already own the partitions, and their rows will be read again.
     async fn auto_commit(&mut self) -> Result<(), ScanError> {
         let processing_time = self.returned_at.map(|returned_at| self.now().saturating_sub(returned_at));
         let error = match self.commit().await {
@@ -316,7 +319,8 @@ impl TopicTailReader {
         );
     }
 
-    /// Removes the offsets of revoked partitions: their rows were returned, and the caller had the chance to commit.
+    /// Discards the uncommitted offsets of revoked partitions. Their rows were returned, and the caller had a chance to
+    /// commit.
     fn discard_revoked_offsets(&mut self) {
         for name in std::mem::take(&mut self.going) {
             self.given.remove(&name);
@@ -340,7 +344,7 @@ impl TopicTailReader {
                 if self.gathered.batches.is_empty() && self.events.is_none() {
                     partitions.iter().for_each(|name| drop(self.given.remove(name)));
                 } else {
-                    // The collected rows and the event are returned before the partitions are removed.
+                    // Return the buffered rows and the event before removing the partitions.
                     self.going = partitions;
                 }
             }
@@ -352,7 +356,8 @@ impl TopicTailReader {
         }
     }
 
-    /// Sets the start offset of new partitions without a committed offset, which is also their first offset to commit.
+    /// Positions newly assigned partitions. A partition without a committed offset seeks to its start offset, which
+    /// also becomes its first offset to commit.
     async fn position_new_partitions(&mut self) -> Result<(), ScanError> {
         if self.unplaced.is_empty() {
             return Ok(());
@@ -389,7 +394,7 @@ impl TopicTailReader {
         }
     }
 
-    /// Checks the metadata of the topic: it may have been deleted, or have more partitions.
+    /// Checks the topic's metadata for deletion, recreation and added partitions.
     fn check_topic_metadata(&mut self) -> Result<(), ScanError> {
         let view = self.consumer.network().view();
         let Some(topic) = view.topics.get(&self.topic) else {
@@ -414,7 +419,7 @@ impl TopicTailReader {
         Ok(())
     }
 
-    /// Returns why a partition cannot be read from its position.
+    /// Builds the error for an out-of-range position: either the records were deleted or the log was truncated.
     async fn out_of_range_error(&self, partition: TopicPartition) -> ScanError {
         let gathered = self.gathered.batches.iter().rev().find(|batch| **batch.partition() == partition);
         let from = gathered.map(FetchedBatch::next_offset);
@@ -437,7 +442,7 @@ impl TopicTailReader {
         ClientError::kafka(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, context).into()
     }
 
-    /// Fixes the columns, if the collected rows have fields.
+    /// Infers the JSON columns from the buffered rows. The schema becomes final once any field has a non-null type.
     fn infer(&mut self) -> Result<(), ScanError> {
         let named = self.scan_schema.json.iter().flat_map(|json| json.fields()).map(|field| field.name().as_str());
         let mut inference = Inference::new(named).parsing_dates(self.scan_schema.date_fields.clone());
@@ -445,7 +450,7 @@ impl TopicTailReader {
             batch.records().filter_map(|record| record.value).for_each(|value| inference.push(value));
         }
         let json = inference.finish(0, &Fields::empty()).map_err(ScanError::Invalid)?.0;
-        // A name that stood in for a field without values may have turned out to be a path.
+        // Drop null placeholder fields whose names turned out to be paths into nested objects.
         let typed: Fields = json.fields().iter().filter(|field| !field.data_type().is_null()).cloned().collect();
         let is_path = |field: &Field| field.data_type().is_null() && FieldPath::find(&typed, field.name()).is_some();
         let json = Schema::new(json.fields().iter().filter(|field| !is_path(field)).cloned().collect::<Fields>());
@@ -466,7 +471,8 @@ impl TopicTailReader {
         rows.finish()
     }
 
-    /// Returns the collected rows as a record batch, up to a record that cannot be decoded: that one is reported next.
+    /// Returns the buffered rows as a record batch, stopping before the first record that cannot be decoded. That
+    /// record's error is returned once no rows precede it.
     fn take_record_batch(&mut self) -> Result<RecordBatch, ScanError> {
         if self.infers {
             self.infer()?;

@@ -1,4 +1,4 @@
-//! The rows of a followed topic that wait for more, until they make a record batch.
+//! Buffers the fetched rows of a tailed topic until a record batch is due.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,16 +6,16 @@ use std::time::Duration;
 use strandline_client::consumer::FetchedBatch;
 use strandline_common::ids::{Timestamp, TopicPartition};
 
-/// About how many bytes are collected for one record batch.
+/// The approximate maximum size of a record batch, in bytes.
 const BATCH_BYTES: usize = 32 << 20;
 
-/// Rows that wait for more rows. Times are on the monotonic clock.
+/// Fetched rows that have not been returned yet. Times are on the monotonic clock.
 #[derive(Default)]
 pub(super) struct FetchedBatchBuffer {
     pub(super) batches: Vec<FetchedBatch>,
     pub(super) rows: usize,
     bytes: usize,
-    /// When the first of them arrived.
+    /// When the oldest buffered row arrived.
     since: Duration,
 }
 
@@ -29,7 +29,7 @@ impl FetchedBatchBuffer {
         self.batches.push(batch);
     }
 
-    /// Returns how long they may wait for more; `None` if there are none.
+    /// Returns the time until the next record batch is due, or `None` if the buffer is empty.
     pub(super) fn waits(&self, limits: RowBatchLimits, now: Duration) -> Option<Duration> {
         if self.batches.is_empty() {
             return None;
@@ -38,9 +38,9 @@ impl FetchedBatchBuffer {
         Some(if full { Duration::ZERO } else { (self.since + limits.max_wait).saturating_sub(now) })
     }
 
-    /// Returns whether a new partition keeps the consumer's position, which is the committed offset if there is one.
-    /// Otherwise the poll that assigned the partition may already have returned rows from the consumer's default
-    /// position. These are dropped, because they are read again.
+    /// Returns whether a newly assigned partition keeps the consumer's position, which it does if it has a committed
+    /// offset. Otherwise, drops the partition's buffered rows: the poll that assigned the partition may have fetched
+    /// them from the consumer's default position, and they will be read again.
     pub(super) fn stays(&mut self, name: &TopicPartition, committed: bool) -> bool {
         if !committed {
             self.forget(std::slice::from_ref(name));
@@ -65,7 +65,8 @@ impl FetchedBatchBuffer {
         taken
     }
 
-    /// Drops the rows of each partition until its first one at or after `start`, and adds it to `begun` then.
+    /// Drops each partition's leading rows whose timestamps precede `start`. Once a partition reaches `start`, it is
+    /// added to `started` and is not filtered again.
     pub(super) fn begin_at(&mut self, start: Timestamp, begun: &mut BTreeSet<i32>) {
         let since = self.since;
         for mut batch in std::mem::take(self).batches {
@@ -92,7 +93,7 @@ impl FetchedBatchBuffer {
     }
 }
 
-/// The limits at which a record batch is returned.
+/// The row count and wait time that trigger a record batch.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RowBatchLimits {
     pub(super) batch_rows: usize,
@@ -127,7 +128,7 @@ mod tests {
         assert_eq!(gathered.waits(LIMITS, at(3)), None);
         gathered.push(batch(0, 2), at(5));
         gathered.push(batch(1, 2), at(9));
-        // The time counts from the arrival of the first row.
+        // The wait is measured from the arrival of the first row.
         assert_eq!(gathered.waits(LIMITS, at(9)), Some(at(6)));
         assert_eq!(gathered.waits(LIMITS, at(15)), Some(at(0)));
         assert_eq!(gathered.waits(LIMITS, at(99)), Some(at(0)));
@@ -139,10 +140,10 @@ mod tests {
     fn rows_fetched_before_the_start_offset_is_known_are_not_returned_twice() {
         let mut gathered = FetchedBatchBuffer::default();
         [(0, 2), (1, 2)].into_iter().for_each(|(partition, rows)| gathered.push(batch(partition, rows), at(5)));
-        // With a committed offset: the consumer continues after them.
+        // With a committed offset, the buffered rows are kept and the consumer continues after them.
         assert!(gathered.stays(&TopicPartition::new("t", 1), true));
         assert_eq!(gathered.rows, 4);
-        // Without one: the consumer seeks to the partition's start offset.
+        // Without a committed offset, the rows are dropped because the consumer seeks to the partition's start offset.
         assert!(!gathered.stays(&TopicPartition::new("t", 0), false));
         assert_eq!((gathered.rows, gathered.batches[0].partition().partition), (2, 1));
     }

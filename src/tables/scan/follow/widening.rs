@@ -1,8 +1,9 @@
-//! Widens the columns of a followed topic for records with later schemas, such as an `int` that has become a `long`.
+//! Widens the columns of a tailed topic as its schema evolves, for example when an `int` becomes a `long`.
 //!
-//! A column gets the join of its type and that of the new values. If the two conflict it keeps its type, so that an odd
-//! record is reported and makes no text of all numbers after it. Only a property that dicts have made follows its
-//! schema in all changes, because its first types were never declared.
+//! A column is widened to the common supertype of its current type and the new values' type. If the types conflict, the
+//! column keeps its type, so that one outlier is reported as an error instead of turning all later numbers into
+//! strings. The exception is a property whose type was inferred from dicts: it follows every schema change, because its
+//! initial type was never declared.
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ use crate::rows::DecodedArrowRows;
 use crate::schema::DecodeErrorPolicy;
 
 impl TopicTailReader {
-    /// Widens the columns if the collected rows, which were `decoded`, need that. Returns whether a type has changed.
+    /// Widens the columns if the `decoded` rows require it. Returns whether any type changed.
     pub(super) fn widen(&mut self, decoded: &DecodedArrowRows) -> bool {
         let mut inferred =
             self.scan_schema.json.iter().flat_map(|json| json.fields()).filter(|field| is_inferred(field));
@@ -32,7 +33,8 @@ impl TopicTailReader {
         if let (Some(schemas), Some(json)) = (&scan_schema.schemas, &mut scan_schema.json) {
             let found = self.collected_fields(schemas);
             let wider = |known: &FieldRef| match found.find(known.name()) {
-                // In JSON a single value can need the wider type, and the reader has chosen what becomes of such a value.
+                // In JSON, a single value can require the wider type. Unless the error policy is to raise, let the
+                // policy handle that value.
                 Some((_, own))
                     if scan_schema.on_error == DecodeErrorPolicy::Raise || is_inferred(known) || !settles(own) =>
                 {
@@ -49,7 +51,8 @@ impl TopicTailReader {
         std::mem::replace(&mut self.scan_schema, scan_schema) != self.scan_schema
     }
 
-    /// Returns the fields that a scan of the collected rows would infer. If that fails, decoding them reports why.
+    /// Returns the fields that a scan would infer from the buffered rows. Inference errors are ignored here, because
+    /// decoding the rows reports them.
     fn collected_fields(&self, schemas: &Arc<ValueSchemas>) -> Fields {
         let each = |visit: SampleVisitor<'_>| {
             let records = self.gathered.batches.iter().flat_map(FetchedBatch::records);
@@ -62,16 +65,17 @@ impl TopicTailReader {
     }
 }
 
-/// Returns the field of a column as the module says.
+/// Widens the field `known` to accommodate `found`, following the rules in the module documentation.
 fn widened_field(known: &FieldRef, found: &FieldRef) -> FieldRef {
     match joined(known.data_type(), found.data_type()) {
-        // The marks of the later version say where its text has JSON.
+        // Use the newer field, whose metadata marks which strings contain JSON.
         both if is_inferred(known) && both != *known.data_type() => retyped(found, both),
         _ => retyped(known, widened_type(known.data_type(), found.data_type(), settles(known))),
     }
 }
 
-/// Returns a type without new fields or conflicts. With `is_settled`, its parts without values are already shown as text.
+/// Widens `known` to accommodate `found`, ignoring new fields and conflicting types. If `is_settled` is set, null-typed
+/// parts are left unchanged, because they are already returned as text.
 fn widened_type(known: &DataType, found: &DataType, is_settled: bool) -> DataType {
     let content = || widened_type(content_of(known), content_of(found), is_settled);
     match (known, pair_of(known)) {

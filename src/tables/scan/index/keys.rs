@@ -1,4 +1,4 @@
-//! The last record of each key. This is the only implementation of that rule.
+//! Tracks the latest record of each key. This is the only implementation of the rule below.
 //!
 //! A *head* is the last record of a key in one partition. If a key has heads in several partitions, the newest timestamp
 //! wins, and then the higher partition. The winner is the key's *current* record, unless it is a tombstone.
@@ -210,7 +210,7 @@ impl KeyIndex {
         (partitions, offsets, std::mem::take(&mut self.replaced))
     }
 
-    /// Renumbers the rows, and drops the heads that cannot affect any result. All changes must be committed.
+    /// Renumbers the rows, and drops the heads that cannot affect any result. All changes must be committed first.
     pub(super) fn compact(&mut self, new_rows: &[RowId], keep_tombstones: bool) {
         for head in self.heads.iter_mut().filter(|head| head.row != NONE) {
             head.row = new_rows[head.row as usize];

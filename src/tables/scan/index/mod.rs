@@ -40,7 +40,7 @@ pub struct UpsertRowChanges {
     pub removed: Int64Array,
 }
 
-/// The index; see the module documentation.
+/// Maps keys to their current rows, and groups to their rows.
 #[derive(Default)]
 pub struct UpsertRowIndex {
     keys: KeyIndex,
@@ -118,8 +118,9 @@ impl UpsertRowIndex {
         UpsertRowChanges { partitions: partitions.into(), offsets: offsets.into(), removed: sorted(removed) }
     }
 
-    /// Returns whether each offset since the last commit holds a current record, or with `all_heads`, the last record of
-    /// a key in its partition. This is for callers that use the default offsets and never commit.
+    /// Returns a mask over the records applied since the last commit that selects the current records. With
+    /// `all_heads`, it selects the last record of each key in each partition instead. Only for callers that use the
+    /// default offsets and never commit.
     pub fn record_mask(&self, all_heads: bool) -> BooleanArray {
         let mut mask = BooleanBufferBuilder::new(self.uncommitted);
         mask.append_n(self.uncommitted, false);
@@ -254,7 +255,7 @@ impl UpsertRowIndex {
     }
 }
 
-/// Checks that this many entries can be numbered.
+/// Checks that `entries` rows and keys fit in 32-bit IDs.
 pub(crate) fn check_capacity(entries: usize) -> Result<(), ScanError> {
     if entries < NONE as usize {
         return Ok(());

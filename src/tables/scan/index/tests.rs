@@ -95,7 +95,7 @@ proptest! {
     }
 }
 
-/// Returns the current offsets in row order. A record that became current again counts at its last row.
+/// Returns the current offsets in row order. If a record became current more than once, its last row is used.
 fn live_offsets(stored: &[i64], current: &BTreeSet<i64>) -> Vec<i64> {
     let mut unseen = current.clone();
     let mut live: Vec<i64> = stored.iter().rev().copied().filter(|offset| unseen.remove(offset)).collect();

@@ -1,7 +1,7 @@
-//! Reads one partition from a store: a few parts at the same time, in their order.
+//! Reads one partition from an object store, using concurrent range requests that are consumed in order.
 //!
-//! Of the first and the last segment, only the bytes between the scan's offsets are requested. The CRC of each batch is
-//! checked, because no broker and no client sees these bytes.
+//! In the first and last segments, only the byte range that covers the scan's offsets is requested. Every batch's CRC
+//! is verified here, because these bytes bypass both the broker and the client.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -17,19 +17,19 @@ use super::ObjectStoreSource;
 use crate::ScanError;
 use crate::source::{PartitionCursor, PartitionOffsetRange, RawRecordBatches};
 
-/// How many bytes are requested at once.
+/// The size of each range request, in bytes.
 const PART_BYTES: u64 = 8 << 20;
-/// How many requests are in flight.
+/// The maximum number of requests in flight.
 const MAX_IN_FLIGHT: usize = 4;
-/// How many bytes of unused buffers are kept until the end of the partition. The parts of a whole record batch become free
-/// together, and new memory for the next ones would cost more than reading them.
+/// The capacity in bytes of the pool of free buffers, which lives until the partition is finished. All parts behind a
+/// record batch are freed together, and allocating new memory for the next parts would cost more than reading them.
 const BUFFER_POOL_BYTES: usize = 128 << 20;
 
-/// Bytes of a segment, or the request for them.
+/// A byte range of a segment. `B` is either the bytes or the pending request for them.
 pub(super) struct RemoteSegmentRangeRead<B> {
     /// The index of the segment in the partition's state.
     segment: usize,
-    /// Whether the scan needs no more of the segment. The bytes then end with a whole batch.
+    /// Whether this is the last part needed from the segment. If so, it ends on a batch boundary.
     is_last: bool,
     pub(super) bytes: B,
 }
@@ -41,15 +41,15 @@ pub(super) struct ObjectStoreCursor {
     read_committed: bool,
     /// The indexes of the segments that were not requested yet.
     segments: Range<usize>,
-    /// The segment that is being requested, with its remaining bytes.
+    /// The index of the segment being requested, and the byte range that has not been requested yet.
     remaining: Option<(usize, Range<u64>)>,
     /// The requests in flight, in order.
     pub(super) requests: VecDeque<RemoteSegmentRangeRead<JoinHandle<Result<Bytes, RemoteStorageError>>>>,
-    /// The first bytes of a batch whose end is in the next part.
+    /// The start of a batch that continues in the next part.
     partial: Bytes,
-    /// The bytes of a part after such a batch.
+    /// The rest of a part, after the bytes that completed `partial`.
     ready: Option<RemoteSegmentRangeRead<Bytes>>,
-    /// The offset after the last batch that was checked, with its segment.
+    /// The segment index and next offset of the last verified batch.
     checked: Option<(usize, Offset)>,
 }
 
@@ -76,18 +76,19 @@ impl ObjectStoreCursor {
         }
     }
 
-    /// Returns a segment by an index from `segments`. The partition exists, because otherwise there are none.
+    /// Returns the segment at `index`, which must come from `segments`. That range is empty for an unknown partition,
+    /// so the lookup cannot panic.
     fn segment(&self, index: usize) -> &RemoteSegment {
         &self.source.partitions[&self.range.partition].segments[index]
     }
 
-    /// Blocks until a request has ended.
+    /// Blocks until a request completes.
     fn wait<T>(&self, request: JoinHandle<Result<T, RemoteStorageError>>) -> Result<T, ScanError> {
         let result = self.source.runtime.block_on(request).map_err(|error| ScanError::Store(error.to_string()))?;
         result.map_err(|error| self.source.failed(self.range.partition, &error))
     }
 
-    /// Sends requests until enough are in flight.
+    /// Issues range requests until `MAX_IN_FLIGHT` are pending or none remain.
     pub(super) fn request(&mut self) -> Result<(), ScanError> {
         while self.requests.len() < MAX_IN_FLIGHT {
             let (segment, bytes) = match self.remaining.take() {
@@ -107,7 +108,7 @@ impl ObjectStoreCursor {
         Ok(())
     }
 
-    /// Returns the positions in a segment between which the scan needs it.
+    /// Returns the byte range of `segment` that covers the scan's offsets.
     fn needed_bytes(&self, segment: &RemoteSegment) -> Result<Range<u64>, ScanError> {
         let PartitionOffsetRange { start, end, .. } = self.range;
         if start <= segment.start && segment.end <= end {
@@ -119,7 +120,7 @@ impl ObjectStoreCursor {
         Ok(tail.position_before(start)..tail.position_after(end).unwrap_or(segment.bytes))
     }
 
-    /// Returns the next bytes, which begin with a batch.
+    /// Returns the next part, which starts on a batch boundary.
     fn next_part(&mut self) -> Result<Option<RemoteSegmentRangeRead<Bytes>>, ScanError> {
         if let Some(ready) = self.ready.take() {
             return Ok(Some(ready));
@@ -132,14 +133,14 @@ impl ObjectStoreCursor {
         if self.partial.is_empty() {
             return Ok(Some(RemoteSegmentRangeRead { segment, is_last, bytes }));
         }
-        // Only the batch between two parts is copied.
+        // Only the batch that spans two parts is copied.
         let (batch, others) = complete_batch(&self.partial, bytes);
         self.ready = (!others.is_empty()).then_some(RemoteSegmentRangeRead { segment, is_last, bytes: others });
         Ok(Some(RemoteSegmentRangeRead { segment, is_last: is_last && self.ready.is_none(), bytes: batch }))
     }
 
-    /// Checks the batches of a part, and keeps an incomplete one. Returns those that the scan needs, and the offset after
-    /// them.
+    /// Verifies the batches in `part`, and saves a trailing incomplete batch for the next part. Returns the batches
+    /// within the scan's range, and the offset after them.
     fn select(&mut self, part: &RemoteSegmentRangeRead<Bytes>) -> Result<(Bytes, Offset), CorruptSegment> {
         let segment = self.segment(part.segment);
         let checked = self.checked.filter(|(index, _)| *index == part.segment);
@@ -156,8 +157,8 @@ impl ObjectStoreCursor {
                 Err(BatchError::Incomplete { .. }) if !part.is_last => break,
                 batch => batch.and_then(|batch| batch.verify_crc().map(|()| batch)).map_err(|error| damaged(&error))?,
             };
-            // The CRC leaves the base offset out.
-            // A segment starts inside its first batch if the records before were deleted.
+            // The CRC does not cover the base offset, so check it separately. A segment can start inside its first
+            // batch if the earlier records were deleted.
             let has_start = next == segment.start && (batch.base_offset()..batch.next_offset()).contains(&next);
             if !has_start && !(next..object_end).contains(&batch.base_offset()) {
                 let found = batch.base_offset();
@@ -177,7 +178,7 @@ impl ObjectStoreCursor {
         Ok((part.bytes.slice(needed), needed_end))
     }
 
-    /// Returns the aborted transactions with records between these offsets, each by its producer and its first offset.
+    /// Returns the producer ID and first offset of each aborted transaction that overlaps `start..end`.
     fn aborted(&self, start: Offset, end: Offset) -> Result<Vec<(i64, Offset)>, ScanError> {
         let source = self.source.clone();
         let partition = self.range.partition;
@@ -188,7 +189,7 @@ impl ObjectStoreCursor {
     }
 }
 
-/// Returns the batch that begins with `partial` and ends in `part`, and the bytes after it.
+/// Completes the `partial` batch with bytes from `part`. Returns the batch and the rest of `part`.
 fn complete_batch(partial: &Bytes, mut part: Bytes) -> (Bytes, Bytes) {
     let length = partial.iter().chain(&part).skip(8).take(4).fold(0, |length, byte| length << 8 | usize::from(*byte));
     let missing = (LOG_OVERHEAD + length).saturating_sub(partial.len()).min(part.len());

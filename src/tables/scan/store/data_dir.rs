@@ -1,7 +1,8 @@
-//! Opens a topic in a data directory without a broker: every record that can be reached, and a note for the rest.
+//! Opens a topic in a data directory without a broker. Every reachable record is readable, and the rest are reported in
+//! notes.
 //!
-//! A data directory in an object store keeps its remote segments under `URL/store` by default. Any other location is only
-//! in the broker's properties, so those segments are reported as omitted.
+//! A data directory in an object store keeps its remote segments under `URL/store` by default. Any other location is
+//! recorded only in the broker's properties, so segments stored there are reported as omitted.
 //!
 //! The calls block, so they must not be made on the runtime's own threads.
 
@@ -45,7 +46,8 @@ struct RemoteOffsetRange {
 }
 
 impl DataDirTopicSource {
-    /// Opens a topic; `None` if the directory has no log for it. `options` apply if the directory is in an object store.
+    /// Opens a topic, or returns `None` if the directory has no log for it. `options` apply if the directory is in an
+    /// object store.
     ///
     /// # Errors
     /// The directory or its object store cannot be read.
@@ -73,24 +75,24 @@ impl DataDirTopicSource {
         Ok(Some(DataDirTopicSource { source: TieredLogScanSource { local, remote }, damage, omissions }))
     }
 
-    /// Keeps a temporary directory until the last scan of the topic is dropped.
+    /// Keeps a temporary directory alive until the last scan of the topic is dropped.
     #[must_use]
     pub fn keeping(mut self, files: Arc<dyn Any + Send + Sync>) -> DataDirTopicSource {
         self.source.local = self.source.local.with_temp_dir(files);
         self
     }
 
-    /// Returns its name.
+    /// Returns the topic name.
     pub fn name(&self) -> &str {
         crate::ScanSource::topic(&self.source)
     }
 
-    /// Returns its records.
+    /// Returns a scan source for the topic.
     pub fn source(&self) -> SharedScanSource {
         Arc::new(self.source.clone())
     }
 
-    /// Returns the size of its segments in bytes. A segment that is both local and remote counts once.
+    /// Returns the total size of the topic's segments in bytes. A segment that is both local and remote counts once.
     pub fn size(&self) -> u64 {
         let local: u64 = self.source.local.partitions().values().map(|log| log.reader.size()).sum();
         local + self.source.remote.values().map(RemoteOnlyLogRange::size).sum::<u64>()
@@ -127,7 +129,7 @@ fn gaps(
     Ok(gaps)
 }
 
-/// Returns the remote segments under `URL/store` for each gap that they close.
+/// Returns the remote segments under `URL/store` that fill each gap. Gaps that they do not fill are omitted.
 fn remote_parts(
     dir: &ReadOnlyDataDir,
     gaps: &[RemoteOffsetRange],

@@ -1,11 +1,13 @@
-//! A topic of a running cluster as the source of a scan: remote records are read from the store, the others from the brokers.
+//! A scan source for a running cluster that reads tiered records directly from the object store, and the rest from the
+//! brokers.
 //!
 //! ```text
 //!   log start          local start            log end
 //!   |-- object store --|-- brokers -----------|
 //! ```
-//! The brokers report where each part begins, and find offsets by time. So a scan has the same rows as one that reads
-//! everything through the brokers. If the store cannot be read, its records come through the brokers too, with a warning.
+//! The brokers report where each part starts and perform timestamp lookups, so a scan returns the same rows as if it
+//! read everything through the brokers. If the store cannot be read, the scan logs a warning and falls back to the
+//! brokers.
 //!
 //! The calls block, so they must not be made on the runtime's own threads.
 
@@ -24,7 +26,7 @@ use crate::source::{
 };
 use crate::{KafkaFetchSource, ScanError};
 
-/// The source; see the module.
+/// Reads tiered records from the object store, and newer records from the brokers.
 #[derive(Debug, Clone)]
 pub struct ObjectStoreThenBrokerSource {
     brokers: KafkaFetchSource,
@@ -33,15 +35,16 @@ pub struct ObjectStoreThenBrokerSource {
 }
 
 impl ObjectStoreThenBrokerSource {
-    /// Creates the source of a topic from that of its brokers and their store. Sends no request.
+    /// Combines a topic's broker source with the brokers' object store. No requests are sent.
     pub fn new(brokers: KafkaFetchSource, files: RemoteSegmentStore, runtime: Handle) -> ObjectStoreThenBrokerSource {
         ObjectStoreThenBrokerSource { brokers, files, runtime }
     }
 
-    /// Checks that the store has the remote records of the topic, if there are any.
+    /// Checks that the store contains the topic's tiered records, if there are any.
     ///
     /// # Errors
-    /// [`ScanError::Store`] with the reason why a scan would read them through the brokers; and the errors of the brokers.
+    /// [`ScanError::Store`] with the reason that a scan would fall back to the brokers. Also fails if a broker request
+    /// fails.
     pub fn check(&self) -> Result<(), ScanError> {
         let bounds = self.brokers.bounds(false)?;
         if !self.brokers.has_tiered_records(&bounds)? {
@@ -56,7 +59,7 @@ impl ObjectStoreThenBrokerSource {
         Ok(())
     }
 
-    /// Returns the part of a partition in the store, which must have the records up to `end`.
+    /// Returns a source for the partition's tiered records. Fails unless the store contains the records up to `end`.
     fn stored(&self, partition: i32, end: Offset) -> Result<ObjectStoreSource, ScanError> {
         let topic = self.brokers.topic().to_owned();
         let topic_id = self.brokers.topic_id();
@@ -78,7 +81,7 @@ impl ObjectStoreThenBrokerSource {
 
     fn warn(&self, partition: i32, error: &ScanError) {
         let partition = TopicPartition::new(self.brokers.topic(), partition);
-        // Programs without `tracing` show the warnings of this target.
+        // Warnings for this target are shown even in applications that do not use `tracing`.
         tracing::warn!(
             target: "strandline::client",
             %partition,
@@ -138,12 +141,12 @@ impl ScanSource for ObjectStoreThenBrokerSource {
 /// Reads one partition.
 struct ObjectStoreThenBrokerCursor {
     source: ObjectStoreThenBrokerSource,
-    /// What is not read yet.
+    /// The offsets that remain to be read.
     range: PartitionOffsetRange,
     read_committed: bool,
-    /// Reads the part in the store, which ends at this offset.
+    /// The cursor over the tiered records, and the offset at which they end.
     stored: Option<(Box<dyn PartitionCursor>, Offset)>,
-    /// Reads the rest.
+    /// The cursor over the remaining records, opened on first use.
     brokers: Option<Box<dyn PartitionCursor>>,
 }
 
@@ -156,7 +159,7 @@ impl PartitionCursor for ObjectStoreThenBrokerCursor {
                     return Ok(Some(chunk));
                 }
                 Ok(None) => self.range.start = self.range.start.max(*end),
-                // If retention deleted the records, the brokers report it.
+                // Fall back to the brokers, which report an error if retention deleted the records.
                 Err(error) => self.source.warn(self.range.partition, &error),
             }
             self.stored = None;

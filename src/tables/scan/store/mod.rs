@@ -1,7 +1,7 @@
-//! Topics in a store as the source of a scan: no broker gets a request.
+//! A scan source that reads a topic directly from an object store, without contacting a broker.
 //!
-//! Segments that a scan does not need are never opened, because the state has their offsets and times. `cursor` reads the
-//! others.
+//! The partition state lists each segment's offsets and timestamps, so segments outside the scan are never opened. The
+//! `cursor` module reads the remaining segments.
 //!
 //! The calls block, so they must not be made on the runtime's own threads.
 
@@ -32,7 +32,7 @@ use crate::ScanError;
 use crate::source::{PartitionCursor, PartitionOffsetRange, ScanSource};
 use cursor::ObjectStoreCursor;
 
-/// A topic in a store.
+/// A topic in an object store.
 #[derive(Clone)]
 pub struct ObjectStoreSource {
     files: RemoteSegmentStore,
@@ -40,7 +40,7 @@ pub struct ObjectStoreSource {
     topic: Arc<str>,
     topic_id: Uuid,
     partitions: Arc<BTreeMap<i32, RemoteLogState>>,
-    /// The parts after the batches that were read, by object.
+    /// Cached segment footers, by object name.
     tails: Arc<Mutex<HashMap<String, Arc<SegmentFooter>>>>,
 }
 
@@ -64,7 +64,7 @@ impl ObjectStoreSource {
         ObjectStoreSource { files, runtime, topic: topic.into(), topic_id, partitions, tails }
     }
 
-    /// Returns the states of its partitions.
+    /// Returns the remote log state of each partition.
     pub fn partitions(&self) -> &BTreeMap<i32, RemoteLogState> {
         &self.partitions
     }
@@ -109,7 +109,7 @@ impl ScanSource for ObjectStoreSource {
     }
 
     fn bounds(&self, _: bool) -> Result<Vec<PartitionOffsetRange>, ScanError> {
-        // Only records whose transactions are complete are copied.
+        // Only records of completed transactions are uploaded, so both isolation levels have the same bounds.
         let range = |(partition, state): (&i32, &RemoteLogState)| {
             let end = state.end().unwrap_or(state.log_start);
             PartitionOffsetRange { partition: *partition, start: state.log_start.min(end), end }

@@ -1,4 +1,4 @@
-//! Scans of segments in a store in memory.
+//! Tests for scans of segments in an in-memory object store.
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
@@ -39,7 +39,7 @@ fn append(log: &mut Log, size: usize, options: BatchOptions) {
     log.append_as_leader(builder.build().unwrap(), 0, NOW).unwrap();
 }
 
-/// Copies the closed segments up to an offset to a store, and returns the topic there.
+/// Uploads the closed segments up to offset `end` to a new store, and returns a source that reads them.
 fn uploaded_source(log: &Log, end: Offset, runtime: &Runtime) -> ObjectStoreSource {
     let files = RemoteSegmentStore::new(Store::open("memory://", &Default::default()).unwrap());
     let name =
@@ -86,7 +86,7 @@ fn scan_omits_records_past_end_of_truncated_segment() {
     let mut log = log(15 << 20);
     let runtime = Runtime::new().unwrap();
     (0..6).for_each(|_| append(&mut log, 3 << 20, BatchOptions::default()));
-    // The third batch is in two parts.
+    // The third batch spans two range requests.
     for end in [1, 2, 3, 4] {
         assert_eq!(offsets(&uploaded_source(&log, end, &runtime), true), (0..end).collect::<Vec<_>>());
     }
@@ -102,7 +102,7 @@ fn corrupt_segment_fails_scan_instead_of_changing_rows() {
     let objects = source.files.store().objects();
     let path = Path::from(&*segment.object);
     let whole = runtime.block_on(async { objects.get(&path).await?.bytes().await }).unwrap();
-    // Each byte of the batches, except for the leader epochs, which no row has.
+    // Corrupt each byte of the batches in turn, except the leader epochs, which do not affect any row.
     let size = segment.bytes as usize / 4;
     for at in (0..4 * size).filter(|at| !(12..16).contains(&(at % size))) {
         let mut damaged = whole.to_vec();

@@ -1,4 +1,4 @@
-//! A scan source that joins the remote segments of a topic with its logs in a data directory.
+//! A scan source that combines a topic's remote segments with its local logs in a data directory.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -13,7 +13,7 @@ use crate::source::{
 };
 use crate::{LocalLogSource, ScanError};
 
-/// The source; see the module.
+/// Reads each partition's remote segments, followed by its local log.
 #[derive(Debug, Clone)]
 pub(super) struct TieredLogScanSource {
     pub(super) local: LocalLogSource,
@@ -108,7 +108,7 @@ impl ScanSource for TieredLogScanSource {
     }
 }
 
-/// Reads the remote part of a partition, and then the local part. Both are split at the same segment boundary.
+/// Reads the remote part of a partition, and then the local part. The two parts meet at a segment boundary.
 struct TieredLogCursor {
     part: RemoteOnlyLogRange,
     next_offset: Offset,

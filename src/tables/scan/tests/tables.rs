@@ -1,4 +1,4 @@
-//! Tables as records: the records have the values of the table.
+//! Tests for encoding table rows as records.
 
 use arrow_array::builder::{MapBuilder, StringBuilder, StringDictionaryBuilder, StringRunBuilder};
 use arrow_array::types::Int8Type;
@@ -24,13 +24,13 @@ fn column(name: &str) -> KeyOrValueColumnMapping {
     KeyOrValueColumnMapping::Column(name.to_owned())
 }
 
-/// Returns the record of each row, or the reason why it has none.
+/// Returns the record or the encoding error for each row.
 fn records(batch: &RecordBatch, options: &ArrowProduceOptions) -> Vec<Result<Row, String>> {
     let plan = ArrowProducePlan::new(&batch.schema(), options).unwrap();
     let rows = RowEncoder::new(&plan, batch, 0).unwrap();
     let mut made = Vec::new();
     let mut start = 0;
-    // Stops and continues at each row.
+    // Stop after every row, to exercise resuming.
     while start < rows.count() {
         let stop = rows.each(&plan, "t", start, |row, record| {
             if row > start {
@@ -59,7 +59,7 @@ fn records(batch: &RecordBatch, options: &ArrowProduceOptions) -> Vec<Result<Row
     made
 }
 
-/// Returns the record values of a column.
+/// Encodes `array` as the value column, and returns the record values.
 fn values(array: ArrayRef) -> Vec<Option<Vec<u8>>> {
     let options = ArrowProduceOptions { value: column("v"), ..ArrowProduceOptions::default() };
     records(&table(vec![("v", array)]), &options).into_iter().map(|row| row.unwrap().value).collect()
@@ -179,7 +179,7 @@ fn remaining_columns_become_a_json_object_with_nulls() {
             "{\"a \\\"b\\\"\":null,\"f\":null,\"at\":null,\"bytes\":null,\"s\":{\"x\":2},\"w\":null}",
         ]
     );
-    // Nulls among the values of a dictionary are nulls, at any depth.
+    // Null dictionary values are encoded as null, at any nesting depth.
     let words: ArrayRef = Arc::new(StringArray::from(vec![Some("one"), None]));
     let keys = Int8Array::from(vec![1, 0]);
     let dictionary: ArrayRef = Arc::new(arrow_array::DictionaryArray::new(keys, words));
