@@ -108,8 +108,8 @@ impl RowEncoder {
     /// Casts the columns of `batch`, which must match the plan's schema. `first` is the index of the batch's first row
     /// in the whole table.
     pub(super) fn new(plan: &ArrowProducePlan, batch: &RecordBatch, first: usize) -> Result<RowEncoder, ArrowError> {
-        let source = |recipe: &KeyOrValueEncodingPlan| -> Result<KeyOrValueArrowArrays, ArrowError> {
-            Ok(match recipe {
+        let source = |encoding: &KeyOrValueEncodingPlan| -> Result<KeyOrValueArrowArrays, ArrowError> {
+            Ok(match encoding {
                 KeyOrValueEncodingPlan::Null => KeyOrValueArrowArrays::Cells(BinaryColumnValues::Null),
                 KeyOrValueEncodingPlan::Column(index) => {
                     KeyOrValueArrowArrays::Cells(BinaryColumnValues::new(batch.column(*index))?)
@@ -212,10 +212,10 @@ impl RowEncoder {
 }
 
 impl KeyOrValueArrowArrays {
-    fn next<'a>(&'a self, recipe: &'a KeyOrValueEncodingPlan) -> Result<KeyOrValueRowEncoder<'a>, ArrowError> {
-        match (self, recipe) {
-            (KeyOrValueArrowArrays::Object(columns), KeyOrValueEncodingPlan::Object(recipe)) => {
-                Ok(KeyOrValueRowEncoder::Object(JsonRowWriter::new(recipe, columns)?))
+    fn next<'a>(&'a self, encoding: &'a KeyOrValueEncodingPlan) -> Result<KeyOrValueRowEncoder<'a>, ArrowError> {
+        match (self, encoding) {
+            (KeyOrValueArrowArrays::Object(columns), KeyOrValueEncodingPlan::Object(encoding)) => {
+                Ok(KeyOrValueRowEncoder::Object(JsonRowWriter::new(encoding, columns)?))
             }
             (KeyOrValueArrowArrays::Schema(columns), KeyOrValueEncodingPlan::Schema(rows)) => {
                 Ok(KeyOrValueRowEncoder::Schema(rows.writer(columns)))

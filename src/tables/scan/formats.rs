@@ -122,7 +122,7 @@ impl TopicScan {
     ) -> Result<DetectedPayloadFormat, ScanError> {
         let survey = |scan: TopicScan| {
             let mut survey = PayloadFormatDetector::default();
-            scan.look(form, &mut |data, header| {
+            scan.for_each_payload(form, &mut |data, header| {
                 survey.add(data, header);
                 Ok(())
             })?;
@@ -214,7 +214,7 @@ impl TopicScan {
         // Check the first range on its own, because it is usually enough to decide.
         let first = sample.each_range().next().filter(|_| sample.ranges.len() > 1);
         for part in first.into_iter().chain([sample]) {
-            part.look(ColumnForm::Value, &mut |value, header| {
+            part.for_each_payload(ColumnForm::Value, &mut |value, header| {
                 has_object = has_object || is_object(data(value));
                 ids.extend(framing::split(value, header).ok().map(|(id, _)| id));
                 Ok(())
@@ -298,7 +298,7 @@ impl TopicScan {
 
     fn has_keys(&self) -> Result<bool, ScanError> {
         let mut has_keys = false;
-        self.look(ColumnForm::Key, &mut |_, _| {
+        self.for_each_payload(ColumnForm::Key, &mut |_, _| {
             has_keys = true;
             Ok(())
         })?;

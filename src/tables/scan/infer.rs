@@ -141,7 +141,7 @@ impl TopicScan {
     /// Infers the schema of the JSON values of `scan`. If it is a sample, `rows` is the size of the whole table.
     fn infer(&self, scan: &TopicScan, inference: Inference, rows: u64) -> Result<Schema, ScanError> {
         let mut inference = inference.parsing_dates(self.scan_schema.date_fields.clone());
-        scan.look(ColumnForm::Value, &mut |value, _| {
+        scan.for_each_payload(ColumnForm::Value, &mut |value, _| {
             inference.push(value);
             Ok(())
         })?;
@@ -161,12 +161,12 @@ impl TopicScan {
         let mut seen = Sample::new(schemas);
         let mut sample = Vec::new();
         match rows {
-            None => self.look(form, &mut |data, header| seen.add(data, header))?,
+            None => self.for_each_payload(form, &mut |data, header| seen.add(data, header))?,
             Some(rows) => {
                 let scan = self.sample(rows as u64);
                 let mut size = 0;
                 let mut ids = HashSet::new();
-                scan.look(form, &mut |data, header| {
+                scan.for_each_payload(form, &mut |data, header| {
                     size += data.len();
                     sample.extend((size < PIECE).then(|| (data.to_vec(), header.map(<[u8]>::to_vec))));
                     ids.extend(framing::split(data, header).ok().map(|(id, _)| id));
@@ -177,16 +177,16 @@ impl TopicScan {
                 if size < PIECE {
                     sample.iter().try_for_each(|(data, header)| seen.add(data, header.as_deref()))?;
                 } else {
-                    scan.look(form, &mut |data, header| seen.add(data, header))?;
+                    scan.for_each_payload(form, &mut |data, header| seen.add(data, header))?;
                 }
             }
         }
         if !seen.has_schema(self.topic(), rows.is_none())? {
             let all = self.whole_topic()?.sample(INFERRED_FROM as u64);
-            all.look(form, &mut |data, header| seen.add(data, header))?;
+            all.for_each_payload(form, &mut |data, header| seen.add(data, header))?;
         }
         seen.finish((self.topic(), rows.map_or(0, |_| self.offsets())), |visit| match rows {
-            None => self.look(form, visit),
+            None => self.for_each_payload(form, visit),
             Some(_) => Ok(sample.iter().try_for_each(|(data, header)| visit(data, header.as_deref()))?),
         })
     }

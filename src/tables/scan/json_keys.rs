@@ -31,7 +31,7 @@ impl TopicScan {
 
 fn infer(scan: &TopicScan, date_fields: &DateFields) -> Result<Fields, ScanError> {
     let mut inference = Inference::default().parsing_dates(date_fields.clone());
-    scan.look(ColumnForm::Key, &mut |key, _| {
+    scan.for_each_payload(ColumnForm::Key, &mut |key, _| {
         inference.push(key);
         Ok(())
     })?;

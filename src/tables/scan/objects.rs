@@ -61,7 +61,7 @@ impl JsonEncodingPlan {
 
 /// Encodes rows as JSON one at a time, reusing a single buffer.
 pub(super) struct JsonRowWriter<'a> {
-    recipe: &'a JsonEncodingPlan,
+    encoding: &'a JsonEncodingPlan,
     row: JsonRowEncoder,
     checker: Option<Box<RowValidator<'a>>>,
     buffer: Vec<u8>,
@@ -75,19 +75,19 @@ enum JsonRowEncoder {
 
 impl<'a> JsonRowWriter<'a> {
     /// Creates a writer for `columns`, which must match the plan.
-    pub(super) fn new(recipe: &'a JsonEncodingPlan, columns: &[ArrayRef]) -> Result<JsonRowWriter<'a>, ArrowError> {
-        let row = match (&recipe.framing, &recipe.fields[..], columns) {
+    pub(super) fn new(encoding: &'a JsonEncodingPlan, columns: &[ArrayRef]) -> Result<JsonRowWriter<'a>, ArrowError> {
+        let row = match (&encoding.framing, &encoding.fields[..], columns) {
             (Some(framing), [field], [column]) if framing.top.is_alone() => {
-                Encoder::new(field, column, recipe.format).map(JsonRowEncoder::Alone)
+                Encoder::new(field, column, encoding.format).map(JsonRowEncoder::Alone)
             }
             (_, fields, columns) => {
-                encoder::ObjectEncoder::new(fields, columns, recipe.format).map(JsonRowEncoder::Object)
+                encoder::ObjectEncoder::new(fields, columns, encoding.format).map(JsonRowEncoder::Object)
             }
         };
         let row = row.ok_or_else(|| ArrowError::SchemaError("a column's type does not match the schema".to_owned()))?;
-        let own: Vec<&Field> = recipe.fields.iter().map(AsRef::as_ref).collect();
-        let checker = recipe.framing.as_ref().and_then(|framing| RowValidator::new(framing, &own)).map(Box::new);
-        Ok(JsonRowWriter { recipe, row, checker, buffer: Vec::new() })
+        let own: Vec<&Field> = encoding.fields.iter().map(AsRef::as_ref).collect();
+        let checker = encoding.framing.as_ref().and_then(|framing| RowValidator::new(framing, &own)).map(Box::new);
+        Ok(JsonRowWriter { encoding, row, checker, buffer: Vec::new() })
     }
 
     /// Returns the JSON object of a row.
@@ -96,14 +96,14 @@ impl<'a> JsonRowWriter<'a> {
     /// Returns a message that explains why the row cannot be encoded.
     pub(super) fn write(&mut self, row: usize) -> Result<&[u8], String> {
         self.buffer.clear();
-        let prefix = self.recipe.framing.as_ref().map_or(&[][..], |framing| &framing.prefix);
+        let prefix = self.encoding.framing.as_ref().map_or(&[][..], |framing| &framing.prefix);
         self.buffer.extend_from_slice(prefix);
         match &self.row {
             JsonRowEncoder::Object(objects) => objects.write(row, &mut self.buffer)?,
             JsonRowEncoder::Alone(column) => column.write(row, &mut self.buffer)?,
         }
         if let Some(checker) = &mut self.checker {
-            let checked = checker.check(&mut self.buffer, prefix.len(), &self.recipe.warning);
+            let checked = checker.check(&mut self.buffer, prefix.len(), &self.encoding.warning);
             checked.map_err(|problem| format!("the row is not valid under the JSON Schema: {problem}"))?;
         }
         Ok(&self.buffer)

@@ -254,7 +254,7 @@ impl ArrowProducePlan {
             object.format.options.allow_nan = true;
         }
         let timestamp = timestamp.transpose()?;
-        let has_time = |recipe: &KeyOrValueEncodingPlan| matches!(recipe, KeyOrValueEncodingPlan::Object(object) if timestamp.is_some_and(|at| object.columns.contains(&at)));
+        let has_time = |encoding: &KeyOrValueEncodingPlan| matches!(encoding, KeyOrValueEncodingPlan::Object(object) if timestamp.is_some_and(|at| object.columns.contains(&at)));
         let only_timestamp = options.timestamp.clone().filter(|_| !has_time(&key) && !has_time(&value));
         let is_in_value = |name: &str| {
             matches!(options.value, KeyOrValueColumnMapping::Rest | KeyOrValueColumnMapping::RestAndKey)

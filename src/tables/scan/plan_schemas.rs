@@ -50,10 +50,10 @@ impl ArrowProducePlan {
         }
         let mut plan = ArrowProducePlan::new(schema, &adjusted)?;
         plan.is_declared = key.is_some() || value.is_some();
-        for (recipe, mapping, declared) in
+        for (encoding, mapping, declared) in
             [(&mut plan.key, &options.key, &key), (&mut plan.value, &options.value, &value)]
         {
-            if let (KeyOrValueEncodingPlan::Object(object), Some(declared)) = (&*recipe, declared) {
+            if let (KeyOrValueEncodingPlan::Object(object), Some(declared)) = (&*encoding, declared) {
                 let columns: Vec<_> =
                     object.columns.iter().copied().zip(object.fields.iter().map(AsRef::as_ref)).collect();
                 let rows = DeclaredRows::new(
@@ -61,7 +61,7 @@ impl ArrowProducePlan {
                     &columns,
                     matches!(mapping, KeyOrValueColumnMapping::Column(_)),
                 );
-                *recipe = KeyOrValueEncodingPlan::Schema(Box::new(rows));
+                *encoding = KeyOrValueEncodingPlan::Schema(Box::new(rows));
             }
         }
         [plan.has_key_id, plan.has_schema_id] = [key, value]
@@ -152,7 +152,7 @@ impl ArrowProducePlan {
             }
             let untyped = fields.iter().find_map(annotations::warning);
             let declaration = column_hints::declaration(&fields, kind);
-            let recipe = async {
+            let encoding = async {
                 let written =
                     written_columns(registry, (topic, kind), indexes.into_iter().zip(fields).collect()).await?;
                 let columns: Vec<(usize, &Field)> = written.iter().map(|(index, field)| (*index, field)).collect();
@@ -174,7 +174,7 @@ impl ArrowProducePlan {
                     }
                 })
             };
-            match recipe.await {
+            match encoding.await {
                 Ok(value) => {
                     Ok(ArrowProducePlan { value, has_schema_id: true, untyped, declaration: Some(declaration), ..self })
                 }

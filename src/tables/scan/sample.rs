@@ -65,19 +65,19 @@ impl TopicScan {
     }
 
     /// Passes each non-null key or value to `visitor`, along with its schema ID header, if any.
-    pub(crate) fn look(&self, form: ColumnForm, look: SampleVisitor<'_>) -> Result<(), ScanError> {
+    pub(crate) fn for_each_payload(&self, form: ColumnForm, visitor: SampleVisitor<'_>) -> Result<(), ScanError> {
         let scan = self.with_shape(ScanSchema::of(&[ScanColumn::Key, ScanColumn::Value, ScanColumn::Headers]))?;
         let spec = scan.parts();
         let remote = self.source.as_remote();
         if let Some(sample) = remote.and_then(|remote| remote.sampled_rows()).filter(|sample| sample.spec == spec) {
-            return sample.batches.iter().try_for_each(|batch| visit(batch, form, look));
+            return sample.batches.iter().try_for_each(|batch| visit(batch, form, visitor));
         }
 
         let mut reader = scan.reader().sampling();
         let mut kept = remote.map(|_| Vec::new());
         let mut bytes = 0;
         while let Some(batch) = reader.next_batch()? {
-            visit(&batch, form, look)?;
+            visit(&batch, form, visitor)?;
             if let Some(batches) = &mut kept {
                 bytes += detached_size(&batch);
                 if bytes <= MAX_SAMPLE_BYTES {
@@ -95,11 +95,11 @@ impl TopicScan {
     }
 }
 
-fn visit(batch: &RecordBatch, form: ColumnForm, look: SampleVisitor<'_>) -> Result<(), ScanError> {
+fn visit(batch: &RecordBatch, form: ColumnForm, visitor: SampleVisitor<'_>) -> Result<(), ScanError> {
     let payloads = batch.column(usize::from(form != ColumnForm::Key)).as_binary_view();
     let headers = batch.column(2).as_list::<i32>();
     for row in (0..batch.num_rows()).filter(|row| payloads.is_valid(*row)) {
-        look(payloads.value(row), header(headers, row, form.header()))?;
+        visitor(payloads.value(row), header(headers, row, form.header()))?;
     }
     Ok(())
 }

@@ -63,7 +63,7 @@ fn newest_indexes(source: SharedScanSource) -> Result<HashSet<(SchemaKey, Vec<us
     let filled = scan.ranges().iter().filter(|range| range.start < range.end).take(MAX_PARTITIONS);
     let ends: Vec<_> = filled.map(|range| PartitionOffsetRange { start: range.end - TAIL_OFFSETS, ..*range }).collect();
     let mut found = HashSet::new();
-    scan.within(&ends).look(ColumnForm::Value, &mut |data, header| {
+    scan.within(&ends).for_each_payload(ColumnForm::Value, &mut |data, header| {
         if let Ok((key, framed)) = framing::split(data, header) {
             found.extend(framed.message().ok().map(|(indexes, _)| (key, framing::path(indexes))));
         }

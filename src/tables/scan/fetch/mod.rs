@@ -145,7 +145,7 @@ impl KafkaFetchSource {
         let source = self.clone();
         let partitions: Vec<i32> = ranges.iter().map(|range| range.partition).collect();
         let local_starts = self.wait(async move {
-            match source.look_up(&partitions, EARLIEST_LOCAL, false).await {
+            match source.lookup_offsets(&partitions, EARLIEST_LOCAL, false).await {
                 // Brokers too old to support this lookup have no tiered storage.
                 Err(error) if error.code() == Some(ErrorCode::UNSUPPORTED_VERSION) => Ok(BTreeMap::new()),
                 result => result,
@@ -256,7 +256,7 @@ impl ScanSource for KafkaFetchSource {
             _ => {
                 let source = self.clone();
                 let partitions = partitions.to_vec();
-                self.wait(async move { source.look_up(&partitions, lookup_time(timestamp), false).await })?
+                self.wait(async move { source.lookup_offsets(&partitions, lookup_time(timestamp), false).await })?
             }
         };
         found.retain(|_, offset| *offset >= 0);

@@ -52,7 +52,7 @@ impl KafkaFetchSource {
         (0..topic.partitions.len() as i32).map(|partition| self.name(partition)).collect()
     }
 
-    pub(super) async fn look_up(
+    pub(super) async fn lookup_offsets(
         &self,
         partitions: &[i32],
         timestamp: Timestamp,
@@ -104,8 +104,11 @@ impl KafkaFetchSource {
         }
 
         let indexes: Vec<i32> = partitions.iter().map(|name| name.partition).collect();
-        let (starts, ends) =
-            try_join(self.look_up(&indexes, EARLIEST, false), self.look_up(&indexes, LATEST, read_committed)).await?;
+        let (starts, ends) = try_join(
+            self.lookup_offsets(&indexes, EARLIEST, false),
+            self.lookup_offsets(&indexes, LATEST, read_committed),
+        )
+        .await?;
         let range = |partition| to_range(partition, starts.get(&partition), ends.get(&partition));
         Ok(indexes.into_iter().filter_map(range).collect())
     }

@@ -29,11 +29,11 @@ impl TopicTailReader {
         offsets.iter().try_for_each(|(partition, offset)| {
             let name = self.topic_partition(*partition);
             self.consumer.seek(&name, *offset)?;
-            self.gathered.forget(std::slice::from_ref(&name));
-            self.unplaced.retain(|other| *other != name);
-            self.begun.insert(*partition);
+            self.buffer.forget(std::slice::from_ref(&name));
+            self.unpositioned.retain(|other| *other != name);
+            self.started.insert(*partition);
             self.positions.insert(*partition, *offset);
-            self.given.insert(name, CommittedOffset { topic_id: self.topic_id, ..CommittedOffset::new(*offset) });
+            self.uncommitted.insert(name, CommittedOffset { topic_id: self.topic_id, ..CommittedOffset::new(*offset) });
             Ok(())
         })
     }
@@ -46,11 +46,11 @@ impl TopicTailReader {
         partitions.iter().try_for_each(|partition| {
             let name = [self.topic_partition(*partition)];
             self.consumer.pause(&name)?;
-            let waiting = self.gathered.batches.iter().filter(|batch| **batch.partition() == name[0]);
+            let waiting = self.buffer.batches.iter().filter(|batch| **batch.partition() == name[0]);
             let first = waiting.flat_map(|batch| batch.records()).next().map(|record| record.offset);
             if let Some(offset) = first {
                 self.consumer.seek(&name[0], offset)?;
-                self.gathered.forget(&name);
+                self.buffer.forget(&name);
             }
             Ok(())
         })
@@ -94,7 +94,7 @@ impl TopicTailReader {
                 "the stream commits offsets automatically, even for aborted transactions: create it with commit=False",
             ));
         }
-        Ok((committer, of_current_topics(&self.consumer.network().view(), self.given.clone())))
+        Ok((committer, of_current_topics(&self.consumer.network().view(), self.uncommitted.clone())))
     }
 
     fn topic_partition(&self, partition: i32) -> TopicPartition {

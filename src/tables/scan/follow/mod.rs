@@ -55,27 +55,27 @@ pub struct TopicTailReader {
     all: bool,
     /// The start offset for each partition that has no committed offset. A partition missing from this map starts at
     /// its first record.
-    begins: BTreeMap<i32, Offset>,
+    start_offsets: BTreeMap<i32, Offset>,
     /// The start timestamp, if any. Earlier rows are skipped until a partition is in `started`, which holds the
     /// partitions that have reached this time or were positioned by a seek or a committed offset.
     start: Option<Timestamp>,
-    begun: BTreeSet<i32>,
+    started: BTreeSet<i32>,
     scan_schema: ScanSchema,
     schema: SchemaRef,
     limits: RowBatchLimits,
     /// Whether the offsets of returned rows are committed when the next batch is requested.
     commits: bool,
-    gathered: FetchedBatchBuffer,
+    buffer: FetchedBatchBuffer,
     /// The next offset to commit for each partition with uncommitted progress.
-    given: HashMap<TopicPartition, CommittedOffset>,
+    uncommitted: HashMap<TopicPartition, CommittedOffset>,
     /// Partitions that the group has assigned, and that have no position yet.
-    unplaced: Vec<TopicPartition>,
+    unpositioned: Vec<TopicPartition>,
     /// Revoked partitions, which the next poll removes.
-    going: Vec<TopicPartition>,
+    revoked: Vec<TopicPartition>,
     /// Rebalance events that the caller has not retrieved yet. `None` unless rebalance reporting is enabled.
     events: Option<VecDeque<RebalanceEvent>>,
     /// Whether the topic has appeared in the cluster's metadata.
-    met: bool,
+    has_seen_topic: bool,
     notices: DecodeWarnings,
     /// The offset after the last returned row of each partition.
     positions: BTreeMap<i32, Offset>,
@@ -108,15 +108,16 @@ impl TopicTailReader {
         max_wait: Duration,
         commits: bool,
     ) -> Result<TopicTailReader, ScanError> {
-        let begins: BTreeMap<i32, Offset> = parts.ranges.iter().map(|range| (range.partition, range.start)).collect();
+        let start_offsets: BTreeMap<i32, Offset> =
+            parts.ranges.iter().map(|range| (range.partition, range.start)).collect();
         if consumer.config().group_id.is_some() {
             consumer.subscribe([parts.topic.as_str()])?;
         } else {
             let name = |partition| TopicPartition::new(parts.topic.as_str(), partition);
-            consumer.assign_from(begins.iter().map(|(partition, offset)| (name(*partition), Some(*offset))))?;
+            consumer.assign_from(start_offsets.iter().map(|(partition, offset)| (name(*partition), Some(*offset))))?;
         }
         Ok(TopicTailReader {
-            positions: begins.clone(),
+            positions: start_offsets.clone(),
             ends: None,
             is_at_end: false,
             has_assignment: consumer.config().group_id.is_none(),
@@ -128,18 +129,18 @@ impl TopicTailReader {
             topic: parts.topic.as_str().into(),
             topic_id: parts.topic_id,
             all,
-            begins,
+            start_offsets,
             start: parts.times.start,
-            begun: BTreeSet::new(),
+            started: BTreeSet::new(),
             schema: parts.scan_schema.schema(),
             scan_schema: parts.scan_schema.clone(),
             limits: RowBatchLimits { batch_rows: parts.batch_rows.max(1), max_wait },
-            gathered: FetchedBatchBuffer::default(),
-            given: HashMap::new(),
-            unplaced: Vec::new(),
-            going: Vec::new(),
+            buffer: FetchedBatchBuffer::default(),
+            uncommitted: HashMap::new(),
+            unpositioned: Vec::new(),
+            revoked: Vec::new(),
             events: None,
-            met: false,
+            has_seen_topic: false,
             notices: DecodeWarnings::default(),
         })
     }
@@ -202,27 +203,27 @@ impl TopicTailReader {
             loop {
                 self.position_new_partitions().await?;
                 if let Some(start) = self.start {
-                    self.gathered.begin_at(start, &mut self.begun);
+                    self.buffer.begin_at(start, &mut self.started);
                 }
-                let has_last_rows = !self.going.is_empty() && !self.gathered.batches.is_empty();
+                let has_last_rows = !self.revoked.is_empty() && !self.buffer.batches.is_empty();
                 if self.events.as_ref().is_some_and(|events| !events.is_empty()) && !has_last_rows {
                     return Ok(None);
                 }
                 let now = self.now();
-                let batch_wait = self.gathered.waits(self.limits, now);
+                let batch_wait = self.buffer.waits(self.limits, now);
                 let time_left = deadline.map(|deadline| deadline.saturating_sub(now));
                 let has_fetched_all = self.has_fetched_to_end();
                 if has_fetched_all && batch_wait.is_none() {
                     self.finish();
                     return Ok(None);
                 }
-                let expects_no_more = has_fetched_all || !self.going.is_empty();
+                let expects_no_more = has_fetched_all || !self.revoked.is_empty();
                 let due = batch_wait == Some(Duration::ZERO) || (batch_wait.is_some() && expects_no_more);
                 if due || (batch_wait.is_some() && time_left == Some(Duration::ZERO)) {
                     let key_schemas = self.scan_schema.key_schemas.as_ref().map(|(schemas, _)| schemas);
                     for schemas in self.scan_schema.schemas.iter().chain(key_schemas) {
                         schemas.set_topic(&self.topic);
-                        schemas.load(self.gathered.batches.iter().flat_map(FetchedBatch::records)).await?;
+                        schemas.load(self.buffer.batches.iter().flat_map(FetchedBatch::records)).await?;
                     }
                     return self.take_record_batch().map(Some);
                 }
@@ -235,7 +236,7 @@ impl TopicTailReader {
                 let wait =
                     [batch_wait, time_left, end_check].into_iter().flatten().fold(TOPIC_CHECK_INTERVAL, Duration::min);
                 let wait = wait.min(metadata_ttl.max(Duration::from_millis(100)));
-                let max_rows = self.limits.batch_rows - self.gathered.rows;
+                let max_rows = self.limits.batch_rows - self.buffer.rows;
                 let PollResult { events, batches } = match self.consumer.poll(Some(max_rows), wait).await {
                     Err(ClientError::NoOffset(name)) => {
                         self.check_topic_metadata()?;
@@ -246,12 +247,12 @@ impl TopicTailReader {
                 let now = self.now();
                 for batch in batches {
                     if let Some(batch) = self.before_end(batch) {
-                        self.gathered.push(batch, now);
+                        self.buffer.push(batch, now);
                     }
                 }
                 events.into_iter().for_each(|event| self.handle_rebalance(event));
                 self.check_topic_metadata()?;
-                if time_left == Some(Duration::ZERO) && self.gathered.batches.is_empty() {
+                if time_left == Some(Duration::ZERO) && self.buffer.batches.is_empty() {
                     return Ok(None);
                 }
             }
@@ -264,11 +265,11 @@ impl TopicTailReader {
     /// The errors of [`Consumer::commit`].
     pub fn commit(&mut self) -> BoxFuture<'_, Result<(), ScanError>> {
         Box::pin(async move {
-            let given = self.given.clone();
-            if !given.is_empty() || self.consumer.config().group_id.is_none() {
-                self.consumer.commit(Some(given)).await?;
+            let uncommitted = self.uncommitted.clone();
+            if !uncommitted.is_empty() || self.consumer.config().group_id.is_none() {
+                self.consumer.commit(Some(uncommitted)).await?;
             }
-            self.given.clear();
+            self.uncommitted.clear();
             Ok(())
         })
     }
@@ -322,8 +323,8 @@ impl TopicTailReader {
     /// Discards the uncommitted offsets of revoked partitions. Their rows were returned, and the caller had a chance to
     /// commit.
     fn discard_revoked_offsets(&mut self) {
-        for name in std::mem::take(&mut self.going) {
-            self.given.remove(&name);
+        for name in std::mem::take(&mut self.revoked) {
+            self.uncommitted.remove(&name);
         }
     }
 
@@ -338,20 +339,20 @@ impl TopicTailReader {
             RebalanceEvent::Revoked(_) | RebalanceEvent::Lost(_) => self.has_assignment = false,
         }
         match event {
-            RebalanceEvent::Assigned(partitions) => self.unplaced.extend(partitions),
+            RebalanceEvent::Assigned(partitions) => self.unpositioned.extend(partitions),
             RebalanceEvent::Revoked(partitions) => {
-                self.unplaced.retain(|name| !partitions.contains(name));
-                if self.gathered.batches.is_empty() && self.events.is_none() {
-                    partitions.iter().for_each(|name| drop(self.given.remove(name)));
+                self.unpositioned.retain(|name| !partitions.contains(name));
+                if self.buffer.batches.is_empty() && self.events.is_none() {
+                    partitions.iter().for_each(|name| drop(self.uncommitted.remove(name)));
                 } else {
                     // Return the buffered rows and the event before removing the partitions.
-                    self.going = partitions;
+                    self.revoked = partitions;
                 }
             }
             RebalanceEvent::Lost(partitions) => {
-                self.unplaced.retain(|name| !partitions.contains(name));
-                partitions.iter().for_each(|name| drop(self.given.remove(name)));
-                self.gathered.forget(&partitions);
+                self.unpositioned.retain(|name| !partitions.contains(name));
+                partitions.iter().for_each(|name| drop(self.uncommitted.remove(name)));
+                self.buffer.forget(&partitions);
             }
         }
     }
@@ -359,26 +360,27 @@ impl TopicTailReader {
     /// Positions newly assigned partitions. A partition without a committed offset seeks to its start offset, which
     /// also becomes its first offset to commit.
     async fn position_new_partitions(&mut self) -> Result<(), ScanError> {
-        if self.unplaced.is_empty() {
+        if self.unpositioned.is_empty() {
             return Ok(());
         }
-        let committed = self.consumer.committed(&self.unplaced).await?;
+        let committed = self.consumer.committed(&self.unpositioned).await?;
         let is_added =
-            |name: &&TopicPartition| !self.begins.contains_key(&name.partition) && !committed.contains_key(name);
-        let added: HashMap<_, _> = self.unplaced.iter().filter(is_added).map(|name| (name.clone(), EARLIEST)).collect();
+            |name: &&TopicPartition| !self.start_offsets.contains_key(&name.partition) && !committed.contains_key(name);
+        let added: HashMap<_, _> =
+            self.unpositioned.iter().filter(is_added).map(|name| (name.clone(), EARLIEST)).collect();
         let log_starts = if added.is_empty() { HashMap::new() } else { self.consumer.list_offsets(&added).await? };
-        for name in std::mem::take(&mut self.unplaced) {
-            if self.gathered.stays(&name, committed.contains_key(&name)) {
-                self.begun.insert(name.partition);
+        for name in std::mem::take(&mut self.unpositioned) {
+            if self.buffer.stays(&name, committed.contains_key(&name)) {
+                self.started.insert(name.partition);
                 self.positions.extend(committed.get(&name).map(|committed| (name.partition, committed.offset)));
                 continue;
             }
-            self.begun.remove(&name.partition);
+            self.started.remove(&name.partition);
             let first = log_starts.get(&name).map_or(0, |listed| listed.offset);
-            let offset = self.begins.get(&name.partition).copied().unwrap_or(first);
+            let offset = self.start_offsets.get(&name.partition).copied().unwrap_or(first);
             self.consumer.seek(&name, offset)?;
             self.positions.insert(name.partition, offset);
-            self.given.insert(name, CommittedOffset { topic_id: self.topic_id, ..CommittedOffset::new(offset) });
+            self.uncommitted.insert(name, CommittedOffset { topic_id: self.topic_id, ..CommittedOffset::new(offset) });
         }
         if self.commits { self.auto_commit().await } else { Ok(()) }
     }
@@ -398,32 +400,32 @@ impl TopicTailReader {
     fn check_topic_metadata(&mut self) -> Result<(), ScanError> {
         let view = self.consumer.network().view();
         let Some(topic) = view.topics.get(&self.topic) else {
-            if self.met && view.errors.contains_key(&self.topic) {
+            if self.has_seen_topic && view.errors.contains_key(&self.topic) {
                 return Err(self.topic_deleted_error());
             }
             return Ok(());
         };
-        self.met = true;
+        self.has_seen_topic = true;
         if self.topic_id.is_zero() {
             self.topic_id = topic.id;
         }
         if !topic.id.is_zero() && topic.id != self.topic_id {
             return Err(self.topic_deleted_error());
         }
-        let known = self.begins.last_key_value().map_or(0, |(partition, _)| partition + 1);
+        let known = self.start_offsets.last_key_value().map_or(0, |(partition, _)| partition + 1);
         let count = topic.partitions.len() as i32;
         if self.all && known < count && self.consumer.config().group_id.is_none() {
             self.consumer.assign_from((0..count).map(|index| (TopicPartition::new(&*self.topic, index), None)))?;
-            self.begins.extend((known..count).map(|partition| (partition, 0)));
+            self.start_offsets.extend((known..count).map(|partition| (partition, 0)));
         }
         Ok(())
     }
 
     /// Builds the error for an out-of-range position: either the records were deleted or the log was truncated.
     async fn out_of_range_error(&self, partition: TopicPartition) -> ScanError {
-        let gathered = self.gathered.batches.iter().rev().find(|batch| **batch.partition() == partition);
-        let from = gathered.map(FetchedBatch::next_offset);
-        let from = from.or_else(|| self.given.get(&partition).map(|given| given.offset));
+        let last_batch = self.buffer.batches.iter().rev().find(|batch| **batch.partition() == partition);
+        let from = last_batch.map(FetchedBatch::next_offset);
+        let from = from.or_else(|| self.uncommitted.get(&partition).map(|pending| pending.offset));
         let from = from.or_else(|| self.positions.get(&partition.partition).copied()).unwrap_or(0);
         let look_up = async |timestamp| -> Result<Option<Offset>, ClientError> {
             let found = self.consumer.list_offsets(&HashMap::from([(partition.clone(), timestamp)])).await?;
@@ -446,7 +448,7 @@ impl TopicTailReader {
     fn infer(&mut self) -> Result<(), ScanError> {
         let named = self.scan_schema.json.iter().flat_map(|json| json.fields()).map(|field| field.name().as_str());
         let mut inference = Inference::new(named).parsing_dates(self.scan_schema.date_fields.clone());
-        for batch in &self.gathered.batches {
+        for batch in &self.buffer.batches {
             batch.records().filter_map(|record| record.value).for_each(|value| inference.push(value));
         }
         let json = inference.finish(0, &Fields::empty()).map_err(ScanError::Invalid)?.0;
@@ -467,7 +469,7 @@ impl TopicTailReader {
 
     fn decode(&self) -> Result<DecodedArrowRows, ScanError> {
         let mut rows = ArrowRowsBuilder::new(&self.scan_schema, self.schema.clone(), usize::MAX, false);
-        self.gathered.batches.iter().for_each(|batch| rows.add_fetched(batch));
+        self.buffer.batches.iter().for_each(|batch| rows.add_fetched(batch));
         rows.finish()
     }
 
@@ -487,12 +489,12 @@ impl TopicTailReader {
         }
         self.notices.add(notices);
         self.returned_at = Some(self.now());
-        for batch in self.gathered.take(record_batch.num_rows()) {
+        for batch in self.buffer.take(record_batch.num_rows()) {
             self.positions.insert(batch.partition().partition, batch.next_offset());
             let leader_epoch = batch.leader_epoch();
             let topic_id = self.topic_id;
             let committed = CommittedOffset { leader_epoch, topic_id, ..CommittedOffset::new(batch.next_offset()) };
-            self.given.insert(TopicPartition::clone(batch.partition()), committed);
+            self.uncommitted.insert(TopicPartition::clone(batch.partition()), committed);
         }
         Ok(record_batch)
     }

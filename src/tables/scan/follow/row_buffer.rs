@@ -67,16 +67,16 @@ impl FetchedBatchBuffer {
 
     /// Drops each partition's leading rows whose timestamps precede `start`. Once a partition reaches `start`, it is
     /// added to `started` and is not filtered again.
-    pub(super) fn begin_at(&mut self, start: Timestamp, begun: &mut BTreeSet<i32>) {
+    pub(super) fn begin_at(&mut self, start: Timestamp, started: &mut BTreeSet<i32>) {
         let since = self.since;
         for mut batch in std::mem::take(self).batches {
             let partition = batch.partition().partition;
-            if !begun.contains(&partition) {
+            if !started.contains(&partition) {
                 let Some(first) = batch.records().position(|record| record.timestamp >= start) else { continue };
                 if first > 0 {
                     batch.split_to(first);
                 }
-                begun.insert(partition);
+                started.insert(partition);
             }
             self.push(batch, since);
         }
@@ -124,48 +124,48 @@ mod tests {
 
     #[test]
     fn a_batch_is_due_at_its_row_limit_or_after_max_wait() {
-        let mut gathered = FetchedBatchBuffer::default();
-        assert_eq!(gathered.waits(LIMITS, at(3)), None);
-        gathered.push(batch(0, 2), at(5));
-        gathered.push(batch(1, 2), at(9));
+        let mut buffer = FetchedBatchBuffer::default();
+        assert_eq!(buffer.waits(LIMITS, at(3)), None);
+        buffer.push(batch(0, 2), at(5));
+        buffer.push(batch(1, 2), at(9));
         // The wait is measured from the arrival of the first row.
-        assert_eq!(gathered.waits(LIMITS, at(9)), Some(at(6)));
-        assert_eq!(gathered.waits(LIMITS, at(15)), Some(at(0)));
-        assert_eq!(gathered.waits(LIMITS, at(99)), Some(at(0)));
-        gathered.push(batch(1, 1), at(9));
-        assert_eq!(gathered.waits(LIMITS, at(9)), Some(at(0)));
+        assert_eq!(buffer.waits(LIMITS, at(9)), Some(at(6)));
+        assert_eq!(buffer.waits(LIMITS, at(15)), Some(at(0)));
+        assert_eq!(buffer.waits(LIMITS, at(99)), Some(at(0)));
+        buffer.push(batch(1, 1), at(9));
+        assert_eq!(buffer.waits(LIMITS, at(9)), Some(at(0)));
     }
 
     #[test]
     fn rows_fetched_before_the_start_offset_is_known_are_not_returned_twice() {
-        let mut gathered = FetchedBatchBuffer::default();
-        [(0, 2), (1, 2)].into_iter().for_each(|(partition, rows)| gathered.push(batch(partition, rows), at(5)));
+        let mut buffer = FetchedBatchBuffer::default();
+        [(0, 2), (1, 2)].into_iter().for_each(|(partition, rows)| buffer.push(batch(partition, rows), at(5)));
         // With a committed offset, the buffered rows are kept and the consumer continues after them.
-        assert!(gathered.stays(&TopicPartition::new("t", 1), true));
-        assert_eq!(gathered.rows, 4);
+        assert!(buffer.stays(&TopicPartition::new("t", 1), true));
+        assert_eq!(buffer.rows, 4);
         // Without a committed offset, the rows are dropped because the consumer seeks to the partition's start offset.
-        assert!(!gathered.stays(&TopicPartition::new("t", 0), false));
-        assert_eq!((gathered.rows, gathered.batches[0].partition().partition), (2, 1));
+        assert!(!buffer.stays(&TopicPartition::new("t", 0), false));
+        assert_eq!((buffer.rows, buffer.batches[0].partition().partition), (2, 1));
     }
 
     #[test]
     fn take_returns_rows_in_arrival_order() {
-        let mut gathered = FetchedBatchBuffer::default();
-        [(0, 2), (1, 3), (0, 1)].into_iter().for_each(|(partition, rows)| gathered.push(batch(partition, rows), at(5)));
-        let taken = gathered.take(3);
+        let mut buffer = FetchedBatchBuffer::default();
+        [(0, 2), (1, 3), (0, 1)].into_iter().for_each(|(partition, rows)| buffer.push(batch(partition, rows), at(5)));
+        let taken = buffer.take(3);
         assert_eq!(taken.iter().map(|batch| (batch.len(), batch.next_offset())).collect::<Vec<_>>(), [(2, 2), (1, 1)]);
-        assert_eq!((gathered.rows, gathered.batches[0].len(), gathered.since), (3, 2, at(5)));
-        assert_eq!((gathered.take(0).len(), gathered.take(3).len(), gathered.rows), (0, 2, 0));
+        assert_eq!((buffer.rows, buffer.batches[0].len(), buffer.since), (3, 2, at(5)));
+        assert_eq!((buffer.take(0).len(), buffer.take(3).len(), buffer.rows), (0, 2, 0));
     }
 
     #[test]
     fn rows_of_lost_partitions_are_dropped() {
-        let mut gathered = FetchedBatchBuffer::default();
-        [(0, 2), (1, 2), (0, 1)].into_iter().for_each(|(partition, rows)| gathered.push(batch(partition, rows), at(5)));
-        gathered.forget(&[TopicPartition::new("t", 0)]);
-        assert_eq!((gathered.rows, gathered.batches.len()), (2, 1));
-        assert_eq!(gathered.waits(LIMITS, at(7)), Some(at(8)));
-        gathered.forget(&[TopicPartition::new("t", 1)]);
-        assert_eq!((gathered.rows, gathered.bytes, gathered.waits(LIMITS, at(7))), (0, 0, None));
+        let mut buffer = FetchedBatchBuffer::default();
+        [(0, 2), (1, 2), (0, 1)].into_iter().for_each(|(partition, rows)| buffer.push(batch(partition, rows), at(5)));
+        buffer.forget(&[TopicPartition::new("t", 0)]);
+        assert_eq!((buffer.rows, buffer.batches.len()), (2, 1));
+        assert_eq!(buffer.waits(LIMITS, at(7)), Some(at(8)));
+        buffer.forget(&[TopicPartition::new("t", 1)]);
+        assert_eq!((buffer.rows, buffer.bytes, buffer.waits(LIMITS, at(7))), (0, 0, None));
     }
 }

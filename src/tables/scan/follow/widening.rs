@@ -55,7 +55,7 @@ impl TopicTailReader {
     /// decoding the rows reports them.
     fn collected_fields(&self, schemas: &Arc<ValueSchemas>) -> Fields {
         let each = |visit: SampleVisitor<'_>| {
-            let records = self.gathered.batches.iter().flat_map(FetchedBatch::records);
+            let records = self.buffer.batches.iter().flat_map(FetchedBatch::records);
             records.filter_map(|record| schemas.data(&record)).try_for_each(|(data, header)| visit(data, header))
         };
         let mut sample = Sample::new(schemas);
