@@ -29,7 +29,7 @@ use strandline_codecs::declared::{EncodedValues, RowWriter};
 use strandline_codecs::recast;
 use strandline_columns::types::{flat, per_second};
 
-const MILLIS_OF_A_DAY: i64 = 86_400_000;
+const MILLIS_PER_DAY: i64 = 86_400_000;
 
 /// The rows of a `RecordBatch`, cast to the few types that records are built from.
 pub(super) struct RowEncoder {
@@ -42,19 +42,19 @@ pub(super) struct RowEncoder {
     tombstones: Option<BooleanArray>,
 }
 
-/// The source of keys or values.
+/// The Arrow data that keys or values are encoded from.
 enum KeyOrValueArrowArrays {
     Cells(BinaryColumnValues),
     /// The columns of a JSON object.
     Object(Vec<ArrayRef>),
-    /// The columns of a value with a schema, in the types that are written.
+    /// The columns of a schema-encoded value, cast to the types that the writer expects.
     Schema(ArrayRef),
-    /// The number of the first row in its table, for values that are written already.
+    /// For pre-encoded values: the index of this batch's first row in the whole table.
     Encoded(usize),
     Lacking,
 }
 
-/// The bytes of a column.
+/// A column whose cells are read as raw bytes.
 enum BinaryColumnValues {
     Null,
     Small(BinaryArray),
@@ -63,7 +63,7 @@ enum BinaryColumnValues {
     Fixed(FixedSizeBinaryArray),
 }
 
-/// The source of the next row's key or value.
+/// Encodes the key or the value of each row.
 enum KeyOrValueRowEncoder<'a> {
     Cells(&'a BinaryColumnValues),
     Object(JsonRowWriter<'a>),
@@ -72,22 +72,21 @@ enum KeyOrValueRowEncoder<'a> {
     Lacking,
 }
 
-/// The headers of all rows, one after the other.
+/// The flattened headers of all rows.
 struct HeaderColumnValues {
     ends: OffsetBuffer<i64>,
     nulls: Option<NullBuffer>,
     keys: BinaryColumnValues,
     values: BinaryColumnValues,
-    /// The null buffer of the pairs.
+    /// The null buffer of the header key-value pairs.
     pairs: Option<NullBuffer>,
 }
 
-/// A row's record, or the reason why it has none.
+/// The record for a row, or the error that prevented encoding it.
 pub(super) type RowEncodeResult<'a> = Result<ProducerRecord<'a>, ClientError>;
 
 impl ArrowProducePlan {
-    /// Calls `sink` with the record of each row of `batch`, or with the reason why it has none, without sending
-    /// anything.
+    /// Encodes each row of `batch` and passes the record, or the encoding error, to `sink`. Nothing is sent.
     ///
     /// # Errors
     /// An error if the columns do not match the plan's schema.
@@ -97,8 +96,8 @@ impl ArrowProducePlan {
         topic: &str,
         mut sink: impl FnMut(usize, Result<ProducerRecord<'_>, ClientError>),
     ) -> Result<(), ArrowError> {
-        let all = RowEncoder::new(self, batch, 0)?.each(self, topic, 0, |row, made| {
-            sink(row, made);
+        let all = RowEncoder::new(self, batch, 0)?.each(self, topic, 0, |row, record| {
+            sink(row, record);
             true
         });
         all.map(|_| ())
@@ -106,10 +105,11 @@ impl ArrowProducePlan {
 }
 
 impl RowEncoder {
-    /// Casts the columns of `batch`, whose schema is the plan's. It begins with row `first` of its table.
+    /// Casts the columns of `batch`, which must match the plan's schema. `first` is the index of the batch's first row
+    /// in the whole table.
     pub(super) fn new(plan: &ArrowProducePlan, batch: &RecordBatch, first: usize) -> Result<RowEncoder, ArrowError> {
-        let source = |recipe: &KeyOrValueEncodingPlan| -> Result<KeyOrValueArrowArrays, ArrowError> {
-            Ok(match recipe {
+        let source = |encoding: &KeyOrValueEncodingPlan| -> Result<KeyOrValueArrowArrays, ArrowError> {
+            Ok(match encoding {
                 KeyOrValueEncodingPlan::Null => KeyOrValueArrowArrays::Cells(BinaryColumnValues::Null),
                 KeyOrValueEncodingPlan::Column(index) => {
                     KeyOrValueArrowArrays::Cells(BinaryColumnValues::new(batch.column(*index))?)
@@ -143,8 +143,8 @@ impl RowEncoder {
         self.count
     }
 
-    /// Calls `sink` with the records of the rows from `start` on, until it returns `false`. Returns the row at which it
-    /// stopped.
+    /// Passes the record for each row to `sink`, starting at row `start`, until `sink` returns `false`. Returns the
+    /// index of the row at which it stopped.
     pub(super) fn each(
         &self,
         plan: &ArrowProducePlan,
@@ -160,7 +160,7 @@ impl RowEncoder {
             headers.clear();
             let mut problem = self.headers.as_ref().and_then(|cells| cells.get(row, &mut headers).err());
             if plan.has_schema_id {
-                // Readers prefer the header, which belongs to the value that the row came from.
+                // Drop a schema ID header copied from the source record: readers would prefer it to the new value's ID.
                 headers.retain(|header| header.key != VALUE_HEADER);
             }
             if plan.has_key_id {
@@ -172,14 +172,14 @@ impl RowEncoder {
             });
             let timestamp = self.timestamp.as_ref().filter(|times| times.is_valid(row)).map(|times| times.value(row));
             let is_tombstone = self.tombstones.as_ref().is_some_and(|marks| marks.is_valid(row) && marks.value(row));
-            let made = match (problem, key.get(row, None), if is_tombstone { Ok(None) } else { value.get(row, advice) })
-            {
-                (None, Ok(key), Ok(value)) => {
-                    Ok(ProducerRecord { topic, partition, timestamp, key, value, headers: &headers })
-                }
-                (Some(problem), ..) | (None, Err(problem), _) | (None, Ok(_), Err(problem)) => Err(problem),
-            };
-            if !sink(row, made) {
+            let record =
+                match (problem, key.get(row, None), if is_tombstone { Ok(None) } else { value.get(row, advice) }) {
+                    (None, Ok(key), Ok(value)) => {
+                        Ok(ProducerRecord { topic, partition, timestamp, key, value, headers: &headers })
+                    }
+                    (Some(problem), ..) | (None, Err(problem), _) | (None, Ok(_), Err(problem)) => Err(problem),
+                };
+            if !sink(row, record) {
                 return Ok(row);
             }
         }
@@ -197,14 +197,14 @@ impl RowEncoder {
         if column.is_null(row) {
             return Ok(None);
         }
-        let fits = match column.as_primitive_opt::<Int64Type>() {
+        let converted = match column.as_primitive_opt::<Int64Type>() {
             Some(column) => i32::try_from(column.value(row)).map_err(|_| column.value(row).to_string()),
             None => {
                 let number = column.as_primitive::<UInt64Type>().value(row);
                 i32::try_from(number).map_err(|_| number.to_string())
             }
         };
-        fits.map(Some).map_err(|shown| {
+        converted.map(Some).map_err(|shown| {
             let message = format!("partition is {shown}: it must be from 0 to 2147483647");
             ClientError::Invalid(message.into())
         })
@@ -212,10 +212,10 @@ impl RowEncoder {
 }
 
 impl KeyOrValueArrowArrays {
-    fn next<'a>(&'a self, recipe: &'a KeyOrValueEncodingPlan) -> Result<KeyOrValueRowEncoder<'a>, ArrowError> {
-        match (self, recipe) {
-            (KeyOrValueArrowArrays::Object(columns), KeyOrValueEncodingPlan::Object(recipe)) => {
-                Ok(KeyOrValueRowEncoder::Object(JsonRowWriter::new(recipe, columns)?))
+    fn next<'a>(&'a self, encoding: &'a KeyOrValueEncodingPlan) -> Result<KeyOrValueRowEncoder<'a>, ArrowError> {
+        match (self, encoding) {
+            (KeyOrValueArrowArrays::Object(columns), KeyOrValueEncodingPlan::Object(encoding)) => {
+                Ok(KeyOrValueRowEncoder::Object(JsonRowWriter::new(encoding, columns)?))
             }
             (KeyOrValueArrowArrays::Schema(columns), KeyOrValueEncodingPlan::Schema(rows)) => {
                 Ok(KeyOrValueRowEncoder::Schema(rows.writer(columns)))
@@ -236,14 +236,14 @@ impl KeyOrValueArrowArrays {
 impl KeyOrValueRowEncoder<'_> {
     #[inline]
     fn get(&mut self, row: usize, advice: Option<&str>) -> Result<Option<&[u8]>, ClientError> {
-        let made = match self {
+        let encoded = match self {
             KeyOrValueRowEncoder::Cells(cells) => return Ok(cells.get(row)),
             KeyOrValueRowEncoder::Object(objects) => objects.write(row).map(Some),
             KeyOrValueRowEncoder::Schema(writer) => writer.write(row),
             KeyOrValueRowEncoder::Encoded(values, first, buffer) => values.value(*first + row, buffer),
             KeyOrValueRowEncoder::Lacking => Err(NO_VALUE.to_owned()),
         };
-        made.map_err(|reason| match advice {
+        encoded.map_err(|reason| match advice {
             Some(advice) => ClientError::Invalid(format!("{reason}. {advice}").into()),
             None => ClientError::Invalid(reason.into()),
         })
@@ -311,13 +311,13 @@ impl HeaderColumnValues {
                 )));
             }
         };
-        // If the column is a slice, only its own part is cast.
+        // If the column is a slice, cast only the entries in that slice.
         let from = ends[0];
         let to = ends[ends.len() - 1];
         let pairs = pairs.slice(from as usize, (to - from) as usize);
         let ends = OffsetBuffer::new(ends.iter().map(|end| end - from).collect());
         let Some(fields) = pairs.as_struct_opt() else {
-            // A list of nulls, which usually means that all lists are empty.
+            // The item type is null, which usually means that all lists are empty.
             let none = Some(NullBuffer::new_null(pairs.len()));
             return Ok(Some(HeaderColumnValues {
                 ends,
@@ -359,8 +359,8 @@ impl HeaderColumnValues {
     }
 }
 
-/// Expands dictionaries and run-end encoded arrays. Text and bytes become views of 16 bytes per row that refer to the
-/// original values, because the expanded values may be larger than an array can be.
+/// Expands dictionary and run-end encoded arrays. Strings and binary values become 16-byte views of the original
+/// values, because full copies could exceed the maximum size of an array.
 fn unpack(array: &ArrayRef) -> Result<ArrayRef, ArrowError> {
     let kind = match (array.data_type(), flat(array.data_type())) {
         (DataType::Dictionary(..) | DataType::RunEndEncoded(..), DataType::Utf8 | DataType::LargeUtf8) => {
@@ -373,23 +373,23 @@ fn unpack(array: &ArrayRef) -> Result<ArrayRef, ArrowError> {
     };
     match array.data_type() {
         DataType::RunEndEncoded(ends, _) => match ends.data_type() {
-            DataType::Int16 => write_out::<Int16Type>(array, &kind),
-            DataType::Int32 => write_out::<Int32Type>(array, &kind),
-            _ => write_out::<Int64Type>(array, &kind),
+            DataType::Int16 => expand_runs::<Int16Type>(array, &kind),
+            DataType::Int32 => expand_runs::<Int32Type>(array, &kind),
+            _ => expand_runs::<Int64Type>(array, &kind),
         },
         _ => recast(array, &kind),
     }
 }
 
-/// Expands a run-end encoded array to this type. The values are cast before they are expanded, not after.
-fn write_out<T: RunEndIndexType>(array: &ArrayRef, kind: &DataType) -> Result<ArrayRef, ArrowError> {
+/// Expands a run-end encoded array to type `kind`. The values are cast before they are expanded.
+fn expand_runs<T: RunEndIndexType>(array: &ArrayRef, kind: &DataType) -> Result<ArrayRef, ArrowError> {
     let Some(runs) = array.as_run_opt::<T>() else { return recast(array, kind) };
     let values = recast(&unpack(runs.values())?, kind)?;
     let rows: UInt64Array = (0..runs.len()).map(|row| runs.get_physical_index(row) as u64).collect();
     take(&values, &rows, None)
 }
 
-/// Casts a column of integers to int64, except uint64, which stays as it is.
+/// Casts an integer column to int64. A uint64 column is returned unchanged.
 fn integers(column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
     let flat = unpack(column)?;
     match flat.data_type() {
@@ -399,13 +399,13 @@ fn integers(column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
     }
 }
 
-/// Converts a column of timestamps or dates to milliseconds since 1970, and notes in the plan if digits are lost.
+/// Converts a timestamp or date column to Unix milliseconds, and records in the plan whether precision was lost.
 fn millis(column: &ArrayRef, plan: &ArrowProducePlan) -> Result<Int64Array, ArrowError> {
     let flat = unpack(column)?;
     let per_second = match flat.data_type() {
         DataType::Timestamp(unit, _) => per_second(*unit),
         DataType::Date32 => {
-            return Ok(flat.as_primitive::<Date32Type>().unary(|days| i64::from(days) * MILLIS_OF_A_DAY));
+            return Ok(flat.as_primitive::<Date32Type>().unary(|days| i64::from(days) * MILLIS_PER_DAY));
         }
         kind if kind.is_string() => return parse_millis(&flat, plan),
         _ => 1_000,
@@ -418,36 +418,38 @@ fn millis(column: &ArrayRef, plan: &ArrowProducePlan) -> Result<Int64Array, Arro
         (0, _) => {
             let overflow =
                 |seconds| format!("timestamp {seconds} is out of range: in milliseconds it must fit into 64 bits");
-            return numbers.try_unary(|it| it.checked_mul(1_000).ok_or_else(|| ArrowError::ComputeError(overflow(it))));
+            return numbers.try_unary(|seconds| {
+                seconds.checked_mul(1_000).ok_or_else(|| ArrowError::ComputeError(overflow(seconds)))
+            });
         }
-        (_, Some((_, is_cut))) if numbers.iter().flatten().any(|number| number % divisor != 0) => {
-            *is_cut.get_or_init(|| ())
+        (_, Some((_, is_truncated))) if numbers.iter().flatten().any(|number| number % divisor != 0) => {
+            *is_truncated.get_or_init(|| ())
         }
         _ => {}
     }
     Ok(numbers.unary(|number| number.div_euclid(divisor)))
 }
 
-/// Parses ISO 8601 strings as milliseconds since 1970.
+/// Parses ISO 8601 strings into Unix milliseconds.
 fn parse_millis(column: &ArrayRef, plan: &ArrowProducePlan) -> Result<Int64Array, ArrowError> {
     let parse = |text: &str| {
         let Some(nanos) = parse_nanos(text) else {
             let problem = format!("timestamp is {text:?}: expected ISO 8601, such as \"2026-01-31T12:00:00Z\"");
             return Err(ArrowError::ParseError(problem));
         };
-        if let Some((_, is_cut)) = &plan.only_timestamp
+        if let Some((_, is_truncated)) = &plan.only_timestamp
             && nanos % 1_000_000 != 0
         {
-            is_cut.get_or_init(|| ());
+            is_truncated.get_or_init(|| ());
         }
-        // A year has four digits, so the result fits.
+        // Years have four digits, so the cast cannot overflow.
         Ok(nanos.div_euclid(1_000_000) as i64)
     };
     let texts = recast(column, &DataType::LargeUtf8)?;
     texts.as_string::<i64>().iter().map(|text| text.map(parse).transpose()).collect()
 }
 
-/// Converts numbers to the format of Kafka's serializers.
+/// Encodes numbers as big-endian bytes, as Kafka's serializers do.
 fn big_endian(numbers: &ArrayRef) -> Result<FixedSizeBinaryArray, ArrowError> {
     fn bytes<T: ArrowPrimitiveType, const N: usize>(
         array: &ArrayRef,

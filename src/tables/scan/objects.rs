@@ -1,7 +1,7 @@
-//! Converts rows to JSON objects, with the id of a JSON Schema in front if they have one.
+//! Encodes rows as JSON objects, prefixed with a schema ID if they use a JSON Schema.
 //!
-//! Nulls are written (`"a":null`), and numbers that are not finite are null by default. With a schema, an infinite number is
-//! an error.
+//! Nulls are written explicitly (`"a":null`), and non-finite numbers become null by default. With a schema, an infinite
+//! number is an error.
 
 use std::sync::{Arc, OnceLock};
 
@@ -12,24 +12,24 @@ use strandline_codecs::json_schema::write::{Framing, RowValidator};
 use strandline_columns::encoder::{self, Encoder, Format};
 use strandline_json::write::Style;
 
-/// How to create a JSON object.
+/// Describes how to encode table columns as a JSON object.
 #[derive(Debug)]
 pub(super) struct JsonEncodingPlan {
-    /// The indexes of its columns in the table.
+    /// The table indexes of the columns to encode.
     pub(super) columns: Vec<usize>,
     pub(super) fields: Vec<FieldRef>,
     pub(super) format: Format,
     /// The schema of the values, if they have one.
     framing: Option<Framing>,
-    /// The warning about the first row that may be meant otherwise than it was written.
+    /// The first warning about data that may not have been encoded as the user intended.
     pub(super) warning: OnceLock<String>,
 }
 
 impl JsonEncodingPlan {
-    /// Creates the recipe for these columns, with their indexes in the table.
+    /// Creates a plan for `columns`, given as pairs of table index and field.
     ///
     /// # Errors
-    /// The column whose type cannot be written as JSON, and what to do.
+    /// Returns the first column whose type cannot be written as JSON, with advice on how to fix it.
     pub(super) fn new<'a>(
         columns: &[(usize, &'a Field)],
         style: Style,
@@ -46,12 +46,12 @@ impl JsonEncodingPlan {
             }
         }
         let warning =
-            columns.iter().find_map(|(_, it)| annotations::warning(it)).map(OnceLock::from).unwrap_or_default();
+            columns.iter().find_map(|(_, field)| annotations::warning(field)).map(OnceLock::from).unwrap_or_default();
         let (columns, fields) = columns.iter().map(|(index, field)| (*index, Arc::new((*field).clone()))).unzip();
         Ok(JsonEncodingPlan { columns, fields, format: style.into(), framing: None, warning })
     }
 
-    /// Returns the same recipe with the id of a schema in front.
+    /// Makes the plan prefix each value with a schema ID and reject infinite numbers.
     pub(super) fn with_schema(self, framing: Framing) -> JsonEncodingPlan {
         let warning = framing.warning.clone().map(OnceLock::from).unwrap_or_default();
         let format = Format { refuses_infinity: true, ..self.format };
@@ -59,9 +59,9 @@ impl JsonEncodingPlan {
     }
 }
 
-/// Writes one row after the other into the same buffer.
+/// Encodes rows as JSON one at a time, reusing a single buffer.
 pub(super) struct JsonRowWriter<'a> {
-    recipe: &'a JsonEncodingPlan,
+    encoding: &'a JsonEncodingPlan,
     row: JsonRowEncoder,
     checker: Option<Box<RowValidator<'a>>>,
     buffer: Vec<u8>,
@@ -69,41 +69,41 @@ pub(super) struct JsonRowWriter<'a> {
 
 enum JsonRowEncoder {
     Object(encoder::ObjectEncoder),
-    /// The only column is the value itself.
+    /// The single column is written as the whole value, without an enclosing object.
     Alone(Encoder),
 }
 
 impl<'a> JsonRowWriter<'a> {
-    /// Creates it for these columns, which must match the recipe.
-    pub(super) fn new(recipe: &'a JsonEncodingPlan, columns: &[ArrayRef]) -> Result<JsonRowWriter<'a>, ArrowError> {
-        let row = match (&recipe.framing, &recipe.fields[..], columns) {
+    /// Creates a writer for `columns`, which must match the plan.
+    pub(super) fn new(encoding: &'a JsonEncodingPlan, columns: &[ArrayRef]) -> Result<JsonRowWriter<'a>, ArrowError> {
+        let row = match (&encoding.framing, &encoding.fields[..], columns) {
             (Some(framing), [field], [column]) if framing.top.is_alone() => {
-                Encoder::new(field, column, recipe.format).map(JsonRowEncoder::Alone)
+                Encoder::new(field, column, encoding.format).map(JsonRowEncoder::Alone)
             }
             (_, fields, columns) => {
-                encoder::ObjectEncoder::new(fields, columns, recipe.format).map(JsonRowEncoder::Object)
+                encoder::ObjectEncoder::new(fields, columns, encoding.format).map(JsonRowEncoder::Object)
             }
         };
         let row = row.ok_or_else(|| ArrowError::SchemaError("a column's type does not match the schema".to_owned()))?;
-        let own: Vec<&Field> = recipe.fields.iter().map(AsRef::as_ref).collect();
-        let checker = recipe.framing.as_ref().and_then(|framing| RowValidator::new(framing, &own)).map(Box::new);
-        Ok(JsonRowWriter { recipe, row, checker, buffer: Vec::new() })
+        let own: Vec<&Field> = encoding.fields.iter().map(AsRef::as_ref).collect();
+        let checker = encoding.framing.as_ref().and_then(|framing| RowValidator::new(framing, &own)).map(Box::new);
+        Ok(JsonRowWriter { encoding, row, checker, buffer: Vec::new() })
     }
 
     /// Returns the JSON object of a row.
     ///
     /// # Errors
-    /// The reason why it cannot be written.
+    /// Returns a message that explains why the row cannot be encoded.
     pub(super) fn write(&mut self, row: usize) -> Result<&[u8], String> {
         self.buffer.clear();
-        let prefix = self.recipe.framing.as_ref().map_or(&[][..], |framing| &framing.prefix);
+        let prefix = self.encoding.framing.as_ref().map_or(&[][..], |framing| &framing.prefix);
         self.buffer.extend_from_slice(prefix);
         match &self.row {
             JsonRowEncoder::Object(objects) => objects.write(row, &mut self.buffer)?,
             JsonRowEncoder::Alone(column) => column.write(row, &mut self.buffer)?,
         }
         if let Some(checker) = &mut self.checker {
-            let checked = checker.check(&mut self.buffer, prefix.len(), &self.recipe.warning);
+            let checked = checker.check(&mut self.buffer, prefix.len(), &self.encoding.warning);
             checked.map_err(|problem| format!("the row is not valid under the JSON Schema: {problem}"))?;
         }
         Ok(&self.buffer)

@@ -1,17 +1,17 @@
-//! Decides the use of each table column in the records: once, from the schema, before any row is read.
+//! Maps table columns to record fields. The plan is built once from the schema, before any row is read.
 //!
-//! | part of the record | source column | or |
+//! | record field | source column | alternative |
 //! |---|---|---|
 //! | key, value | bytes or text, unchanged; numbers, big-endian | several columns: a JSON object |
-//! | partition | integers; if null, the key selects the partition | one number for all |
+//! | partition | integers; if null, the key selects the partition | a fixed partition |
 //! | timestamp | timestamps (without a zone: UTC), dates, ISO 8601 strings, int64 milliseconds; if null, the current time | |
 //! | headers | list<struct<key, value>> or map, of text and bytes | |
 //!
-//! A number has the size of Kafka's serializer for its type: int16, int32, int64, float32 or float64. Other types use
-//! the next larger one: int8 and uint8 are sent as int16, uint16 as int32, uint32 as int64, float16 as float32; uint64
-//! has none. All of them may be dictionary or run-end encoded.
+//! Numbers are encoded as by Kafka's serializers, which support int16, int32, int64, float32 and float64. Other types
+//! are widened: int8 and uint8 to int16, uint16 to int32, uint32 to int64, and float16 to float32. uint64 is not
+//! supported. Any column may be dictionary or run-end encoded.
 //!
-//! If no columns are named for the value, it has all the others, except the row numbers of pandas.
+//! By default, the value contains all columns that have no other role, except a pandas row index.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, OnceLock};
@@ -32,23 +32,23 @@ use super::schema::ScanColumn;
 use strandline_columns::types::{flat, item_of};
 use strandline_json::write::Style;
 
-/// Why a row gets no value.
+/// The error message for when no column remains for the value.
 pub(super) const NO_VALUE: &str =
     "no column is left for the value, because the other options use all of them: name a column for the value";
 
 /// The source of a record's key or value.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum KeyOrValueColumnMapping {
-    /// Nothing: it is null.
+    /// Always null.
     #[default]
     Null,
     /// The bytes of one column.
     Column(String),
     /// A JSON object of these columns.
     Object(Vec<String>),
-    /// A JSON object of all columns without another use.
+    /// A JSON object of all columns that have no other role.
     Rest,
-    /// The same, with the columns of the key.
+    /// Like `Rest`, but also includes the key columns.
     RestAndKey,
 }
 
@@ -64,24 +64,24 @@ pub enum PartitioningStrategy {
     Column(String),
 }
 
-/// The use of each table column.
+/// Specifies which table columns supply each record field.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ArrowProduceOptions {
-    /// The key.
+    /// The source of the record key.
     pub key: KeyOrValueColumnMapping,
-    /// The value.
+    /// The source of the record value.
     pub value: KeyOrValueColumnMapping,
-    /// The partition.
+    /// How each record's partition is chosen.
     pub partition: PartitioningStrategy,
-    /// The column of timestamps; if `None`, each record has the time at which it is sent.
+    /// The timestamp column. If `None`, records are stamped with the time at which they are sent.
     pub timestamp: Option<String>,
-    /// Whether the default value has that column too.
+    /// Whether the default value also includes the timestamp column.
     pub keeps_timestamp: bool,
-    /// The column of headers.
+    /// The headers column.
     pub headers: Option<String>,
-    /// The column of booleans that marks the rows whose records have no value.
+    /// A boolean column that marks the rows to send as tombstones.
     pub tombstones: Option<String>,
-    /// Whether JSON without a schema has `NaN` and `Infinity` instead of null.
+    /// Whether schemaless JSON encodes non-finite numbers as `NaN` and `Infinity` instead of null.
     pub allow_nan: bool,
 }
 
@@ -94,23 +94,26 @@ pub struct ArrowProducePlan {
     pub(super) timestamp: Option<usize>,
     pub(super) headers: Option<usize>,
     pub(super) tombstones: Option<usize>,
-    /// Whether each value begins with the id of its schema.
+    /// Whether each value is prefixed with a schema ID.
     pub(super) has_schema_id: bool,
-    /// The same for each key.
+    /// Whether each key is prefixed with a schema ID.
     pub(super) has_key_id: bool,
     /// Whether the keys or the values have a declared schema.
     pub(super) is_declared: bool,
-    /// The column of timestamps if its digits are nowhere else, and whether one of them was cut to milliseconds.
+    /// The name of the timestamp column, if the key and value do not also store it. The `OnceLock` is set once a
+    /// timestamp loses precision by truncation to milliseconds.
     pub(super) only_timestamp: Option<(String, OnceLock<()>)>,
-    /// A column that takes the place of a scanned field in the value, although no option has named it.
+    /// A record column name, such as `timestamp`, that the default value includes alongside `value.<name>`. That column
+    /// takes the field name that the scanned `value.<name>` column originally had, which triggers a warning.
     pub(super) hiding: Option<&'static str>,
-    /// The warning about a column of a value with a schema whose types a scan has lost.
+    /// For values with an inferred schema: a warning about a column whose original types were lost when a scan read it
+    /// as text.
     pub(super) untyped: Option<String>,
-    /// If the schema of the values was inferred, the sentence with which the error of a value ends.
+    /// If the value schema was inferred, a hint on declaring it explicitly, which is appended to value encoding errors.
     pub(super) declaration: Option<String>,
 }
 
-/// How to create a key or a value.
+/// How to encode a key or a value.
 #[derive(Debug)]
 pub(super) enum KeyOrValueEncodingPlan {
     Null,
@@ -130,7 +133,7 @@ pub(super) enum ResolvedPartitioning {
     Column(usize),
 }
 
-/// How the cells of a column are converted to bytes, after dictionaries and runs are expanded.
+/// How a column's cells are converted to bytes, after dictionary and run-end encoding are expanded.
 pub(super) enum CellToBytesConversion {
     /// All cells are null.
     Null,
@@ -141,11 +144,13 @@ pub(super) enum CellToBytesConversion {
 }
 
 impl ArrowProduceOptions {
-    /// Returns the names of the columns that have a use, other than being a field of the default value.
+    /// Returns the names of the columns that are excluded from the default value because they have another role.
     pub fn used(&self) -> HashSet<&String> {
         let mut used = HashSet::new();
-        for made in [&self.key, &self.value].into_iter().filter(|_| self.value != KeyOrValueColumnMapping::RestAndKey) {
-            used.extend(made.names());
+        for mapping in
+            [&self.key, &self.value].into_iter().filter(|_| self.value != KeyOrValueColumnMapping::RestAndKey)
+        {
+            used.extend(mapping.names());
         }
         used.extend(
             self.timestamp.iter().filter(|_| !self.keeps_timestamp).chain(&self.headers).chain(&self.tombstones),
@@ -156,7 +161,7 @@ impl ArrowProduceOptions {
         used
     }
 
-    /// Returns the names of the columns of the default value.
+    /// Returns the names of the columns that make up the default value.
     pub(super) fn rest(&self, schema: &Schema) -> Vec<String> {
         let used = self.used();
         let rest =
@@ -166,7 +171,7 @@ impl ArrowProduceOptions {
 }
 
 impl KeyOrValueColumnMapping {
-    /// Returns the columns that it names.
+    /// Returns the explicitly named columns.
     pub fn names(&self) -> &[String] {
         match self {
             KeyOrValueColumnMapping::Column(name) => std::slice::from_ref(name),
@@ -177,14 +182,14 @@ impl KeyOrValueColumnMapping {
 }
 
 impl ArrowProducePlan {
-    /// Finds the columns, and checks that their types suit their use.
+    /// Resolves the columns in `options` against `schema`, and checks that each column's type suits its role.
     ///
     /// # Errors
-    /// [`ArrowProduceError::Invalid`] for a missing column, with the names of all columns, or for a type without a byte format.
+    /// [`ArrowProduceError::Invalid`] if a column is missing or has an unsupported type.
     pub fn new(schema: &Schema, options: &ArrowProduceOptions) -> Result<ArrowProducePlan, ArrowProduceError> {
         let columns = ColumnIndexByName::of(schema);
         let rest = options.rest(schema);
-        let make = |what: &str, made: &KeyOrValueColumnMapping| match made {
+        let make = |what: &str, mapping: &KeyOrValueColumnMapping| match mapping {
             KeyOrValueColumnMapping::Null => Ok(KeyOrValueEncodingPlan::Null),
             KeyOrValueColumnMapping::Column(name) => {
                 let (index, field) = columns.find(what, name)?;
@@ -210,7 +215,7 @@ impl ArrowProducePlan {
                 let (index, field) = columns.find("partition", name)?;
                 let kind = flat(field.data_type());
                 if !(kind.is_integer() || kind.is_null()) {
-                    return Err(refused("partition", field, "it must contain integers"));
+                    return Err(invalid_column("partition", field, "it must contain integers"));
                 }
                 ResolvedPartitioning::Column(index)
             }
@@ -222,7 +227,7 @@ impl ArrowProducePlan {
                     Ok(index)
                 }
                 kind if kind.is_string() => Ok(index),
-                _ => Err(refused(
+                _ => Err(invalid_column(
                     "timestamp",
                     field,
                     "it must contain timestamps, dates, ISO 8601 strings, or milliseconds since 1970 as int64",
@@ -233,14 +238,14 @@ impl ArrowProducePlan {
             let (index, field) = columns.find("headers", name)?;
             match is_headers(&flat(field.data_type())) {
                 true => Ok(index),
-                false => Err(refused("headers", field, "it must be list<struct<key: text, value: bytes>>")),
+                false => Err(invalid_column("headers", field, "it must be list<struct<key: text, value: bytes>>")),
             }
         });
         let tombstones = options.tombstones.as_ref().map(|name| {
             let (index, field) = columns.find("tombstones", name)?;
             match flat(field.data_type()) {
                 DataType::Boolean | DataType::Null => Ok(index),
-                _ => Err(refused("tombstones", field, "it must contain booleans")),
+                _ => Err(invalid_column("tombstones", field, "it must contain booleans")),
             }
         });
         let key = make("key", &options.key)?;
@@ -249,16 +254,16 @@ impl ArrowProducePlan {
             object.format.options.allow_nan = true;
         }
         let timestamp = timestamp.transpose()?;
-        let has_time = |recipe: &KeyOrValueEncodingPlan| matches!(recipe, KeyOrValueEncodingPlan::Object(it) if timestamp.is_some_and(|at| it.columns.contains(&at)));
+        let has_time = |encoding: &KeyOrValueEncodingPlan| matches!(encoding, KeyOrValueEncodingPlan::Object(object) if timestamp.is_some_and(|at| object.columns.contains(&at)));
         let only_timestamp = options.timestamp.clone().filter(|_| !has_time(&key) && !has_time(&value));
         let is_in_value = |name: &str| {
             matches!(options.value, KeyOrValueColumnMapping::Rest | KeyOrValueColumnMapping::RestAndKey)
-                && rest.iter().any(|it| it == name)
+                && rest.iter().any(|column| column == name)
         };
         Ok(ArrowProducePlan {
             untyped: None,
             declaration: None,
-            hiding: names_of_record().find(|name| is_in_value(name) && is_in_value(&format!("value.{name}"))),
+            hiding: record_column_names().find(|name| is_in_value(name) && is_in_value(&format!("value.{name}"))),
             key,
             value,
             tombstones: tombstones.transpose()?,
@@ -272,7 +277,7 @@ impl ArrowProducePlan {
         })
     }
 
-    /// Returns the partition of all records, if there is only one.
+    /// Returns the target partition if all records go to the same one.
     pub(super) fn fixed_partition(&self) -> Option<i32> {
         match self.partition {
             ResolvedPartitioning::At(partition) => Some(partition),
@@ -281,55 +286,60 @@ impl ArrowProducePlan {
     }
 }
 
-/// Adds the column at `index` as a last column `key`, cast to its type; a UUID becomes text. The original is kept if it `stays`.
-pub fn with_key(batches: impl RecordBatchReader, (index, stays): (usize, bool), key: Field) -> impl RecordBatchReader {
+/// Appends a copy of the column at `index` as the field `key`, cast to that field's type. UUIDs are formatted as text.
+/// The original column is removed unless `keep_original` is set.
+pub fn with_key(
+    batches: impl RecordBatchReader,
+    (index, keep_original): (usize, bool),
+    key: Field,
+) -> impl RecordBatchReader {
     let schema = batches.schema();
     let kind = key.data_type().clone();
     let has_uuids = is_uuid(schema.field(index));
     let convert = move |keys: &ArrayRef| match keys.as_fixed_size_binary_opt().filter(|_| has_uuids) {
-        Some(uuids) => Ok(with_dashes(uuids)),
+        Some(uuids) => Ok(hyphenated_uuids(uuids)),
         None => match flat(keys.data_type()) {
-            // Arrow is built without the database of zones, so it can show only an offset.
+            // Arrow is built without the time zone database, so it can only format fixed offsets.
             DataType::Timestamp(unit, Some(zone)) if !zone.starts_with(['+', '-']) => {
                 recast(&recast(keys, &DataType::Timestamp(unit, Some("+00:00".into())))?, &kind)
             }
             _ => recast(keys, &kind),
         },
     };
-    let kept: Vec<usize> = (0..schema.fields().len()).filter(|at| stays || *at != index).collect();
+    let kept: Vec<usize> = (0..schema.fields().len()).filter(|at| keep_original || *at != index).collect();
     let fields: Vec<Field> = kept.iter().map(|at| schema.field(*at).clone()).chain([key]).collect();
     let batches = batches.map(move |batch| {
         let batch = batch?;
         let columns = kept.iter().map(|at| batch.column(*at).clone()).chain([convert(batch.column(index))?]);
-        // The plan uses only the schema of the reader, not the names in its batches.
+        // The plan takes column names from the reader's schema, so the batches need no names.
         RecordBatch::try_from_iter(columns.map(|column| ("", column)))
     });
     RecordBatchIterator::new(batches, Schema::new(fields).into())
 }
 
-/// Returns UUIDs as text.
-fn with_dashes(uuids: &FixedSizeBinaryArray) -> ArrayRef {
+/// Formats UUIDs as hyphenated strings.
+fn hyphenated_uuids(uuids: &FixedSizeBinaryArray) -> ArrayRef {
     let text = |bytes: Option<&[u8]>| Some(Uuid(bytes?.try_into().ok()?).hyphenated());
     Arc::new(uuids.iter().map(text).collect::<LargeStringArray>())
 }
 
-/// Returns the names of the columns that a scan has beside the fields of its values.
-fn names_of_record() -> impl Iterator<Item = &'static str> {
+/// Returns the names of a scan's built-in columns, as opposed to the fields decoded from values.
+fn record_column_names() -> impl Iterator<Item = &'static str> {
     ScanColumn::ALL.into_iter().chain([ScanColumn::Error]).map(|column| column.name())
 }
 
-/// Returns the names of a value's fields. A scan shows the field `timestamp` as the column `value.timestamp`, so that column
-/// gets its name back, unless another column of the value has it.
+/// Returns the field name that each column gets in the value. A scan exposes a field named `timestamp` as the column
+/// `value.timestamp`, so such prefixes are stripped again, unless another column already has the unprefixed name.
 pub(super) fn names_in_value(columns: &[Field]) -> Vec<String> {
-    let is_of_record = |name: &&str| names_of_record().any(|own| own == *name);
+    let is_record_column = |name: &&str| record_column_names().any(|own| own == *name);
     let name = |column: &Field| {
-        let short = column.name().strip_prefix("value.").filter(is_of_record);
+        let short = column.name().strip_prefix("value.").filter(is_record_column);
         short.filter(|name| columns.iter().all(|other| other.name() != name)).unwrap_or(column.name()).to_owned()
     };
     columns.iter().map(name).collect()
 }
 
-/// Returns the recipe of a JSON object of the columns with these names.
+/// Plans a JSON object made of the named columns.
 fn object(
     columns: &ColumnIndexByName<'_>,
     what: &str,
@@ -353,13 +363,13 @@ fn object(
 
 pub(super) fn json_recipe(what: &str, columns: &[(usize, &Field)]) -> Result<JsonEncodingPlan, ArrowProduceError> {
     let style = if what == "key" { Style::Arrow } else { Style::Value };
-    JsonEncodingPlan::new(columns, style).map_err(|(field, instead)| refused(what, field, instead))
+    JsonEncodingPlan::new(columns, style).map_err(|(field, instead)| invalid_column(what, field, instead))
 }
 
 /// The columns of a table, by name.
 struct ColumnIndexByName<'a> {
     schema: &'a Schema,
-    /// The index of each name; `None` if several columns have it.
+    /// The index of each column, or `None` if the name is ambiguous.
     by_name: HashMap<&'a str, Option<usize>>,
 }
 
@@ -387,19 +397,19 @@ impl<'a> ColumnIndexByName<'a> {
     }
 }
 
-fn refused(what: &str, field: &Field, instead: &str) -> ArrowProduceError {
+fn invalid_column(what: &str, field: &Field, instead: &str) -> ArrowProduceError {
     ArrowProduceError::Invalid(format!("{what}: column {:?} is {}: {instead}", field.name(), field.data_type()))
 }
 
-/// Returns whether a column has the row numbers of pandas: files and tables that it writes have them in a column with this
-/// name, if rows were removed or sorted. Several such columns are the levels of an index, which are data.
+/// Returns whether `field` is a pandas row index, which pandas writes as `__index_level_0__` after rows are filtered or
+/// sorted. A multi-level index is treated as data.
 fn is_row_numbers(schema: &Schema, field: &Field) -> bool {
     field.name() == "__index_level_0__"
         && field.data_type().is_integer()
         && schema.column_with_name("__index_level_1__").is_none()
 }
 
-/// Returns how the cells of a column are converted to bytes, if they can be.
+/// Returns how to convert cells of type `kind` to bytes, or `None` if the type is not supported.
 pub(super) fn unpacking(kind: &DataType) -> Option<CellToBytesConversion> {
     use DataType::*;
     Some(match flat(kind) {
@@ -420,14 +430,16 @@ pub(super) fn unpacking(kind: &DataType) -> Option<CellToBytesConversion> {
 fn check_bytes(what: &str, field: &Field) -> Result<(), ArrowProduceError> {
     match unpacking(field.data_type()) {
         Some(_) => Ok(()),
-        None if flat(field.data_type()) == DataType::UInt64 => {
-            Err(refused(what, field, "Kafka's serializers have no unsigned 64-bit numbers: cast it to int64 or text"))
-        }
+        None if flat(field.data_type()) == DataType::UInt64 => Err(invalid_column(
+            what,
+            field,
+            "Kafka's serializers have no unsigned 64-bit numbers: cast it to int64 or text",
+        )),
         None => {
             let name = field.name();
             let instead =
                 format!("it must be bytes, text or numbers: cast it, or send it as JSON with {what}=[{name:?}]");
-            Err(refused(what, field, &instead))
+            Err(invalid_column(what, field, &instead))
         }
     }
 }

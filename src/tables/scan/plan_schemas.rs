@@ -1,4 +1,4 @@
-//! Gives the keys and values of an [`ArrowProducePlan`] a schema: one that is declared, or one that is inferred from the columns.
+//! Attaches declared or inferred schemas to the keys and values of an [`ArrowProducePlan`].
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -20,58 +20,64 @@ use super::source::SharedScanSource;
 use super::stored::newest_messages;
 
 impl ArrowProducePlan {
-    /// Like [`ArrowProducePlan::new`], with declared schemas for the keys and for the values. A column that the schema of the values
-    /// names is in the value, even if it has another use.
+    /// Like [`ArrowProducePlan::new`], with declared key and value schemas. A column that the value schema names is
+    /// included in the value, even if it also has another role.
     ///
     /// # Errors
-    /// Those of [`ArrowProducePlan::new`].
+    /// The errors of [`ArrowProducePlan::new`].
     pub fn declared(
         schema: &Schema,
         options: &ArrowProduceOptions,
         [key, value]: [Option<Arc<DeclaredSchema>>; 2],
     ) -> Result<ArrowProducePlan, ArrowProduceError> {
-        let mut own = options.clone();
-        for (made, declared) in [(&mut own.key, &key), (&mut own.value, &value)] {
-            if let (KeyOrValueColumnMapping::Column(name), Some(_)) = (&*made, declared) {
-                *made = KeyOrValueColumnMapping::Object(vec![name.clone()]);
+        let mut adjusted = options.clone();
+        for (mapping, declared) in [(&mut adjusted.key, &key), (&mut adjusted.value, &value)] {
+            if let (KeyOrValueColumnMapping::Column(name), Some(_)) = (&*mapping, declared) {
+                *mapping = KeyOrValueColumnMapping::Object(vec![name.clone()]);
             }
         }
-        if let Some(fields) = value
-            .as_ref()
-            .and_then(|it| it.fields())
-            .filter(|_| own.value == KeyOrValueColumnMapping::Rest || own.value == KeyOrValueColumnMapping::RestAndKey)
-        {
-            let wanted: HashSet<String> = fields.into_iter().chain(own.rest(schema)).collect();
-            let names: Vec<_> =
-                schema.fields().iter().map(|it| it.name().clone()).filter(|it| wanted.contains(it)).collect();
-            own.value = if names.is_empty() { own.value } else { KeyOrValueColumnMapping::Object(names) };
+        if let Some(fields) = value.as_ref().and_then(|declared| declared.fields()).filter(|_| {
+            adjusted.value == KeyOrValueColumnMapping::Rest || adjusted.value == KeyOrValueColumnMapping::RestAndKey
+        }) {
+            let wanted: HashSet<String> = fields.into_iter().chain(adjusted.rest(schema)).collect();
+            let names: Vec<_> = schema
+                .fields()
+                .iter()
+                .map(|column| column.name().clone())
+                .filter(|column| wanted.contains(column))
+                .collect();
+            adjusted.value = if names.is_empty() { adjusted.value } else { KeyOrValueColumnMapping::Object(names) };
         }
-        let mut plan = ArrowProducePlan::new(schema, &own)?;
+        let mut plan = ArrowProducePlan::new(schema, &adjusted)?;
         plan.is_declared = key.is_some() || value.is_some();
-        for (recipe, made, declared) in [(&mut plan.key, &options.key, &key), (&mut plan.value, &options.value, &value)]
+        for (encoding, mapping, declared) in
+            [(&mut plan.key, &options.key, &key), (&mut plan.value, &options.value, &value)]
         {
-            if let (KeyOrValueEncodingPlan::Object(object), Some(declared)) = (&*recipe, declared) {
+            if let (KeyOrValueEncodingPlan::Object(object), Some(declared)) = (&*encoding, declared) {
                 let columns: Vec<_> =
                     object.columns.iter().copied().zip(object.fields.iter().map(AsRef::as_ref)).collect();
-                let rows =
-                    DeclaredRows::new(declared.clone(), &columns, matches!(made, KeyOrValueColumnMapping::Column(_)));
-                *recipe = KeyOrValueEncodingPlan::Schema(Box::new(rows));
+                let rows = DeclaredRows::new(
+                    declared.clone(),
+                    &columns,
+                    matches!(mapping, KeyOrValueColumnMapping::Column(_)),
+                );
+                *encoding = KeyOrValueEncodingPlan::Schema(Box::new(rows));
             }
         }
-        [plan.has_key_id, plan.has_schema_id] =
-            [key, value].map(|it| it.is_some_and(|it| it.needs_id() || !it.prefix().is_empty()));
+        [plan.has_key_id, plan.has_schema_id] = [key, value]
+            .map(|declared| declared.is_some_and(|declared| declared.needs_id() || !declared.prefix().is_empty()));
         Ok(plan)
     }
 
-    /// Returns the same plan with values that are written already. `has_timestamp` says whether they have the column of
-    /// timestamps as a field.
+    /// Makes the plan use pre-encoded values. `has_timestamp` indicates whether those values include the timestamp
+    /// column as a field.
     #[must_use]
     pub fn with_values(mut self, values: EncodedValues, has_timestamp: bool) -> ArrowProducePlan {
         self.only_timestamp.take_if(|_| has_timestamp);
         ArrowProducePlan { value: KeyOrValueEncodingPlan::Encoded(Box::new(values)), ..self }
     }
 
-    /// Returns the first row that gets no record, with the reason. Nothing is sent.
+    /// Returns the index of the first row that cannot be encoded, and the reason. Nothing is sent.
     ///
     /// # Errors
     /// [`ArrowProduceError::Invalid`] if the batches cannot be read.
@@ -85,8 +91,8 @@ impl ArrowProducePlan {
             && let Some(batch) = batches.next()
         {
             let checked = batch.and_then(|batch| {
-                let each = self.each_record(&batch, "", |row, made| {
-                    found = found.take().or_else(|| Some((before + row as u64, made.err()?.to_string())));
+                let each = self.each_record(&batch, "", |row, record| {
+                    found = found.take().or_else(|| Some((before + row as u64, record.err()?.to_string())));
                 });
                 before += batch.num_rows() as u64;
                 each
@@ -96,14 +102,16 @@ impl ArrowProducePlan {
         Ok(found)
     }
 
-    /// Returns the same plan with values that have a schema of this type. It is that of the topic's subject, or is inferred from
-    /// the columns and registered. `source` has the records of the topic, which decide among Protobuf's messages.
-    /// `first` has the first rows, which show the columns without values.
+    /// Makes the plan encode values with a schema of type `kind`. The schema comes from the topic's registry subject,
+    /// or is inferred from the columns and registered. For Protobuf, the topic's existing records in `source` determine
+    /// the message type. `first` is the table's first batch, which reveals the all-null columns.
     ///
-    /// This is the only way into inference, whose results are frozen: a case that a declared schema solves gets no rule there.
+    /// This is the only entry point to schema inference, whose results are frozen. Do not add inference rules for cases
+    /// that a declared schema solves.
     ///
     /// # Errors
-    /// [`ArrowProduceError::Registry`], [`ArrowProduceError::Invalid`] for a column that the format cannot have.
+    /// [`ArrowProduceError::Registry`] if a registry request fails, and [`ArrowProduceError::Invalid`] for a column
+    /// that the format cannot represent.
     pub fn inferred<'a>(
         self,
         kind: SchemaType,
@@ -124,12 +132,13 @@ impl ArrowProducePlan {
                 }
             };
             let mut fields: Vec<Field> = indexes.iter().map(|index| schema.field(*index).clone()).collect();
-            // A table without rows and without types, such as an empty list, says nothing about a schema.
+            // No schema can be inferred from a table without rows or types, such as an empty list.
             if first.is_none() && fields.iter().all(|field| field.data_type().is_null()) {
                 return Ok(self);
             }
             for (at, name) in names_in_value(&fields).into_iter().enumerate() {
-                // Only JSON allows a point in a name, and a schema that has such a property keeps it.
+                // Only JSON Schema allows dots in names. Keep the `value.` prefix if the existing schema has that
+                // property.
                 let is_renamed = name != *fields[at].name();
                 if is_renamed
                     && !(kind == SchemaType::Json
@@ -143,7 +152,7 @@ impl ArrowProducePlan {
             }
             let untyped = fields.iter().find_map(annotations::warning);
             let declaration = column_hints::declaration(&fields, kind);
-            let recipe = async {
+            let encoding = async {
                 let written =
                     written_columns(registry, (topic, kind), indexes.into_iter().zip(fields).collect()).await?;
                 let columns: Vec<(usize, &Field)> = written.iter().map(|(index, field)| (*index, field)).collect();
@@ -165,7 +174,7 @@ impl ArrowProducePlan {
                     }
                 })
             };
-            match recipe.await {
+            match encoding.await {
                 Ok(value) => {
                     Ok(ArrowProducePlan { value, has_schema_id: true, untyped, declaration: Some(declaration), ..self })
                 }

@@ -17,7 +17,7 @@ use crate::scan::TopicScan;
 use crate::schema::{ScanColumn, ScanSchema};
 use crate::source::PartitionOffsetRange;
 
-/// The largest sample that is kept, in bytes.
+/// The maximum size of a cached sample, in bytes.
 const MAX_SAMPLE_BYTES: usize = 8 << 20;
 
 /// The keys, values and headers of the scan that `spec` describes.
@@ -34,7 +34,7 @@ impl TopicScan {
             return self.clone();
         }
         let filled: Vec<_> = self.ranges.iter().copied().filter(|range| range.start < range.end).collect();
-        // A partition may end in transaction markers, so its share has a minimum.
+        // Sample at least 30 offsets per partition, because a partition may end in transaction markers.
         let share = (rows / filled.len().max(1) as u64).max(30);
 
         let mut ranges = Vec::new();
@@ -53,31 +53,31 @@ impl TopicScan {
         TopicScan { ranges, limit: None, ..self.clone() }
     }
 
-    /// Returns a scan of about `rows` records, or of all if it is `None`.
+    /// Returns a scan of about `rows` records, or of all records if `rows` is `None`.
     pub(super) fn sample_or_all(&self, rows: Option<usize>) -> TopicScan {
         rows.map_or_else(|| self.clone(), |rows| self.sample(rows as u64))
     }
 
-    /// Returns a scan for each range. A scan with a limit stays whole.
+    /// Returns a separate scan for each range. A scan with a limit is not split.
     pub(super) fn each_range(&self) -> impl Iterator<Item = TopicScan> {
         let size = if self.limit.is_some() { usize::MAX } else { 1 };
         self.ranges.chunks(size).map(|ranges| TopicScan { ranges: ranges.to_vec(), ..self.clone() })
     }
 
-    /// Passes each non-null key or value to `look`, with the header that identifies its schema.
-    pub(crate) fn look(&self, form: ColumnForm, look: SampleVisitor<'_>) -> Result<(), ScanError> {
+    /// Passes each non-null key or value to `visitor`, along with its schema ID header, if any.
+    pub(crate) fn for_each_payload(&self, form: ColumnForm, visitor: SampleVisitor<'_>) -> Result<(), ScanError> {
         let scan = self.with_shape(ScanSchema::of(&[ScanColumn::Key, ScanColumn::Value, ScanColumn::Headers]))?;
         let spec = scan.parts();
         let remote = self.source.as_remote();
         if let Some(sample) = remote.and_then(|remote| remote.sampled_rows()).filter(|sample| sample.spec == spec) {
-            return sample.batches.iter().try_for_each(|batch| visit(batch, form, look));
+            return sample.batches.iter().try_for_each(|batch| visit(batch, form, visitor));
         }
 
         let mut reader = scan.reader().sampling();
         let mut kept = remote.map(|_| Vec::new());
         let mut bytes = 0;
         while let Some(batch) = reader.next_batch()? {
-            visit(&batch, form, look)?;
+            visit(&batch, form, visitor)?;
             if let Some(batches) = &mut kept {
                 bytes += detached_size(&batch);
                 if bytes <= MAX_SAMPLE_BYTES {
@@ -95,11 +95,11 @@ impl TopicScan {
     }
 }
 
-fn visit(batch: &RecordBatch, form: ColumnForm, look: SampleVisitor<'_>) -> Result<(), ScanError> {
+fn visit(batch: &RecordBatch, form: ColumnForm, visitor: SampleVisitor<'_>) -> Result<(), ScanError> {
     let payloads = batch.column(usize::from(form != ColumnForm::Key)).as_binary_view();
     let headers = batch.column(2).as_list::<i32>();
     for row in (0..batch.num_rows()).filter(|row| payloads.is_valid(*row)) {
-        look(payloads.value(row), header(headers, row, form.header()))?;
+        visitor(payloads.value(row), header(headers, row, form.header()))?;
     }
     Ok(())
 }

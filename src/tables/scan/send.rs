@@ -1,8 +1,9 @@
-//! Sends the rows of a stream of `RecordBatch`es to a topic, as records of a producer.
+//! Produces the rows of a stream of `RecordBatch`es to a topic.
 //!
-//! It works in steps on the caller's own thread, because the stream may run any code, even in another language. A step
-//! sends rows until its time is up, and the next step continues there. Memory use is limited to the producer's
-//! `buffer.memory` and one `RecordBatch`: results are collected while the next rows are sent.
+//! Sending runs in time slices on the caller's thread, because the stream may execute arbitrary code, even in another
+//! language. Each call sends rows until its deadline, and the next call resumes from there. Delivery results are
+//! collected while later rows are sent, so memory usage is limited to the producer's `buffer.memory` plus one
+//! `RecordBatch`.
 
 use std::fmt;
 use std::time::Duration;
@@ -20,22 +21,22 @@ use super::encode::RowEncoder;
 use super::pace::ReplayRate;
 use super::plan::{ArrowProducePlan, KeyOrValueEncodingPlan};
 
-/// The number of rows that are prepared at once, because a `RecordBatch` may have any number of them.
-const SLICE: usize = 8192;
+/// The number of rows to prepare at a time, because a `RecordBatch` can be arbitrarily large.
+const SLICE_ROWS: usize = 8192;
 /// The number of rows between two checks of the clock.
-const LOOK_UP: usize = 64;
+const ROWS_PER_CLOCK_CHECK: usize = 64;
 
 /// A trait object, so that the loop over the rows is compiled in this optimized crate instead of the caller's.
 type Batches<'a> = dyn Iterator<Item = Result<RecordBatch, ArrowError>> + 'a;
 
-/// Sends a table; see the module.
+/// Sends the rows of a table to a topic, one time slice per call.
 pub struct ArrowTableProducer<'a> {
     plan: ArrowProducePlan,
     bulk: BulkProducer<'a>,
     clock: SharedClock,
     /// The rest of the current `RecordBatch`.
     batch: Option<RecordBatch>,
-    /// A slice of it, and the index of the next row.
+    /// The slice of the batch that is being sent, and the index of its next row.
     slice: Option<(RowEncoder, usize)>,
     /// The number of rows before the slice.
     sent: u64,
@@ -48,7 +49,7 @@ impl<'a> ArrowTableProducer<'a> {
     /// Creates a sender for the topic of `bulk`. Sends nothing yet.
     ///
     /// # Errors
-    /// [`ArrowProduceError::Invalid`] for a partition that the topic lacks.
+    /// [`ArrowProduceError::Invalid`] if the plan's fixed partition does not exist.
     pub fn new(plan: ArrowProducePlan, bulk: BulkProducer<'a>) -> Result<ArrowTableProducer<'a>, ArrowProduceError> {
         if let Some(partition) = plan.fixed_partition() {
             let topic = bulk.topic();
@@ -75,16 +76,16 @@ impl<'a> ArrowTableProducer<'a> {
         })
     }
 
-    /// Returns the same sender, which holds back each row until its timestamp is due at this pace.
+    /// Delays each row until its timestamp is due at the given replay rate. `None` disables pacing.
     pub fn at_pace(self, pace: Option<ReplayRate>) -> ArrowTableProducer<'a> {
         ArrowTableProducer { pace, ..self }
     }
 
-    /// Sends rows for about this time. Returns whether all rows are done: each was written, or is known to have failed.
-    /// Every call must pass the same `batches`, which have the plan's schema.
+    /// Sends rows for approximately `within`. Returns `true` once every row has been delivered or has failed. Every
+    /// call must pass the same `batches`, which must match the plan's schema.
     ///
     /// # Errors
-    /// An error that ends the sending; the rows that were accepted by then are still sent.
+    /// Fails on an error that aborts the whole table. Rows that the producer has already accepted are still sent.
     pub fn advance(&mut self, batches: &mut Batches<'_>, within: Duration) -> Result<bool, ArrowProduceError> {
         let deadline = self.clock.monotonic() + within;
         while !self.ended {
@@ -94,7 +95,8 @@ impl<'a> ArrowTableProducer<'a> {
             }
             let oldest = self.oldest;
             self.send(deadline)?;
-            // The caller checks an older timestamp against retention before the stream can block.
+            // Return if the oldest timestamp changed, so that the caller can check it against retention before the
+            // stream blocks.
             if self.slice.is_some() || self.oldest != oldest || self.clock.monotonic() >= deadline {
                 return Ok(false);
             }
@@ -107,14 +109,14 @@ impl<'a> ArrowTableProducer<'a> {
         self.bulk.counts()
     }
 
-    /// Returns the oldest timestamp in the table's column of timestamps, among the rows so far.
+    /// Returns the oldest value seen so far in the timestamp column.
     pub fn oldest(&self) -> Option<Timestamp> {
         self.oldest
     }
 
-    /// Returns the warnings about rows so far that were written otherwise than they may be meant.
+    /// Returns warnings about rows that may not have been encoded as the user intended.
     pub fn warnings(&self) -> Vec<String> {
-        let mut of_cells: Vec<String> = match &self.plan.value {
+        let mut cell_warnings: Vec<String> = match &self.plan.value {
             KeyOrValueEncodingPlan::Object(object) => object.warning.get().into_iter().cloned().collect(),
             KeyOrValueEncodingPlan::Schema(rows) => self.plan.untyped.iter().cloned().chain(rows.warnings()).collect(),
             KeyOrValueEncodingPlan::Encoded(values) => values.warnings(),
@@ -123,54 +125,60 @@ impl<'a> ArrowTableProducer<'a> {
             }
         };
         if let KeyOrValueEncodingPlan::Schema(keys) = &self.plan.key {
-            of_cells.extend(keys.warnings());
+            cell_warnings.extend(keys.warnings());
         }
-        let of_name = self.plan.hiding.map(|name| {
+        let name_warning = self.plan.hiding.map(|name| {
             format!(
                 "value: the field {name:?} gets the column {name:?}, which a scan takes from the record, and not the column \
                  \"value.{name}\": omit or rename one of them"
             )
         });
-        let of_time = self.plan.only_timestamp.iter().filter(|(_, is_cut)| is_cut.get().is_some()).map(|(name, _)| {
-            format!(
-                "timestamp: column {name:?} has fractions of a millisecond, which a record's timestamp truncates: \
+        let timestamp_warning = self
+            .plan
+            .only_timestamp
+            .iter()
+            .filter(|(_, is_truncated)| is_truncated.get().is_some())
+            .map(|(name, _)| {
+                format!(
+                    "timestamp: column {name:?} has fractions of a millisecond, which a record's timestamp truncates: \
                  keep=True keeps them in the value; or round the column"
-            )
-        });
-        of_cells.into_iter().chain(of_name).chain(of_time).collect()
+                )
+            });
+        cell_warnings.into_iter().chain(name_warning).chain(timestamp_warning).collect()
     }
 
-    /// Returns the results of the rows, which are numbered from 0: complete after [`ArrowTableProducer::advance`] has returned
-    /// `true`.
+    /// Returns the delivery results, with rows numbered from 0. The report is complete once
+    /// [`ArrowTableProducer::advance`] has returned `true`.
     pub fn into_report(self) -> BulkSendReport {
         self.bulk.into_report()
     }
 
     /// Prepares the next slice; returns `false` if there is none.
     fn prepare(&mut self, batches: &mut Batches<'_>) -> Result<bool, ArrowProduceError> {
-        let broken = |row| move |source| ArrowProduceError::Data { row, source };
-        // Most of the earlier rows are done by now.
+        let data_error = |row| move |source| ArrowProduceError::Data { row, source };
+        // Collect delivery results, since most earlier rows have completed by this point.
         self.bulk.harvest();
         loop {
             let batch = match self.batch.take() {
                 Some(batch) => batch,
                 None => match batches.next() {
                     None => return Ok(false),
-                    Some(batch) => batch.map_err(broken(self.sent))?,
+                    Some(batch) => batch.map_err(data_error(self.sent))?,
                 },
             };
             let rows = batch.num_rows();
             if rows == 0 {
                 continue;
             }
-            let slice = batch.slice(0, rows.min(SLICE));
-            self.slice = Some((RowEncoder::new(&self.plan, &slice, self.sent as usize).map_err(broken(self.sent))?, 0));
-            self.batch = (rows > SLICE).then(|| batch.slice(SLICE, rows - SLICE));
+            let slice = batch.slice(0, rows.min(SLICE_ROWS));
+            self.slice =
+                Some((RowEncoder::new(&self.plan, &slice, self.sent as usize).map_err(data_error(self.sent))?, 0));
+            self.batch = (rows > SLICE_ROWS).then(|| batch.slice(SLICE_ROWS, rows - SLICE_ROWS));
             return Ok(true);
         }
     }
 
-    /// Sends rows of the slice, and removes it after its last row.
+    /// Sends rows from the current slice, and clears the slice after its last row.
     fn send(&mut self, deadline: Duration) -> Result<(), ArrowProduceError> {
         let Some((rows, next)) = &mut self.slice else { return Ok(()) };
         let bulk = &mut self.bulk;
@@ -181,8 +189,8 @@ impl<'a> ArrowTableProducer<'a> {
         let mut failed: Option<ClientError> = None;
         let start = *next;
         let mut wait = Duration::ZERO;
-        let stopped = rows.each(&self.plan, &topic, start, |row, made| {
-            if row % LOOK_UP == LOOK_UP - 1 {
+        let stopped = rows.each(&self.plan, &topic, start, |row, encoded| {
+            if row % ROWS_PER_CLOCK_CHECK == ROWS_PER_CLOCK_CHECK - 1 {
                 if row > start && clock.monotonic() >= deadline {
                     return false;
                 }
@@ -190,7 +198,7 @@ impl<'a> ArrowTableProducer<'a> {
                 bulk.adjust_batch_size();
             }
             let number = first + row as u64;
-            let sent = match made {
+            let sent = match encoded {
                 Ok(record) => {
                     if let Some((pace, timestamp)) = self.pace.as_mut().zip(record.timestamp) {
                         wait = pace.wait(timestamp, clock.monotonic());

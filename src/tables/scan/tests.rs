@@ -1,4 +1,4 @@
-//! Tables are compared with the records they came from.
+//! Tests that compare scanned tables with the records they came from.
 
 mod tables;
 
@@ -50,7 +50,7 @@ fn new_log(partition: i32) -> Log {
     Log::open(options).unwrap().0
 }
 
-/// Appends rows as one record batch; their offsets continue those of the log.
+/// Appends rows as one record batch. The log assigns the offsets.
 fn append(log: &mut Log, rows: &[Row], codec: Codec) {
     let mut builder = BatchBuilder::new(BatchOptions { compression: Compression::new(codec), ..Default::default() });
     for row in rows {
@@ -81,7 +81,7 @@ fn batches(scan: &TopicScan) -> Vec<RecordBatch> {
     std::iter::from_fn(|| reader.next_batch().unwrap()).collect()
 }
 
-/// Returns a column of bytes or text in any layout.
+/// Returns the cells of a binary or string column, whatever its memory layout.
 fn cells(batch: &RecordBatch, name: &str) -> Vec<Option<Vec<u8>>> {
     let column = batch.column_by_name(name).unwrap();
     let column = arrow_cast::cast(column, &DataType::LargeBinary).unwrap();
@@ -130,7 +130,7 @@ fn any_row() -> impl Strategy<Value = Row> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
     #[test]
-    fn a_table_has_every_record_for_each_codec_and_layout(
+    fn scan_returns_every_record_for_each_codec_and_layout(
         logs in prop::collection::vec(
             prop::collection::vec((prop::collection::vec(any_row(), 1..9), prop::sample::select(&Codec::ALL[..])), 0..12),
             1..4,
@@ -166,7 +166,7 @@ proptest! {
 }
 
 #[test]
-fn a_mapped_batch_is_read_without_a_copy() {
+fn scan_of_mapped_segment_is_zero_copy() {
     let dir = tempfile::tempdir().unwrap();
     let options = LogOptions {
         partition: TopicPartition::new("t", 0),
@@ -194,7 +194,7 @@ fn a_mapped_batch_is_read_without_a_copy() {
 }
 
 #[test]
-fn columns_are_chosen_named_and_decoded() {
+fn scan_selects_renames_and_decodes_columns() {
     let mut log = new_log(0);
     let typed =
         |offset, key: i64, value: &str| Row { key: Some(key.to_be_bytes().into()), ..row(offset, value.as_bytes()) };
@@ -216,7 +216,7 @@ fn columns_are_chosen_named_and_decoded() {
 }
 
 #[test]
-fn undecodable_values_are_reported_or_null() {
+fn undecodable_values_fail_or_become_null_per_error_policy() {
     for binary in [Binary::View, Binary::Large, Binary::Small] {
         let mut log = new_log(0);
         let bad = [&[0xff; 20][..], b"\xffx"].map(|value| row(0, value));
@@ -285,7 +285,7 @@ fn json_values_become_columns() {
 }
 
 #[test]
-fn a_scan_without_json_objects_has_the_fields_of_the_topic() {
+fn infer_json_falls_back_to_whole_topic_without_json_objects() {
     let schema = |values: &[Option<&[u8]>], start| {
         let mut log = new_log(0);
         for (offset, value) in values.iter().enumerate() {
@@ -297,7 +297,7 @@ fn a_scan_without_json_objects_has_the_fields_of_the_topic() {
     };
     let km = vec![Field::new("km", DataType::Float64, true).to_string()];
     assert_eq!(schema(&[Some(b"{\"km\":2.5}")], 1).unwrap(), km);
-    // A tombstone and null are no objects, but rows.
+    // A tombstone and a JSON null are valid rows, but contribute no fields.
     assert_eq!(schema(&[Some(b"{\"km\":2.5}"), None, Some(b"null")], 1).unwrap(), km);
     for values in [&[][..], &[None, Some(&b"null"[..])]] {
         assert_eq!(schema(values, 0).unwrap(), Vec::<String>::new());
@@ -306,7 +306,7 @@ fn a_scan_without_json_objects_has_the_fields_of_the_topic() {
     let expected = "no record is a JSON object with fields: the value of the record at offset 1 of t-0 is not json: \
                 it is Avro in schema registry format (schema id 7)";
     assert!(error.contains(expected), "{error}");
-    // Any name may become a field.
+    // With an empty inferred schema, any requested name is accepted as a field.
     let wanted = ["offset", "km", "value.key"].map(|name| (name.to_owned(), name.to_owned()));
     let inferred = schema::SchemaOrigin::Fields;
     let scan_schema = ScanSchema { json: Some(Arc::new(Schema::empty())), inferred, ..ScanSchema::default() };
@@ -315,7 +315,7 @@ fn a_scan_without_json_objects_has_the_fields_of_the_topic() {
 }
 
 #[test]
-fn columns_that_were_inferred_are_widened_for_all_records() {
+fn widened_scan_fits_records_missed_by_the_sample() {
     let mut log = new_log(0);
     let rows = |values: &[&str]| values.iter().map(|value| row(0, value.as_bytes())).collect::<Vec<_>>();
     let early = vec!["{\"n\":1,\"late\":null,\"inner\":{}}"; 50];
@@ -331,7 +331,7 @@ fn columns_that_were_inferred_are_widened_for_all_records() {
         let fields = schema.fields().iter().skip(4).map(|f| format!("{}: {}", f.name(), f.data_type()));
         fields.collect::<Vec<_>>().join(", ").split(", headers").next().unwrap().to_owned()
     };
-    // A reader that cannot start again uses text for a field without values, which fits any value.
+    // A reader that cannot restart reads an all-null field as text, which can hold any value.
     assert_eq!(types(&sampled), "n: Int64, late: Utf8, inner: Struct()");
     let mut reader = sampled.reader();
     assert_eq!(reader.next_batch().unwrap().unwrap().num_rows(), 200);
@@ -351,7 +351,7 @@ fn columns_that_were_inferred_are_widened_for_all_records() {
 }
 
 #[test]
-fn a_requested_schema_is_applied_or_refused() {
+fn reader_in_casts_to_requested_schema_or_rejects_it() {
     let mut log = new_log(0);
     append(&mut log, &[row(0, b"a value that is longer than a view")], Codec::None);
     let scan_schema = ScanSchema {
@@ -384,7 +384,7 @@ fn a_requested_schema_is_applied_or_refused() {
 }
 
 #[test]
-fn a_scan_is_a_snapshot_and_reports_deleted_records() {
+fn scan_ignores_later_appends_and_reports_deleted_records() {
     let mut log = new_log(0);
     for n in 0..40 {
         append(&mut log, &[row(n, &[b'x'; 400])], Codec::None);
@@ -405,7 +405,7 @@ fn a_scan_is_a_snapshot_and_reports_deleted_records() {
 }
 
 #[test]
-fn positions_are_offsets_or_times_within_the_log() {
+fn offset_and_time_bounds_are_clamped_to_the_log() {
     let mut log = new_log(0);
     for n in 0..10 {
         append(&mut log, &[Row { timestamp: NOW + n * 10, ..row(n, b"x") }], Codec::None);
@@ -463,7 +463,7 @@ fn read_committed_excludes_aborted_records() {
 }
 
 #[test]
-fn a_limit_and_an_empty_topic_end_early() {
+fn scan_stops_at_limit_and_handles_empty_topic() {
     let mut log = new_log(0);
     append(&mut log, &(0..9).map(|n| row(n, b"x")).collect::<Vec<_>>(), Codec::None);
     let scan9 = scan(&[log], ScanOptions { limit: Some(4), batch_rows: 3, ..ScanOptions::default() });
@@ -476,7 +476,7 @@ fn a_limit_and_an_empty_topic_end_early() {
 }
 
 #[test]
-fn splits_differ_by_one_row_and_can_be_restored_from_another_source() {
+fn splits_are_balanced_and_round_trip_through_specs() {
     let logs = [3, 0, 8].map(|count| {
         let mut log = new_log(0);
         (0..count).for_each(|n| append(&mut log, &[row(n, b"x")], Codec::None));

@@ -1,4 +1,4 @@
-//! What the reader of a followed topic decides itself: which partitions are read, from where, and what is committed.
+//! Manual control of a [`TopicTailReader`]: rebalance events, seeking, pausing, and offsets for transactions.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
@@ -10,57 +10,58 @@ use strandline_network::offsets::{CommittedOffset, ConsumerGroupMetadata, LATEST
 use super::TopicTailReader;
 
 impl TopicTailReader {
-    /// Makes [`TopicTailReader::next`] return at each rebalance, which the caller then takes by [`TopicTailReader::next_rebalance`].
+    /// Makes [`TopicTailReader::next`] return at each rebalance. The caller then retrieves the event with
+    /// [`TopicTailReader::next_rebalance`].
     pub fn report_rebalances(&mut self) {
         self.events = Some(VecDeque::new());
     }
 
-    /// Takes the oldest rebalance that was reported.
+    /// Removes and returns the oldest pending rebalance event.
     pub fn next_rebalance(&mut self) -> Option<RebalanceEvent> {
         self.events.as_mut()?.pop_front()
     }
 
-    /// Continues these partitions at these offsets, which are also the next ones to commit.
+    /// Seeks each partition to the given offset, which also becomes the partition's next offset to commit.
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for a partition that is not assigned, or a negative offset.
     pub fn seek(&mut self, offsets: &BTreeMap<i32, Offset>) -> Result<(), ClientError> {
         offsets.iter().try_for_each(|(partition, offset)| {
-            let name = self.named(*partition);
+            let name = self.topic_partition(*partition);
             self.consumer.seek(&name, *offset)?;
-            self.gathered.forget(std::slice::from_ref(&name));
-            self.unplaced.retain(|other| *other != name);
-            self.begun.insert(*partition);
+            self.buffer.forget(std::slice::from_ref(&name));
+            self.unpositioned.retain(|other| *other != name);
+            self.started.insert(*partition);
             self.positions.insert(*partition, *offset);
-            self.given.insert(name, CommittedOffset { topic_id: self.topic_id, ..CommittedOffset::new(*offset) });
+            self.uncommitted.insert(name, CommittedOffset { topic_id: self.topic_id, ..CommittedOffset::new(*offset) });
             Ok(())
         })
     }
 
-    /// Returns no rows of these partitions until they are resumed. Rows that wait for a batch are read again then.
+    /// Pauses these partitions. Their buffered rows are dropped, and fetched again after they are resumed.
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for a partition that is not assigned.
     pub fn pause(&mut self, partitions: &[i32]) -> Result<(), ClientError> {
         partitions.iter().try_for_each(|partition| {
-            let name = [self.named(*partition)];
+            let name = [self.topic_partition(*partition)];
             self.consumer.pause(&name)?;
-            let waiting = self.gathered.batches.iter().filter(|batch| **batch.partition() == name[0]);
+            let waiting = self.buffer.batches.iter().filter(|batch| **batch.partition() == name[0]);
             let first = waiting.flat_map(|batch| batch.records()).next().map(|record| record.offset);
             if let Some(offset) = first {
                 self.consumer.seek(&name[0], offset)?;
-                self.gathered.forget(&name);
+                self.buffer.forget(&name);
             }
             Ok(())
         })
     }
 
-    /// Returns rows of these partitions again.
+    /// Resumes paused partitions.
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for a partition that is not assigned.
     pub fn resume(&mut self, partitions: &[i32]) -> Result<(), ClientError> {
-        let names: Vec<_> = partitions.iter().map(|partition| self.named(*partition)).collect();
+        let names: Vec<_> = partitions.iter().map(|partition| self.topic_partition(*partition)).collect();
         self.consumer.resume(&names)
     }
 
@@ -72,17 +73,17 @@ impl TopicTailReader {
     /// Returns the offset after the last readable record of each partition of the topic.
     ///
     /// # Errors
-    /// The errors of the cluster.
+    /// Fails if a request to the cluster fails.
     pub async fn end_offsets(&self) -> Result<BTreeMap<i32, Offset>, ClientError> {
         let names = self.consumer.partitions(&self.topic).await?;
         let found = self.consumer.list_offsets(&names.into_iter().map(|name| (name, LATEST)).collect()).await?;
         Ok(found.into_iter().map(|(name, listed)| (name.partition, listed.offset)).collect())
     }
 
-    /// Returns the offsets after the returned rows for a transaction, and the identity to commit them with.
+    /// Returns the group metadata and the offsets that a transaction needs in order to commit the rows returned so far.
     ///
     /// # Errors
-    /// [`ClientError::Invalid`] without a group, and if the stream commits by itself.
+    /// [`ClientError::Invalid`] if the stream has no group or commits automatically.
     pub fn offsets_to_send(
         &self,
     ) -> Result<(ConsumerGroupMetadata, HashMap<TopicPartition, CommittedOffset>), ClientError> {
@@ -93,10 +94,10 @@ impl TopicTailReader {
                 "the stream commits offsets automatically, even for aborted transactions: create it with commit=False",
             ));
         }
-        Ok((committer, of_current_topics(&self.consumer.network().view(), self.given.clone())))
+        Ok((committer, of_current_topics(&self.consumer.network().view(), self.uncommitted.clone())))
     }
 
-    fn named(&self, partition: i32) -> TopicPartition {
+    fn topic_partition(&self, partition: i32) -> TopicPartition {
         TopicPartition::new(&*self.topic, partition)
     }
 }

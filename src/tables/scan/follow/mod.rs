@@ -1,16 +1,16 @@
-//! Follows a topic: returns its records as record batches, as they arrive, by default without an end.
+//! Tails a topic, returning records as Arrow record batches as they arrive. By default the stream is unbounded.
 //!
-//! A [`TopicTailReader`] reads all partitions at once, through a [`Consumer`]. Rows are in the order of their offsets within a
-//! partition, and in the order of arrival between partitions. A record batch is returned when it has `batch_rows` rows
-//! or is large, or `max_wait` after its first row arrived; it is never empty.
+//! A [`TopicTailReader`] reads all partitions concurrently through a [`Consumer`]. Rows are in offset order within a
+//! partition, and in arrival order across partitions. A record batch is returned when it reaches `batch_rows` rows or a
+//! size limit, or `max_wait` after its first row arrived. It is never empty.
 //!
-//! Without a group, each partition starts at its given offset, and new partitions are read from their first record.
-//! With a group, the group assigns the partitions; a partition starts at the committed offset, or at the given one if
-//! there is none. The offsets of a batch are committed when the next batch is requested, not before: after a failure in
-//! the middle of a batch, the batch is read again. The start of a partition is committed too, so that a restart skips
-//! nothing in a partition that has had no record.
+//! Without a consumer group, each partition starts at its given offset, and new partitions are read from their first
+//! record. With a group, the group assigns the partitions, and each starts at its committed offset, falling back to the
+//! given offset. A batch's offsets are not committed until the next batch is requested, so a batch is redelivered if
+//! processing fails midway. Each partition's start offset is committed too, so that a restart skips nothing in a
+//! partition that has not yet received a record.
 //!
-//! Collected rows are stored in this struct and not in a future, so cancelling a call loses nothing.
+//! Rows are buffered in the reader rather than in a future, so calls are cancel-safe.
 
 mod control;
 mod ending;
@@ -41,63 +41,66 @@ use super::rows::{ArrowRowsBuilder, DecodedArrowRows};
 use super::schema::{ScanColumn, ScanSchema};
 use strandline_columns::Inference;
 
-/// The default of how long rows wait for more.
+/// The default time to wait for more rows before returning a partial batch.
 pub const MAX_WAIT: Duration = Duration::from_secs(1);
-/// The longest wait of a poll, before the state of the topic is checked.
-const LOOK: Duration = Duration::from_secs(10);
+/// The maximum poll duration between checks of the topic's metadata.
+const TOPIC_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A followed topic; see the module.
+/// Reads a topic's records as they arrive. See the module documentation for batching and commit behavior.
 pub struct TopicTailReader {
     consumer: Consumer,
     topic: Arc<str>,
     topic_id: Uuid,
-    /// Whether it also reads partitions that are added.
+    /// Whether to also read partitions that are added later.
     all: bool,
-    /// The start offset of each partition without a committed offset; without an entry, a partition starts at its first
-    /// record.
-    begins: BTreeMap<i32, Offset>,
-    /// If it starts at a time: that time, and the partitions that have reached it or have another position.
+    /// The start offset for each partition that has no committed offset. A partition missing from this map starts at
+    /// its first record.
+    start_offsets: BTreeMap<i32, Offset>,
+    /// The start timestamp, if any. Earlier rows are skipped until a partition is in `started`, which holds the
+    /// partitions that have reached this time or were positioned by a seek or a committed offset.
     start: Option<Timestamp>,
-    begun: BTreeSet<i32>,
+    started: BTreeSet<i32>,
     scan_schema: ScanSchema,
     schema: SchemaRef,
     limits: RowBatchLimits,
     /// Whether the offsets of returned rows are committed when the next batch is requested.
     commits: bool,
-    gathered: FetchedBatchBuffer,
-    /// The offsets after returned rows that are not committed yet.
-    given: HashMap<TopicPartition, CommittedOffset>,
+    buffer: FetchedBatchBuffer,
+    /// The next offset to commit for each partition with uncommitted progress.
+    uncommitted: HashMap<TopicPartition, CommittedOffset>,
     /// Partitions that the group has assigned, and that have no position yet.
-    unplaced: Vec<TopicPartition>,
-    /// Partitions that the next poll removes.
-    going: Vec<TopicPartition>,
-    /// The rebalances that the caller has yet to take, if it takes them.
+    unpositioned: Vec<TopicPartition>,
+    /// Revoked partitions, which the next poll removes.
+    revoked: Vec<TopicPartition>,
+    /// Rebalance events that the caller has not retrieved yet. `None` unless rebalance reporting is enabled.
     events: Option<VecDeque<RebalanceEvent>>,
-    /// Whether the cluster has returned metadata of the topic.
-    met: bool,
+    /// Whether the topic has appeared in the cluster's metadata.
+    has_seen_topic: bool,
     notices: DecodeWarnings,
-    /// The offset after the returned rows of each partition.
+    /// The offset after the last returned row of each partition.
     positions: BTreeMap<i32, Offset>,
-    /// Whether the fields of JSON values are still to be inferred.
+    /// Whether the fields of JSON values still have to be inferred.
     infers: bool,
-    /// The columns to choose then; `None` for all.
+    /// The columns to select after inference, or `None` for all columns.
     columns: Option<Vec<(String, String)>>,
-    /// The offsets at which it stops, if it does.
+    /// The end offset of each partition, if the stream is bounded.
     ends: Option<BTreeMap<i32, Offset>>,
     is_at_end: bool,
-    /// Whether the assignment is complete, so that an empty one means that there is nothing to read.
+    /// Whether the assignment is complete. Only then does an empty assignment mean that there is nothing to read.
     has_assignment: bool,
     /// When the last batch was returned, on the monotonic clock.
     returned_at: Option<Duration>,
 }
 
 impl TopicTailReader {
-    /// Follows the topic of `parts`, each partition from the first offset of its range on, with its shape and
-    /// `batch_rows`; with `all`, also partitions that are added later. If `consumer` has a group, it joins the group,
-    /// and `parts` must have all partitions. The consumer must not have auto-commit enabled.
+    /// Creates a reader with the topic, schema and `batch_rows` of `parts`. Each partition starts at the beginning of
+    /// its range. If `all` is set, partitions that are added later are read too.
+    ///
+    /// If `consumer` has a group ID, the reader joins that group, and `parts` must cover all partitions. The consumer
+    /// must not have auto-commit enabled.
     ///
     /// # Errors
-    /// [`ScanError::Client`] for an error of the consumer.
+    /// [`ScanError::Client`] if the consumer fails.
     pub fn new(
         mut consumer: Consumer,
         parts: &TopicScanSpec,
@@ -105,15 +108,16 @@ impl TopicTailReader {
         max_wait: Duration,
         commits: bool,
     ) -> Result<TopicTailReader, ScanError> {
-        let begins: BTreeMap<i32, Offset> = parts.ranges.iter().map(|range| (range.partition, range.start)).collect();
+        let start_offsets: BTreeMap<i32, Offset> =
+            parts.ranges.iter().map(|range| (range.partition, range.start)).collect();
         if consumer.config().group_id.is_some() {
             consumer.subscribe([parts.topic.as_str()])?;
         } else {
             let name = |partition| TopicPartition::new(parts.topic.as_str(), partition);
-            consumer.assign_from(begins.iter().map(|(partition, offset)| (name(*partition), Some(*offset))))?;
+            consumer.assign_from(start_offsets.iter().map(|(partition, offset)| (name(*partition), Some(*offset))))?;
         }
         Ok(TopicTailReader {
-            positions: begins.clone(),
+            positions: start_offsets.clone(),
             ends: None,
             is_at_end: false,
             has_assignment: consumer.config().group_id.is_none(),
@@ -125,28 +129,28 @@ impl TopicTailReader {
             topic: parts.topic.as_str().into(),
             topic_id: parts.topic_id,
             all,
-            begins,
+            start_offsets,
             start: parts.times.start,
-            begun: BTreeSet::new(),
+            started: BTreeSet::new(),
             schema: parts.scan_schema.schema(),
             scan_schema: parts.scan_schema.clone(),
             limits: RowBatchLimits { batch_rows: parts.batch_rows.max(1), max_wait },
-            gathered: FetchedBatchBuffer::default(),
-            given: HashMap::new(),
-            unplaced: Vec::new(),
-            going: Vec::new(),
+            buffer: FetchedBatchBuffer::default(),
+            uncommitted: HashMap::new(),
+            unpositioned: Vec::new(),
+            revoked: Vec::new(),
             events: None,
-            met: false,
+            has_seen_topic: false,
             notices: DecodeWarnings::default(),
         })
     }
 
-    /// Infers the fields of JSON values from the first rows that have any, and then chooses these columns.
+    /// Defers JSON schema inference until the first rows with fields arrive, and then selects `columns`.
     pub fn infer_from_first_rows(&mut self, columns: Option<Vec<(String, String)>>) {
         (self.infers, self.columns) = (true, columns);
     }
 
-    /// Returns its columns.
+    /// Returns the reader's column definitions.
     pub fn scan_schema(&self) -> &ScanSchema {
         &self.scan_schema
     }
@@ -162,27 +166,27 @@ impl TopicTailReader {
         &self.positions
     }
 
-    /// Returns the schema of its batches.
+    /// Returns the Arrow schema of the record batches.
     pub fn schema(&self) -> SchemaRef {
         self.schema.clone()
     }
 
-    /// Returns the notices about the values so far.
+    /// Returns the decode warnings collected so far.
     pub fn notices(&self) -> &DecodeWarnings {
         &self.notices
     }
 
-    /// Returns the partitions that are assigned now.
+    /// Returns the currently assigned partitions.
     pub fn assignment(&self) -> Vec<TopicPartition> {
         self.consumer.assignment()
     }
 
-    /// Returns the next rows. Waits without limit, or up to `timeout`: then it returns the rows that have arrived, and
-    /// `None` if there are none. It also returns `None` for a rebalance that is reported, and at the end.
+    /// Waits for the next record batch. If `timeout` expires, returns the rows buffered so far, or `None` if there are
+    /// none. Also returns `None` when a rebalance event is pending or the end offsets are reached.
     ///
     /// # Errors
-    /// A record that cannot be decoded, which every call then reports; errors of the consumer's poll; the deletion of
-    /// the topic.
+    /// Fails if polling the consumer fails, the topic was deleted, or a record cannot be decoded. A decode error is
+    /// returned again by every later call.
     pub fn next(&mut self, timeout: Option<Duration>) -> BoxFuture<'_, Result<Option<RecordBatch>, ScanError>> {
         Box::pin(async move {
             self.is_at_end = false;
@@ -190,64 +194,65 @@ impl TopicTailReader {
                 self.auto_commit().await?;
             }
             self.returned_at = None;
-            self.given_up();
-            // The last poll may have gathered rows of a topic that was created again.
+            self.discard_revoked_offsets();
+            // The last poll may have buffered rows from a recreated topic.
             if self.consumer.network().view().topics.contains_key(&self.topic) {
-                self.look_at_topic()?;
+                self.check_topic_metadata()?;
             }
             let deadline = timeout.map(|timeout| self.now() + timeout);
             loop {
-                self.place().await?;
+                self.position_new_partitions().await?;
                 if let Some(start) = self.start {
-                    self.gathered.begin_at(start, &mut self.begun);
+                    self.buffer.begin_at(start, &mut self.started);
                 }
-                let has_last_rows = !self.going.is_empty() && !self.gathered.batches.is_empty();
+                let has_last_rows = !self.revoked.is_empty() && !self.buffer.batches.is_empty();
                 if self.events.as_ref().is_some_and(|events| !events.is_empty()) && !has_last_rows {
                     return Ok(None);
                 }
                 let now = self.now();
-                let waits = self.gathered.waits(self.limits, now);
-                let left = deadline.map(|deadline| deadline.saturating_sub(now));
+                let batch_wait = self.buffer.waits(self.limits, now);
+                let time_left = deadline.map(|deadline| deadline.saturating_sub(now));
                 let has_fetched_all = self.has_fetched_to_end();
-                if has_fetched_all && waits.is_none() {
+                if has_fetched_all && batch_wait.is_none() {
                     self.finish();
                     return Ok(None);
                 }
-                let expects_no_more = has_fetched_all || !self.going.is_empty();
-                let due = waits == Some(Duration::ZERO) || (waits.is_some() && expects_no_more);
-                if due || (waits.is_some() && left == Some(Duration::ZERO)) {
-                    let of_keys = self.scan_schema.key_schemas.as_ref().map(|(schemas, _)| schemas);
-                    for schemas in self.scan_schema.schemas.iter().chain(of_keys) {
+                let expects_no_more = has_fetched_all || !self.revoked.is_empty();
+                let due = batch_wait == Some(Duration::ZERO) || (batch_wait.is_some() && expects_no_more);
+                if due || (batch_wait.is_some() && time_left == Some(Duration::ZERO)) {
+                    let key_schemas = self.scan_schema.key_schemas.as_ref().map(|(schemas, _)| schemas);
+                    for schemas in self.scan_schema.schemas.iter().chain(key_schemas) {
                         schemas.set_topic(&self.topic);
-                        schemas.load(self.gathered.batches.iter().flat_map(FetchedBatch::records)).await?;
+                        schemas.load(self.buffer.batches.iter().flat_map(FetchedBatch::records)).await?;
                     }
-                    return self.hand_out().map(Some);
+                    return self.take_record_batch().map(Some);
                 }
                 let age = self.consumer.network().age();
-                let fresh = self.consumer.network().config().metadata_max_age.saturating_sub(age);
-                if fresh.is_zero() && self.consumer.config().group_id.is_none() {
+                let metadata_ttl = self.consumer.network().config().metadata_max_age.saturating_sub(age);
+                if metadata_ttl.is_zero() && self.consumer.config().group_id.is_none() {
                     self.refresh().await;
                 }
                 let end_check = self.ends.as_ref().map(|_| END_CHECK_INTERVAL);
-                let wait = [waits, left, end_check].into_iter().flatten().fold(LOOK, Duration::min);
-                let wait = wait.min(fresh.max(Duration::from_millis(100)));
-                let room = self.limits.batch_rows - self.gathered.rows;
-                let PollResult { events, batches } = match self.consumer.poll(Some(room), wait).await {
+                let wait =
+                    [batch_wait, time_left, end_check].into_iter().flatten().fold(TOPIC_CHECK_INTERVAL, Duration::min);
+                let wait = wait.min(metadata_ttl.max(Duration::from_millis(100)));
+                let max_rows = self.limits.batch_rows - self.buffer.rows;
+                let PollResult { events, batches } = match self.consumer.poll(Some(max_rows), wait).await {
                     Err(ClientError::NoOffset(name)) => {
-                        self.look_at_topic()?;
-                        return Err(self.overtaken(name).await);
+                        self.check_topic_metadata()?;
+                        return Err(self.out_of_range_error(name).await);
                     }
                     polled => polled?,
                 };
                 let now = self.now();
                 for batch in batches {
                     if let Some(batch) = self.before_end(batch) {
-                        self.gathered.push(batch, now);
+                        self.buffer.push(batch, now);
                     }
                 }
-                events.into_iter().for_each(|event| self.rebalanced(event));
-                self.look_at_topic()?;
-                if left == Some(Duration::ZERO) && self.gathered.batches.is_empty() {
+                events.into_iter().for_each(|event| self.handle_rebalance(event));
+                self.check_topic_metadata()?;
+                if time_left == Some(Duration::ZERO) && self.buffer.batches.is_empty() {
                     return Ok(None);
                 }
             }
@@ -260,16 +265,16 @@ impl TopicTailReader {
     /// The errors of [`Consumer::commit`].
     pub fn commit(&mut self) -> BoxFuture<'_, Result<(), ScanError>> {
         Box::pin(async move {
-            let given = self.given.clone();
-            if !given.is_empty() || self.consumer.config().group_id.is_none() {
-                self.consumer.commit(Some(given)).await?;
+            let uncommitted = self.uncommitted.clone();
+            if !uncommitted.is_empty() || self.consumer.config().group_id.is_none() {
+                self.consumer.commit(Some(uncommitted)).await?;
             }
-            self.given.clear();
+            self.uncommitted.clear();
             Ok(())
         })
     }
 
-    /// Leaves the group, and closes all connections; the offsets of the last batch are not committed.
+    /// Leaves the group and closes all connections, without committing the last batch's offsets.
     pub fn close(&mut self, within: Duration) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.consumer.close(within).await;
@@ -280,8 +285,8 @@ impl TopicTailReader {
         self.consumer.network().connector().clock.monotonic()
     }
 
-    /// Commits, and only logs the errors of a rebalance: another member may own the partitions by now, and their rows
-    /// are read again.
+    /// Commits the offsets of the returned rows. Errors caused by a rebalance are only logged: another member may
+    /// already own the partitions, and their rows will be read again.
     async fn auto_commit(&mut self) -> Result<(), ScanError> {
         let processing_time = self.returned_at.map(|returned_at| self.now().saturating_sub(returned_at));
         let error = match self.commit().await {
@@ -315,14 +320,15 @@ impl TopicTailReader {
         );
     }
 
-    /// Removes the offsets of revoked partitions: their rows were returned, and the caller had the chance to commit.
-    fn given_up(&mut self) {
-        for name in std::mem::take(&mut self.going) {
-            self.given.remove(&name);
+    /// Discards the uncommitted offsets of revoked partitions. Their rows were returned, and the caller had a chance to
+    /// commit.
+    fn discard_revoked_offsets(&mut self) {
+        for name in std::mem::take(&mut self.revoked) {
+            self.uncommitted.remove(&name);
         }
     }
 
-    fn rebalanced(&mut self, event: RebalanceEvent) {
+    fn handle_rebalance(&mut self, event: RebalanceEvent) {
         if let Some(events) = &mut self.events {
             events.push_back(event.clone());
         }
@@ -333,46 +339,48 @@ impl TopicTailReader {
             RebalanceEvent::Revoked(_) | RebalanceEvent::Lost(_) => self.has_assignment = false,
         }
         match event {
-            RebalanceEvent::Assigned(partitions) => self.unplaced.extend(partitions),
+            RebalanceEvent::Assigned(partitions) => self.unpositioned.extend(partitions),
             RebalanceEvent::Revoked(partitions) => {
-                self.unplaced.retain(|name| !partitions.contains(name));
-                if self.gathered.batches.is_empty() && self.events.is_none() {
-                    partitions.iter().for_each(|name| drop(self.given.remove(name)));
+                self.unpositioned.retain(|name| !partitions.contains(name));
+                if self.buffer.batches.is_empty() && self.events.is_none() {
+                    partitions.iter().for_each(|name| drop(self.uncommitted.remove(name)));
                 } else {
-                    // The collected rows and the event are returned before the partitions are removed.
-                    self.going = partitions;
+                    // Return the buffered rows and the event before removing the partitions.
+                    self.revoked = partitions;
                 }
             }
             RebalanceEvent::Lost(partitions) => {
-                self.unplaced.retain(|name| !partitions.contains(name));
-                partitions.iter().for_each(|name| drop(self.given.remove(name)));
-                self.gathered.forget(&partitions);
+                self.unpositioned.retain(|name| !partitions.contains(name));
+                partitions.iter().for_each(|name| drop(self.uncommitted.remove(name)));
+                self.buffer.forget(&partitions);
             }
         }
     }
 
-    /// Sets the start offset of new partitions without a committed offset, which is also their first offset to commit.
-    async fn place(&mut self) -> Result<(), ScanError> {
-        if self.unplaced.is_empty() {
+    /// Positions newly assigned partitions. A partition without a committed offset seeks to its start offset, which
+    /// also becomes its first offset to commit.
+    async fn position_new_partitions(&mut self) -> Result<(), ScanError> {
+        if self.unpositioned.is_empty() {
             return Ok(());
         }
-        let committed = self.consumer.committed(&self.unplaced).await?;
+        let committed = self.consumer.committed(&self.unpositioned).await?;
         let is_added =
-            |name: &&TopicPartition| !self.begins.contains_key(&name.partition) && !committed.contains_key(name);
-        let added: HashMap<_, _> = self.unplaced.iter().filter(is_added).map(|name| (name.clone(), EARLIEST)).collect();
-        let firsts = if added.is_empty() { HashMap::new() } else { self.consumer.list_offsets(&added).await? };
-        for name in std::mem::take(&mut self.unplaced) {
-            if self.gathered.stays(&name, committed.contains_key(&name)) {
-                self.begun.insert(name.partition);
+            |name: &&TopicPartition| !self.start_offsets.contains_key(&name.partition) && !committed.contains_key(name);
+        let added: HashMap<_, _> =
+            self.unpositioned.iter().filter(is_added).map(|name| (name.clone(), EARLIEST)).collect();
+        let log_starts = if added.is_empty() { HashMap::new() } else { self.consumer.list_offsets(&added).await? };
+        for name in std::mem::take(&mut self.unpositioned) {
+            if self.buffer.stays(&name, committed.contains_key(&name)) {
+                self.started.insert(name.partition);
                 self.positions.extend(committed.get(&name).map(|committed| (name.partition, committed.offset)));
                 continue;
             }
-            self.begun.remove(&name.partition);
-            let first = firsts.get(&name).map_or(0, |listed| listed.offset);
-            let offset = self.begins.get(&name.partition).copied().unwrap_or(first);
+            self.started.remove(&name.partition);
+            let first = log_starts.get(&name).map_or(0, |listed| listed.offset);
+            let offset = self.start_offsets.get(&name.partition).copied().unwrap_or(first);
             self.consumer.seek(&name, offset)?;
             self.positions.insert(name.partition, offset);
-            self.given.insert(name, CommittedOffset { topic_id: self.topic_id, ..CommittedOffset::new(offset) });
+            self.uncommitted.insert(name, CommittedOffset { topic_id: self.topic_id, ..CommittedOffset::new(offset) });
         }
         if self.commits { self.auto_commit().await } else { Ok(()) }
     }
@@ -388,36 +396,36 @@ impl TopicTailReader {
         }
     }
 
-    /// Checks the metadata of the topic: it may have been deleted, or have more partitions.
-    fn look_at_topic(&mut self) -> Result<(), ScanError> {
+    /// Checks the topic's metadata for deletion, recreation and added partitions.
+    fn check_topic_metadata(&mut self) -> Result<(), ScanError> {
         let view = self.consumer.network().view();
         let Some(topic) = view.topics.get(&self.topic) else {
-            if self.met && view.errors.contains_key(&self.topic) {
-                return Err(self.gone());
+            if self.has_seen_topic && view.errors.contains_key(&self.topic) {
+                return Err(self.topic_deleted_error());
             }
             return Ok(());
         };
-        self.met = true;
+        self.has_seen_topic = true;
         if self.topic_id.is_zero() {
             self.topic_id = topic.id;
         }
         if !topic.id.is_zero() && topic.id != self.topic_id {
-            return Err(self.gone());
+            return Err(self.topic_deleted_error());
         }
-        let known = self.begins.last_key_value().map_or(0, |(partition, _)| partition + 1);
+        let known = self.start_offsets.last_key_value().map_or(0, |(partition, _)| partition + 1);
         let count = topic.partitions.len() as i32;
         if self.all && known < count && self.consumer.config().group_id.is_none() {
             self.consumer.assign_from((0..count).map(|index| (TopicPartition::new(&*self.topic, index), None)))?;
-            self.begins.extend((known..count).map(|partition| (partition, 0)));
+            self.start_offsets.extend((known..count).map(|partition| (partition, 0)));
         }
         Ok(())
     }
 
-    /// Returns why a partition cannot be read from its position.
-    async fn overtaken(&self, partition: TopicPartition) -> ScanError {
-        let gathered = self.gathered.batches.iter().rev().find(|batch| **batch.partition() == partition);
-        let from = gathered.map(FetchedBatch::next_offset);
-        let from = from.or_else(|| self.given.get(&partition).map(|given| given.offset));
+    /// Builds the error for an out-of-range position: either the records were deleted or the log was truncated.
+    async fn out_of_range_error(&self, partition: TopicPartition) -> ScanError {
+        let last_batch = self.buffer.batches.iter().rev().find(|batch| **batch.partition() == partition);
+        let from = last_batch.map(FetchedBatch::next_offset);
+        let from = from.or_else(|| self.uncommitted.get(&partition).map(|pending| pending.offset));
         let from = from.or_else(|| self.positions.get(&partition.partition).copied()).unwrap_or(0);
         let look_up = async |timestamp| -> Result<Option<Offset>, ClientError> {
             let found = self.consumer.list_offsets(&HashMap::from([(partition.clone(), timestamp)])).await?;
@@ -431,20 +439,20 @@ impl TopicTailReader {
         }
     }
 
-    fn gone(&self) -> ScanError {
+    fn topic_deleted_error(&self) -> ScanError {
         let context = format!("topic {} was deleted", self.topic);
         ClientError::kafka(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, context).into()
     }
 
-    /// Fixes the columns, if the collected rows have fields.
+    /// Infers the JSON columns from the buffered rows. The schema becomes final once any field has a non-null type.
     fn infer(&mut self) -> Result<(), ScanError> {
         let named = self.scan_schema.json.iter().flat_map(|json| json.fields()).map(|field| field.name().as_str());
         let mut inference = Inference::new(named).parsing_dates(self.scan_schema.date_fields.clone());
-        for batch in &self.gathered.batches {
+        for batch in &self.buffer.batches {
             batch.records().filter_map(|record| record.value).for_each(|value| inference.push(value));
         }
         let json = inference.finish(0, &Fields::empty()).map_err(ScanError::Invalid)?.0;
-        // A name that stood in for a field without values may have turned out to be a path.
+        // Drop null placeholder fields whose names turned out to be paths into nested objects.
         let typed: Fields = json.fields().iter().filter(|field| !field.data_type().is_null()).cloned().collect();
         let is_path = |field: &Field| field.data_type().is_null() && FieldPath::find(&typed, field.name()).is_some();
         let json = Schema::new(json.fields().iter().filter(|field| !is_path(field)).cloned().collect::<Fields>());
@@ -461,12 +469,13 @@ impl TopicTailReader {
 
     fn decode(&self) -> Result<DecodedArrowRows, ScanError> {
         let mut rows = ArrowRowsBuilder::new(&self.scan_schema, self.schema.clone(), usize::MAX, false);
-        self.gathered.batches.iter().for_each(|batch| rows.add_fetched(batch));
+        self.buffer.batches.iter().for_each(|batch| rows.add_fetched(batch));
         rows.finish()
     }
 
-    /// Returns the collected rows as a record batch, up to a record that cannot be decoded: that one is reported next.
-    fn hand_out(&mut self) -> Result<RecordBatch, ScanError> {
+    /// Returns the buffered rows as a record batch, stopping before the first record that cannot be decoded. That
+    /// record's error is returned once no rows precede it.
+    fn take_record_batch(&mut self) -> Result<RecordBatch, ScanError> {
         if self.infers {
             self.infer()?;
         }
@@ -474,19 +483,19 @@ impl TopicTailReader {
         if self.widen(&decoded) {
             decoded = self.decode()?;
         }
-        let DecodedArrowRows { batch: made, failed, notices, .. } = decoded;
-        if let (0, Some(error)) = (made.num_rows(), failed) {
+        let DecodedArrowRows { batch: record_batch, failed, notices, .. } = decoded;
+        if let (0, Some(error)) = (record_batch.num_rows(), failed) {
             return Err(error);
         }
         self.notices.add(notices);
         self.returned_at = Some(self.now());
-        for batch in self.gathered.take(made.num_rows()) {
+        for batch in self.buffer.take(record_batch.num_rows()) {
             self.positions.insert(batch.partition().partition, batch.next_offset());
             let leader_epoch = batch.leader_epoch();
             let topic_id = self.topic_id;
             let committed = CommittedOffset { leader_epoch, topic_id, ..CommittedOffset::new(batch.next_offset()) };
-            self.given.insert(TopicPartition::clone(batch.partition()), committed);
+            self.uncommitted.insert(TopicPartition::clone(batch.partition()), committed);
         }
-        Ok(made)
+        Ok(record_batch)
     }
 }

@@ -1,7 +1,7 @@
-//! Topics in a store as the source of a scan: no broker gets a request.
+//! A scan source that reads a topic directly from an object store, without contacting a broker.
 //!
-//! Segments that a scan does not need are never opened, because the state has their offsets and times. `cursor` reads the
-//! others.
+//! The partition state lists each segment's offsets and timestamps, so segments outside the scan are never opened. The
+//! `cursor` module reads the remaining segments.
 //!
 //! The calls block, so they must not be made on the runtime's own threads.
 
@@ -32,7 +32,7 @@ use crate::ScanError;
 use crate::source::{PartitionCursor, PartitionOffsetRange, ScanSource};
 use cursor::ObjectStoreCursor;
 
-/// A topic in a store.
+/// A topic in an object store.
 #[derive(Clone)]
 pub struct ObjectStoreSource {
     files: RemoteSegmentStore,
@@ -40,7 +40,7 @@ pub struct ObjectStoreSource {
     topic: Arc<str>,
     topic_id: Uuid,
     partitions: Arc<BTreeMap<i32, RemoteLogState>>,
-    /// The parts after the batches that were read, by object.
+    /// Cached segment footers, by object name.
     tails: Arc<Mutex<HashMap<String, Arc<SegmentFooter>>>>,
 }
 
@@ -64,7 +64,7 @@ impl ObjectStoreSource {
         ObjectStoreSource { files, runtime, topic: topic.into(), topic_id, partitions, tails }
     }
 
-    /// Returns the states of its partitions.
+    /// Returns the remote log state of each partition.
     pub fn partitions(&self) -> &BTreeMap<i32, RemoteLogState> {
         &self.partitions
     }
@@ -109,7 +109,7 @@ impl ScanSource for ObjectStoreSource {
     }
 
     fn bounds(&self, _: bool) -> Result<Vec<PartitionOffsetRange>, ScanError> {
-        // Only records whose transactions are complete are copied.
+        // Only records of completed transactions are uploaded, so both isolation levels have the same bounds.
         let range = |(partition, state): (&i32, &RemoteLogState)| {
             let end = state.end().unwrap_or(state.log_start);
             PartitionOffsetRange { partition: *partition, start: state.log_start.min(end), end }
@@ -118,7 +118,7 @@ impl ScanSource for ObjectStoreSource {
     }
 
     fn offsets_for_time(&self, partitions: &[i32], timestamp: Timestamp) -> Result<BTreeMap<i32, Offset>, ScanError> {
-        let look_up = |partition: &i32| {
+        let spawn_lookup = |partition: &i32| {
             let this = self.clone();
             let partition = *partition;
             self.runtime.spawn(async move {
@@ -127,9 +127,9 @@ impl ScanSource for ObjectStoreSource {
                 found.map(|found| (partition, found)).map_err(|error| this.failed(partition, &error))
             })
         };
-        let looking: Vec<JoinHandle<_>> = partitions.iter().map(look_up).collect();
+        let lookups: Vec<JoinHandle<_>> = partitions.iter().map(spawn_lookup).collect();
         let mut offsets = BTreeMap::new();
-        for found in looking {
+        for found in lookups {
             let (partition, found) =
                 self.runtime.block_on(found).map_err(|error| ScanError::Store(error.to_string()))??;
             offsets.extend(found.map(|found| (partition, found.offset)));
