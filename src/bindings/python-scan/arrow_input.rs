@@ -27,8 +27,8 @@ use crate::table_spec::{InputBatches, TableSpec};
 /// `TypeError` or `ValueError` if the object is not a table, or has a column that cannot be converted.
 pub fn import(data: &Bound<'_, PyAny>, spec: &TableSpec) -> PyResult<InputBatches> {
     let options = &spec.options;
-    let mut whole: Vec<&String> = options.headers.iter().chain(&options.tombstones).collect();
-    whole.extend([&options.key, &options.value].into_iter().filter_map(|made| match made {
+    let mut whole_columns: Vec<&String> = options.headers.iter().chain(&options.tombstones).collect();
+    whole_columns.extend([&options.key, &options.value].into_iter().filter_map(|mapping| match mapping {
         KeyOrValueColumnMapping::Column(name) => Some(name),
         KeyOrValueColumnMapping::Null
         | KeyOrValueColumnMapping::Object(_)
@@ -36,21 +36,22 @@ pub fn import(data: &Bound<'_, PyAny>, spec: &TableSpec) -> PyResult<InputBatche
         | KeyOrValueColumnMapping::RestAndKey => None,
     }));
     if let PartitioningStrategy::Column(name) = &options.partition {
-        whole.push(name);
+        whole_columns.push(name);
     }
     let keys = options.key.names();
     let values = options.value.names();
     let timestamp = options.timestamp.as_deref();
     let is_json = spec.format.starts_with("json");
-    let arguments = (data, whole, timestamp, keys, values, is_json, &spec.format, options.allow_nan, &options.headers);
+    let arguments =
+        (data, whole_columns, timestamp, keys, values, is_json, &spec.format, options.allow_nan, &options.headers);
     let exported = names::frames::exported.call(data.py(), arguments)?;
-    let (data, json): (Bound<'_, PyAny>, Vec<String>) = exported.extract()?;
+    let (data, json_columns): (Bound<'_, PyAny>, Vec<String>) = exported.extract()?;
     let batches = read(&data)?;
-    if json.is_empty() {
+    if json_columns.is_empty() {
         return Ok(batches);
     }
     let schema = batches.schema();
-    let fields = schema.fields().iter().map(|field| match json.contains(field.name()) {
+    let fields = schema.fields().iter().map(|field| match json_columns.contains(field.name()) {
         true => field.as_ref().clone().with_metadata([(EXTENSION_TYPE_NAME_KEY, encoder::JSON)]),
         false => field.as_ref().clone(),
     });
@@ -61,32 +62,32 @@ pub fn import(data: &Bound<'_, PyAny>, spec: &TableSpec) -> PyResult<InputBatche
 
 /// Returns the batches of an object with Arrow's PyCapsule interface.
 pub fn read(data: &Bound<'_, PyAny>) -> PyResult<InputBatches> {
-    let wrong = |cause: ArrowError| {
-        let kind = data.get_type().name().map_or_else(|_| "?".to_owned(), |name| name.to_string());
-        PyValueError::new_err(format!("data is {kind}, which is not a table: {cause}"))
+    let not_a_table = |cause: ArrowError| {
+        let type_name = data.get_type().name().map_or_else(|_| "?".to_owned(), |name| name.to_string());
+        PyValueError::new_err(format!("data is {type_name}, which is not a table: {cause}"))
     };
     if data.hasattr("read_next_batch")?
         && let Some(schema) = data.getattr_opt("schema")?
         && schema.hasattr("__arrow_c_schema__")?
     {
         let schema = schema.call_method0("__arrow_c_schema__")?.cast_into::<PyCapsule>()?;
-        let schema = Arc::new(Schema::try_from(capsules::schema(&schema)?).map_err(wrong)?);
+        let schema = Arc::new(Schema::try_from(capsules::schema(&schema)?).map_err(not_a_table)?);
         let reader = data.clone().unbind();
         let next =
             move || Python::attach(|py| next_batch(reader.bind(py))).unwrap_or_else(|error| Some(Err(raise(error))));
         return Ok(Box::new(RecordBatchIterator::new(std::iter::from_fn(next), schema)));
     }
     if data.hasattr("__arrow_c_stream__")? {
-        return capsules::batches(data)?.map_err(wrong);
+        return capsules::batches(data)?.map_err(not_a_table);
     }
     if data.hasattr("__arrow_c_array__")? {
-        let batch = capsules::batch(data)?.map_err(wrong)?;
+        let batch = capsules::batch(data)?.map_err(not_a_table)?;
         let schema = batch.schema();
         return Ok(Box::new(RecordBatchIterator::new([Ok(batch)], schema)));
     }
-    let kind = data.get_type().name()?;
+    let type_name = data.get_type().name()?;
     Err(PyTypeError::new_err(format!(
-        "data is {kind}: it must support Arrow (__arrow_c_stream__ or __arrow_c_array__), as pyarrow tables, polars \
+        "data is {type_name}: it must support Arrow (__arrow_c_stream__ or __arrow_c_array__), as pyarrow tables, polars \
          and pandas DataFrames, DuckDB relations and scans do, or be a list of dicts"
     )))
 }
@@ -127,9 +128,9 @@ impl Iterator for InterruptibleIterator {
     type Item = Result<RecordBatch, ArrowError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let struck_before = self.raised.is_some();
+        let was_interrupted = self.raised.is_some();
         let next = match self.batches.next()? {
-            Ok(batch) if !struck_before => return Some(Ok(batch)),
+            Ok(batch) if !was_interrupted => return Some(Ok(batch)),
             Err(ArrowError::ExternalError(cause)) => return Some(Err(ArrowError::ExternalError(cause))),
             next => next,
         };

@@ -55,7 +55,7 @@ fn warn_from_foreign_thread(warn: impl FnOnce(Python<'_>) -> PyResult<()>) -> Re
 }
 
 /// Warns about all that a reader has noted.
-fn warn_of_all(py: Python<'_>, topic: &str, notices: &DecodeWarnings) -> PyResult<()> {
+fn emit_decode_warnings(py: Python<'_>, topic: &str, notices: &DecodeWarnings) -> PyResult<()> {
     warn(py, topic, &notices.left_out)?;
     warn_of_untyped(py, &notices.untyped)?;
     source::warn(py, &notices.all_warnings())
@@ -94,7 +94,7 @@ impl WarningReader {
         // Some consumers ask once more at the end.
         if next.is_none() && !std::mem::replace(&mut self.ended, true) {
             if *self.reader.notices() != DecodeWarnings::default() {
-                warn_from_foreign_thread(|py| warn_of_all(py, &self.topic, self.reader.notices()))?;
+                warn_from_foreign_thread(|py| emit_decode_warnings(py, &self.topic, self.reader.notices()))?;
             }
             self.receipt.iter().for_each(|receipt| receipt.finish(&self.reader));
         }
@@ -201,7 +201,7 @@ impl NativeBatches {
             Ok(None) => {
                 if !self.is_quiet.load(Ordering::Relaxed) {
                     let notices = batches.reader.lock().notices().clone();
-                    warn_of_all(py, &self.topic, &notices)?;
+                    emit_decode_warnings(py, &self.topic, &notices)?;
                 }
                 self.receipt.iter().try_for_each(|receipt| self.finish(receipt))?;
                 Ok(None)

@@ -66,13 +66,13 @@ fn read(mut stream: Box<FFI_ArrowArrayStream>) -> Result<InputBatches, ArrowErro
     // SAFETY: the stream is not released, and the function is its own.
     unsafe { check(get_schema(&raw mut *stream, &raw mut layout), &mut stream, "schema")? };
     let schema = Arc::new(Schema::try_from(&layout)?);
-    let of_batches = schema.clone();
+    let batch_schema = schema.clone();
     // SAFETY: the stream is released only when it is dropped, and its schema describes each of its arrays.
     let mut next = move || unsafe {
         let mut array = FFI_ArrowArray::empty();
         check(get_next(&raw mut *stream, &raw mut array), &mut stream, "next batch")?;
         // A released array marks the end.
-        (!array.is_released()).then(|| import(array, &layout, of_batches.clone())).transpose()
+        (!array.is_released()).then(|| import(array, &layout, batch_schema.clone())).transpose()
     };
     Ok(Box::new(RecordBatchIterator::new(std::iter::from_fn(move || next().transpose()), schema)))
 }
@@ -102,7 +102,7 @@ unsafe fn import(
 ) -> Result<RecordBatch, ArrowError> {
     // SAFETY: `Array` and `FFI_ArrowArray` are both laid out as the interface says.
     let data = unsafe {
-        correct((&raw mut array).cast(), layout);
+        clear_null_buffers((&raw mut array).cast(), layout);
         from_ffi_and_data_type(array, DataType::Struct(schema.fields().clone()))?
     };
     let options = RecordBatchOptions::new().with_row_count(Some(data.len()));
@@ -128,7 +128,7 @@ struct Array {
 /// Removes the buffers of null columns, at any depth. The array's creator frees them by its private data.
 // SAFETY: the caller has an array that is not released, and its schema.
 #[allow(unsafe_code)]
-unsafe fn correct(array: *mut Array, schema: &FFI_ArrowSchema) {
+unsafe fn clear_null_buffers(array: *mut Array, schema: &FFI_ArrowSchema) {
     // SAFETY: the array is not released and is what the schema says, so it has as many children.
     unsafe {
         if schema.format() == "n" {
@@ -136,10 +136,10 @@ unsafe fn correct(array: *mut Array, schema: &FFI_ArrowSchema) {
         }
         let children = usize::try_from((*array).n_children).unwrap_or(0);
         for (index, schema) in schema.children().enumerate().take(children) {
-            correct(*(*array).children.add(index), schema);
+            clear_null_buffers(*(*array).children.add(index), schema);
         }
         if let (false, Some(schema)) = ((*array).dictionary.is_null(), schema.dictionary()) {
-            correct((*array).dictionary, schema);
+            clear_null_buffers((*array).dictionary, schema);
         }
     }
 }

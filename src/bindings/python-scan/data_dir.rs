@@ -96,13 +96,13 @@ pub fn open_log(
 ) -> PyResult<DataDir> {
     let options = BTreeMap::from_iter(runtime::paths::resolve_configs(options.unwrap_or_default())?);
     if let Some(url) = data_dir.to_str().filter(|url| url.contains("://") || is_store(&RealFs, &data_dir)) {
-        let place = StoreLocation { url: url.to_owned(), options, cluster_id };
-        if let Some(dir) = place.data_dir(py)? {
-            let logs = Logs::Dir(dir, TopicLocation::Store(place), None);
+        let location = StoreLocation { url: url.to_owned(), options, cluster_id };
+        if let Some(dir) = location.data_dir(py)? {
+            let logs = Logs::Dir(dir, TopicLocation::Store(location), None);
             return Ok(DataDir { inner: ProcessLocal::new("data dir", Arc::new(logs)) });
         }
-        let topics = place.list(py)?;
-        return Ok(DataDir { inner: ProcessLocal::new("object store", Arc::new(Logs::Store(topics, place))) });
+        let topics = location.list(py)?;
+        return Ok(DataDir { inner: ProcessLocal::new("object store", Arc::new(Logs::Store(topics, location))) });
     }
     if let Some(name) = options.keys().next().map_or(cluster_id.as_ref().map(|_| "cluster_id"), |name| Some(name)) {
         let message =
@@ -111,11 +111,11 @@ pub fn open_log(
     }
     // An archive is unpacked for as long as its topics are used.
     let unpacked = if is_archive(&data_dir) { Some(Arc::new(TemporaryDir::new()?)) } else { None };
-    if let Some(folder) = &unpacked {
-        let done = runtime::outside(py, || unpack(&RealFs, &data_dir, folder.path()));
+    if let Some(temp_dir) = &unpacked {
+        let done = runtime::outside(py, || unpack(&RealFs, &data_dir, temp_dir.path()));
         done.map_err(|error| strandline_python_runtime::errors::copy(&error))?;
     }
-    let root = unpacked.as_ref().map_or(data_dir.as_path(), |folder| folder.path());
+    let root = unpacked.as_ref().map_or(data_dir.as_path(), |temp_dir| temp_dir.path());
     let opened = runtime::outside(py, || ReadOnlyDataDir::open(RealFs::shared(), root));
     let logs = Logs::Dir(opened.map_err(errors::storage)?, TopicLocation::DataDir(root.to_owned()), unpacked);
     Ok(DataDir { inner: ProcessLocal::new("data dir", Arc::new(logs)) })
@@ -153,7 +153,7 @@ fn topics(dir: &ReadOnlyDataDir) -> PyResult<BTreeMap<String, usize>> {
     Ok(topics)
 }
 
-fn counted(count: usize, what: &str) -> String {
+fn pluralize(count: usize, what: &str) -> String {
     format!("{} {what}{}", grouped(count as i64), if count == 1 { "" } else { "s" })
 }
 
@@ -189,7 +189,7 @@ impl DataDir {
     fn path(&self) -> PyResult<&Path> {
         Ok(match &**self.inner.get()? {
             Logs::Dir(dir, ..) => dir.root(),
-            Logs::Store(_, place) => Path::new(&place.url),
+            Logs::Store(_, location) => Path::new(&location.url),
         })
     }
 
@@ -231,14 +231,16 @@ impl DataDir {
     ///     If the data directory does not contain the topic.
     fn topic(&self, py: Python<'_>, #[pyo3(from_py_with = arg::topic_name)] name: String) -> PyResult<DataDirTopic> {
         let name = name.as_str();
-        let (dir, place, unpacked) = match &**self.inner.get()? {
-            Logs::Dir(dir, place, unpacked) => (dir, place.clone(), unpacked.clone()),
-            Logs::Store(topics, place) => {
+        let (dir, location, unpacked) = match &**self.inner.get()? {
+            Logs::Dir(dir, location, unpacked) => (dir, location.clone(), unpacked.clone()),
+            Logs::Store(topics, location) => {
                 let source = store_logs::topic(py, topics, name)?;
-                return Ok(DataDirTopic { inner: ProcessLocal::new("topic", TopicLogs::Store(source, place.clone())) });
+                return Ok(DataDirTopic {
+                    inner: ProcessLocal::new("topic", TopicLogs::Store(source, location.clone())),
+                });
             }
         };
-        let Some(source) = dir_topic(py, dir, &place, name)? else {
+        let Some(source) = dir_topic(py, dir, &location, name)? else {
             let known: Vec<_> = topics(dir)?.into_keys().filter(|known| !known.starts_with(INTERNAL)).collect();
             let message = format!("topic {name}: {} has {}", dir.root().display(), known.join(", "));
             return Err(errors::coded(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message));
@@ -248,29 +250,29 @@ impl DataDir {
             log::now(py, log::Level::Warning, note)?;
         }
         let source = match unpacked {
-            Some(folder) => source.keeping(folder),
+            Some(temp_dir) => source.keeping(temp_dir),
             None => source,
         };
-        Ok(DataDirTopic { inner: ProcessLocal::new("topic", TopicLogs::Dir(source, dir.clone(), place)) })
+        Ok(DataDirTopic { inner: ProcessLocal::new("topic", TopicLogs::Dir(source, dir.clone(), location)) })
     }
 
     fn __repr__(&self) -> PyResult<String> {
         let dir = match &**self.inner.get()? {
             Logs::Dir(dir, ..) => dir,
-            Logs::Store(topics, place) => {
-                let count = counted(topics.topics.len(), "topic");
-                return Ok(format!("DataDir '{}': {count}, of cluster {}", place.url, topics.cluster_id));
+            Logs::Store(topics, location) => {
+                let count = pluralize(topics.topics.len(), "topic");
+                return Ok(format!("DataDir '{}': {count}, of cluster {}", location.url, topics.cluster_id));
             }
         };
         let topics: Vec<_> = topics(dir)?.into_iter().filter(|(name, _)| !name.starts_with(INTERNAL)).collect();
         let partitions = topics.iter().map(|(_, count)| count).sum();
-        let whose = dir.meta().map_or(String::new(), |meta| format!(", of node {}", meta.node_id));
+        let node_suffix = dir.meta().map_or(String::new(), |meta| format!(", of node {}", meta.node_id));
         let state = if dir.is_clean().map_err(errors::storage)? { "closed cleanly" } else { "not closed cleanly" };
         Ok(format!(
-            "DataDir '{}': {}, {}{whose}, {state}",
+            "DataDir '{}': {}, {}{node_suffix}, {state}",
             dir.root().display(),
-            counted(topics.len(), "topic"),
-            counted(partitions, "partition")
+            pluralize(topics.len(), "topic"),
+            pluralize(partitions, "partition")
         ))
     }
 }
@@ -311,8 +313,8 @@ impl DataDirTopic {
 
     fn origin(&self) -> PyResult<(TopicOrigin<'_>, &str)> {
         Ok(match self.inner.get()? {
-            TopicLogs::Dir(logs, dir, place) => (TopicOrigin::Logs(logs, dir, place), logs.name()),
-            TopicLogs::Store(source, place) => (TopicOrigin::Store(source, place), source.topic()),
+            TopicLogs::Dir(logs, dir, location) => (TopicOrigin::Logs(logs, dir, location), logs.name()),
+            TopicLogs::Store(source, location) => (TopicOrigin::Store(source, location), source.topic()),
         })
     }
 }
@@ -369,7 +371,7 @@ impl DataDirTopic {
     }
 
     fn __repr__(&self, py: Python<'_>) -> PyResult<String> {
-        let partitions = counted(self.ranges()?.len(), "partition");
+        let partitions = pluralize(self.ranges()?.len(), "partition");
         let records = grouped(self.record_count(py)?);
         let size = bytes(i64::try_from(self.size()?).unwrap_or(i64::MAX));
         let damage = match self.inner.get()? {

@@ -146,8 +146,8 @@ fn committed_offsets(
     topic: &str,
 ) -> PyResult<BTreeMap<i32, CommittedOffset>> {
     let committed = runtime::wait(py, admin.group_offsets(group_id, None))?.map_err(errors::client)?;
-    let of_topic = committed.into_iter().filter(|(name, _)| name.topic == topic);
-    Ok(of_topic.map(|(name, committed)| (name.partition, committed)).collect())
+    let topic_offsets = committed.into_iter().filter(|(name, _)| name.topic == topic);
+    Ok(topic_offsets.map(|(name, committed)| (name.partition, committed)).collect())
 }
 
 fn check_not_recreated(py: Python<'_>, admin: &Admin, scan: &TopicScan) -> PyResult<()> {

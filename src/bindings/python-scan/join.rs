@@ -12,8 +12,10 @@ use crate::pickling::{schema, schema_bytes};
 /// Both schemas are in Arrow's stream format.
 #[pyfunction]
 pub fn _join_types(types: &[u8]) -> PyResult<Option<Vec<u8>>> {
-    let wrong = |error: ArrowError| PyValueError::new_err(format!("types is not an Arrow schema: {error}"));
-    let fields = schema(types).map_err(wrong)?.fields;
-    let all = fields.iter().try_fold(DataType::Null, |all, field| join(&all, field.data_type()));
-    all.map(|all| schema_bytes(&Schema::new(vec![Field::new("", all, true)])).map_err(wrong)).transpose()
+    let invalid_schema = |error: ArrowError| PyValueError::new_err(format!("types is not an Arrow schema: {error}"));
+    let fields = schema(types).map_err(invalid_schema)?.fields;
+    let supertype = fields.iter().try_fold(DataType::Null, |supertype, field| join(&supertype, field.data_type()));
+    supertype
+        .map(|supertype| schema_bytes(&Schema::new(vec![Field::new("", supertype, true)])).map_err(invalid_schema))
+        .transpose()
 }

@@ -48,7 +48,9 @@ impl TopicOrigin<'_> {
             TopicOrigin::Cluster(source) => {
                 let registry = source.registry().cloned();
                 let runtime = runtime::handle()?.clone();
-                Arc::new(move |form| Ok(registry.clone().map(|it| ValueSchemas::new(it, runtime.clone(), form))))
+                Arc::new(move |form| {
+                    Ok(registry.clone().map(|client| ValueSchemas::new(client, runtime.clone(), form)))
+                })
             }
             TopicOrigin::Logs(_, dir, _) => {
                 let dir = (*dir).clone();
@@ -84,8 +86,8 @@ pub(crate) fn store_schemas(form: ColumnForm) -> PyResult<Arc<ValueSchemas>> {
     if form == ColumnForm::Debezium {
         return Ok(ValueSchemas::of_plain_changes());
     }
-    let must = "scan the topic of a running cluster, which has a schema registry";
-    Err(PyValueError::new_err(format!("an object store has no schemas: {must}")))
+    let advice = "scan the topic of a running cluster, which has a schema registry";
+    Err(PyValueError::new_err(format!("an object store has no schemas: {advice}")))
 }
 
 pub(crate) fn layout(binary: &str) -> PyResult<Binary> {
@@ -100,14 +102,14 @@ pub(crate) fn layout(binary: &str) -> PyResult<Binary> {
     }
 }
 
-/// Opens a topic in the data directory at `place`; `None` if it has no such topic.
+/// Opens a topic in the data directory at `location`; `None` if it has no such topic.
 pub(crate) fn dir_topic(
     py: Python<'_>,
     dir: &ReadOnlyDataDir,
-    place: &TopicLocation,
+    location: &TopicLocation,
     name: &str,
 ) -> PyResult<Option<DataDirTopicSource>> {
-    let options = match place {
+    let options = match location {
         TopicLocation::Store(store) => store.options.clone().into_iter().collect(),
         TopicLocation::Cluster { .. } | TopicLocation::DataDir(_) => strandline_store::ObjectStoreOptions::default(),
     };

@@ -59,9 +59,11 @@ pub(crate) fn write<'py>(
     }
     dict.set_item("topic", topic)?;
     dict.set_item("topic_id", topic_id.to_string())?;
-    let selected = |all: &SelectedOffsetsByPartition| {
-        let of = |it: &PartitionOffsetRange| (it.partition, all.within(it.partition, &(it.start..it.end)).to_vec());
-        ranges.iter().map(of).collect::<BTreeMap<_, _>>()
+    let selected = |offsets: &SelectedOffsetsByPartition| {
+        let partition_selection = |span: &PartitionOffsetRange| {
+            (span.partition, offsets.within(span.partition, &(span.start..span.end)).to_vec())
+        };
+        ranges.iter().map(partition_selection).collect::<BTreeMap<_, _>>()
     };
     dict.set_item("selection", selection.as_ref().map(selected))?;
     let ranges = ranges.iter().map(|range| (range.partition, range.start, range.end));
@@ -122,7 +124,7 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<Restore
     let json: Option<Vec<u8>> = item(dict, "json")?;
     let key_json: Option<Vec<u8>> = optional(dict, "key_json")?;
     let paths: Vec<(usize, Vec<String>)> =
-        dict.get_item("paths")?.map(|it| it.extract()).transpose()?.unwrap_or_default();
+        dict.get_item("paths")?.map(|paths| paths.extract()).transpose()?.unwrap_or_default();
     let scan_schema = ScanSchema {
         paths: paths.into_iter().map(|(field, names)| FieldPath { field, names }).collect(),
         columns: columns(dict)?,
@@ -192,14 +194,14 @@ fn open<'py>(py: Python<'py>, dict: &Bound<'_, PyDict>, parts: &TopicScanSpec) -
     if let Some(url) = dict.get_item("object_store")? {
         let options = item(dict, "options")?;
         let cluster_id = item(dict, "cluster_id")?;
-        let place = StoreLocation { url: url.extract()?, options, cluster_id };
-        if let Some(dir) = place.data_dir(py)? {
-            return open_in_dir(py, dir, TopicLocation::Store(place), &parts.topic);
+        let location = StoreLocation { url: url.extract()?, options, cluster_id };
+        if let Some(dir) = location.data_dir(py)? {
+            return open_in_dir(py, dir, TopicLocation::Store(location), &parts.topic);
         }
-        let source = store_logs::topic(py, &place.list(py)?, &parts.topic)?;
-        let place = TopicLocation::Store(place);
+        let source = store_logs::topic(py, &location.list(py)?, &parts.topic)?;
+        let location = TopicLocation::Store(location);
         let schemas = Box::new(origin::store_schemas);
-        return Ok(OpenedTopic { place, source: Arc::new(source), schemas, cluster: None });
+        return Ok(OpenedTopic { place: location, source: Arc::new(source), schemas, cluster: None });
     }
     let bootstrap: String = item(dict, "bootstrap_servers")?;
     let config: Vec<(String, String)> = item(dict, "config")?;
@@ -209,22 +211,22 @@ fn open<'py>(py: Python<'py>, dict: &Bound<'_, PyDict>, parts: &TopicScanSpec) -
     let fetched = store_logs::joined(&source, fetched)?;
     let cluster = Some(source.clone());
     let schemas = move |form| origin::TopicOrigin::Cluster(&source).schemas(py, form);
-    let place = TopicLocation::Cluster { bootstrap: bootstrap.into(), config: config.into() };
-    Ok(OpenedTopic { place, source: fetched, schemas: Box::new(schemas), cluster })
+    let location = TopicLocation::Cluster { bootstrap: bootstrap.into(), config: config.into() };
+    Ok(OpenedTopic { place: location, source: fetched, schemas: Box::new(schemas), cluster })
 }
 
 fn open_in_dir<'py>(
     py: Python<'py>,
     dir: ReadOnlyDataDir,
-    place: TopicLocation,
+    location: TopicLocation,
     topic: &str,
 ) -> PyResult<OpenedTopic<'py>> {
-    let Some(logs) = origin::dir_topic(py, &dir, &place, topic)? else {
+    let Some(logs) = origin::dir_topic(py, &dir, &location, topic)? else {
         let message = format!("topic {topic} is no longer in {}", dir.root().display());
         return Err(errors::coded(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message));
     };
     let schemas = Box::new(move |form| origin::schemas(py, &dir, form));
-    Ok(OpenedTopic { place, source: logs.source(), schemas, cluster: None })
+    Ok(OpenedTopic { place: location, source: logs.source(), schemas, cluster: None })
 }
 
 fn arrow(error: ArrowError) -> PyErr {
@@ -251,24 +253,24 @@ fn decoding(dict: &Bound<'_, PyDict>, name: &str) -> PyResult<PrimitiveSerdeForm
 }
 
 fn columns(dict: &Bound<'_, PyDict>) -> PyResult<Vec<(String, ScanColumn)>> {
-    let read = |(name, shown): (String, Shown)| match shown {
-        Shown::Field(index) => Ok((name, ScanColumn::Field(index))),
-        Shown::Path((index,)) => Ok((name, ScanColumn::Path(index))),
-        Shown::Name(shown) => {
+    let read = |(name, source): (String, ColumnSource)| match source {
+        ColumnSource::Field(index) => Ok((name, ScanColumn::Field(index))),
+        ColumnSource::Path((index,)) => Ok((name, ScanColumn::Path(index))),
+        ColumnSource::Name(source) => {
             let found = ScanColumn::ALL
                 .into_iter()
                 .chain([ScanColumn::Tombstone, ScanColumn::Error])
-                .find(|column| column.name() == shown);
-            let column = found.ok_or_else(|| PyValueError::new_err(format!("there is no column {shown:?}")))?;
+                .find(|column| column.name() == source);
+            let column = found.ok_or_else(|| PyValueError::new_err(format!("there is no column {source:?}")))?;
             Ok((name, column))
         }
     };
-    item::<Vec<(String, Shown)>>(dict, "columns")?.into_iter().map(read).collect()
+    item::<Vec<(String, ColumnSource)>>(dict, "columns")?.into_iter().map(read).collect()
 }
 
 /// The content of a column: a field of the value or a path by its index, or another column by its name.
 #[derive(FromPyObject)]
-enum Shown {
+enum ColumnSource {
     Field(usize),
     Path((usize,)),
     Name(String),

@@ -167,8 +167,9 @@ impl RangeCheck {
 /// Describes the wanted offsets that the topic lacks. Offsets that only the scan excludes are not missing.
 fn missing_offsets(py: Python<'_>, scan: &TopicScan, wanted: &[PartitionOffsetRange]) -> PyResult<Vec<String>> {
     let is_covered = |range: &PartitionOffsetRange| {
-        let own = scan.ranges().iter().find(|own| own.partition == range.partition);
-        range.start >= range.end || own.is_some_and(|own| own.start <= range.start && range.end <= own.end)
+        let scanned = scan.ranges().iter().find(|scanned| scanned.partition == range.partition);
+        range.start >= range.end
+            || scanned.is_some_and(|scanned| scanned.start <= range.start && range.end <= scanned.end)
     };
     let uncovered: Vec<_> = wanted.iter().filter(|range| !is_covered(range)).collect();
     if uncovered.is_empty() {
@@ -181,8 +182,8 @@ fn missing_offsets(py: Python<'_>, scan: &TopicScan, wanted: &[PartitionOffsetRa
     let advice = "if the topic was recreated, saved offsets belong to the old topic, so save the ranges of a new scan";
     let mut problems = Vec::new();
     for &PartitionOffsetRange { partition, start, end } in uncovered {
-        let own = scan.ranges().iter().find(|own| own.partition == partition);
-        let starts_by = |offset: Offset| own.is_some_and(|own| own.start <= offset);
+        let scanned = scan.ranges().iter().find(|scanned| scanned.partition == partition);
+        let starts_by = |offset: Offset| scanned.is_some_and(|scanned| scanned.start <= offset);
         match logs.iter().find(|log| log.partition == partition) {
             None => problems.push(format!("topic {topic} has no partition {partition}: {advice}")),
             Some(log) if start.max(0) < log.start && starts_by(log.start) => problems.push(deleted(topic, log)),

@@ -19,7 +19,7 @@ use crate::group::GroupOffsets;
 use crate::origin::TopicOrigin;
 
 /// Text of digits is a time from this number of milliseconds on, which is in 1973.
-const LEAST_MILLIS: i64 = 100_000_000_000;
+const MIN_TIMESTAMP_MILLIS: i64 = 100_000_000_000;
 
 /// Returns the id of the group, if a position is `committed(group_id)`.
 pub fn group(given: &Bound<'_, PyAny>) -> PyResult<Option<String>> {
@@ -47,7 +47,7 @@ pub fn parse(
         TopicOrigin::Logs(..) | TopicOrigin::Store(..) => SystemClock::shared().now(),
     };
     if let Ok(text) = given.cast::<PyString>() {
-        if let Some(position) = of_text(text.to_str()?, now, what)? {
+        if let Some(position) = parse_keyword_or_duration(text.to_str()?, now, what)? {
             return Ok(position);
         }
     } else if let Some(offsets) = by_partition(given, topic, what)? {
@@ -96,11 +96,11 @@ pub fn time(origin: &TopicOrigin<'_>, topic: &str, given: &Bound<'_, PyAny>, wha
 }
 
 /// Parses a word or a duration; `None` for text that may be a time.
-fn of_text(text: &str, now: i64, what: &str) -> PyResult<Option<ScanBound>> {
+fn parse_keyword_or_duration(text: &str, now: i64, what: &str) -> PyResult<Option<ScanBound>> {
     match (text, text.parse::<i64>()) {
         ("earliest", _) => Ok(Some(ScanBound::Earliest)),
         ("latest", _) => Ok(Some(ScanBound::Latest)),
-        (_, Ok(number)) if number < LEAST_MILLIS => Err(PyValueError::new_err(format!(
+        (_, Ok(number)) if number < MIN_TIMESTAMP_MILLIS => Err(PyValueError::new_err(format!(
             "{what} is the text '{text}', which could be an offset or a time: use {what}={number} for the offset, or \
              a time such as '2013-01-31'"
         ))),
@@ -109,35 +109,36 @@ fn of_text(text: &str, now: i64, what: &str) -> PyResult<Option<ScanBound>> {
 }
 
 fn offset(given: &Bound<'_, PyAny>, what: &str) -> PyResult<Offset> {
-    let wrong = |instead: &str| PyValueError::new_err(format!("{what} is {given}: {instead}"));
+    let invalid = |reason: &str| PyValueError::new_err(format!("{what} is {given}: {reason}"));
     if !convert::is_integer(given)? {
-        return Err(wrong("an offset must be an integer"));
+        return Err(invalid("an offset must be an integer"));
     }
     match given.extract::<Offset>() {
-        Ok(offset) if offset < 0 => Err(wrong(&format!(
+        Ok(offset) if offset < 0 => Err(invalid(&format!(
             "offsets cannot be negative; use tail({}) to read the last records",
             offset.unsigned_abs()
         ))),
         Ok(offset) => Ok(offset),
-        Err(_) => Err(wrong("an offset must fit in 63 bits")),
+        Err(_) => Err(invalid("an offset must fit in 63 bits")),
     }
 }
 
 /// Returns the offsets of a mapping, such as a dict or a series of pandas, or of a sequence; `None` for another object.
 fn by_partition(given: &Bound<'_, PyAny>, topic: &str, what: &str) -> PyResult<Option<BTreeMap<i32, Offset>>> {
     let mut offsets = BTreeMap::new();
-    let of = |partition: i32| format!("{what} of partition {partition}");
+    let label = |partition: i32| format!("{what} of partition {partition}");
     if given.hasattr("items")? {
         for pair in given.call_method0("items")?.try_iter()? {
             let (key, value): (Bound<'_, PyAny>, Bound<'_, PyAny>) = pair?.extract()?;
             // The keys of a JSON object are text.
             let number = key.extract::<i32>().ok().or_else(|| key.extract::<String>().ok()?.parse().ok());
-            let named = || key.extract::<(String, i32)>().ok().filter(|(name, _)| name == topic).map(|(_, it)| it);
+            let named =
+                || key.extract::<(String, i32)>().ok().filter(|(name, _)| name == topic).map(|(_, index)| index);
             let Some(partition) = number.or_else(named) else {
                 let message = format!("{what} has the key {}: it must be a partition of topic {topic}", key.repr()?);
                 return Err(PyValueError::new_err(message));
             };
-            offsets.insert(partition, offset(&value, &of(partition))?);
+            offsets.insert(partition, offset(&value, &label(partition))?);
         }
         return Ok(Some(offsets));
     }
@@ -146,7 +147,7 @@ fn by_partition(given: &Bound<'_, PyAny>, topic: &str, what: &str) -> PyResult<O
     }
     let Ok(values) = given.try_iter() else { return Ok(None) };
     for (partition, value) in (0..).zip(values) {
-        offsets.insert(partition, offset(&value?, &of(partition))?);
+        offsets.insert(partition, offset(&value?, &label(partition))?);
     }
     Ok(Some(offsets))
 }
@@ -220,6 +221,6 @@ pub(crate) fn resumed(
     });
     let ahead = ahead.collect();
     let inside = bounds.iter().filter(|bound| start(bound.partition) <= bound.end);
-    let least = inside.map(|bound| (bound.partition, start(bound.partition))).collect();
-    Ok(Resumed { scan, ahead, least })
+    let min_positions = inside.map(|bound| (bound.partition, start(bound.partition))).collect();
+    Ok(Resumed { scan, ahead, least: min_positions })
 }

@@ -121,7 +121,7 @@ impl NativeScan {
     }
 
     /// Returns the scan in the layout for libraries without view types, unless the user chose a layout.
-    fn laid_out(&self, views: bool) -> PyResult<TopicScan> {
+    fn with_binary_layout(&self, views: bool) -> PyResult<TopicScan> {
         let scan = self.scan.get()?;
         if views || !self.auto {
             return Ok(scan.clone());
@@ -148,7 +148,7 @@ impl NativeScan {
     #[getter]
     fn positions(&self) -> PyResult<BTreeMap<i32, Offset>> {
         let after = |(partition, _, end): (i32, Offset, Offset)| {
-            (partition, self.least.get(&partition).map_or(end, |least| end.max(*least)))
+            (partition, self.least.get(&partition).map_or(end, |min_position| end.max(*min_position)))
         };
         Ok(self.ranges()?.into_iter().map(after).collect())
     }
@@ -163,7 +163,7 @@ impl NativeScan {
     /// Return an Arrow schema in a capsule; with `views`, binary columns have view types unless the scan has another
     /// layout.
     fn schema<'py>(&self, py: Python<'py>, views: bool) -> PyResult<Bound<'py, PyCapsule>> {
-        let schema = FFI_ArrowSchema::try_from(self.laid_out(views)?.schema().as_ref());
+        let schema = FFI_ArrowSchema::try_from(self.with_binary_layout(views)?.schema().as_ref());
         let schema = schema.map_err(|cause| errors::scan(ScanError::Arrow(cause)))?;
         PyCapsule::new_with_value(py, schema, SCHEMA)
     }
@@ -177,7 +177,7 @@ impl NativeScan {
         views: bool,
     ) -> PyResult<Bound<'py, PyCapsule>> {
         self.failure.check()?;
-        let scan = self.laid_out(views)?;
+        let scan = self.with_binary_layout(views)?;
         let reader = match requested_schema {
             None => scan.reader(),
             Some(capsule) => scan.reader_in(&imported(capsule)?).map_err(errors::scan)?,
@@ -227,7 +227,10 @@ impl NativeScan {
     fn without(&self, py: Python<'_>, names: Vec<String>) -> PyResult<NativeScan> {
         let mut scan_schema = self.scan.get()?.scan_schema().clone();
         let is_own = |name: &String| {
-            scan_schema.columns.iter().any(|(it, of)| it == name && scan_schema.field_of(*of).is_none())
+            scan_schema
+                .columns
+                .iter()
+                .any(|(column_name, column)| column_name == name && scan_schema.field_of(*column).is_none())
         };
         if !names.iter().all(is_own) {
             // A field without a column would count as new, so all fields are fixed first.
@@ -280,7 +283,7 @@ impl NativeScan {
     fn format_of_fields(&self, py: Python<'_>, reads_all: bool) -> PyResult<Option<&'static str>> {
         let scan = self.readable()?.clone();
         let catalog: SchemaLookup =
-            self.unnamed.as_ref().map_or_else(|| Arc::new(|_| Ok(None)) as SchemaLookup, |it| it.1.clone());
+            self.unnamed.as_ref().map_or_else(|| Arc::new(|_| Ok(None)) as SchemaLookup, |unnamed| unnamed.1.clone());
         let rows = (!reads_all).then_some(INFERRED_FROM);
         let found = work::run(py, move || scan.format_of_fields(&catalog, rows))?;
         Ok(found.map(|format| format.name()))
@@ -508,7 +511,7 @@ impl NativeScan {
     #[pyo3(signature = (views, whole=false))]
     fn batches(&self, views: bool, whole: bool) -> PyResult<NativeBatches> {
         self.failure.check()?;
-        let scan = self.laid_out(views)?;
+        let scan = self.with_binary_layout(views)?;
         let reader = if whole { scan.reader_of_all() } else { scan.reader() };
         Ok(NativeBatches::new(&scan, reader, self.receipt(&scan)))
     }

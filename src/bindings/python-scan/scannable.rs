@@ -557,20 +557,21 @@ pub fn read<'py>(
     options: Option<&Bound<'py, PyDict>>,
 ) -> PyResult<Bound<'py, PyAny>> {
     let options = options.map_or_else(|| Ok(PyDict::new(topic.py())), PyDictMethods::copy)?;
-    let own = PyDict::new(topic.py());
+    let method_options = PyDict::new(topic.py());
     let arguments = PyTuple::new(topic.py(), argument)?;
     let progress = options.get_item("progress")?;
     let display =
         strandline_python_names::scan_progress::Display.call(topic.py(), (&progress, topic.getattr("name")?))?;
     if progress.is_some() {
         options.del_item("progress")?;
-        own.set_item("progress", display.getattr("for_batches")?)?;
+        method_options.set_item("progress", display.getattr("for_batches")?)?;
     }
 
     // The display also covers `scan`, which downloads the sample.
     display.call_method0("__enter__")?;
-    let result =
-        topic.call_method("scan", (), Some(&options)).and_then(|scan| scan.call_method(method, arguments, Some(&own)));
+    let result = topic
+        .call_method("scan", (), Some(&options))
+        .and_then(|scan| scan.call_method(method, arguments, Some(&method_options)));
     display.call_method0("__exit__")?;
     result
 }

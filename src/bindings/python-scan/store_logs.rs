@@ -34,17 +34,17 @@ impl StoreLocation {
         if self.cluster_id.is_some() {
             return Ok(None);
         }
-        let place = self.clone();
-        let reading = move || strandline_bucket::read_dir(&place.url, place.options.into_iter().collect());
+        let location = self.clone();
+        let reading = move || strandline_bucket::read_dir(&location.url, location.options.into_iter().collect());
         runtime::join(py, &mut runtime::apart(reading)?)?.map_err(errors::storage)
     }
 
     /// Lists the topics there.
     pub(crate) fn list(&self, py: Python<'_>) -> PyResult<RemoteTopicCatalog> {
-        let place = self.clone();
+        let location = self.clone();
         let listing = async move {
-            let options = place.options.into_iter().collect();
-            RemoteTopicCatalog::list(&place.url, &options, place.cluster_id.as_deref()).await
+            let options = location.options.into_iter().collect();
+            RemoteTopicCatalog::list(&location.url, &options, location.cluster_id.as_deref()).await
         };
         let listed = runtime::wait(py, listing)?;
         listed.map_err(|cause| error(if self.cluster_id.is_none() { cause.without_data_dir() } else { cause }))
@@ -53,9 +53,9 @@ impl StoreLocation {
 
 /// Opens a topic.
 pub(crate) fn topic(py: Python<'_>, topics: &RemoteTopicCatalog, name: &str) -> PyResult<ObjectStoreSource> {
-    let looking = topics.clone();
-    let wanted = name.to_owned();
-    let found = runtime::wait(py, async move { looking.topic(&wanted).await })?.map_err(error)?;
+    let catalog = topics.clone();
+    let topic_name = name.to_owned();
+    let found = runtime::wait(py, async move { catalog.topic(&topic_name).await })?.map_err(error)?;
     let found = found.ok_or_else(|| {
         let known = topics.topics.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
         let message = format!("topic {name}: {} has {known}", topics.files.url());

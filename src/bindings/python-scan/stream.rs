@@ -39,7 +39,7 @@ use crate::scan::{Fixed, ScanArguments};
 use crate::{batches, scan};
 
 /// How long a stream that is dropped or closed may take to leave its group.
-const CLOSE: Duration = Duration::from_secs(30);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 type Next = Result<Option<RecordBatch>, ScanError>;
 
@@ -111,7 +111,7 @@ impl Inner {
         let new: BTreeMap<String, u64> = new.map(|(field, count)| (field.clone(), *count)).collect();
         known.extend(new.keys().cloned());
         let warnings: Vec<String> =
-            follow.notices().all_warnings().into_iter().filter(|it| known.insert(it.clone())).collect();
+            follow.notices().all_warnings().into_iter().filter(|warning| known.insert(warning.clone())).collect();
         drop(known);
         let untyped = batch.map(|batch| self.check_untyped(&mut follow, batch));
         // Warnings run Python code, in which a signal handler may need the stream.
@@ -207,12 +207,12 @@ pub fn make<'py>(
     given: ScanArguments<'_, 'py>,
     following: StreamArguments<'py>,
 ) -> PyResult<Bound<'py, PyAny>> {
-    let all = given.partitions.is_none();
+    let reads_all_partitions = given.partitions.is_none();
     let group_id = given.group_id;
     let is_strict = given.strict;
     let has_default_start = given.start.is_none();
     let isolation = given.isolation.to_owned();
-    if let (false, Some(group)) = (all, group_id) {
+    if let (false, Some(group)) = (reads_all_partitions, group_id) {
         let message = format!(
             "partitions and group_id cannot be used together, because group {group:?} assigns the partitions: remove \
              one of them"
@@ -238,7 +238,8 @@ pub fn make<'py>(
         scan::fix(py, &TopicOrigin::Cluster(source), topic, given)?;
     let mut parts: TopicScanSpec = scan.parts();
     for range in &mut parts.ranges {
-        range.start = least.get(&range.partition).map_or(range.start, |least| range.start.max(*least));
+        range.start =
+            min_position.get(&range.partition).map_or(range.start, |min_position| range.start.max(*min_position));
     }
     if auto {
         // The layout that pyarrow can process.
@@ -247,7 +248,7 @@ pub fn make<'py>(
     // If retention has removed the next records, a group member logs a warning and resets its position. A strict stream,
     // or one without a group, returns an error.
     let reset = if group_id.is_some() && !is_strict { "earliest" } else { "none" };
-    let own = [
+    let overrides = [
         ("enable.auto.commit", "false"),
         ("auto.offset.reset", reset),
         ("isolation.level", &isolation),
@@ -255,11 +256,12 @@ pub fn make<'py>(
         ("allow.auto.create.topics", "false"),
     ];
     // Without a group here, that of the client does not count.
-    let own: Vec<_> = own.into_iter().chain([("group.id", group_id.unwrap_or_default())]).collect();
-    let values = source.values(py, ConfigScope::Consumer, None, None, &own)?;
+    let overrides: Vec<_> = overrides.into_iter().chain([("group.id", group_id.unwrap_or_default())]).collect();
+    let values = source.values(py, ConfigScope::Consumer, None, None, &overrides)?;
     let consumer = Consumer::new(source.connector()?, &values).map_err(errors::client)?;
     let scan_schema = parts.scan_schema.clone();
-    let mut follow = TopicTailReader::new(consumer, &parts, all, max_wait, following.commit).map_err(errors::scan)?;
+    let mut follow = TopicTailReader::new(consumer, &parts, reads_all_partitions, max_wait, following.commit)
+        .map_err(errors::scan)?;
     if following.stop_at_end {
         follow.stop_at(parts.ranges.iter().map(|range| (range.partition, range.end)).collect());
         if has_default_start && member_offsets.is_empty() && scan.initial_logs().iter().any(|log| log.start < log.end) {
@@ -460,7 +462,7 @@ impl NativeStream {
         let inner = self.inner.get()?;
         inner.left.store(true, Ordering::Release);
         let callback = inner.clone().begin_close(py, CloseCause::Call)?;
-        Call::raw(inner.clone().close(CLOSE), nothing).after(callback).wait(py).map(drop)
+        Call::raw(inner.clone().close(CLOSE_TIMEOUT), nothing).after(callback).wait(py).map(drop)
     }
 
     /// Whether the reader closed it, and whether it is closed at all.
@@ -476,7 +478,7 @@ impl Drop for NativeStream {
         if let Ok(inner) = self.inner.get()
             && !inner.closed.load(Ordering::Acquire)
         {
-            runtime::close_behind(inner.clone(), CLOSE);
+            runtime::close_behind(inner.clone(), CLOSE_TIMEOUT);
         }
     }
 }

@@ -36,24 +36,24 @@ impl TableSpec {
         keep_key: bool,
         format: &str,
     ) -> PyResult<TableSpec> {
-        let refused = |message: String| Err(PyValueError::new_err(message));
+        let reject = |message: String| Err(PyValueError::new_err(message));
         let key_format = if key_format == "utf8" { "text" } else { key_format };
         if !matches!(key_format, "binary" | "text") {
-            return refused(format!(
+            return reject(format!(
                 "key_format is {key_format:?}: it must be 'binary' or 'text', or 'json', 'json-schema', 'avro' or 'protobuf' with a schema"
             ));
         }
         if options.key == KeyOrValueColumnMapping::Null && (keep_key || key_format == "text") {
-            return refused("key_format and keep_key need a key: name its column with key=".to_owned());
+            return reject("key_format and keep_key need a key: name its column with key=".to_owned());
         }
         if options.keeps_timestamp && options.value != KeyOrValueColumnMapping::Rest {
-            return refused("keep works only without value: name the columns in value instead".to_owned());
+            return reject("keep works only without value: name the columns in value instead".to_owned());
         }
         if keep_key && options.value != KeyOrValueColumnMapping::Rest {
-            return refused("keep_key works only without value: name the key's column in value instead".to_owned());
+            return reject("keep_key works only without value: name the key's column in value instead".to_owned());
         }
         if options.allow_nan && format != "json" {
-            return refused(format!("allow_nan works only with value_format='json': value_format is {format:?}"));
+            return reject(format!("allow_nan works only with value_format='json': value_format is {format:?}"));
         }
         if keep_key || (options.keeps_timestamp && options.key != KeyOrValueColumnMapping::Null) {
             options.value = KeyOrValueColumnMapping::RestAndKey;
@@ -67,10 +67,10 @@ impl TableSpec {
         if self.options.timestamp.is_none() {
             return Err(PyValueError::new_err("pace needs the times of the rows: name their column with timestamp="));
         }
-        let wrong = || {
+        let invalid_pace = || {
             PyValueError::new_err(format!("pace is {speed}: it must be above 0, such as 3600 for one hour per second"))
         };
-        Ok(TableSpec { pace: Some(ReplayRate::new(speed).ok_or_else(wrong)?), ..self })
+        Ok(TableSpec { pace: Some(ReplayRate::new(speed).ok_or_else(invalid_pace)?), ..self })
     }
 
     /// Returns the batches to send and the use of their columns: a key as text is a column of its own.
@@ -90,7 +90,7 @@ impl TableSpec {
             return Err(PyValueError::new_err(message));
         }
         // The original column stays if it has another use.
-        let stays = options.value != KeyOrValueColumnMapping::Rest
+        let keeps_original = options.value != KeyOrValueColumnMapping::Rest
             || options.timestamp.as_ref() == Some(name)
             || options.partition == PartitioningStrategy::Column(name.clone());
         if options.value == KeyOrValueColumnMapping::RestAndKey {
@@ -98,7 +98,7 @@ impl TableSpec {
         }
         options.key = KeyOrValueColumnMapping::Column(TEXT_KEY.to_owned());
         let key = Field::new(TEXT_KEY, DataType::LargeUtf8, true);
-        Ok((Box::new(with_key(batches, (index, stays), key)), options))
+        Ok((Box::new(with_key(batches, (index, keeps_original), key)), options))
     }
 }
 

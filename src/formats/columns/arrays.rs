@@ -16,7 +16,7 @@ use arrow_select::filter::filter;
 use crate::types::{children, flat};
 
 /// The number of entries from which the keys of a map are looked up in a hash table.
-const MANY: usize = 16;
+const HASH_LOOKUP_THRESHOLD: usize = 16;
 
 type Nulls = Option<NullBuffer>;
 type Assembled = Result<ArrayRef, ArrowError>;
@@ -55,20 +55,20 @@ pub fn map_array(entry: FieldRef, sorted: bool, ends: Vec<i32>, pair: [ArrayRef;
     }
     let keys = cast(maps.keys(), &DataType::Utf8)?;
     let keys = keys.as_string::<i32>();
-    let mut later = HashSet::new();
+    let mut seen_keys = HashSet::new();
     let mut is_kept = vec![true; keys.len()];
     let mut lengths = Vec::with_capacity(maps.len());
     for (start, length) in maps.offsets().iter().zip(maps.offsets().lengths()) {
         let (start, end) = (*start as usize, *start as usize + length);
         for at in (start..end).rev().filter(|at| keys.is_valid(*at)) {
-            is_kept[at] = match length < MANY {
+            is_kept[at] = match length < HASH_LOOKUP_THRESHOLD {
                 true => (at + 1..end).all(|other| keys.value(other) != keys.value(at)),
-                false => later.insert(keys.value(at)),
+                false => seen_keys.insert(keys.value(at)),
             };
         }
-        if length >= MANY {
-            later.clear();
-            later.shrink_to(length);
+        if length >= HASH_LOOKUP_THRESHOLD {
+            seen_keys.clear();
+            seen_keys.shrink_to(length);
         }
         lengths.push(is_kept[start..end].iter().filter(|is_kept| **is_kept).count());
     }

@@ -19,7 +19,7 @@ use crate::types::{flat, item_of, mistaken_unit};
 use crate::values::{column_name, shown};
 
 /// The number of fields from which their names are looked up in a hash table.
-const MANY: usize = 16;
+const HASH_LOOKUP_THRESHOLD: usize = 16;
 /// The largest number of fields whose order is remembered.
 const MAX_EXPECTED: usize = 4096;
 
@@ -245,7 +245,8 @@ impl Column {
             return self.misfit(value, json, notes);
         }
         if self.checks_unit
-            && let Some(warning) = number::integer(value).and_then(|it| mistaken_unit(it, &self.kind, &self.path))
+            && let Some(warning) =
+                number::integer(value).and_then(|epoch_value| mistaken_unit(epoch_value, &self.kind, &self.path))
         {
             notes.warnings.insert(warning);
             self.checks_unit = false;
@@ -297,7 +298,7 @@ impl Column {
 
     /// Drops the rows after these, and what was read of an incomplete one.
     fn truncate(&mut self, rows: usize) {
-        let last_of = |ends: &mut Vec<i32>| {
+        let truncate_offsets = |ends: &mut Vec<i32>| {
             ends.truncate(rows + 1);
             ends.last().map_or(0, |end| *end as usize)
         };
@@ -307,9 +308,9 @@ impl Column {
             Cells::Integers(cells, _) => cells.truncate(rows),
             Cells::Doubles(cells, ..) => cells.truncate(rows),
             Cells::Numbers(cells, width, _) => cells.truncate(rows * *width),
-            Cells::Texts(bytes, ends) | Cells::Bytes(bytes, ends) => bytes.truncate(last_of(ends)),
-            Cells::Lists(items, ends) => items.truncate(last_of(ends)),
-            Cells::Maps(pair, ends) => pair.iter_mut().for_each(|part| part.truncate(last_of(ends))),
+            Cells::Texts(bytes, ends) | Cells::Bytes(bytes, ends) => bytes.truncate(truncate_offsets(ends)),
+            Cells::Lists(items, ends) => items.truncate(truncate_offsets(ends)),
+            Cells::Maps(pair, ends) => pair.iter_mut().for_each(|part| part.truncate(truncate_offsets(ends))),
             Cells::Objects(object) => object.truncate(rows),
         }
         self.nulls.truncate(rows.min(self.nulls.len()));
@@ -364,7 +365,11 @@ impl Object {
         let default = |(index, field): (usize, &FieldRef)| Some((index, model::default_json(field)?.to_owned()));
         Object {
             columns: columns.collect(),
-            by_name: if has_aliases || fields.len() >= MANY { targets(fields) } else { HashMap::new() },
+            by_name: if has_aliases || fields.len() >= HASH_LOOKUP_THRESHOLD {
+                targets(fields)
+            } else {
+                HashMap::new()
+            },
             has_aliases,
             defaults: fields.iter().enumerate().filter_map(default).collect(),
             expected: Vec::new(),
@@ -399,7 +404,7 @@ impl Object {
                     json.skip()?;
                     continue;
                 }
-                forget(column, row, start, notes);
+                discard_duplicate(column, row, start, notes);
                 filled -= 1;
             }
             column.rank = rank;
@@ -503,7 +508,7 @@ fn targets(fields: &Fields) -> HashMap<Vec<u8>, Target> {
 /// Drops the cell and the misfits of a field in the object that begins at `start`: of two fields with one name, the last
 /// one counts.
 #[cold]
-fn forget(column: &mut Column, row: usize, start: usize, notes: &mut Notes) {
+fn discard_duplicate(column: &mut Column, row: usize, start: usize, notes: &mut Notes) {
     column.truncate(row);
     let is_own =
         |field: &str| field.strip_prefix(&column.path).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'));
@@ -535,7 +540,7 @@ fn is_ascii(text: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_byte_beyond_ascii_is_found_at_each_position() {
+    fn is_ascii_detects_non_ascii_byte_at_any_position() {
         for length in 0..40 {
             let mut text = vec![0x7F; length];
             assert!(super::is_ascii(&text));

@@ -82,9 +82,9 @@ impl Dates {
 /// Returns the rest of a text that begins with this pattern. A digit of the pattern is the greatest one for its place.
 fn after<'a>(text: &'a [u8], pattern: &[u8]) -> Option<&'a [u8]> {
     let (start, rest) = text.split_at_checked(pattern.len())?;
-    let is_match = |(own, wanted): (&u8, &u8)| match wanted {
-        b'0'..=b'9' => (b'0'..=*wanted).contains(own),
-        _ => own == wanted,
+    let is_match = |(actual, wanted): (&u8, &u8)| match wanted {
+        b'0'..=b'9' => (b'0'..=*wanted).contains(actual),
+        _ => actual == wanted,
     };
     start.iter().zip(pattern).all(is_match).then_some(rest)
 }
@@ -103,7 +103,9 @@ fn is_zone(text: &[u8]) -> bool {
     let patterns: [&[u8]; 3] = [b"29:59", b"2959", b"29"];
     match text {
         [] | [b'Z'] => true,
-        [b'+' | b'-', offset @ ..] => patterns.iter().any(|it| after(offset, it).is_some_and(<[u8]>::is_empty)),
+        [b'+' | b'-', offset @ ..] => {
+            patterns.iter().any(|pattern| after(offset, pattern).is_some_and(<[u8]>::is_empty))
+        }
         _ => false,
     }
 }

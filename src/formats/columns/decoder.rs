@@ -190,13 +190,13 @@ pub fn count(left_out: &mut BTreeMap<String, u64>, field: String, count: u64) {
 }
 
 /// The columns of values, and the rows that are invalid or do not fit, each with the reason.
-type Exactly = (Vec<ArrayRef>, Vec<(usize, String)>);
+type ColumnsAndErrors = (Vec<ArrayRef>, Vec<(usize, String)>);
 
 /// Decodes objects to these columns; other fields are only checked.
 ///
 /// # Errors
 /// A type has no decoder.
-pub fn decode<'a>(schema: SchemaRef, values: impl Iterator<Item = &'a [u8]>) -> Result<Exactly, ArrowError> {
+pub fn decode<'a>(schema: SchemaRef, values: impl Iterator<Item = &'a [u8]>) -> Result<ColumnsAndErrors, ArrowError> {
     let mut builder = JsonBuilder::new(&schema, SchemaOrigin::Types);
     values.for_each(|value| builder.push(Some(value)));
     let decoded = builder.finish()?;

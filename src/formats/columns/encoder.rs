@@ -61,13 +61,13 @@ enum Cells {
     Others(Box<Cell>),
 }
 
-fn each(write: impl Fn(usize, &mut Vec<u8>) -> EncodeResult + 'static) -> Cells {
+fn fallible(write: impl Fn(usize, &mut Vec<u8>) -> EncodeResult + 'static) -> Cells {
     Cells::Others(Box::new(write))
 }
 
 /// Returns the cells of a column that can all be written.
-fn always(write: impl Fn(usize, &mut Vec<u8>) + 'static) -> Cells {
-    each(move |row, out| {
+fn infallible(write: impl Fn(usize, &mut Vec<u8>) + 'static) -> Cells {
+    fallible(move |row, out| {
         write(row, out);
         Ok(())
     })
@@ -82,19 +82,19 @@ impl Encoder {
                 // If the dictionary has no values, each row is null.
                 let keys = if dictionary.values().is_empty() { Vec::new() } else { dictionary.normalized_keys() };
                 let values = Encoder::new(field, dictionary.values(), format)?;
-                each(move |row, out| values.write(keys[row], out))
+                fallible(move |row, out| values.write(keys[row], out))
             }
             DataType::RunEndEncoded(..) => downcast_run_array! {
                 column => {
                     let runs = column.clone();
                     let values = Encoder::new(field, column.values(), format)?;
-                    each(move |row, out| values.write(runs.get_physical_index(row), out))
+                    fallible(move |row, out| values.write(runs.get_physical_index(row), out))
                 },
                 _ => return None,
             },
-            kind if kind.is_nested() => nested(column, format)?,
-            kind if kind.is_temporal() => times(column, format.options.style)?,
-            _ => single(field.extension_type_name(), column, format)?,
+            kind if kind.is_nested() => nested_cells(column, format)?,
+            kind if kind.is_temporal() => temporal_cells(column, format.options.style)?,
+            _ => scalar_cells(field.extension_type_name(), column, format)?,
         };
         Some(Encoder { nulls: column.nulls().filter(|nulls| nulls.null_count() > 0).cloned(), cells })
     }
@@ -103,7 +103,7 @@ impl Encoder {
     ///
     /// # Errors
     /// Why JSON cannot have it.
-    #[inline(always)]
+    #[inline(infallible)]
     pub fn write(&self, row: usize, out: &mut Vec<u8>) -> EncodeResult {
         match &self.cells {
             _ if self.nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) => out.extend_from_slice(b"null"),
@@ -159,7 +159,7 @@ macro_rules! with {
     }};
 }
 
-fn single(extension: Option<&str>, column: &ArrayRef, format: Format) -> Option<Cells> {
+fn scalar_cells(extension: Option<&str>, column: &ArrayRef, format: Format) -> Option<Cells> {
     use DataType::*;
     let options = format.options;
     let finite = move |is_infinite: bool| match is_infinite && format.refuses_infinity {
@@ -179,24 +179,30 @@ fn single(extension: Option<&str>, column: &ArrayRef, format: Format) -> Option<
     macro_rules! texts {
         ($typed:expr) => {
             match extension {
-                Some(JSON) => with!(it = $typed, each(move |row, out| json(it.value(row), out))),
-                _ => with!(it = $typed, always(move |row, out| write::text(it.value(row), out))),
+                Some(JSON) => with!(typed_array = $typed, fallible(move |row, out| json(typed_array.value(row), out))),
+                _ => with!(typed_array = $typed, infallible(move |row, out| write::text(typed_array.value(row), out))),
             }
         };
     }
     macro_rules! values {
         ($typed:expr, $write:expr) => {
-            with!(it = $typed, always(move |row, out| $write(it.value(row), out)))
+            with!(typed_array = $typed, infallible(move |row, out| $write(typed_array.value(row), out)))
         };
     }
     fn integers<T: ArrowPrimitiveType<Native: Into<i64>>>(column: &ArrayRef) -> Cells {
-        with!(it = column.as_primitive::<T>(), always(move |row, out| write::long(it.value(row).into(), out)))
+        with!(
+            typed_array = column.as_primitive::<T>(),
+            infallible(move |row, out| write::long(typed_array.value(row).into(), out))
+        )
     }
     fn decimals<T: DecimalType>(column: &ArrayRef) -> Cells {
-        with!(it = column.as_primitive::<T>(), always(move |row, out| out.extend(it.value_as_string(row).bytes())))
+        with!(
+            typed_array = column.as_primitive::<T>(),
+            infallible(move |row, out| out.extend(typed_array.value_as_string(row).bytes()))
+        )
     }
     Some(match column.data_type() {
-        Null => always(|_, out| out.extend_from_slice(b"null")),
+        Null => infallible(|_, out| out.extend_from_slice(b"null")),
         Boolean => values!(column.as_boolean(), boolean),
         Int8 if extension == Some("arrow.bool8") => {
             values!(column.as_primitive::<Int8Type>(), |number: i8, out| boolean(number != 0, out))
@@ -210,12 +216,20 @@ fn single(extension: Option<&str>, column: &ArrayRef, format: Format) -> Option<
         UInt32 => integers::<UInt32Type>(column),
         UInt64 => values!(column.as_primitive::<UInt64Type>(), |number: u64, out| write::integer(number.into(), out)),
         Float16 => {
-            with!(it = column.as_primitive::<Float16Type>(), each(move |row, out| float(it.value(row).into(), out)))
+            with!(
+                typed_array = column.as_primitive::<Float16Type>(),
+                fallible(move |row, out| float(typed_array.value(row).into(), out))
+            )
         }
-        Float32 => with!(it = column.as_primitive::<Float32Type>(), each(move |row, out| float(it.value(row), out))),
+        Float32 => with!(
+            typed_array = column.as_primitive::<Float32Type>(),
+            fallible(move |row, out| float(typed_array.value(row), out))
+        ),
         Float64 => {
             let numbers = column.as_primitive::<Float64Type>().values().clone();
-            each(move |row, out| finite(numbers[row].is_infinite()).map(|()| write::double(numbers[row], options, out)))
+            fallible(move |row, out| {
+                finite(numbers[row].is_infinite()).map(|()| write::double(numbers[row], options, out))
+            })
         }
         Decimal32(..) => decimals::<Decimal32Type>(column),
         Decimal64(..) => decimals::<Decimal64Type>(column),
@@ -233,7 +247,7 @@ fn single(extension: Option<&str>, column: &ArrayRef, format: Format) -> Option<
     })
 }
 
-fn times(column: &ArrayRef, style: write::Style) -> Option<Cells> {
+fn temporal_cells(column: &ArrayRef, style: write::Style) -> Option<Cells> {
     let kind = column.data_type().clone();
     let data = column.to_data();
     let unit = match kind {
@@ -243,13 +257,13 @@ fn times(column: &ArrayRef, style: write::Style) -> Option<Cells> {
         DataType::Interval(_) => {
             let shown =
                 with!(it = column, move |row| array_value_to_string(&it, row).map_err(|error| error.to_string()));
-            return Some(each(move |row, out| shown(row).map(|text| write::text(&text, out))));
+            return Some(fallible(move |row, out| shown(row).map(|text| write::text(&text, out))));
         }
         _ => TimeUnit::Millisecond,
     };
     let is_short = kind.primitive_width()? == 4;
     let per_second = per_second(unit);
-    Some(each(move |row, out| {
+    Some(fallible(move |row, out| {
         let number = if is_short { data.buffer::<i32>(0)[row].into() } else { data.buffer::<i64>(0)[row] };
         let nanos = 1_000_000_000 / per_second;
         let parts = (number.div_euclid(per_second), (number.rem_euclid(per_second) * nanos) as u32);
@@ -266,13 +280,13 @@ fn times(column: &ArrayRef, style: write::Style) -> Option<Cells> {
     }))
 }
 
-fn nested(column: &ArrayRef, format: Format) -> Option<Cells> {
+fn nested_cells(column: &ArrayRef, format: Format) -> Option<Cells> {
     let inner = |field: &FieldRef, column: &ArrayRef| Encoder::new(field, column, format);
     macro_rules! lists {
         ($item:expr, $typed:expr, $length:ident) => {{
             let lists = $typed.clone();
             let items = inner($item, $typed.values())?;
-            each(move |row, out| {
+            fallible(move |row, out| {
                 let start = lists.value_offsets()[row].as_usize();
                 separated(*b"[]", start..start + lists.$length(row).as_usize(), out, |at, out| items.write(at, out))
             })
@@ -286,14 +300,16 @@ fn nested(column: &ArrayRef, format: Format) -> Option<Cells> {
         DataType::FixedSizeList(item, size) => {
             let items = inner(item, column.as_fixed_size_list().values())?;
             let size = size.as_usize();
-            each(move |row, out| separated(*b"[]", row * size..(row + 1) * size, out, |at, out| items.write(at, out)))
+            fallible(move |row, out| {
+                separated(*b"[]", row * size..(row + 1) * size, out, |at, out| items.write(at, out))
+            })
         }
         DataType::Struct(fields) if fields.iter().any(|field| absent_id(field.data_type()).is_some()) => {
             let columns = column.as_struct().columns().to_vec();
             let ObjectEncoder(members) = ObjectEncoder::new(fields, &columns, format)?;
-            each(move |row, out| {
+            fallible(move |row, out| {
                 let start = out.len();
-                for ((lead, encoder), _) in members.iter().zip(&columns).filter(|(_, it)| !is_absent(it, row)) {
+                for ((lead, encoder), _) in members.iter().zip(&columns).filter(|(_, values)| !is_absent(values, row)) {
                     lead.write(out);
                     encoder.write(row, out)?;
                 }
@@ -308,7 +324,7 @@ fn nested(column: &ArrayRef, format: Format) -> Option<Cells> {
         }
         DataType::Struct(fields) => {
             let objects = ObjectEncoder::new(fields, column.as_struct().columns(), format)?;
-            each(move |row, out| objects.write(row, out))
+            fallible(move |row, out| objects.write(row, out))
         }
         DataType::Map(..) => {
             let map = column.as_map();
@@ -316,7 +332,7 @@ fn nested(column: &ArrayRef, format: Format) -> Option<Cells> {
             let pair = map.entries().fields();
             let keys = inner(pair.first()?, map.keys())?;
             let values = inner(pair.get(1)?, map.values())?;
-            each(move |row, out| {
+            fallible(move |row, out| {
                 separated(*b"{}", ends[row].as_usize()..ends[row + 1].as_usize(), out, |at, out| {
                     let start = out.len();
                     keys.write(at, out)?;
@@ -332,7 +348,7 @@ fn nested(column: &ArrayRef, format: Format) -> Option<Cells> {
                 children.resize_with(children.len().max(id.as_usize() + 1), || None);
                 children[id.as_usize()] = Some(inner(field, union.child(id))?);
             }
-            each(move |row, out| match children.get(union.type_id(row).as_usize()) {
+            fallible(move |row, out| match children.get(union.type_id(row).as_usize()) {
                 Some(Some(child)) => child.write(union.value_offset(row), out),
                 _ => Err("a union value matches none of the union's types".to_owned()),
             })

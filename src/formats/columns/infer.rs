@@ -131,9 +131,9 @@ impl Inference {
             let paths: Vec<&str> = paths.iter().map(String::as_str).chain(unprefixed).collect();
             self.root.keep_dates_at(&paths);
         }
-        let most = (CELLS_PER_BYTE * self.bytes).max(FREE_CELLS * self.rows / rows.max(self.rows).max(1));
+        let max_cells = (CELLS_PER_BYTE * self.bytes).max(FREE_CELLS * self.rows / rows.max(self.rows).max(1));
         for field in &mut self.root.fields {
-            field.kind.find_maps(self.rows, most);
+            field.kind.find_maps(self.rows, max_cells);
         }
         let untyped = self.root.with_others_as_text(declared).map(|field| field.name.clone()).collect();
         let fields = self.root.fields.iter().map(|FieldKind { name, kind, .. }| {
@@ -177,14 +177,14 @@ impl Kind {
 
     /// Adds a value that is within `level` lists and objects.
     fn see(&mut self, value: &[u8], level: usize, parses_dates: bool) {
-        let mut own = Type::of_value(value).unwrap_or(Type::Json);
-        match own {
-            _ if self.is_kept && own != self.own => return,
+        let mut value_type = Type::of_value(value).unwrap_or(Type::Json);
+        match value_type {
+            _ if self.is_kept && value_type != self.own => return,
             // A text that is not UTF-8 says nothing about the other values.
             Type::Text if self.own != Type::Text && is_unreadable(value) => return,
             Type::Text if parses_dates => self.dates.see(value),
             Type::List | Type::Object if level >= MAX_LEVELS => {
-                own = Type::Text;
+                value_type = Type::Text;
                 self.dates.see(value);
             }
             Type::List => {
@@ -195,16 +195,16 @@ impl Kind {
             }
             Type::Object => self.see_object(&raw::members(value).unwrap_or_default(), level, parses_dates),
             Type::Double | Type::Json => match number::integer(value).map(Type::of_integer) {
-                Some(Type::Small) => (own, self.has_point) = (Type::Small, true),
-                Some(Type::Long) if !number::is_printed_double(value) => own = Type::Long,
-                Some(Type::Unsigned) if own == Type::Json => own = Type::Unsigned,
+                Some(Type::Small) => (value_type, self.has_point) = (Type::Small, true),
+                Some(Type::Long) if !number::is_printed_double(value) => value_type = Type::Long,
+                Some(Type::Unsigned) if value_type == Type::Json => value_type = Type::Unsigned,
                 _ => {}
             },
             _ => {}
         }
-        self.has_string |= own == Type::Text;
+        self.has_string |= value_type == Type::Text;
         self.has_negative |= value.starts_with(b"-");
-        self.own = join_json(self.own, own).unwrap_or(Type::Json);
+        self.own = join_json(self.own, value_type).unwrap_or(Type::Json);
     }
 
     fn see_object(&mut self, members: &[Member<'_>], level: usize, parses_dates: bool) {
@@ -241,14 +241,14 @@ impl Kind {
         self.fields.len() > MANY_FIELDS.max(4 * self.widest).min(MAX_FIELDS)
     }
 
-    /// Makes text of the objects whose struct would have more than `most` cells, if this column has `rows`. Returns the
+    /// Makes text of the objects whose struct would have more than `max_cells` cells, if this column has `rows`. Returns the
     /// number of cells in one row.
-    fn find_maps(&mut self, rows: u64, most: u64) -> u64 {
+    fn find_maps(&mut self, rows: u64, max_cells: u64) -> u64 {
         if let Some(item) = &mut self.item {
-            item.find_maps(self.items, most);
+            item.find_maps(self.items, max_cells);
         }
-        let width: u64 = self.fields.iter_mut().map(|field| field.kind.find_maps(rows, most)).sum();
-        if !self.is_kept && (self.has_too_many_names() || width.saturating_mul(rows) > most) {
+        let width: u64 = self.fields.iter_mut().map(|field| field.kind.find_maps(rows, max_cells)).sum();
+        if !self.is_kept && (self.has_too_many_names() || width.saturating_mul(rows) > max_cells) {
             (self.own, self.fields) = (Type::Json, Vec::new());
         }
         if self.own == Type::Object { width.max(1) } else { 1 }
@@ -276,7 +276,7 @@ impl Kind {
 
     /// Returns the fields in which values other than strings become text, at any depth where `declared` has no type.
     fn with_others_as_text<'a>(&'a self, declared: &'a Fields) -> impl Iterator<Item = &'a FieldKind> {
-        let known: HashMap<&str, _> = declared.iter().map(|it| (it.name().as_str(), it.data_type())).collect();
+        let known: HashMap<&str, _> = declared.iter().map(|entry| (entry.name().as_str(), entry.data_type())).collect();
         let declared = move |field: &FieldKind| known.get(field.name.as_str()).copied().unwrap_or(&DataType::Null);
         self.fields.iter().filter(move |field| field.kind.has_others_as_text(declared(field)))
     }

@@ -36,7 +36,7 @@ pub fn join(one: &DataType, other: &DataType) -> Option<DataType> {
             (UInt32, UInt64) => UInt64,
             (Int32 | Int64, UInt64) => Decimal128(20, 0),
             (Int32 | UInt32 | Float16 | Float32, Float16 | Float32 | Float64) => Float64,
-            (Timestamp(one, zone), Timestamp(other, of_other)) if zone == of_other => {
+            (Timestamp(one, zone), Timestamp(other, other_zone)) if zone == other_zone => {
                 Timestamp(*one.max(other), zone.clone())
             }
             (Time32(_), kind @ Time64(_)) => kind.clone(),
@@ -64,11 +64,11 @@ const JSON_TYPES: [Type; 11] = {
 #[inline]
 pub fn join_json(one: Type, other: Type) -> Option<Type> {
     static JOINS: LazyLock<[[Option<Type>; 11]; 11]> =
-        LazyLock::new(|| JSON_TYPES.map(|one| JSON_TYPES.map(|other| by_columns(one, other))));
+        LazyLock::new(|| JSON_TYPES.map(|one| JSON_TYPES.map(|other| join_as_arrow_types(one, other))));
     JOINS[one as usize][other as usize]
 }
 
-fn by_columns(one: Type, other: Type) -> Option<Type> {
+fn join_as_arrow_types(one: Type, other: Type) -> Option<Type> {
     let column = |kind: Type| match kind {
         Type::Unknown => DataType::Null,
         Type::Boolean => DataType::Boolean,
@@ -91,15 +91,15 @@ fn by_columns(one: Type, other: Type) -> Option<Type> {
 
 /// Returns the column for the values of two schemas.
 pub fn joined(one: &DataType, other: &DataType) -> DataType {
-    of_schemas(one, other, false)
+    join_schema_types(one, other, false)
 }
 
-fn of_schemas(one: &DataType, other: &DataType, is_protobuf: bool) -> DataType {
+fn join_schema_types(one: &DataType, other: &DataType, is_protobuf: bool) -> DataType {
     use DataType::*;
-    let inner = |one: &DataType, other: &DataType| of_schemas(one, other, is_protobuf);
+    let inner = |one: &DataType, other: &DataType| join_schema_types(one, other, is_protobuf);
     let is_integer = |kind: &DataType| matches!(kind, Int32 | Int64 | UInt32 | UInt64);
     // A value that the answer cannot hold makes its column `wider`.
-    let answer = |one: &DataType, other: &DataType| match (one, other) {
+    let resolve_conflict = |one: &DataType, other: &DataType| match (one, other) {
         (Int64 | UInt64, Float16 | Float32 | Float64) => Some(Float64),
         (Int32, Date32 | Time32(_)) | (Int32 | Int64, Timestamp(..) | Time64(_)) => Some(other.clone()),
         (Boolean, _) if is_protobuf && is_integer(other) => Some(other.clone()),
@@ -111,7 +111,7 @@ fn of_schemas(one: &DataType, other: &DataType, is_protobuf: bool) -> DataType {
         (List(one), List(other), _) => list(inner(one.data_type(), other.data_type())),
         (Struct(one), Struct(other), _) => Struct(merge_fields(one, other, inner)),
         (.., Some((one, other))) => map(inner(one.0, other.0), inner(one.1, other.1)),
-        _ => answer(one, other).or_else(|| answer(other, one)).unwrap_or(Utf8),
+        _ => resolve_conflict(one, other).or_else(|| resolve_conflict(other, one)).unwrap_or(Utf8),
     })
 }
 
@@ -122,7 +122,7 @@ pub fn joined_fields(one: &Fields, other: &Fields) -> Fields {
 
 /// Returns the fields of two Protobuf messages, those of `one` first.
 pub fn joined_messages(one: &Fields, other: &Fields) -> Fields {
-    merge_fields(one, other, |one, other| of_schemas(one, other, true))
+    merge_fields(one, other, |one, other| join_schema_types(one, other, true))
 }
 
 /// Returns the fields of both, those of `one` first. `merge` returns the type of a field that both have.
@@ -146,7 +146,7 @@ mod tests {
     use crate::types::{field, names};
 
     #[test]
-    fn a_column_takes_the_values_of_all_schemas() {
+    fn joined_returns_common_type_of_two_schemas() {
         let time = |unit| DataType::Timestamp(unit, Some("UTC".into()));
         for (one, other, expected) in [
             (DataType::Int32, DataType::Int64, DataType::Int64),
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_join_of_json_depends_neither_on_the_order_nor_on_repetitions() {
+    fn join_json_is_idempotent_commutative_and_associative() {
         for a in JSON_TYPES {
             assert_eq!((join_json(a, a), join_json(a, Type::Unknown)), (Some(a), Some(a)));
             for (b, c) in JSON_TYPES.into_iter().flat_map(|b| JSON_TYPES.map(|c| (b, c))) {
@@ -182,7 +182,7 @@ mod tests {
 
     /// Stored tables depend on these: a value that they have in a second column must not move to the first one.
     #[test]
-    fn only_numbers_of_json_share_a_column() {
+    fn join_json_only_merges_numeric_types() {
         use Type::{Double, Long, Small, Unsigned};
         let pairs =
             JSON_TYPES[1..].iter().enumerate().flat_map(|(at, a)| JSON_TYPES[at + 2..].iter().map(|b| (*a, *b)));
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_join_is_symmetric_and_takes_both_types_again() {
+    fn joined_is_symmetric_and_absorbs_its_inputs() {
         use DataType::*;
         let time = |unit| Timestamp(unit, None);
         let single =
@@ -200,7 +200,7 @@ mod tests {
         let single = single.into_iter().chain([time(TimeUnit::Millisecond), time(TimeUnit::Nanosecond), names()]);
         let record = |kind| Struct(vec![field("a", kind)].into());
         let all: Vec<_> =
-            single.flat_map(|it| [list(it.clone()), map(Utf8, it.clone()), record(it.clone()), it]).collect();
+            single.flat_map(|item| [list(item.clone()), map(Utf8, item.clone()), record(item.clone()), item]).collect();
         for (one, other) in all.iter().flat_map(|one| all.iter().map(move |other| (one, other))) {
             let both = joined(one, other);
             assert_eq!([&joined(other, one), &joined(&both, one), &joined(&both, &Null)], [&both; 3], "{one} {other}");
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn records_have_the_fields_of_all_schemas() {
+    fn joined_fields_returns_union_of_fields() {
         let fields = |names: &[(&str, DataType)]| -> Fields {
             names.iter().map(|(name, kind)| field(name, kind.clone())).collect()
         };

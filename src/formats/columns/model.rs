@@ -23,14 +23,14 @@ const DEFAULT: &str = "strandline.default";
 const REQUIRED: &str = "strandline.required";
 const CHOICES: &str = "strandline.choices";
 
-fn texts(field: &Field, key: &str) -> Option<Vec<String>> {
+fn string_list(field: &Field, key: &str) -> Option<Vec<String>> {
     let items = raw::items(field.metadata().get(key)?.as_bytes())?;
     Some(items.into_iter().filter_map(raw::string).map(String::from).collect())
 }
 
 /// Returns the names that a field may have in a record, in the order in which they count; `None` if it has only its own.
 pub fn names(field: &Field) -> Option<Vec<String>> {
-    texts(field, NAMES)
+    string_list(field, NAMES)
 }
 
 /// Returns the JSON of a field's default.
@@ -41,8 +41,8 @@ pub(crate) fn default_json(field: &Field) -> Option<&str> {
 /// Returns a field's default as an array of one cell, in which texts and bytes have 32-bit offsets.
 pub fn default_cell(field: &Field) -> Option<ArrayRef> {
     default_json(field)?;
-    let own = field.clone().with_data_type(laid_out(field.data_type(), Binary::Small));
-    let mut builder = JsonBuilder::new(&Schema::new(vec![own]), SchemaOrigin::No);
+    let small_field = field.clone().with_data_type(laid_out(field.data_type(), Binary::Small));
+    let mut builder = JsonBuilder::new(&Schema::new(vec![small_field]), SchemaOrigin::No);
     builder.push(Some(b"{}"));
     builder.finish().ok()?.columns.pop()
 }
@@ -69,11 +69,11 @@ impl ModelFindings {
         if !has_value {
             return;
         }
-        if let Some(choices) = texts(field, CHOICES)
-            && let Ok(own) = arrow_cast::cast(cells, &DataType::LargeUtf8)
+        if let Some(choices) = string_list(field, CHOICES)
+            && let Ok(strings) = arrow_cast::cast(cells, &DataType::LargeUtf8)
         {
             let choices: HashSet<&str> = choices.iter().map(String::as_str).collect();
-            if own.as_string::<i64>().iter().flatten().any(|text| !choices.contains(text)) {
+            if strings.as_string::<i64>().iter().flatten().any(|text| !choices.contains(text)) {
                 self.unlisted.insert(path.to_owned());
             }
         }

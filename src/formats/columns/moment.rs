@@ -18,14 +18,14 @@ fn nanos(unit: TimeUnit) -> i128 {
 }
 
 /// Converts nanoseconds to another unit.
-fn exactly(number: i128, unit: i128) -> Option<i64> {
+fn convert_exact(number: i128, unit: i128) -> Option<i64> {
     if number % unit == 0 { i64::try_from(number / unit).ok() } else { None }
 }
 
 /// Returns the nanoseconds since 1970.
 fn moment(text: &str, utc: &Tz) -> Option<i128> {
     match string_to_datetime(utc, text) {
-        Ok(moment) if nine_decimals(text) => {
+        Ok(moment) if has_at_most_nanosecond_precision(text) => {
             Some(i128::from(moment.timestamp()) * NANOS + i128::from(moment.timestamp_subsec_nanos()))
         }
         Ok(_) => None,
@@ -35,30 +35,30 @@ fn moment(text: &str, utc: &Tz) -> Option<i128> {
 }
 
 /// Returns whether a time has no digits below nanoseconds, which the parser would ignore.
-fn nine_decimals(text: &str) -> bool {
+fn has_at_most_nanosecond_precision(text: &str) -> bool {
     let Some((_, decimals)) = text.split_once('.') else { return true };
     decimals.bytes().take_while(u8::is_ascii_digit).skip(9).all(|digit| digit == b'0')
 }
 
 /// Parses a timestamp like `2013-01-01T05:00:00Z`.
 pub(crate) fn timestamp(text: &str, unit: TimeUnit, utc: &Tz) -> Option<i64> {
-    exactly(moment(text, utc)?, nanos(unit))
+    convert_exact(moment(text, utc)?, nanos(unit))
 }
 
 /// Parses a date as days since 1970; returns `None` if it has a time of day.
 pub(crate) fn days(text: &str, utc: &Tz) -> Option<i32> {
-    exactly(moment(text, utc)?, 86_400 * NANOS)?.try_into().ok()
+    convert_exact(moment(text, utc)?, 86_400 * NANOS)?.try_into().ok()
 }
 
 /// Parses a time of day like `05:15:00.5`.
 pub(crate) fn time_of_day(text: &str, unit: TimeUnit) -> Option<i64> {
-    let time = string_to_time_nanoseconds(text).ok().filter(|_| nine_decimals(text))?;
-    exactly(time.into(), nanos(unit))
+    let time = string_to_time_nanoseconds(text).ok().filter(|_| has_at_most_nanosecond_precision(text))?;
+    convert_exact(time.into(), nanos(unit))
 }
 
 /// Parses a duration in ISO 8601: `PT1.5S`, `-P1DT2H`. Years and months have no fixed length, so they are not accepted.
 pub(crate) fn duration(text: &str, unit: TimeUnit) -> Option<i64> {
-    exactly(datetime::parse_duration_nanos(text)?, nanos(unit))
+    convert_exact(datetime::parse_duration_nanos(text)?, nanos(unit))
 }
 
 #[cfg(test)]
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_that_its_unit_cannot_represent_is_rejected() {
+    fn parsers_reject_times_that_the_unit_cannot_represent() {
         let utc: Tz = "+00:00".parse().unwrap();
         for (text, unit, moment) in [
             ("2013-01-01T05:00:00Z", TimeUnit::Second, Some(1_357_016_400)),
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_read_as_arrow_writes_them() {
+    fn duration_parses_iso_8601_as_written_by_arrow() {
         for (text, millis) in [
             ("PT1.5S", Some(1500)),
             ("-PT1.5S", Some(-1500)),

@@ -69,7 +69,7 @@ pub(crate) fn parser(kind: &DataType, rules: Rules) -> Option<Parse> {
         (first, last) = (first.max((*range.start()).into()), last.min((*range.end()).into()));
     }
     let integer =
-        move |text: &[u8]| number::integer(text).filter(|it| (first..=last).contains(it)).map(i256::from_i128);
+        move |text: &[u8]| number::integer(text).filter(|value| (first..=last).contains(value)).map(i256::from_i128);
     // A time that was inferred from strings gives a number no unit.
     let since_1970 =
         move |text: &[u8]| integer(text).filter(|_| rules.inferred == SchemaOrigin::No || rules.has_schema);
@@ -80,7 +80,7 @@ pub(crate) fn parser(kind: &DataType, rules: Rules) -> Option<Parse> {
         }),
         Float64 => Parse::new(
             move |text| rules.double()(text).map(|value| value.to_bits() as i64),
-            move |text| float_of_text(text).filter(|_| rules.rounds()).map(|value| value.to_bits() as i64),
+            move |text| parse_float_string(text).filter(|_| rules.rounds()).map(|value| value.to_bits() as i64),
         ),
         Float32 => floats(|value| (f64::from(value as f32), (value as f32).to_bits().into())),
         Float16 => floats(|value| (Half::from_f64(value).to_f64(), Half::from_f64(value).to_bits().into())),
@@ -107,11 +107,11 @@ fn floats(narrow: fn(f64) -> (f64, i64)) -> Parse {
         let is_integer = !text.iter().any(|byte| b".eE".contains(byte));
         (!value.is_finite() || nearest.is_finite() && (!is_integer || nearest == value)).then_some(bits)
     };
-    Parse::new(number, move |text| Some(narrow(float_of_text(text)?).1))
+    Parse::new(number, move |text| Some(narrow(parse_float_string(text)?).1))
 }
 
 /// Parses a number in a string, as some programs write all their numbers.
-fn float_of_text(text: &str) -> Option<f64> {
+fn parse_float_string(text: &str) -> Option<f64> {
     if number::is_number(text.as_bytes()) {
         return number::nearest(text.as_bytes());
     }

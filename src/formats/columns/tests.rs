@@ -35,13 +35,14 @@ fn infer<'a>(values: impl IntoIterator<Item = &'a str>) -> Schema {
     inference.finish(0, &Fields::empty()).unwrap().0
 }
 
-fn one(data_type: DataType) -> Schema {
+fn single_column_schema(data_type: DataType) -> Schema {
     Schema::new(vec![Field::new("a", data_type, true)])
 }
 
 #[test]
-fn a_null_value_and_a_missing_field_are_null() {
-    let decoded = decode(one(DataType::Int64), &[Some("{\"a\": 1}"), None, Some(" {\"b\": 2} "), Some("{}")]);
+fn null_values_and_missing_fields_decode_to_null() {
+    let decoded =
+        decode(single_column_schema(DataType::Int64), &[Some("{\"a\": 1}"), None, Some(" {\"b\": 2} "), Some("{}")]);
     assert!(decoded.bad.is_empty());
     let column = decoded.columns[0].as_primitive::<Int64Type>();
     assert_eq!(column.iter().collect::<Vec<_>>(), [Some(1), None, None, None]);
@@ -94,7 +95,7 @@ fn results(schema: &Schema, inferred: SchemaOrigin, values: &[String]) -> Vec<St
 
 /// Structs of one to three fields, nested with lists.
 fn any_struct() -> impl Strategy<Value = DataType> {
-    let of = |types: Vec<DataType>| {
+    let make_struct = |types: Vec<DataType>| {
         DataType::Struct(
             types.into_iter().zip(["a", "b", "é"]).map(|(kind, name)| Field::new(name, kind, true)).collect(),
         )
@@ -102,9 +103,9 @@ fn any_struct() -> impl Strategy<Value = DataType> {
     let flat = [DataType::Int64, DataType::Float64, DataType::Utf8, DataType::Boolean, DataType::Null];
     let nested = prop::sample::select(flat.to_vec()).prop_recursive(3, 8, 3, move |inner| {
         let lists = inner.clone().prop_map(|item| DataType::new_list(item, true));
-        prop_oneof![lists, prop::collection::vec(inner, 1..4).prop_map(of)]
+        prop_oneof![lists, prop::collection::vec(inner, 1..4).prop_map(make_struct)]
     });
-    prop::collection::vec(nested, 1..4).prop_map(of)
+    prop::collection::vec(nested, 1..4).prop_map(make_struct)
 }
 
 /// Values of a type, of which a few are null, lack fields, have others, or do not fit.
@@ -113,7 +114,7 @@ fn value_of(kind: &DataType) -> BoxedStrategy<String> {
         DataType::Int64 => (any::<i64>(), 0..64u32).prop_map(|(number, by)| (number >> by).to_string()).boxed(),
         DataType::Float64 => (-1e4..1e4f64).prop_map(|number| format!("{number:.2}")).boxed(),
         DataType::Utf8 => "[a\"\né]{0,40}".prop_map(|text| serde_json::to_string(&text).unwrap()).boxed(),
-        DataType::Boolean => any::<bool>().prop_map(|it| it.to_string()).boxed(),
+        DataType::Boolean => any::<bool>().prop_map(|flag| flag.to_string()).boxed(),
         DataType::List(item) => (prop::collection::vec(value_of(item.data_type()), 0..3), ", ?")
             .prop_map(|(items, comma)| format!("[{}]", items.join(&comma)))
             .boxed(),
@@ -132,15 +133,15 @@ fn value_of(kind: &DataType) -> BoxedStrategy<String> {
 }
 
 #[test]
-fn a_malformed_number_is_called_so() {
+fn malformed_number_is_reported_as_invalid_json() {
     for kind in [DataType::Utf8, DataType::Int64, DataType::Float64] {
-        let bad = decode(one(kind), &[Some(r#"{"a": 01067}"#)]).bad;
+        let bad = decode(single_column_schema(kind), &[Some(r#"{"a": 01067}"#)]).bad;
         assert_eq!(described(&bad[0].reason), "a = 01067, which is not a valid JSON number");
     }
 }
 
 #[test]
-fn a_large_double_is_no_integer() {
+fn large_printed_double_is_not_inferred_as_integer() {
     for (values, kind) in [
         (["4.323009524508719e+16", "1.5"], DataType::Float64),
         (["1.7672256001234568E18", "-4.323009524508719e16"], DataType::Float64),
@@ -154,11 +155,11 @@ fn a_large_double_is_no_integer() {
 
 proptest! {
     #[test]
-    fn a_text_is_read_if_it_is_utf8_and_reported_otherwise(
+    fn strings_decode_if_valid_utf8_and_are_reported_otherwise(
         texts in prop::collection::vec(prop::collection::vec(prop::sample::select(&b"aaa\xc3\xa9\xff"[..]), 0..4), 0..8),
         kind in prop::sample::select(vec![DataType::Utf8, DataType::LargeUtf8, DataType::Utf8View]),
     ) {
-        let mut builder = JsonBuilder::new(&one(kind), SchemaOrigin::No);
+        let mut builder = JsonBuilder::new(&single_column_schema(kind), SchemaOrigin::No);
         texts.iter().for_each(|text| builder.push(Some(&[b"{\"a\":\"", &text[..], b"\"}"].concat())));
         let decoded = builder.finish().unwrap();
         let expected: Vec<_> = texts.iter().map(|text| str::from_utf8(text).ok()).collect();
@@ -176,14 +177,14 @@ proptest! {
         let value = format!("{{\"b\":[{items}0]{between}\"a\":1}}");
         let is_valid = serde_json::from_str::<serde_json::Value>(&value).is_ok();
         for kind in [DataType::Int64, DataType::Int32] {
-            prop_assert_eq!(decode(one(kind), &[Some(&value)]).bad.is_empty(), is_valid, "{}", value);
+            prop_assert_eq!(decode(single_column_schema(kind), &[Some(&value)]).bad.is_empty(), is_valid, "{}", value);
         }
     }
 }
 
 proptest! {
     #[test]
-    fn a_row_does_not_depend_on_the_rows_before_it(
+    fn row_decoding_is_independent_of_previous_rows(
         (kind, values) in any_struct().prop_flat_map(|kind| (Just(kind.clone()), prop::collection::vec(value_of(&kind), 0..10))),
         inferred in prop::sample::select(vec![SchemaOrigin::No, SchemaOrigin::Types, SchemaOrigin::Fields]),
     ) {
@@ -208,7 +209,7 @@ fn each_invalid_row_is_reported_without_affecting_others() {
         "{\"a\": 8}",
         "\u{0}",
     ];
-    let decoded = decode(one(DataType::Int64), &values.map(Some));
+    let decoded = decode(single_column_schema(DataType::Int64), &values.map(Some));
     let rows: Vec<usize> = decoded.bad.iter().map(|bad| bad.row).collect();
     assert_eq!(rows, [1, 2, 3, 4, 5, 6, 7, 9]);
     let described: Vec<String> = decoded.bad.iter().map(|bad| described(&bad.reason)).collect();
@@ -232,7 +233,7 @@ fn nested_utc_times_are_read_and_keep_their_time_zone_name() {
         (list.clone(), "[\"2013-01-01T05:00:00\"]"),
         (DataType::Struct(vec![Field::new("b", list, true)].into()), "{\"b\": [\"2013-01-01T05:00:00Z\"]}"),
     ] {
-        let decoded = decode(one(kind.clone()), &[Some(&format!("{{\"a\": {value}}}"))]);
+        let decoded = decode(single_column_schema(kind.clone()), &[Some(&format!("{{\"a\": {value}}}"))]);
         assert!(decoded.bad.is_empty(), "{}", described(&decoded.bad[0].reason));
         assert_eq!(decoded.columns[0].data_type(), &kind);
         let mut leaf = decoded.columns[0].to_data();
@@ -244,22 +245,22 @@ fn nested_utc_times_are_read_and_keep_their_time_zone_name() {
 }
 
 #[test]
-fn unsupported_column_types_are_refused_before_reading() {
-    let error = check(&one(DataType::Interval(arrow_schema::IntervalUnit::DayTime))).unwrap_err();
+fn check_rejects_unsupported_column_types() {
+    let error = check(&single_column_schema(DataType::Interval(arrow_schema::IntervalUnit::DayTime))).unwrap_err();
     assert!(error.contains("column \"a\"") && error.contains("Interval"), "{error}");
-    assert!(check(&one(DataType::Decimal128(10, 2))).is_ok());
+    assert!(check(&single_column_schema(DataType::Decimal128(10, 2))).is_ok());
 }
 
 #[test]
-fn a_value_without_a_cell_that_cannot_be_null_has_no_row() {
-    let schema = one(DataType::Struct(vec![Field::new("b", DataType::Int64, false)].into()));
+fn missing_non_nullable_field_rejects_whole_value() {
+    let schema = single_column_schema(DataType::Struct(vec![Field::new("b", DataType::Int64, false)].into()));
     let decoded = decode(schema, &[r#"{"a":{"b":1}}"#, r#"{"a":{}}"#, r#"{"a":{"b":"x"}}"#, "{}"].map(Some));
     assert_eq!(decoded.bad.iter().map(|bad| bad.row).collect::<Vec<_>>(), [1, 2]);
     assert_eq!(decoded.columns[0].null_count(), 3);
 }
 
 #[test]
-fn an_object_is_text_if_its_struct_would_be_large_and_nearly_empty() {
+fn large_sparse_object_is_inferred_as_string() {
     for (names, rows, is_text) in [(500, 1_000, false), (500, 1_000_000, true), (20, 1_000_000, false)] {
         let mut inference = Inference::default();
         (0..1_000).for_each(|row| inference.push(format!("{{\"a\":{{\"id{}\":1}}}}", row % names).as_bytes()));
@@ -269,7 +270,7 @@ fn an_object_is_text_if_its_struct_would_be_large_and_nearly_empty() {
 }
 
 #[test]
-fn a_schema_is_inferred_in_the_order_of_the_fields() {
+fn inferred_schema_preserves_field_order() {
     let values = ["{\"z\": 1, \"a\": {\"y\": \"text\", \"b\": [1.5]}}", "no json", "{\"z\": 2.5, \"c\": null}"];
     let schema = infer(values);
     let columns: Vec<String> = schema.fields().iter().map(|f| format!("{} {}", f.name(), f.data_type())).collect();
@@ -285,7 +286,7 @@ fn kind_of(values: &[&str]) -> String {
 }
 
 #[test]
-fn an_inferred_type_holds_every_value() {
+fn inferred_type_represents_every_value() {
     for (values, expected) in [
         (&["null"][..], "Null"),
         (&["null", "true"], "Boolean"),
@@ -321,7 +322,7 @@ fn an_inferred_type_holds_every_value() {
 }
 
 #[test]
-fn a_given_schema_gets_exact_values_or_errors() {
+fn declared_schema_decodes_exactly_or_reports_error() {
     let utc = |unit| DataType::Timestamp(unit, Some("Europe/Amsterdam".into()));
     let words = DataType::Dictionary(Box::new(DataType::UInt32), Box::new(DataType::Utf8));
     for (kind, value, exact) in [
@@ -373,7 +374,7 @@ fn a_given_schema_gets_exact_values_or_errors() {
         (DataType::FixedSizeList(Arc::new(Field::new("item", DataType::Int64, true)), 2), "[1,2]", true),
         (DataType::FixedSizeList(Arc::new(Field::new("item", DataType::Int64, true)), 2), "[1]", false),
     ] {
-        let decoded = decode(one(kind.clone()), &[Some(&format!("{{\"a\":{value}}}")), Some("{}")]);
+        let decoded = decode(single_column_schema(kind.clone()), &[Some(&format!("{{\"a\":{value}}}")), Some("{}")]);
         assert_eq!(decoded.columns[0].data_type(), &kind);
         assert_eq!((decoded.bad.len(), decoded.columns[0].is_valid(0)), (usize::from(!exact), exact), "{kind} {value}");
         assert!(decoded.columns[0].logical_nulls().unwrap().is_null(1));
@@ -382,7 +383,7 @@ fn a_given_schema_gets_exact_values_or_errors() {
 }
 
 #[test]
-fn an_invalid_field_is_reported_alone_and_new_fields_are_counted() {
+fn invalid_field_nulls_only_itself_and_new_fields_are_counted() {
     let schema = infer(["{\"id\":1,\"at\":{\"x\":1}}"]);
     let values = ["{\"id\":2,\"at\":{\"x\":\"seven\",\"y\":1}}", "{\"id\":3,\"new\":1}", "{\"id\":4,\"new\":[]}"];
     let decoded = decode_as(schema, SchemaOrigin::Fields, &values.map(Some));
@@ -393,14 +394,14 @@ fn an_invalid_field_is_reported_alone_and_new_fields_are_counted() {
 }
 
 #[test]
-fn the_last_of_several_fields_with_one_name_counts() {
+fn last_duplicate_field_wins() {
     let values = ["{\"a\":\"x\",\"b\":1,\"a\":1}", "{\"a\":2}"];
     let decoded = decode_as(infer(values), SchemaOrigin::Fields, &values.map(Some));
     assert_eq!(decoded.columns[0].as_primitive::<Int64Type>().values(), &[1, 2]);
 }
 
 #[test]
-fn a_value_that_is_null_is_a_row_of_nulls() {
+fn json_null_decodes_to_row_of_nulls() {
     let values = ["null", "{\"a\":1}", " null\n"];
     let decoded = decode_as(infer(values), SchemaOrigin::Fields, &values.map(Some));
     assert!(decoded.bad.is_empty());
@@ -408,7 +409,7 @@ fn a_value_that_is_null_is_a_row_of_nulls() {
 }
 
 #[test]
-fn a_text_in_another_encoding_is_null_alone() {
+fn non_utf8_string_nulls_only_its_own_field() {
     let values = [
         &b"{\"id\":1,\"city\":\"K\xf6ln\",\"n\":7}"[..],
         b"{\"id\":2,\"city\":\"Well done \\ud83d\",\"n\":\"x\xf6\"}",
@@ -433,13 +434,13 @@ fn a_text_in_another_encoding_is_null_alone() {
 }
 
 #[test]
-fn byte_order_marks_nan_and_infinity_are_read() {
+fn decoder_accepts_bom_nan_and_infinity() {
     let values = ["\u{feff}{\"a\":1}", "{\"a\":NaN}", "{\"a\":-Infinity}", "{\"a\":-+1}", "{\"a\":2}"];
-    let decoded = decode(one(DataType::Float64), &values.map(Some));
+    let decoded = decode(single_column_schema(DataType::Float64), &values.map(Some));
     let read: Vec<Option<f64>> = decoded.columns[0].as_primitive::<Float64Type>().iter().collect();
     assert_eq!(format!("{read:?}"), "[Some(1.0), Some(NaN), Some(-inf), None, Some(2.0)]");
     assert_eq!(decoded.bad.iter().map(|bad| bad.row).collect::<Vec<_>>(), [3]);
-    let text = decode(one(DataType::Utf8), &values.map(Some));
+    let text = decode(single_column_schema(DataType::Utf8), &values.map(Some));
     assert_eq!(text.columns[0].as_string::<i32>().value(1), "NaN");
 }
 
@@ -531,7 +532,7 @@ fn any_json() -> impl Strategy<Value = Json> {
 
 proptest! {
     #[test]
-    fn every_value_comes_back_as_it_was_sent(values in prop::collection::vec(any_json(), 1..6)) {
+    fn values_round_trip_through_inferred_schema(values in prop::collection::vec(any_json(), 1..6)) {
         let objects: Vec<String> = values.iter().map(|value| format!("{{\"a\":{}}}", value.written())).collect();
         let schema = infer(objects.iter().map(String::as_str));
         let back = infer(objects.iter().rev().chain(&objects).map(String::as_str));

@@ -81,7 +81,7 @@ pub fn retyped(field: &FieldRef, kind: DataType) -> FieldRef {
 /// Returns the type id of the cells whose dicts lack this field, if a column has any.
 pub fn absent_id(kind: &DataType) -> Option<i8> {
     let DataType::Union(kinds, _) = kind else { return None };
-    kinds.iter().find(|(_, it)| it.name() == "absent" && it.data_type().is_null()).map(|(id, _)| id)
+    kinds.iter().find(|(_, variant)| variant.name() == "absent" && variant.data_type().is_null()).map(|(id, _)| id)
 }
 
 /// Returns the fields directly within a type.
@@ -281,8 +281,10 @@ pub fn find(fields: &Fields, name: &str) -> Option<(Path, DataType)> {
             DataType::Map(..) => return Some((path, kind)),
             _ if rest.is_empty() => return Some((path, kind)),
             DataType::Struct(fields) => {
-                let after = |own: &str| rest.strip_prefix('.')?.strip_prefix(own);
-                let leads = |own: &str| after(own).is_some_and(|after| after.is_empty() || after.starts_with('.'));
+                let after = |field_name: &str| rest.strip_prefix('.')?.strip_prefix(field_name);
+                let leads = |field_name: &str| {
+                    after(field_name).is_some_and(|after| after.is_empty() || after.starts_with('.'))
+                };
                 let found = fields.iter().enumerate().filter(|(_, field)| leads(field.name()));
                 let (index, field) = found.max_by_key(|(_, field)| field.name().len())?;
                 rest.drain(..=field.name().len());

@@ -54,14 +54,14 @@ pub fn explained(value: &[u8], reason: String) -> String {
 }
 
 /// The number of characters of a value that an error shows.
-const SHOWN: usize = 100;
+const MAX_SHOWN_CHARS: usize = 100;
 
 /// Returns the beginning of a value that a reader has skipped, for an error.
 pub(crate) fn shown(value: &[u8]) -> String {
     let mut compact = Vec::new();
     raw::put_compact(value, &mut compact);
     let text = String::from_utf8_lossy(&compact);
-    text.char_indices().nth(SHOWN).map_or_else(|| text.to_string(), |(end, _)| format!("{}...", &text[..end]))
+    text.char_indices().nth(MAX_SHOWN_CHARS).map_or_else(|| text.to_string(), |(end, _)| format!("{}...", &text[..end]))
 }
 
 #[cfg(test)]
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_byte_order_mark_or_a_schema_id_is_skipped_once() {
+    fn data_strips_at_most_one_bom_or_schema_id() {
         assert_eq!(data(b"\xEF\xBB\xBF{}"), b"{}");
         assert_eq!(data(b"\xEF\xBB"), b"\xEF\xBB");
         assert_eq!(data(b"\xEF\xBB\xBF\xEF\xBB\xBF"), b"\xEF\xBB\xBF");
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn values_that_are_no_json_text_are_named() {
+    fn explained_identifies_common_non_object_formats() {
         for (value, expected) in [
             (&b"\0\0\0\0\x07\x06Ann\x54"[..], "it is Avro in schema registry format (schema id 7)"),
             (b" ", "it is empty"),

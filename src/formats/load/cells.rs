@@ -76,7 +76,7 @@ pub(crate) fn is_missing(cell: &str) -> bool {
 }
 
 /// Returns whether a cell begins with a digit, perhaps after a sign.
-fn has_digit(cell: &str) -> bool {
+fn starts_with_digit(cell: &str) -> bool {
     cell.trim_start_matches(['-', '+', '.', ',', '(']).starts_with(|letter: char| letter.is_ascii_digit())
 }
 
@@ -104,7 +104,7 @@ impl Seen {
         }
         self.cells += 1;
         self.not_booleans += u64::from(boolean(cell).is_none());
-        let is_word = !has_digit(cell);
+        let is_word = !starts_with_digit(cell);
         self.words += u64::from(is_word);
         // A column of texts stays one.
         if self.texts <= MAX_ODD {
@@ -127,7 +127,7 @@ impl Seen {
     /// Returns whether a cell is a word in a column where several cells begin with digits, and few do not.
     pub(crate) fn is_odd(&self, cell: &str) -> bool {
         let has_digits = self.words <= MAX_ODD && self.cells >= 2 + self.words;
-        has_digits && !cell.is_empty() && !has_digit(cell) && !is_missing(cell)
+        has_digits && !cell.is_empty() && !starts_with_digit(cell) && !is_missing(cell)
     }
 
     /// Returns the number of cells that do not begin with a digit.
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_keep_their_digits_with_either_decimal_sign() {
+    fn number_preserves_digits_with_either_decimal_separator() {
         for (cell, point, comma) in [
             ("7", Some("7"), Some("7")),
             ("-1.50", Some("-1.50"), None),
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ambiguous_decimal_sign_is_not_guessed() {
+    fn ambiguous_decimal_separator_is_not_guessed() {
         let point = Some(Type::Number(DecimalSeparator::Point));
         let comma = Some(Type::Number(DecimalSeparator::Comma));
         assert_eq!(kind(&["1.234", "5.5"], None), point);
@@ -256,14 +256,14 @@ mod tests {
     }
 
     #[test]
-    fn missing_numbers_are_no_texts() {
+    fn missing_value_placeholders_do_not_make_column_text() {
         assert_eq!(kind(&["1.5", "n/a", "-", "#DIV/0!"], None), Some(Type::Number(DecimalSeparator::Point)));
         assert_eq!(kind(&["-", "n/a"], None), Some(Type::Text));
         assert_eq!(kind(&["TRUE", "NA"], None), Some(Type::Boolean));
     }
 
     #[test]
-    fn a_rare_text_among_numbers_is_known() {
+    fn rare_text_cell_in_numeric_column_is_detected() {
         let seen = |cells: &[&str]| {
             let mut seen = Seen::default();
             for (cell, line) in cells.iter().zip(2..) {
@@ -282,7 +282,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_fast_paths_match_the_general_ones(
+        fn fast_paths_match_general_paths(
             cells in prop::collection::vec("-?[019]{0,4}|[-01.,x \t\u{b}\u{a0}]{0,5}|NA|true", 0..40),
         ) {
             let mut fast = Seen::default();

@@ -9,7 +9,7 @@ use zip::ZipArchive;
 use zip::result::ZipError;
 
 /// The number of bytes at the beginning of a file that tell its format.
-const BEGINNING: usize = 512;
+const MAGIC_PREFIX_BYTES: usize = 512;
 
 /// A file that can be read several times.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ enum Packing {
 }
 
 /// Formats that are no text: their first bytes, and what to do.
-const OTHERS: [(&[u8], &str); 13] = [
+const BINARY_FORMATS: [(&[u8], &str); 13] = [
     (b"\xFD7zXZ\0", "it is compressed with xz: decompress it with unxz"),
     (b"\x04\x22\x4D\x18", "it is compressed with lz4: decompress it with lz4 -d"),
     (b"\xFF\x06\0\0sNaPpY", "it is compressed with snappy: decompress it first"),
@@ -47,14 +47,14 @@ const OTHERS: [(&[u8], &str); 13] = [
 ];
 
 /// Returns the sentence about a format that is no text.
-fn other(beginning: &[u8]) -> Option<&'static str> {
+fn binary_format_error(beginning: &[u8]) -> Option<&'static str> {
     if beginning.get(257..262) == Some(b"ustar") {
         return Some("it is a tar archive: unpack it with tar -xf");
     }
     if let [b'B', b'Z', b'h', b'1'..=b'9', b'1', b'A', b'Y', ..] = beginning {
         return Some("it is compressed with bzip2: decompress it with bunzip2");
     }
-    OTHERS.iter().find(|(magic, _)| beginning.starts_with(magic)).map(|(_, message)| *message)
+    BINARY_FORMATS.iter().find(|(magic, _)| beginning.starts_with(magic)).map(|(_, message)| *message)
 }
 
 impl InputFile {
@@ -63,11 +63,11 @@ impl InputFile {
     /// # Errors
     /// A sentence about an archive that cannot be read as one file, and what to do.
     pub fn new(mut file: File) -> Result<InputFile, String> {
-        let plain = |error: io::Error| error.to_string();
-        let beginning = beginning(&mut file).map_err(plain)?;
+        let to_message = |error: io::Error| error.to_string();
+        let beginning = beginning(&mut file).map_err(to_message)?;
         let (packing, inner_name) = match &beginning[..] {
             [0x1F, 0x8B, ..] => {
-                file.rewind().map_err(plain)?;
+                file.rewind().map_err(to_message)?;
                 let mut unpacked = MultiGzDecoder::new(BufReader::new(&mut file));
                 // The header is read with the first byte.
                 let _ = unpacked.read(&mut [0]);
@@ -77,10 +77,10 @@ impl InputFile {
             // A frame, or one that readers skip, with which pzstd begins.
             [0x28, 0xB5, 0x2F, 0xFD, ..] | [0x50..=0x5F, 0x2A, 0x4D, 0x18, ..] => (Packing::Zstd, None),
             [b'P', b'K', 3 | 5, 4 | 6, ..] => {
-                let mut archive = ZipArchive::new(file.try_clone().map_err(plain)?).map_err(unreadable)?;
+                let mut archive = ZipArchive::new(file.try_clone().map_err(to_message)?).map_err(unreadable)?;
                 let (index, name) = only_entry(&mut archive)?;
                 if archive.offset() > 0
-                    || listed(&file, archive.central_directory_start()).map_err(plain)? > archive.len()
+                    || count_zip_entries(&file, archive.central_directory_start()).map_err(to_message)? > archive.len()
                 {
                     return Err("it contains multiple zip archives or duplicate file names: unpack it first".to_owned());
                 }
@@ -107,7 +107,8 @@ impl InputFile {
     /// A sentence that names the format, and what to do.
     pub fn check_text(&mut self) -> Result<(), String> {
         let beginning = beginning_of(&mut self.read().map_err(|error| error.to_string())?);
-        other(&beginning.map_err(|error| error.to_string())?).map_or(Ok(()), |message| Err(message.to_owned()))
+        binary_format_error(&beginning.map_err(|error| error.to_string())?)
+            .map_or(Ok(()), |message| Err(message.to_owned()))
     }
 
     /// Reads the unpacked file from its beginning.
@@ -149,7 +150,7 @@ fn beginning(file: &mut File) -> io::Result<Vec<u8>> {
 
 fn beginning_of(source: &mut impl Read) -> io::Result<Vec<u8>> {
     let mut beginning = Vec::new();
-    source.by_ref().take(BEGINNING as u64).read_to_end(&mut beginning)?;
+    source.by_ref().take(MAGIC_PREFIX_BYTES as u64).read_to_end(&mut beginning)?;
     Ok(beginning)
 }
 
@@ -176,7 +177,7 @@ fn only_entry(archive: &mut ZipArchive<File>) -> Result<(usize, String), String>
         }
     }
     let [(index, name)] = &files[..] else {
-        return Err(several(files.iter().map(|(_, name)| name.as_str()).collect()));
+        return Err(file_count_error(files.iter().map(|(_, name)| name.as_str()).collect()));
     };
     let method = archive.by_index(*index).map_err(unreadable)?.compression();
     if !zip::SUPPORTED_COMPRESSION_METHODS.contains(&method) {
@@ -186,7 +187,7 @@ fn only_entry(archive: &mut ZipArchive<File>) -> Result<(usize, String), String>
 }
 
 /// Counts the files in the list of a zip archive, which begins at `start`. The library keeps only the last one of each name.
-fn listed(file: &File, start: u64) -> io::Result<usize> {
+fn count_zip_entries(file: &File, start: u64) -> io::Result<usize> {
     let mut list = BufReader::new(file);
     let mut header = [0; 46];
     let mut count = 0;
@@ -217,7 +218,7 @@ fn unreadable(error: ZipError) -> String {
 }
 
 /// Returns the sentence about an archive with no file or several.
-fn several(names: Vec<&str>) -> String {
+fn file_count_error(names: Vec<&str>) -> String {
     if names.iter().any(|name| name.starts_with("xl/")) {
         return "it is an Excel workbook: save the sheet as CSV".to_owned();
     }
@@ -303,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_packed_file_is_read_as_the_file_in_it() {
+    fn compressed_files_are_read_as_their_content() {
         let text = "id,name\n1,Ann\n".repeat(1000);
         let half = text.len() / 2;
         let in_two = [gzip(&text.as_bytes()[..half]), gzip(&text.as_bytes()[half..])].concat();
@@ -327,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_unpacked_is_named() {
+    fn unsupported_or_damaged_archive_errors_name_the_problem() {
         let cut = gzip("id,name\n".repeat(100).as_bytes());
         let mut damaged = zip(&[("a.csv", 0, 0, b"id,name\n")]);
         damaged[36] = b'X';

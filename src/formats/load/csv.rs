@@ -23,7 +23,7 @@ use super::{RecordBatches, batches};
 /// The separators that are tried, unless one is given.
 const SEPARATORS: [u8; 4] = [b',', b';', b'\t', b'|'];
 /// The size of the beginning of a file that is searched for its separator and header, in bytes.
-const BEGINNING: u64 = 64 << 10;
+const SAMPLE_BYTES: u64 = 64 << 10;
 
 /// The known properties of a table.
 #[derive(Debug, Clone, Default)]
@@ -107,7 +107,7 @@ impl<R: Read> Rows<R> {
     fn new(source: R, separator: Option<u8>) -> Result<Rows<R>, String> {
         let mut source = source;
         let mut beginning = Vec::new();
-        source.by_ref().take(BEGINNING).read_to_end(&mut beginning).map_err(|error| error.to_string())?;
+        source.by_ref().take(SAMPLE_BYTES).read_to_end(&mut beginning).map_err(|error| error.to_string())?;
         // Excel reads and writes this line.
         let declared = match &beginning[..] {
             [b's' | b'S', b'e' | b'E', b'p' | b'P', b'=', declared, b'\r' | b'\n', ..] => Some(*declared),
@@ -230,7 +230,7 @@ fn find_separator(beginning: &[u8]) -> Result<u8, String> {
 
 fn split(beginning: &[u8], separator: u8) -> Option<Split> {
     // The last line may be incomplete.
-    let is_cut = beginning.len() as u64 == BEGINNING;
+    let is_cut = beginning.len() as u64 == SAMPLE_BYTES;
     let end = if is_cut { beginning.iter().rposition(|byte| b"\r\n".contains(byte))? } else { beginning.len() };
     let text = Unpadded::new(&beginning[..end], separator);
     let reader = csv::ReaderBuilder::new().delimiter(separator).has_headers(false).flexible(true).from_reader(text);
@@ -238,7 +238,8 @@ fn split(beginning: &[u8], separator: u8) -> Option<Split> {
     let lines = |row: &csv::ByteRecord| {
         row.as_slice().split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty()).count().max(1)
     };
-    let rows: Vec<_> = reader.into_byte_records().map_while(Result::ok).map(|it| (it.len(), lines(&it))).collect();
+    let rows: Vec<_> =
+        reader.into_byte_records().map_while(Result::ok).map(|record| (record.len(), lines(&record))).collect();
     let first = rows.iter().position(|(cells, _)| *cells > 1)?;
     let (width, _) = rows[first];
     // The first row counts once: after a wrong separator, a closing quotation mark opens a cell that takes all later lines.
@@ -341,13 +342,18 @@ impl Csv {
             skipped.remove(at);
         }
         if let Some((row, column)) =
-            sent.first().filter(|(_, it)| words(&skipped, *it) + words(&sent, *it) == seen[*it].words())
+            sent.first().filter(|(_, column)| words(&skipped, *column) + words(&sent, *column) == seen[*column].words())
         {
             let line = row.line;
             let cell = &row.cells[*column];
             let name = &names[*column];
-            let first =
-                skipped.iter().map(|(it, _)| it.row).filter(|it| *it >= 2).chain([row.row]).min().unwrap_or_default();
+            let first = skipped
+                .iter()
+                .map(|(odd_row, _)| odd_row.row)
+                .filter(|odd_row| *odd_row >= 2)
+                .chain([row.row])
+                .min()
+                .unwrap_or_default();
             notices.push(format!(
                 "line {line} is sent, although it has {cell:?} in column {name:?}, whose other cells begin with \
                  digits; use --skip-footer {} to skip trailing rows",

@@ -19,7 +19,8 @@ impl Fence {
 
     /// Returns whether a row closes the block.
     pub(crate) fn is_closed_by(self, row: &csv::StringRecord) -> bool {
-        only_cell(row).is_some_and(|line| line.len() >= self.length && line.chars().all(|it| it == self.marker))
+        only_cell(row)
+            .is_some_and(|line| line.len() >= self.length && line.chars().all(|character| character == self.marker))
     }
 }
 

@@ -33,8 +33,9 @@ pub fn records<'a>(source: Box<dyn Read + 'a>, key: Option<&'a str>, drops_key: 
 /// Returns a JSON object without its fields of this name.
 fn without(object: &str, name: &str) -> Option<String> {
     let mut rest = vec![b'{'];
-    for (own, value) in raw::members(object.as_bytes())?.into_iter().filter(|(own, _)| own != name) {
-        raw::put_name(&mut rest, &own);
+    for (field_name, value) in raw::members(object.as_bytes())?.into_iter().filter(|(field_name, _)| field_name != name)
+    {
+        raw::put_name(&mut rest, &field_name);
         rest.extend(value);
     }
     rest.push(b'}');

@@ -58,8 +58,8 @@ impl DecimalSeparator {
             None if whole.is_empty() && fraction.is_some() => "0".to_owned(),
             None => whole.to_owned(),
             Some((first, groups)) => {
-                let sound = (1..=3).contains(&first.len()) && !first.starts_with('0');
-                if !sound || !groups.split(thousands).all(|group| group.len() == 3) {
+                let is_valid_first_group = (1..=3).contains(&first.len()) && !first.starts_with('0');
+                if !is_valid_first_group || !groups.split(thousands).all(|group| group.len() == 3) {
                     return None;
                 }
                 whole.replace(thousands, "")
@@ -98,7 +98,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_fast_path_matches_the_general_one(
+        fn fast_path_matches_general_path(
             cells in prop::collection::vec("-?[019]{0,4}(([.,]|[-+eE x:\u{a0}\u{202f}é])[019]{0,4}){0,3}", 40),
         ) {
             for cell in &cells {

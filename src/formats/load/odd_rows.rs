@@ -47,7 +47,7 @@ pub(crate) struct Sums(Vec<[f64; 2]>);
 fn numbers(cell: &str) -> [Option<f64>; 2] {
     match cell.parse::<u32>() {
         Ok(number) => [Some(number.into()); 2],
-        Err(_) if !cell.starts_with(|it: char| it.is_ascii_digit() || it == '-') => [None; 2],
+        Err(_) if !cell.starts_with(|first: char| first.is_ascii_digit() || first == '-') => [None; 2],
         Err(_) => [DecimalSeparator::Point, DecimalSeparator::Comma].map(|sign| sign.number(cell)?.parse().ok()),
     }
 }
@@ -66,10 +66,12 @@ impl Sums {
     /// Removes the last row. Returns whether it has numbers other than 0, and each is the sum of the rows above it.
     fn end_with(&mut self, cells: &[String]) -> bool {
         cells.iter().enumerate().for_each(|(column, cell)| self.add(column, cell, -1.0));
-        let pairs = || cells.iter().map(|cell| numbers(cell)).zip(&self.0).filter(|(own, _)| *own != [None; 2]);
+        let pairs = || cells.iter().map(|cell| numbers(cell)).zip(&self.0).filter(|(values, _)| *values != [None; 2]);
         let is_sum = |sign: usize| {
-            pairs().any(|(own, _)| own[sign] != Some(0.0))
-                && pairs().all(|(own, sums)| own[sign].is_some_and(|it| (it - sums[sign]).abs() <= it.abs() * 1e-12))
+            pairs().any(|(values, _)| values[sign] != Some(0.0))
+                && pairs().all(|(values, sums)| {
+                    values[sign].is_some_and(|value| (value - sums[sign]).abs() <= value.abs() * 1e-12)
+                })
         };
         is_sum(0) || is_sum(1)
     }

@@ -58,7 +58,9 @@ impl<R: Read> Unpadded<R> {
 
     /// Returns the distance of the first byte from `ahead` on that is no blank.
     fn after_blanks(&mut self, mut ahead: usize) -> io::Result<usize> {
-        while ahead < LONGEST_CELL && self.peek(ahead)?.is_some_and(|it| b" \t".contains(&it) && it != self.separator) {
+        while ahead < LONGEST_CELL
+            && self.peek(ahead)?.is_some_and(|byte| b" \t".contains(&byte) && byte != self.separator)
+        {
             ahead += 1;
         }
         Ok(ahead)
@@ -172,7 +174,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_fast_path_matches_the_general_one(
+        fn fast_path_matches_general_path(
             text in "([a,;\" \t\r\n]|abc|, \"|\" ,|\r\n){0,200}",
             separator in prop::sample::select(b",;\t \"".to_vec()),
             read_size in 1..40usize,

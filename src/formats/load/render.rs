@@ -34,7 +34,8 @@ pub fn parse_rows(lines: &[u8]) -> Box<dyn Iterator<Item = Vec<Value>> + '_> {
 /// some doubles wrongly.
 fn exact(json: &[u8]) -> Option<Value> {
     let digits = |number: &str| {
-        let all: String = number.chars().take_while(|it| *it != 'e').filter(char::is_ascii_digit).collect();
+        let all: String =
+            number.chars().take_while(|character| *character != 'e').filter(char::is_ascii_digit).collect();
         all.trim_matches('0').to_owned()
     };
     match json.first()? {
@@ -43,7 +44,7 @@ fn exact(json: &[u8]) -> Option<Value> {
         _ => match serde_json::from_slice(json).ok()? {
             Value::Number(number) if number.is_f64() => {
                 let text = str::from_utf8(json).ok()?;
-                Some(Value::from(text.parse::<f64>().ok()?)).filter(|it| digits(&it.to_string()) == digits(text))
+                Some(Value::from(text.parse::<f64>().ok()?)).filter(|value| digits(&value.to_string()) == digits(text))
             }
             value => Some(value),
         },

@@ -36,7 +36,7 @@ pub fn encoding(name: &str) -> Result<&'static Encoding, String> {
 }
 
 /// Returns the encoding that the beginning of a text reveals, and the length of its byte order mark.
-fn marked(beginning: &[u8]) -> Option<(&'static Encoding, usize)> {
+fn detect_encoding(beginning: &[u8]) -> Option<(&'static Encoding, usize)> {
     let zeros = beginning.first_chunk::<4>().map(|first| first.map(|byte| byte == 0));
     Encoding::for_bom(beginning).or(match zeros {
         Some([false, true, false, true]) => Some((UTF_16LE, 0)),
@@ -67,7 +67,7 @@ impl<'a> Utf8Reader<'a> {
         }
         let mut rest = &block[..len];
         let decoder = self.decoder.get_or_insert_with(|| {
-            let (encoding, mark) = marked(rest).unwrap_or((self.encoding, 0));
+            let (encoding, mark) = detect_encoding(rest).unwrap_or((self.encoding, 0));
             rest = &rest[mark..];
             encoding.new_decoder_without_bom_handling()
         });
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn each_encoding_becomes_the_same_text() {
+    fn all_encodings_decode_to_the_same_text() {
         let text = "na\u{ef}ve \u{20ac}\n".repeat(40_000);
         let windows = encoding("windows-1252").unwrap().encode(&text).0.into_owned();
         assert_eq!(read(text.as_bytes(), None).unwrap(), text);

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn the_objects_of_a_file_are_found_in_each_layout() {
+    fn values_are_found_in_every_file_layout() {
         let expected = |lines: [u64; 2]| {
             let texts = [r#"{"a": "x, \"}[\"", "b":[1.50,{}]}"#, r#"{"a":2}"#];
             Ok(lines.into_iter().zip(texts.map(str::to_owned)).collect::<Vec<_>>())
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_has_the_line_of_its_cause() {
+    fn errors_report_the_offending_line() {
         let missing = format!("{{\"a\":1\n{}", "{\"a\":2}\n".repeat(100_000));
         for (text, expected) in [
             (

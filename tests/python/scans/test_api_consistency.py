@@ -36,17 +36,17 @@ NUMBERS = ["7", "2.5", "-1", "9007199254740993", "18446744073709551615", "1234.1
 
 @pytest.mark.parametrize("seed", seeds(6))
 @pytest.mark.soak
-def test_each_reader_returns_an_odd_value_exactly(topic: sl.Topic, producer: sl.Producer, seed: int) -> None:
-    dice = random.Random(seed)
-    texts = [dice.choice(NUMBERS[:3])] * 1_300
-    texts[dice.randrange(340, 480)] = NUMBERS[(seed + 1) % len(NUMBERS)]
+def test_every_reader_returns_outlier_numbers_exactly(topic: sl.Topic, producer: sl.Producer, seed: int) -> None:
+    rng = random.Random(seed)
+    texts = [rng.choice(NUMBERS[:3])] * 1_300
+    texts[rng.randrange(340, 480)] = NUMBERS[(seed + 1) % len(NUMBERS)]
     producer.send_table(topic.name, pa.table({"v": [f'{{"a":{text}}}' for text in texts]}), value="v")
     for name, read in READERS.items():
-        cells = read(topic.scan(value_format="json", errors=dice.choice(["raise", "null"])))
+        cells = read(topic.scan(value_format="json", errors=rng.choice(["raise", "null"])))
         assert [Decimal(str(cell)) for cell in cells] == [Decimal(text) for text in texts], name
 
 
-def test_a_late_value_does_not_become_null_in_silence(
+def test_value_outside_sample_is_not_silently_nulled(
     topic: sl.Topic, producer: sl.Producer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     producer.send_table(topic.name, [{"a": 2.5 if row == 400 else 1} for row in range(1_300)])
@@ -64,7 +64,7 @@ def test_a_late_value_does_not_become_null_in_silence(
     [lambda n: {f"id{n % 900}": 1}, lambda n: [{f"id{n % 900}": 1}], lambda n: {f"a{n % 29}": {f"b{n % 31}": 1}}],
     ids=["object", "list", "nested"],
 )
-def test_a_table_is_not_much_larger_than_its_records(topic: sl.Topic, producer: sl.Producer, make: Any) -> None:
+def test_map_like_objects_do_not_inflate_table_size(topic: sl.Topic, producer: sl.Producer, make: Any) -> None:
     rows = [{"a": make(number)} for number in range(6_000)]
     producer.send_table(topic.name, rows)
     table = topic.to_pyarrow(value_format="json", columns=["a"])
@@ -74,7 +74,7 @@ def test_a_table_is_not_much_larger_than_its_records(topic: sl.Topic, producer: 
 
 
 @pytest.mark.parametrize("holder", [list, pd.DataFrame, pl.DataFrame])
-def test_each_row_is_written_or_logged(
+def test_send_table_writes_or_logs_every_row(
     topic: sl.Topic, producer: sl.Producer, caplog: pytest.LogCaptureFixture, holder: Any
 ) -> None:
     rows = [{"v": "x" * (2_000_000 if row == 3 else row), "p": 7 if row % 4 == 1 else 0} for row in range(10)]
@@ -87,7 +87,7 @@ def test_each_row_is_written_or_logged(
 
 
 @pytest.mark.parametrize("unit", ["us", "ns"])
-def test_the_digits_of_a_time_are_sent_or_reported(topic: sl.Topic, producer: sl.Producer, unit: Any) -> None:
+def test_send_table_warns_when_timestamp_precision_is_lost(topic: sl.Topic, producer: sl.Producer, unit: Any) -> None:
     whole = pd.Timestamp.now("UTC").floor("ms").as_unit(unit)
     frame = pd.DataFrame({"at": [whole, whole + pd.Timedelta(1, unit)], "n": 1})
     producer.send_table(topic.name, frame[:1], timestamp="at")
@@ -99,7 +99,7 @@ def test_the_digits_of_a_time_are_sent_or_reported(topic: sl.Topic, producer: sl
 
 
 @pytest.mark.parametrize("name", ["partition", "offset", "timestamp", "key", "headers"])
-def test_a_copy_has_the_names_of_the_original(
+def test_copying_a_scan_preserves_prefixed_field_names(
     new_topic: Callable[..., sl.Topic], producer: sl.Producer, name: str
 ) -> None:
     topic, copy = new_topic(), new_topic()
@@ -112,7 +112,7 @@ def test_a_copy_has_the_names_of_the_original(
         producer.send_table(copy.name, scan)
 
 
-def test_an_index_that_a_table_has_only_as_a_range_warns(topic: sl.Topic, producer: sl.Producer) -> None:
+def test_send_table_warns_about_metadata_only_range_index(topic: sl.Topic, producer: sl.Producer) -> None:
     table = pa.table(pd.DataFrame({"v": [1, 2]}, pd.RangeIndex(101, 103, name="id")))
     producer.send_table(topic, table.to_pandas())
     producer.send_table(topic, table, value=["v"])
@@ -121,7 +121,9 @@ def test_an_index_that_a_table_has_only_as_a_range_warns(topic: sl.Topic, produc
             producer.send_table(topic, holder)
 
 
-def test_a_copy_has_what_the_sample_lacks(new_topic: Callable[..., sl.Topic], producer: sl.Producer) -> None:
+def test_copying_a_scan_includes_fields_missing_from_sample(
+    new_topic: Callable[..., sl.Topic], producer: sl.Producer
+) -> None:
     topic, copy = new_topic(), new_topic()
     for number in range(9_000):
         producer.send(topic, {"a": 2.5, "late": True} if number == 2_500 else {"a": number})
@@ -133,7 +135,7 @@ def test_a_copy_has_what_the_sample_lacks(new_topic: Callable[..., sl.Topic], pr
 
 
 @pytest.mark.parametrize("cells", [(5, "n/a"), ([1], [{}]), ({"b": True}, {"b": 1}), (1, 2**70)], ids=str)
-def test_a_copy_of_values_that_were_read_as_text_warns(
+def test_copying_mixed_type_column_read_as_text_warns(
     new_topic: Callable[..., sl.Topic], producer: sl.Producer, cells: tuple[object, ...]
 ) -> None:
     topic, copy = new_topic(), new_topic()
@@ -145,7 +147,7 @@ def test_a_copy_of_values_that_were_read_as_text_warns(
 
 
 @pytest.mark.parametrize(("unit", "zone"), [("s", None), ("ms", "UTC"), ("us", None), ("ns", "Asia/Tokyo")])
-def test_a_number_in_another_unit_warns_on_each_path(
+def test_every_reader_warns_about_wrong_timestamp_unit(
     topic: sl.Topic, put: Callable[..., None], unit: str, zone: Any
 ) -> None:
     put({"a": 1_700_000_000_000})
@@ -159,11 +161,11 @@ def test_a_number_in_another_unit_warns_on_each_path(
         with warnings.catch_warnings(record=True) as warned:
             warnings.simplefilter("always", UserWarning)
             read(topic.scan(**options))
-        assert ["look like milliseconds" in str(it.message) for it in warned] == [True] * (unit != "ms")
+        assert ["look like milliseconds" in str(warning.message) for warning in warned] == [True] * (unit != "ms")
 
 
 @pytest.mark.parametrize("factor", [1, 10**6, 10**9])
-def test_a_timestamp_in_another_unit_warns_on_each_path(
+def test_timestamp_arguments_in_wrong_unit_warn(
     new_topic: Callable[..., sl.Topic], producer: sl.Producer, factor: int
 ) -> None:
     topic, number = new_topic(retention_ms=-1, message_timestamp_type="LogAppendTime"), 1_700_000_000 * factor
@@ -178,13 +180,15 @@ def test_a_timestamp_in_another_unit_warns_on_each_path(
 
 
 @pytest.mark.parametrize("codec", ["none", "lz4"])
-def test_a_small_table_does_not_keep_its_whole_response(cluster: sl.Cluster, topic: sl.Topic, codec: str) -> None:
+def test_small_table_does_not_retain_whole_fetch_response(cluster: sl.Cluster, topic: sl.Topic, codec: str) -> None:
     rows = [{"key": f"{n:020}" if n % 7 else None, "value": f"{n:01000}"} for n in range(2_000)]
     parts: list[dict[str, Any]] = [{"start": 5, "end": 15}, {"limit": 3}, {"columns": ["key"]}]
     with sl.connect(cluster.bootstrap_servers) as client, client.producer(compression_type=codec) as producer:
         producer.send_table(topic.name, rows, key="key", value="value")
         for part in parts:
-            own, fetched = (pa.table(it.scan(key_format="text", **part)) for it in (topic, client.topic(topic.name)))
+            own, fetched = (
+                pa.table(source.scan(key_format="text", **part)) for source in (topic, client.topic(topic.name))
+            )
             assert fetched == own
             assert fetched.get_total_buffer_size() < 100_000, part
 
@@ -211,7 +215,8 @@ def typed(cluster: sl.Cluster) -> sl.Scan:
     """A scan with a column `id`, and one of each type."""
     with cluster.producer() as producer:
         rows = [
-            {"id": row % 50} | {f"c{at}": own[row % 2] for at, (_, own) in enumerate(TYPES)} for row in range(1_100)
+            {"id": row % 50} | {f"c{index}": values[row % 2] for index, (_, values) in enumerate(TYPES)}
+            for row in range(1_100)
         ]
         producer.send_table("typed", rows)
     schema = pa.schema({"id": pa.int64()} | {f"c{at}": kind for at, (kind, _) in enumerate(TYPES)})
@@ -221,7 +226,7 @@ def typed(cluster: sl.Cluster) -> sl.Scan:
 @pytest.mark.parametrize(
     "options", [{}, {"types_mapper": pd.ArrowDtype}, {"self_destruct": True}], ids=["numpy", "arrow", "destruct"]
 )
-def test_a_frame_of_pandas_can_be_changed_and_compared(typed: sl.Scan, options: dict[str, Any]) -> None:
+def test_pandas_dataframe_is_writable_and_comparable(typed: sl.Scan, options: dict[str, Any]) -> None:
     frame = typed.to_pandas(**options)
     for name in ["offset", "timestamp", *(f"c{at}" for at in range(8))]:
         frame.loc[1, name] = frame[name][0]
@@ -229,7 +234,7 @@ def test_a_frame_of_pandas_can_be_changed_and_compared(typed: sl.Scan, options: 
     assert len(frame.sort_values(["c4", "key"]).query("c4 == 'b'")) == 549
 
 
-def test_the_arrays_within_a_frame_can_be_changed(topic: sl.Topic, producer: sl.Producer) -> None:
+def test_nested_arrays_in_dataframe_are_writable(topic: sl.Topic, producer: sl.Producer) -> None:
     producer.send(topic, {"own": [1.5], "model": {"layers": [[1.5]]}}).result()
     frame = topic.to_pandas(value_format="json")
     frame["own"][0][0] = frame["model"][0]["layers"][0][0] = 3
@@ -237,30 +242,28 @@ def test_the_arrays_within_a_frame_can_be_changed(topic: sl.Topic, producer: sl.
 
 
 @pytest.mark.parametrize("limit", [None, 15])
-def test_a_lazy_scan_applies_limits_and_filters_in_their_order(
-    topic: sl.Topic, producer: sl.Producer, limit: Any
-) -> None:
+def test_scan_polars_applies_limits_and_filters_in_order(topic: sl.Topic, producer: sl.Producer, limit: Any) -> None:
     producer.send_table(topic, [{"n": n} for n in range(50)])
     scan = topic.scan(value_format="json", columns=["offset", "n"], limit=limit, batch_rows=7)
     steps = [("head", 20), ("head", 3), ("tail", 9), ("filter", pl.col("n") % 4 == 0), ("filter", pl.col("offset") > 1)]
     for chosen in itertools.permutations(steps, 3):
         lazy, eager = scan.scan_polars(), scan.to_polars()
         for name, argument in chosen:
-            lazy, eager = (getattr(it, name)(argument) for it in (lazy, eager))
+            lazy, eager = (getattr(frame, name)(argument) for frame in (lazy, eager))
         assert lazy.collect().rows() == eager.rows(), chosen
 
 
-def test_dask_may_need_no_column(typed: sl.Scan) -> None:
+def test_dask_query_can_select_no_source_columns(typed: sl.Scan) -> None:
     assert typed.to_dask(2).assign(z=1)[["z"]].compute().to_dict("list") == {"z": [1] * typed.count()}
 
 
-def test_dask_maps_the_digits_of_nested_integers(topic: sl.Topic, producer: sl.Producer) -> None:
+def test_dask_map_preserves_nested_integer_precision(topic: sl.Topic, producer: sl.Producer) -> None:
     producer.send(topic, {"ids": [2**60 + 1, None]}).result()
     ids = topic.scan(value_format="json").to_dask()["ids"]
-    assert ids.map(lambda it: str(it[0]), meta=("ids", object)).compute().tolist() == [str(2**60 + 1)]
+    assert ids.map(lambda values: str(values[0]), meta=("ids", object)).compute().tolist() == [str(2**60 + 1)]
 
 
-def test_a_frame_of_one_batch_can_be_changed(topic: sl.Topic, producer: sl.Producer) -> None:
+def test_single_batch_dataframe_is_writable(topic: sl.Topic, producer: sl.Producer) -> None:
     producer.send(topic, {"number": 1, "share": 0.5}).result()
     frame = topic.to_pandas(value_format="json", columns=["offset", "timestamp", "number", "share"])
     later = frame["timestamp"][0] + pd.Timedelta("1h")
@@ -270,7 +273,7 @@ def test_a_frame_of_one_batch_can_be_changed(topic: sl.Topic, producer: sl.Produ
 
 
 @pytest.mark.parametrize("unit", ["ms", "ns"])
-def test_nested_times_keep_their_meaning_in_pandas(topic: sl.Topic, producer: sl.Producer, unit: Any) -> None:
+def test_to_pandas_preserves_nested_timestamps_and_durations(topic: sl.Topic, producer: sl.Producer, unit: Any) -> None:
     at, took = pd.Timestamp("2026-01-01", tz="UTC"), pd.Timedelta("90s")
     row = {"list": [at], "struct": {"at": at, "took": took}}
     producer.send(topic, row).result()
@@ -279,7 +282,7 @@ def test_nested_times_keep_their_meaning_in_pandas(topic: sl.Topic, producer: sl
     assert topic.to_pandas(value_format="json", schema=schema, columns=[*row]).to_dict("records") == [row]
 
 
-def test_parquet_has_text_for_objects_without_fields(typed: sl.Scan, tmp_path: Path) -> None:
+def test_write_parquet_stores_empty_structs_as_text(typed: sl.Scan, tmp_path: Path) -> None:
     assert typed.write_parquet(tmp_path / "file") == 1_100
     read, expected = pq.read_table(tmp_path / "file").to_pylist(), typed.to_pyarrow().to_pylist()
     assert repr(read).replace("'{}'", "{}") == repr(expected)
@@ -298,7 +301,7 @@ def test_dask_shuffles_and_indexes_each_type(typed: sl.Scan, tmp_path: Path) -> 
         pd.testing.assert_frame_equal(shuffled, frame.compute().reset_index(drop=True))
 
 
-def test_a_time_that_python_lacks_is_text_in_pandas(topic: sl.Topic, put: Callable[..., None]) -> None:
+def test_to_pandas_converts_unrepresentable_times_to_text(topic: sl.Topic, put: Callable[..., None]) -> None:
     put({"day": 146_097 * 100, "times": ["00:00:00.000000001"], "fine": 0})
     schema = pa.schema({"day": pa.date32(), "times": pa.list_(pa.time64("ns")), "fine": pa.date32()})
     with pytest.warns(UserWarning, match="dates or times that were converted to text"):

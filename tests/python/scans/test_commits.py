@@ -33,7 +33,7 @@ def ids(scan: sl.Scan) -> list[int]:
 
 @pytest.mark.parametrize("batches", [1, 3, 8])
 @pytest.mark.parametrize("is_remote", [False, True])
-def test_a_break_commits_the_yielded_batches(
+def test_stopping_iteration_early_commits_yielded_batches(
     cluster: sl.Cluster, trips: sl.Topic, batches: int, is_remote: bool
 ) -> None:
     with sl.connect(cluster.bootstrap_servers) as client:
@@ -91,13 +91,13 @@ COMPLETE_READS: dict[str, Callable[[sl.Scan], object]] = {
 
 
 @pytest.mark.parametrize("read", COMPLETE_READS)
-def test_other_blocks_commit_everything(trips: sl.Topic, read: str) -> None:
+def test_complete_read_or_no_read_commits_everything(trips: sl.Topic, read: str) -> None:
     with new_rows(trips) as new:
         COMPLETE_READS[read](new)
     assert new_rows(trips).count() == 0
 
 
-def test_sql_and_files_count_as_reads(cluster: sl.Cluster, trips: sl.Topic, tmp_path: Path) -> None:
+def test_sql_and_write_parquet_count_as_reads(cluster: sl.Cluster, trips: sl.Topic, tmp_path: Path) -> None:
     for query in ("SELECT id FROM fresh LIMIT 3", "SELECT id FROM fresh WHERE id > 1 LIMIT 3"):
         with pytest.warns(UserWarning, match="nothing was committed"), new_rows(trips) as new:
             cluster.sql(query, fresh=new).fetchall()
@@ -134,7 +134,7 @@ def test_a_limit_is_shared_by_the_partitions(trips: sl.Topic) -> None:
     assert sorted(number for run in runs for number in run) == list(range(30))
 
 
-def test_a_small_limit_serves_the_partitions_in_turn(twenty: sl.Topic) -> None:
+def test_small_limit_reads_partitions_round_robin(twenty: sl.Topic) -> None:
     """Transaction markers take offsets, so a run must count rows."""
     received = []
     for _ in range(21):

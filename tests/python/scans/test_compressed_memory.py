@@ -34,7 +34,7 @@ def test_a_small_batch_does_not_decompress_the_whole_topic(compressed: sl.Topic)
     assert max(batch.get_total_buffer_size() for batch in batches) < 3 << 20
 
 
-def test_a_query_checks_a_large_compressed_topic_without_holding_it(
+def test_query_validates_large_compressed_topic_without_buffering(
     cluster: sl.Cluster, compressed: sl.Topic, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(reading, "_CHECKED_BYTES", 8 << 20)
@@ -43,7 +43,7 @@ def test_a_query_checks_a_large_compressed_topic_without_holding_it(
     assert cluster.sql(f"SELECT length(text) FROM {compressed.name} WHERE rare").fetchall() == [(10_000,)]
 
 
-def test_batches_are_released_long_before_they_fill_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_buffered_batches_are_released_well_before_memory_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     class Reader:
         progress = (0, 1000)
 

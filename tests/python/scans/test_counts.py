@@ -51,7 +51,7 @@ def answer(url: str) -> dict[str, object]:
     return found
 
 
-def test_only_committed_records_of_a_topic_count(cluster: sl.Cluster, orders: sl.Topic, console: str) -> None:
+def test_record_counts_include_only_committed_records(cluster: sl.Cluster, orders: sl.Topic, console: str) -> None:
     for topic in (orders, sl.connect(cluster.bootstrap_servers).topic(orders.name)):
         assert topic.scan().count() == topic.record_count == SALES
         assert re.search(r", (\d+) records", repr(topic))[1] == str(SALES)  # type: ignore[index]
@@ -60,7 +60,7 @@ def test_only_committed_records_of_a_topic_count(cluster: sl.Cluster, orders: sl
     assert answer(f"{console}api/topics/{orders.name}")["records"] == SALES
 
 
-def test_a_group_that_has_read_all_has_no_lag(cluster: sl.Cluster, orders: sl.Topic, console: str) -> None:
+def test_caught_up_group_has_no_lag(cluster: sl.Cluster, orders: sl.Topic, console: str) -> None:
     group = cluster.group(GROUP)
     assert [(lag.records, lag.end > lag.committed) for lag in group.lag().values()] == [(0, True)] * 2
     assert repr(group).endswith("2 partitions, 0 records behind")

@@ -34,7 +34,7 @@ DELTA_CONFIGS = {
 def fill(cluster: sl.Cluster, topic: str, rows: list[dict[str, Any]]) -> None:
     with cluster.producer() as producer:
         for row in rows:
-            value = {name: it for name, it in row.items() if it is not None}
+            value = {name: cell for name, cell in row.items() if cell is not None}
             producer.send(topic, value, key=b"\xff" + bytes([row["id"] % 256]), partition=row["id"] % 2)
 
 
@@ -56,7 +56,7 @@ def test_all_splits_have_the_same_columns(scan: sl.Scan) -> None:
     assert by_id(pa.concat_tables(tables)) == ROWS
 
 
-def test_dask_gets_lists_structs_and_bytes_as_such(scan: sl.Scan, tmp_path: Path) -> None:
+def test_dask_preserves_list_struct_and_binary_columns(scan: sl.Scan, tmp_path: Path) -> None:
     import pyarrow.parquet
     from distributed import Client
 
@@ -71,7 +71,7 @@ def test_dask_gets_lists_structs_and_bytes_as_such(scan: sl.Scan, tmp_path: Path
 
 
 @pytest.mark.long
-def test_the_read_tasks_of_ray_have_all_rows(scan: sl.Scan, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ray_read_tasks_return_all_rows(scan: sl.Scan, monkeypatch: pytest.MonkeyPatch) -> None:
     import ray.cloudpickle
     import ray.data
 
@@ -116,7 +116,7 @@ def test_spark_reads_a_topic(spark: Any, cluster: sl.Cluster, scan: sl.Scan) -> 
 
 @pytest.mark.timeout(900)
 @pytest.mark.peer
-def test_a_stream_of_spark_continues_at_its_checkpoint(spark: Any, cluster: sl.Cluster, tmp_path: Path) -> None:
+def test_spark_stream_resumes_from_checkpoint(spark: Any, cluster: sl.Cluster, tmp_path: Path) -> None:
     topic = cluster.create_topic("engines-stream", num_partitions=2)
     options = {"bootstrap_servers": cluster.bootstrap_servers, "value": "json", "start": "earliest"}
 

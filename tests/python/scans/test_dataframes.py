@@ -70,12 +70,12 @@ PANDAS = {
 
 
 @pytest.mark.parametrize("name", PANDAS)
-def test_a_column_of_pandas_arrives_as_what_it_shows(send: Send, name: str) -> None:
+def test_pandas_column_is_sent_as_its_displayed_value(send: Send, name: str) -> None:
     values, expected = PANDAS[name]
     assert send(pd.DataFrame({name: values})) == [{name: expected}]
 
 
-def test_values_of_several_types_stay_what_they_are(send: Send) -> None:
+def test_mixed_type_column_preserves_each_value_type(send: Send) -> None:
     values = [1, "a", LARGE, 0.5, np.float32(1.1), True, None, np.nan, pd.NaT, Decimal("2.50"), b"\xff"]
     days = [dt.date(2026, 1, 1), dt.datetime(2026, 1, 1, 12), None]
     rows = send(
@@ -107,7 +107,7 @@ YEARS = pd.MultiIndex.from_tuples([(2025, "a"), (2025, "b"), (2026, "a")], names
     ],
     ids=["filter", "sort", "concat", "name", "range", "labels", "periods", "levels", "both", "series"],
 )
-def test_row_numbers_are_no_data_and_other_indexes_are(
+def test_pandas_index_is_sent_unless_it_is_row_numbers(
     send: Send, frame: pd.DataFrame, first: dict[str, object] | None
 ) -> None:
     if first is None:
@@ -123,7 +123,7 @@ def test_an_index_may_be_the_key(send: Send, topic: sl.Topic) -> None:
     assert topic.scan(key_format="int64").to_pyarrow()["key"].to_pylist() == [1, 2, 3]
 
 
-def test_row_numbers_in_files_of_pandas_are_no_data(send: Send) -> None:
+def test_pandas_row_number_column_in_arrow_table_is_not_sent(send: Send) -> None:
     # `DataFrame.to_parquet` writes the same columns.
     table = pa.Table.from_pandas(CITIES.sort_values("city"))
     assert table.column_names == ["city", "__index_level_0__"]
@@ -146,7 +146,7 @@ POLARS = {
 
 
 @pytest.mark.parametrize("name", POLARS)
-def test_a_column_of_polars_arrives_as_what_it_shows(send: Send, name: str) -> None:
+def test_polars_column_is_sent_as_its_displayed_value(send: Send, name: str) -> None:
     values, expected = POLARS[name]
     assert send(pl.DataFrame({name: values})) == [{name: expected}]
 
@@ -175,18 +175,18 @@ ARROW = {
 
 
 @pytest.mark.parametrize("name", ARROW)
-def test_a_column_of_arrow_arrives_as_what_it_means(send: Send, name: str) -> None:
+def test_arrow_column_is_sent_as_its_logical_value(send: Send, name: str) -> None:
     column, expected = ARROW[name]
     assert [row[name] for row in send(pa.table({name: column}))] == expected
 
 
 @pytest.mark.parametrize("value", ["'12:00:00+02'::timetz", "['101'::bit]", "{'n': '123'::bignum}"])
-def test_a_type_that_duckdb_exports_wrongly_is_named(send: Send, value: str) -> None:
+def test_incorrectly_exported_duckdb_type_warns(send: Send, value: str) -> None:
     with pytest.warns(UserWarning, match="column 'x' (is|contains) .*, which DuckDB exports incorrectly"):
         assert len(send(duckdb.sql(f"select {value} as x"))) == 1
 
 
-def test_numbers_in_dicts_stay_numbers_under_a_schema() -> None:
+def test_decimals_and_numpy_numbers_in_dicts_round_trip_as_avro() -> None:
     with sl.Cluster(schema_registry=True) as cluster, cluster.producer() as producer:
         first = [{"price": Decimal("9.99"), "size": size} for size in (np.int32(3), np.float32(0.5))]
         later = [{"price": Decimal("1999.99"), "size": 1.5}]
@@ -219,7 +219,7 @@ def test_intervals_and_maps_of_duckdb_are_sent(send: Send) -> None:
     ],
     ids=["complex", "twice", "twice in arrow", "object", "index", "mixed key", "int128 key", "period in arrow"],
 )
-def test_a_column_that_cannot_be_sent_is_named(
+def test_unsupported_column_is_named_in_error(
     cluster: sl.Cluster, topic: sl.Topic, frame: object, options: dict[str, object], expected: str
 ) -> None:
     with cluster.producer() as producer, pytest.raises(ValueError, match=expected):
@@ -227,12 +227,12 @@ def test_a_column_that_cannot_be_sent_is_named(
     assert topic.record_count == 0
 
 
-def test_a_lazy_frame_that_cannot_be_streamed_says_so(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_unstreamable_lazy_frame_error_suggests_collect(cluster: sl.Cluster, topic: sl.Topic) -> None:
     with cluster.producer() as producer, pytest.raises(TypeError, match=r"call collect\(\) and send the result"):
         producer.send_table(topic.name, pl.LazyFrame({"a": [1]}, schema={"a": pl.Int128}))
 
 
-def test_a_wide_frame_comes_back_with_all_its_columns(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_wide_dataframe_round_trips_all_columns(cluster: sl.Cluster, topic: sl.Topic) -> None:
     frame = pl.DataFrame({f"gene{number}": [number, number + 1] for number in range(5_000)})
     with cluster.producer() as producer:
         producer.send_table(topic.name, frame)
@@ -241,7 +241,7 @@ def test_a_wide_frame_comes_back_with_all_its_columns(cluster: sl.Cluster, topic
     assert scan.to_pandas().equals(frame.to_pandas())
 
 
-def test_integers_beside_nulls_keep_all_digits_in_pandas(
+def test_to_pandas_keeps_precision_of_nullable_integers(
     cluster: sl.Cluster, topic: sl.Topic, new_topic: Callable[..., sl.Topic]
 ) -> None:
     keys = new_topic()
@@ -289,5 +289,5 @@ with sl.Cluster() as cluster, cluster.producer() as producer:
 """
 
 
-def test_a_frame_is_sent_while_another_thread_imports_a_library() -> None:
+def test_send_table_works_while_another_thread_imports_pyarrow() -> None:
     subprocess.run([sys.executable, "-c", WHILE_IMPORTING], check=True, timeout=120)

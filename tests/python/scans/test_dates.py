@@ -22,12 +22,12 @@ SECOND_DAY = "day = '2026-03-02'"
 def sales(cluster: sl.Cluster) -> sl.Topic:
     topic = cluster.create_topic("sales-with-dates")
     with cluster.producer() as producer:
-        rows = [{"day": it.replace(hour=0), "meta": {"seen": it}, "kind": "tea"} for it in HOURS]
+        rows = [{"day": hour.replace(hour=0), "meta": {"seen": hour}, "kind": "tea"} for hour in HOURS]
         producer.send_table(topic, rows)
     return topic
 
 
-def test_a_field_gets_the_type_that_holds_all_its_texts(topic: sl.Topic, put: Callable[..., None]) -> None:
+def test_parse_dates_infers_type_that_fits_all_strings(topic: sl.Topic, put: Callable[..., None]) -> None:
     cases = [
         (["2026-03-02", None], pa.date32()),
         (["2026-03-02", "2026-03-02 12:00"], MICROS),
@@ -90,7 +90,9 @@ def test_queries_and_pipelines_accept_field_names(cluster: sl.Cluster, sales: sl
     assert pipeline.run(until="latest").written == 24
 
 
-def test_each_entry_parses_dates(cluster: sl.Cluster, sales: sl.Topic, new_topic: Callable[..., sl.Topic]) -> None:
+def test_every_entry_point_supports_parse_dates(
+    cluster: sl.Cluster, sales: sl.Topic, new_topic: Callable[..., sl.Topic]
+) -> None:
     query = f'SELECT count(*) FROM "{sales.name}" WHERE {SECOND_DAY}'
     assert cluster.sql(query, parse_dates=True).fetchall() == [(24,)]
     with sales.stream("earliest", value_format="auto", parse_dates=True) as stream:
@@ -132,10 +134,12 @@ def test_each_entry_parses_dates(cluster: sl.Cluster, sales: sl.Topic, new_topic
         ("CREATE TABLE some_days AS FROM t WHERE day = '2026-03-02'; FROM some_days", None),
     ],
 )
-def test_a_comparison_of_letters_warns(cluster: sl.Cluster, sales: sl.Topic, query: str, params: Any) -> None:
+def test_comparing_unparsed_dates_with_strings_warns(
+    cluster: sl.Cluster, sales: sl.Topic, query: str, params: Any
+) -> None:
     with pytest.warns(UserWarning, match=r"(day|meta\.seen) of topic .* parse_dates=True") as caught:
         cluster.sql(query, params=params, t=sales)
-    assert [it.filename for it in caught] == [__file__]
+    assert [warning.filename for warning in caught] == [__file__]
 
 
 @pytest.mark.parametrize(
@@ -152,12 +156,12 @@ def test_other_comparisons_do_not_warn(cluster: sl.Cluster, sales: sl.Topic, que
     assert len(cluster.sql(query, t=sales)) > 0
 
 
-def test_a_pipeline_warns_too(cluster: sl.Cluster, sales: sl.Topic, topic: sl.Topic) -> None:
+def test_pipeline_comparing_unparsed_dates_warns(cluster: sl.Cluster, sales: sl.Topic, topic: sl.Topic) -> None:
     query = f"SELECT kind FROM sales WHERE {SECOND_DAY}"
     with pytest.warns(UserWarning, match="day of topic .* parse_dates=True"):
         cluster.pipeline(topic.name, query, inputs={"sales": sales}, output=topic).run(until="latest")
 
 
-def test_a_function_of_times_names_the_option(cluster: sl.Cluster, sales: sl.Topic) -> None:
+def test_date_function_on_string_suggests_parse_dates(cluster: sl.Cluster, sales: sl.Topic) -> None:
     with pytest.raises(duckdb.BinderException, match=r"day of topic .* parse_dates=True"):
         cluster.sql("SELECT year(day) FROM t", t=sales)

@@ -46,7 +46,7 @@ def columns(hits: sl.Hits, *names: str) -> list[tuple[Any, ...]]:
     times=st.tuples(st.integers(0, 2), st.integers(3, 6)),
     limit=st.integers(0, 12),
 )
-def test_it_equals_a_loop(
+def test_find_matches_naive_search(
     cluster: sl.Cluster,
     new_topic: Callable[..., sl.Topic],
     transactions: list[tuple[list[Any], bool]],
@@ -80,7 +80,7 @@ def test_it_equals_a_loop(
         assert columns(hits, "partition", "offset", "transaction") == [hit[1:] for hit in expected[:limit]]
 
 
-def test_one_call_shows_how_far_an_order_has_come(tmp_path: Path) -> None:
+def test_find_traces_a_value_across_topics_and_groups(tmp_path: Path) -> None:
     expected = [
         ("orders", None, '{"id":4711,"to":"K\u00f6ln"}', None, ["billing"], ["archive", "other"]),
         ("payments", None, '{"order":4711}', None, [], []),
@@ -131,7 +131,7 @@ def command(*arguments: str) -> list[dict[str, Any]]:
     return [*map(json.loads, lines.splitlines())]
 
 
-def test_a_group_that_has_not_committed_yet_is_waited_for(
+def test_find_lists_group_without_commits_as_waiting(
     cluster: sl.Cluster, topic: sl.Topic, put: Callable[..., None]
 ) -> None:
     put("tea")
@@ -140,7 +140,7 @@ def test_a_group_that_has_not_committed_yet_is_waited_for(
         assert columns(cluster.find("tea", topic), "waiting_for") == [(["new"],)]
 
 
-def test_it_names_what_it_leaves_out() -> None:
+def test_find_reports_skipped_topics_limits_and_bad_arguments() -> None:
     config = {"allow.everyone.if.no.acl.found": True}
     with sl.Cluster(
         authorizer_class_name="org.apache.kafka.metadata.authorizer.StandardAuthorizer", config=config
@@ -161,7 +161,7 @@ def test_it_names_what_it_leaves_out() -> None:
             client.find("")
 
 
-def test_it_reports_progress_and_stops_at_ctrl_c(cluster: sl.Cluster, new_topic: Callable[..., sl.Topic]) -> None:
+def test_find_reports_progress_and_stops_on_ctrl_c(cluster: sl.Cluster, new_topic: Callable[..., sl.Topic]) -> None:
     topic, reports = new_topic(3), []
     with cluster.producer() as producer:
         for partition in range(3):

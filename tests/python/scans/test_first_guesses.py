@@ -102,7 +102,7 @@ def test_uuid_keys_warn_until_a_format_is_chosen(producer: sl.Producer, topic: s
     assert topic.to_pyarrow()["key"].to_pylist() == [key.bytes] * 2 + [str(key).encode()] * 2
 
 
-def test_the_timeline_keeps_its_gaps(topic: sl.Topic, put: Callable[..., None]) -> None:
+def test_html_timeline_preserves_gaps(topic: sl.Topic, put: Callable[..., None]) -> None:
     put("first", timestamp="2025-01-01")
     put("last", timestamp="2025-12-01")
     assert re.search("white-space: pre[^<]*█ {5,}█", topic._repr_html_())

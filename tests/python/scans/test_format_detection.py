@@ -30,11 +30,11 @@ def cluster() -> Iterator[sl.Cluster]:
         ([], "binary"),
     ],
 )
-def test_the_first_format_that_fits_all_is_chosen(
+def test_auto_picks_first_format_that_decodes_all_records(
     topic: sl.Topic, put: Callable[..., None], data: list[bytes | None], chosen: Any
 ) -> None:
-    for each in data:
-        put(each, key=each)
+    for payload in data:
+        put(payload, key=payload)
     scan = topic.scan(key_format="auto", value_format="auto")
     assert (scan.key_format, scan.value_format) == (chosen, chosen)
     assert scan.to_pyarrow() == topic.scan(key_format=chosen, value_format=chosen).to_pyarrow()
@@ -42,7 +42,7 @@ def test_the_first_format_that_fits_all_is_chosen(
 
 
 @pytest.mark.parametrize("written", ["avro", "protobuf", "json-schema"])
-def test_values_with_schemas_are_read_by_each_name(
+def test_registry_values_are_read_with_auto_or_format_alias(
     cluster: sl.Cluster, topic: sl.Topic, producer: sl.Producer, written: Any
 ) -> None:
     producer.send_table(topic, [{"id": 7}], value_format=written)
@@ -56,7 +56,7 @@ def test_values_with_schemas_are_read_by_each_name(
     assert (mixed.key_format, mixed.value_format) == ("schema", "binary")
 
 
-def test_a_record_outside_the_sample_that_does_not_fit_is_an_error(topic: sl.Topic, put: Callable[..., None]) -> None:
+def test_auto_format_mismatch_outside_sample_raises(topic: sl.Topic, put: Callable[..., None]) -> None:
     put(*({"n": n} if n != 700 else "oops" for n in range(3000)))
     scan = topic.scan(value_format="auto")
     with pytest.raises(InvalidRecordError, match=r"offset 700 .* is not json"):
@@ -64,7 +64,7 @@ def test_a_record_outside_the_sample_that_does_not_fit_is_an_error(topic: sl.Top
     assert topic.scan(3000, value_format="auto").columns == scan.columns
 
 
-def test_json_keys_are_structs_that_grow_to_fit(topic: sl.Topic, producer: sl.Producer) -> None:
+def test_json_keys_are_structs_widened_to_fit_all_records(topic: sl.Topic, producer: sl.Producer) -> None:
     keys = [None if n == 1 else {"id": n} if n != 700 else {"id": 0.5, "shop": "a"} for n in range(3000)]
     for key in keys:
         producer.send(topic, "x", key=key)
@@ -77,7 +77,7 @@ def test_json_keys_are_structs_that_grow_to_fit(topic: sl.Topic, producer: sl.Pr
         topic.scan(key_format="json").to_pyarrow()
 
 
-def test_a_person_sees_fields_and_a_program_gets_the_default(topic: sl.Topic, producer: sl.Producer) -> None:
+def test_preview_detects_formats_but_data_keeps_default_format(topic: sl.Topic, producer: sl.Producer) -> None:
     producer.send_table(topic, [{"who": "ada", "item": "tea"}], key="who", value_format="avro")
     head = topic.head(columns=["key", "value"])
     assert repr(head).splitlines()[::2] == ["key     item", "ada     tea"]
@@ -87,7 +87,7 @@ def test_a_person_sees_fields_and_a_program_gets_the_default(topic: sl.Topic, pr
     assert "b'ada'" in repr(topic.head(key_format="binary"))
 
 
-def test_a_stream_chooses_from_the_whole_topic(topic: sl.Topic, put: Callable[..., None]) -> None:
+def test_stream_detects_formats_from_existing_records(topic: sl.Topic, put: Callable[..., None]) -> None:
     put({"n": 1}, key="a")
     with topic.stream(key_format="auto", value_format="auto", columns=["key", "n"]) as stream:
         put({"n": 2}, key="b")

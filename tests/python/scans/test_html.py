@@ -22,7 +22,7 @@ def shown(thing: object) -> tuple[str, list[list[str]], str]:
     return messages[0], rows, " ".join(messages[1:])
 
 
-def test_a_topic_shows_its_partitions_and_when_its_records_came(cluster: sl.Cluster) -> None:
+def test_topic_html_shows_partitions_and_timeline(cluster: sl.Cluster) -> None:
     topic = cluster.create_topic("shown", num_partitions=2)
     heads = ["partition", "from", "to", "records", "size", "leader", "in sync"]
     assert shown(topic)[1:] == ([heads, *([str(p), "0", "0", "0", "0 bytes", "1", "1"] for p in range(2))], "")
@@ -45,7 +45,7 @@ def test_a_topic_shows_its_partitions_and_when_its_records_came(cluster: sl.Clus
     assert shown(topic) == ("Topic 'shown': not there", [], "")
 
 
-def test_records_are_counted_where_the_log_reaches_their_time(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_records_over_time_counts_late_records_at_log_position(cluster: sl.Cluster, topic: sl.Topic) -> None:
     assert topic.records_over_time() == []
     with cluster.producer() as producer:
         for second in (5, 5, 9, 6, 14):
@@ -138,7 +138,7 @@ def test_a_group_shows_its_lag(cluster: sl.Cluster) -> None:
     assert shown(group) == (repr(group), [], "")
 
 
-def test_a_message_shows_its_parts(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_message_html_shows_timestamp_key_value_and_headers(cluster: sl.Cluster, topic: sl.Topic) -> None:
     moment = dt.datetime(2013, 1, 1, 5, 15, tzinfo=dt.timezone.utc)
     sent = [
         {"key": "<b>UA</b>", "value": '{"gate": "5 & 6"}', "headers": [("<h>", b"1"), ("n", None)]},

@@ -58,7 +58,7 @@ def column(topic: sl.Topic, name: str = "a", **options: object) -> list[object]:
     ],
 )
 @pytest.mark.filterwarnings("ignore:column .* has mixed types")
-def test_late_values_are_read_as_they_were_sent(
+def test_values_outside_sample_are_read_exactly(
     sent: Callable[..., sl.Topic], early: str, late: str, first: object, last: object
 ) -> None:
     # The late value is not in any sample: samples are taken at the beginning, in the middle and at the end.
@@ -70,7 +70,7 @@ def test_late_values_are_read_as_they_were_sent(
     assert len(frame) == MANY + 1
 
 
-def test_a_new_field_is_a_column_or_one_warning(
+def test_unsampled_field_becomes_a_column_or_warns_once(
     sent: Callable[..., sl.Topic], tmp_path: Path, cluster: sl.Cluster
 ) -> None:
     values = ['{"id":1,"at":{"x":1}}'] * MANY
@@ -102,7 +102,7 @@ def test_a_new_field_is_a_column_or_one_warning(
     assert len([warning for warning in warned if "timestamp (1 record)" in str(warning.message)]) == 1
 
 
-def test_good_records_come_before_a_bad_one(sent: Callable[..., sl.Topic]) -> None:
+def test_valid_records_are_returned_before_decode_error(sent: Callable[..., sl.Topic]) -> None:
     topic = sent(*['{"a":1}'] * 3, '{"a":', '{"a":5}')
     assert column(topic, limit=3) == [1, 1, 1]
     with pytest.raises(sl.errors.InvalidRecordError, match=r"offset 3 of .* is not json: it is incomplete"):
@@ -118,7 +118,7 @@ def test_good_records_come_before_a_bad_one(sent: Callable[..., sl.Topic]) -> No
                 next(stream)
 
 
-def test_a_wrong_field_is_named_or_null_alone(sent: Callable[..., sl.Topic]) -> None:
+def test_mistyped_field_raises_or_nulls_only_that_field(sent: Callable[..., sl.Topic]) -> None:
     topic = sent('{"id":1,"a":{"b":1.5}}', '{"id":2,"a":{"b":2}}')
     schema = pa.schema([("id", pa.int64()), ("a", pa.struct([("b", pa.int8())]))])
     with pytest.raises(sl.errors.InvalidRecordError, match=r"offset 0 of .*-0 has a\.b = 1\.5, which is not int8"):
@@ -135,7 +135,7 @@ def framed(data: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("errors", ["raise", "null"])
-def test_values_are_read_as_programs_write_them(sent: Callable[..., sl.Topic], errors: str) -> None:
+def test_nonstandard_json_from_common_producers_is_read(sent: Callable[..., sl.Topic], errors: str) -> None:
     emoji = "Well done \N{THUMBS UP SIGN}"
     cut = emoji.encode("utf-16-le")[:-2].decode("utf-16-le", "surrogatepass")
     values = [emoji, cut, "K\u00f6ln", math.nan]
@@ -149,7 +149,7 @@ def test_values_are_read_as_programs_write_them(sent: Callable[..., sl.Topic], e
     assert column(topic, errors=errors) == [emoji, "Well done \ufffd", "K\u00f6ln", "NaN", None, "framed", "twice"]
 
 
-def test_a_field_in_another_encoding_is_named_or_null_alone(sent: Callable[..., sl.Topic]) -> None:
+def test_non_utf8_field_raises_or_nulls_only_that_field(sent: Callable[..., sl.Topic]) -> None:
     topic = sent('{"id":1,"city":"Oslo"}', '{"id":2,"city":"K\u00f6ln"}'.encode("latin-1"), '{"id":3,"city":"Rome"}')
     with pytest.raises(sl.errors.InvalidRecordError, match=r'offset 1 of .* has city = "K.ln", which is not UTF-8'):
         column(topic, "city")
@@ -159,13 +159,13 @@ def test_a_field_in_another_encoding_is_named_or_null_alone(sent: Callable[..., 
 
 
 @pytest.mark.parametrize("part", ['{"n":"M\u00fcller"}', '["\u00fc"]', '{"\u00fc":1}'])
-def test_another_encoding_within_a_field_of_text_is_named(sent: Callable[..., sl.Topic], part: str) -> None:
+def test_non_utf8_nested_in_text_column_raises(sent: Callable[..., sl.Topic], part: str) -> None:
     topic = sent('{"a":"guest"}', f'{{"a":{part}}}'.encode("latin-1"))
     with pytest.raises(sl.errors.InvalidRecordError, match=r"offset 1 of .* which is not UTF-8"):
         column(topic)
 
 
-def test_a_name_in_another_encoding_warns(sent: Callable[..., sl.Topic]) -> None:
+def test_non_utf8_field_name_warns(sent: Callable[..., sl.Topic]) -> None:
     topic = sent('{"a":{"\u00e4":1,"\u00f6":2}}'.encode("latin-1"))
     with pytest.warns(UserWarning, match="the name of field a.\ufffd is not UTF-8"):
         assert column(topic) == [{"\ufffd": 2}]
@@ -175,7 +175,7 @@ def test_a_name_in_another_encoding_warns(sent: Callable[..., sl.Topic]) -> None
     ("data", "expected"),
     [(b"\x06Ann\x54", r"it is Avro .* \(schema id 7"), (b"\0\x0a\x03Ann\x10\x2a", "it is Protobuf")],
 )
-def test_values_with_a_schema_id_are_named(sent: Callable[..., sl.Topic], data: bytes, expected: str) -> None:
+def test_error_identifies_schema_registry_values(sent: Callable[..., sl.Topic], data: bytes, expected: str) -> None:
     topic = sent(framed(data))
     with pytest.raises(ValueError, match=expected):
         column(topic)
@@ -185,7 +185,7 @@ def test_values_with_a_schema_id_are_named(sent: Callable[..., sl.Topic], data: 
     assert column(topic, errors="null") == [None, 1]
 
 
-def test_a_quiet_hour_is_an_empty_table_with_the_topic_s_columns(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_empty_time_range_keeps_topic_columns(cluster: sl.Cluster, topic: sl.Topic) -> None:
     scan = topic.scan(value_format="json", columns=["offset", "km"])
     for empty in (topic.scan(value_format="json"), scan):
         assert (empty.to_pyarrow().num_rows, len(empty.to_pandas()), empty.to_polars().height) == (0, 0, 0)
@@ -204,7 +204,7 @@ def test_a_quiet_hour_is_an_empty_table_with_the_topic_s_columns(cluster: sl.Clu
 @pytest.mark.parametrize(
     "text", ["2026-01-01 12:00", "2026-01-01T12:00Z", "2026-01-01 13:00+0100", "2026-01-01 12:00:00,000"]
 )
-def test_a_time_may_leave_out_its_seconds(sent: Callable[..., sl.Topic], text: str) -> None:
+def test_timestamp_strings_may_omit_seconds(sent: Callable[..., sl.Topic], text: str) -> None:
     noon = dt.datetime(2026, 1, 1, 12, tzinfo=dt.timezone.utc)
     topic = sent(f'{{"a":"{text}","b":"12:00"}}')
     schema = pa.schema([("a", pa.timestamp("us", "UTC")), ("b", pa.time32("s"))])
@@ -255,7 +255,7 @@ def test_uuids_with_dashes_and_byte_order_marks_are_read(sent: Callable[..., sl.
     assert column(topic, schema=pa.schema([("a", pa.binary(16))])) == [number.bytes]
 
 
-def test_a_parquet_file_is_complete_or_what_it_was(sent: Callable[..., sl.Topic], tmp_path: Path) -> None:
+def test_write_parquet_replaces_file_atomically(sent: Callable[..., sl.Topic], tmp_path: Path) -> None:
     topic = sent('{"a":1}')
     file = tmp_path / "a.parquet"
     topic.scan(value_format="json").write_parquet(file)
@@ -276,7 +276,7 @@ def test_a_parquet_file_is_complete_or_what_it_was(sent: Callable[..., sl.Topic]
     assert pq.read_metadata(tmp_path / "b.parquet").num_rows == 1
 
 
-def test_a_field_called_value_can_be_named(topic: sl.Topic, put: Callable[..., None]) -> None:
+def test_field_named_value_can_be_selected(topic: sl.Topic, put: Callable[..., None]) -> None:
     row = {"sensor": "a", "value": 3}
     with topic.stream(value_format="json", columns=list(row), max_wait=0) as stream:
         put({**row, "timestamp": 1})
@@ -287,14 +287,14 @@ def test_a_field_called_value_can_be_named(topic: sl.Topic, put: Callable[..., N
     assert topic.scan(value_format="json", columns=every).columns == every
 
 
-def test_a_field_keeps_its_prefix_only_beside_the_column_of_its_name(topic: sl.Topic, put: Callable[..., None]) -> None:
+def test_value_prefix_is_kept_only_on_name_clash(topic: sl.Topic, put: Callable[..., None]) -> None:
     put({"timestamp": 1})
     assert topic.scan(value_format="json", columns=["value.timestamp"]).columns == ["timestamp"]
     both = ["timestamp", "value.timestamp"]
     assert topic.scan(value_format="json", columns=both).columns == both
 
 
-def test_names_that_would_become_one_are_reported(topic: sl.Topic, producer: sl.Producer) -> None:
+def test_colliding_field_names_are_reported(topic: sl.Topic, producer: sl.Producer) -> None:
     with pytest.raises(ValueError, match="two fields are named '1'"):
         producer.send_table(topic.name, [{1: "a", "1": "b"}])
     producer.send(topic.name, {"Key": 1}).result()
@@ -316,7 +316,7 @@ def test_a_value_that_becomes_text_is_reported(topic: sl.Topic, producer: sl.Pro
         next(stream)
 
 
-def test_a_rare_field_can_be_named_and_is_not_left_out_silently(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_rare_field_can_be_selected_and_is_not_silently_dropped(cluster: sl.Cluster, topic: sl.Topic) -> None:
     with cluster.producer() as producer:
         for n in range(4000):
             producer.send(topic.name, '{"a":1,"rare":5}' if n == 1000 else '{"a":1}')

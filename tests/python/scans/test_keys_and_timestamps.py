@@ -53,13 +53,13 @@ def test_a_key_is_binary_or_text_and_may_stay_in_the_value(
     assert (topic.to_pyarrow()["key"].to_pylist(), values(topic)) == ([key], [value])
 
 
-def test_a_uuid_is_a_text_key(topic: sl.Topic, producer: sl.Producer) -> None:
+def test_uuid_key_can_be_sent_as_text(topic: sl.Topic, producer: sl.Producer) -> None:
     key = uuid.UUID("01234567-89ab-cdef-0123-456789abcdef")
     producer.send_table(topic.name, [{"id": key, "v": 1}, {"id": None, "v": 2}], key="id", key_format="text")
     assert topic.to_pyarrow()["key"].to_pylist() == [str(key).encode(), None]
 
 
-def test_a_float_key_that_came_from_a_null_is_refused(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_integer_key_coerced_to_float_by_null_is_rejected(cluster: sl.Cluster, topic: sl.Topic) -> None:
     frame = pd.DataFrame({"id": [7, None], "a": [1, 2]})
     with cluster.producer() as producer:
         with pytest.raises(ValueError, match=r"astype\(\{'id': 'Int64'\}\)"):
@@ -70,7 +70,7 @@ def test_a_float_key_that_came_from_a_null_is_refused(cluster: sl.Cluster, topic
     assert topic.to_pyarrow()["key"].to_pylist() == [b"7", None]
 
 
-def test_float_keys_from_a_null_are_refused_in_each_form(topic: sl.Topic, producer: sl.Producer) -> None:
+def test_coerced_float_key_is_rejected_in_index_dicts_and_category(topic: sl.Topic, producer: sl.Producer) -> None:
     frame = pd.DataFrame({"id": [1, None], "v": [1, 2]})
     for data in (frame.set_index("id"), frame.to_dict("records"), frame.astype({"id": "category"})):
         with pytest.raises(ValueError, match="converted integers to floats"):
@@ -82,25 +82,25 @@ def test_whole_floats_as_keys_warn(topic: sl.Topic, producer: sl.Producer) -> No
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always", UserWarning)
         producer.send_table(topic.name, frame, key="id")
-    assert [("'Int64'" in str(one.message), one.filename) for one in caught] == [(True, __file__)]
+    assert [("'Int64'" in str(warning.message), warning.filename) for warning in caught] == [(True, __file__)]
     producer.send_table(topic.name, frame.astype({"id": "Float64"}), key="id")
 
 
-def test_whole_floats_as_keys_of_objects_warn(topic: sl.Topic, producer: sl.Producer) -> None:
+def test_whole_float_keys_in_object_columns_warn(topic: sl.Topic, producer: sl.Producer) -> None:
     frame = pd.DataFrame({"id": [7, None], "n": [1, 2]}).replace({np.nan: None})
     for data in (frame, frame.to_dict("records")):
         with pytest.warns(UserWarning, match="integers to floats"):
             producer.send_table(topic.name, data, key="id")
 
 
-def test_a_float_key_that_has_passed_through_another_library_warns(topic: sl.Topic, producer: sl.Producer) -> None:
+def test_coerced_float_key_warns_after_arrow_or_polars_conversion(topic: sl.Topic, producer: sl.Producer) -> None:
     frame = pd.DataFrame({"id": [7, None], "n": [1, 2]})
     for converted in (pa.Table.from_pandas(frame), pl.from_pandas(frame)):
         with pytest.warns(UserWarning, match="integers to floats"):
             producer.send_table(topic.name, converted, key="id")
 
 
-def test_timestamps_of_a_table(topic: sl.Topic, producer: sl.Producer) -> None:
+def test_send_table_accepts_datetime64_and_warns_on_epoch_seconds(topic: sl.Topic, producer: sl.Producer) -> None:
     with pytest.warns(UserWarning, match="multiply seconds"):
         producer.send_table(topic.name, [{"at": MILLIS // 1_000, "a": 1}], timestamp="at")
     producer.send_table(topic.name, [{"at": np.datetime64("2020-01-01"), "a": 1}], timestamp="at")
@@ -108,16 +108,14 @@ def test_timestamps_of_a_table(topic: sl.Topic, producer: sl.Producer) -> None:
 
 
 @pytest.mark.parametrize("timestamp", ["20231114", 1_700_000_000, "1700000000", np.int64(1_700_000_000)])
-def test_digits_that_look_like_another_time_warn(topic: sl.Topic, put: Callable[..., None], timestamp: Any) -> None:
+def test_ambiguous_numeric_timestamps_warn(topic: sl.Topic, put: Callable[..., None], timestamp: Any) -> None:
     with pytest.warns(UserWarning, match="read as milliseconds"):
         put("x", timestamp=timestamp)
     with pytest.warns(UserWarning, match="read as milliseconds"):
         topic.scan().since(timestamp)
 
 
-def test_records_that_retention_deletes_cause_one_warning(
-    cluster: sl.Cluster, new_topic: Callable[..., sl.Topic]
-) -> None:
+def test_records_older_than_retention_warn_once(cluster: sl.Cluster, new_topic: Callable[..., sl.Topic]) -> None:
     async def send_later(name: str) -> None:
         async with cluster.async_producer() as producer:
             await producer.send_table(name, [{"when": START, "n": 1}], timestamp="when")
@@ -141,7 +139,7 @@ def test_records_that_retention_deletes_cause_one_warning(
             producer.send(name, "v", timestamp=now - dt.timedelta(days=8))
 
 
-def test_the_warning_about_retention_follows_the_topic() -> None:
+def test_retention_warning_tracks_topic_config_changes() -> None:
     with sl.Cluster(clock="manual") as cluster, cluster.producer(linger_ms=0) as producer:
         cluster.create_topic("t", retention_ms=-1)
         producer.send("t", "a", timestamp=MILLIS).result()

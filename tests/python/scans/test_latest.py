@@ -30,7 +30,7 @@ def rows(scan: sl.Scan) -> list[tuple[Any, ...]]:
     as_of=st.none() | st.integers(0, 6),
     compression=st.sampled_from(["none", "lz4"]),
 )
-def test_it_equals_a_dict(
+def test_latest_matches_dict_model(
     cluster: sl.Cluster,
     new_topic: Callable[..., sl.Topic],
     transactions: list[tuple[list[Any], bool]],
@@ -50,14 +50,14 @@ def test_it_equals_a_dict(
                 producer.flush()
                 if not commits:
                     raise LookupError
-    newest = {key: value for (key, _), (_, _, value) in sorted(last.items(), key=lambda it: it[1][:2])}
+    newest = {key: value for (key, _), (_, _, value) in sorted(last.items(), key=lambda item: item[1][:2])}
     expected = sorted((key, value) for key, value in newest.items() if value is not None)
     scan = topic.latest(None if as_of is None else DAY + as_of, value_format="text", columns=["key", "value"])
     assert (sorted(rows(scan)), scan.count()) == (expected, len(expected))
     assert [row for part in scan.splits(3) for row in rows(part)] == rows(scan)
 
 
-def test_it_is_a_scan_like_any_other(cluster: sl.Cluster, new_topic: Callable[..., sl.Topic]) -> None:
+def test_latest_supports_all_scan_operations(cluster: sl.Cluster, new_topic: Callable[..., sl.Topic]) -> None:
     topic = new_topic(retention_ms=-1)
     with cluster.producer() as producer:
         for n in range(4000):
@@ -75,7 +75,7 @@ def test_it_is_a_scan_like_any_other(cluster: sl.Cluster, new_topic: Callable[..
         topic.latest("soon")
 
 
-def test_it_warns_of_retention(cluster: sl.Cluster, topic: sl.Topic, put: Callable[..., None]) -> None:
+def test_latest_warns_about_deleted_records(cluster: sl.Cluster, topic: sl.Topic, put: Callable[..., None]) -> None:
     cluster.admin().alter_configs(topic=topic.name, set={"retention.ms": 604_800_000})
     put("1", "2", key="a")
     cluster.admin().delete_records({(topic.name, 0): 1})
@@ -84,7 +84,9 @@ def test_it_warns_of_retention(cluster: sl.Cluster, topic: sl.Topic, put: Callab
     assert topic.latest(start=1).count() == 1
 
 
-def test_it_does_not_warn_after_a_reset(cluster: sl.Cluster, topic: sl.Topic, put: Callable[..., None]) -> None:
+def test_latest_does_not_warn_after_pipeline_reset(
+    cluster: sl.Cluster, topic: sl.Topic, put: Callable[..., None]
+) -> None:
     put({"id": "a"})
     output = f"{topic.name}-out"
     cluster.create_topic(output, retention_ms="7d")
@@ -99,7 +101,7 @@ def test_it_does_not_warn_after_a_reset(cluster: sl.Cluster, topic: sl.Topic, pu
         cluster.topic(output).latest()
 
 
-def test_compaction_never_removes_a_key_in_silence() -> None:
+def test_latest_reports_keys_removed_by_compaction() -> None:
     with sl.Cluster(clock="manual") as cluster, cluster.producer() as producer:
         compact = {"cleanup.policy": "compact", "segment.ms": 1000, "min.cleanable.dirty.ratio": 0.01}
         topic = cluster.create_topic("prices", config=compact)
@@ -120,7 +122,7 @@ def test_compaction_never_removes_a_key_in_silence() -> None:
             earlier.to_pyarrow()
 
 
-def test_it_does_not_warn_of_a_topic_without_retention(cluster: sl.Cluster, new_topic: Callable[..., sl.Topic]) -> None:
+def test_latest_does_not_warn_with_infinite_retention(cluster: sl.Cluster, new_topic: Callable[..., sl.Topic]) -> None:
     topic = new_topic(retention_ms=-1)
     with cluster.producer() as producer:
         producer.send_table(topic, [{"id": "a", "n": 1}, {"id": "a", "n": 2}], key="id")

@@ -61,7 +61,7 @@ def test_a_dataset_is_not_loaded_into_memory(tmp_path: Path) -> None:
     assert peak < path.stat().st_size / 2
 
 
-def test_the_lazy_forms_of_a_scan_can_be_sent(producer: sl.Producer, topic: sl.Topic) -> None:
+def test_scan_dataset_and_lazy_frame_can_be_sent(producer: sl.Producer, topic: sl.Topic) -> None:
     producer.send(topic, {"n": 1}).result()
     scan = topic.scan(value_format="json", columns=["n"])
     assert producer.send_table(topic, scan.dataset()).rows == 1

@@ -49,7 +49,7 @@ def test_a_deleted_start_is_reported(
         hours.scan(start, end, strict=True)
 
 
-def test_other_time_ranges_are_checked_too(
+def test_since_stream_and_sql_report_deleted_time_range(
     cluster: sl.Cluster, hours: sl.Topic, expire: Callable[[int], object]
 ) -> None:
     earlier = hours.scan(strict=True)
@@ -62,7 +62,7 @@ def test_other_time_ranges_are_checked_too(
         cluster.sql(f'SELECT count(*) FROM "{hours.name}"', start=hour(1))
 
 
-def test_records_outside_the_scan_never_count(hours: sl.Topic, expire: Callable[[int], object]) -> None:
+def test_deleted_records_outside_scan_are_not_reported(hours: sl.Topic, expire: Callable[[int], object]) -> None:
     latest = hours.latest(strict=True)
     expire(3)
     assert latest.to_pyarrow().num_rows == 5
@@ -73,7 +73,7 @@ def test_records_outside_the_scan_never_count(hours: sl.Topic, expire: Callable[
     assert hours.scan(6, strict=True).within({0: (0, 8)}).count() == 2
 
 
-def test_a_partition_beyond_the_limit_never_counts(cluster: sl.Cluster, twenty: sl.Topic) -> None:
+def test_deleted_records_beyond_limit_are_not_reported(cluster: sl.Cluster, twenty: sl.Topic) -> None:
     cluster.admin().delete_records({(twenty.name, 1): 3})
     assert twenty.scan(0, limit=2, strict=True).count() == 2
 
@@ -146,7 +146,7 @@ def test_a_group_reports_the_expiry_of_a_new_partition(
         topic.scan(sl.committed(topic.name))
 
 
-def test_a_job_stops_at_a_gap_that_opens_during_its_read(
+def test_job_scan_fails_when_records_are_deleted_mid_read(
     cluster: sl.Cluster, hours: sl.Topic, expire: Callable[[int], object]
 ) -> None:
     job: Any = None

@@ -33,7 +33,7 @@ def test_rows_round_trip(
     assert values(topic)[: len(data)] == values(topic)[len(data) :]
 
 
-def test_asyncio_sends_the_array_as_it_was_at_the_call(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_async_send_table_snapshots_array_at_call_time(cluster: sl.Cluster, topic: sl.Topic) -> None:
     async def send() -> None:
         data = np.arange(3.0)
         async with cluster.async_producer() as producer:
@@ -47,7 +47,9 @@ def test_asyncio_sends_the_array_as_it_was_at_the_call(cluster: sl.Cluster, topi
 
 
 @pytest.mark.parametrize(("value", "problem"), [(b"1234", "has 4 bytes, expected 8"), (None, "is a tombstone")])
-def test_a_wrong_record_is_named(topic: sl.Topic, put: Callable[..., None], value: bytes | None, problem: str) -> None:
+def test_to_numpy_error_names_the_invalid_record(
+    topic: sl.Topic, put: Callable[..., None], value: bytes | None, problem: str
+) -> None:
     put(bytes(8), value)
     with pytest.raises(ValueError, match=f"offset 1 of {topic.name}-0 {problem}"):
         topic.scan().to_numpy("f4")
@@ -73,7 +75,7 @@ def test_json_applies_to_arrays_but_not_to_bytes(
     assert values(topic) == [b"[1,2]"] * 6
 
 
-def test_avro_is_rejected_but_similar_raw_vectors_are_not() -> None:
+def test_to_numpy_rejects_avro_but_accepts_similar_raw_vectors() -> None:
     with sl.Cluster(schema_registry=True) as cluster, cluster.producer() as producer:
         producer.send_table("labeled", [{"id": 1, "vector": [1.0, 2.0]}], value_format="avro")
         labeled = cluster.topic("labeled")

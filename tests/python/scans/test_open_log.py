@@ -23,8 +23,8 @@ def listing(folder: Path) -> dict[str, tuple[int, int, str]]:
     found = {}
     for path in sorted(folder.rglob("*")):
         stat = path.lstat()
-        held = hashlib.sha256(path.read_bytes()).hexdigest() if path.is_file() else "folder"
-        found[str(path.relative_to(folder))] = (stat.st_size, stat.st_mtime_ns, held)
+        digest = hashlib.sha256(path.read_bytes()).hexdigest() if path.is_file() else "folder"
+        found[str(path.relative_to(folder))] = (stat.st_size, stat.st_mtime_ns, digest)
     return found
 
 
@@ -42,18 +42,18 @@ def fill(client: sl.Cluster | sl.Client, count: int = 300) -> None:
 @pytest.fixture(scope="module")
 def stopped(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, pa.Table]:
     """The data dir of a closed cluster, and the records of its topic."""
-    folder = tmp_path_factory.mktemp("stopped")
-    with sl.Cluster(folder, log_segment_bytes=1 << 20) as cluster:
+    data_dir = tmp_path_factory.mktemp("stopped")
+    with sl.Cluster(data_dir, log_segment_bytes=1 << 20) as cluster:
         fill(cluster)
-        return folder, cluster.topic("flights").scan().to_pyarrow()
+        return data_dir, cluster.topic("flights").scan().to_pyarrow()
 
 
 @pytest.mark.filterwarnings("ignore:ranges may include rows")
-def test_a_stopped_broker_s_topics_are_tables_as_they_were(stopped: tuple[Path, pa.Table]) -> None:
-    folder, table = stopped
-    before = listing(folder)
-    data = sl.open_log(folder)
-    assert data.path == folder
+def test_open_log_reads_topics_without_modifying_directory(stopped: tuple[Path, pa.Table]) -> None:
+    data_dir, table = stopped
+    before = listing(data_dir)
+    data = sl.open_log(data_dir)
+    assert data.path == data_dir
     assert data.topics() == ["flights"]
     assert "__cluster_metadata" in data.topics(internal=True)
     topic = data.topic("flights")
@@ -66,7 +66,7 @@ def test_a_stopped_broker_s_topics_are_tables_as_they_were(stopped: tuple[Path, 
     columns = topic.scan(value_format="json", columns=["offset", "carrier"], partitions=[0], end=3).to_polars()
     assert columns.rows() == [(0, None), (1, "UA"), (2, "AA")]
     assert [row for part in scan.splits(4) for row in part.to_pyarrow().to_pylist()] == table.to_pylist()
-    assert listing(folder) == before
+    assert listing(data_dir) == before
 
 
 # Thirty seconds after the first record: the offset is 10 in each partition.
@@ -81,7 +81,7 @@ def test_a_data_dir_and_its_topics_have_a_repr(stopped: tuple[Path, pa.Table]) -
     assert topic.size > 1000
 
 
-def test_a_table_outlives_the_folder(tmp_path: Path) -> None:
+def test_table_remains_valid_after_data_dir_is_deleted(tmp_path: Path) -> None:
     with sl.Cluster(tmp_path / "data") as cluster:
         fill(cluster)
         expected = cluster.topic("flights").scan(binary="view").to_pyarrow()
@@ -92,9 +92,9 @@ def test_a_table_outlives_the_folder(tmp_path: Path) -> None:
     assert table == expected
 
 
-def test_after_a_kill_the_log_ends_at_its_last_complete_batch(tmp_path: Path) -> None:
-    folder = tmp_path / "data"
-    command = [BINARY, "serve", "--listen", "127.0.0.1:0", "--data-dir", str(folder)]
+def test_log_is_read_to_last_complete_batch_after_kill(tmp_path: Path) -> None:
+    data_dir = tmp_path / "data"
+    command = [BINARY, "serve", "--listen", "127.0.0.1:0", "--data-dir", str(data_dir)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as broker:
         assert broker.stdout
         found = re.search(r"(\S+:\d+)", broker.stdout.readline())
@@ -103,26 +103,26 @@ def test_after_a_kill_the_log_ends_at_its_last_complete_batch(tmp_path: Path) ->
         fill(client)
         table = client.topic("flights").scan(binary="view").to_pyarrow()
         with pytest.raises(sl.errors.KafkaStorageError, match=f"in use by the broker of process {broker.pid},"):
-            sl.open_log(folder)
+            sl.open_log(data_dir)
         client.close()
         broker.send_signal(signal.SIGKILL)
-    before = listing(folder)
-    topic = sl.open_log(folder).topic("flights")
+    before = listing(data_dir)
+    topic = sl.open_log(data_dir).topic("flights")
     assert (pa.table(topic.scan()), topic.notes) == (table, [])
-    assert "not closed cleanly" in repr(sl.open_log(folder))
-    assert listing(folder) == before
+    assert "not closed cleanly" in repr(sl.open_log(data_dir))
+    assert listing(data_dir) == before
 
     # An incomplete write, as after a power loss.
-    (log,) = (folder / "flights-1").glob("*.log")
+    (log,) = (data_dir / "flights-1").glob("*.log")
     whole = log.read_bytes()
     log.write_bytes(whole + whole[:70])
-    before = listing(folder)
-    topic = sl.open_log(folder).topic("flights")
+    before = listing(data_dir)
+    topic = sl.open_log(data_dir).topic("flights")
     assert pa.table(topic.scan()) == table
     (note,) = topic.notes
     assert re.match(rf"flights-1: .* is valid up to byte {len(whole)} of {len(whole) + 70}, offset 100: ", note), note
     assert repr(topic).endswith(", damaged: see its notes")
-    assert listing(folder) == before
+    assert listing(data_dir) == before
 
 
 def test_an_unreadable_data_dir_is_reported(

@@ -32,7 +32,9 @@ def test_rows_arrive_when_they_are_due_and_no_earlier(
     assert topic.scan().to_polars()["timestamp"].to_list() == times[:3]
 
 
-def test_a_pace_needs_times_and_a_speed(producer: sl.Producer, new_topic: Callable[..., sl.Topic]) -> None:
+def test_pace_requires_timestamp_column_and_positive_speed(
+    producer: sl.Producer, new_topic: Callable[..., sl.Topic]
+) -> None:
     topic, rows = new_topic(retention_ms=-1), [{"at": START + datetime.timedelta(minutes=n), "n": n} for n in range(3)]
     with pytest.raises(ValueError, match="name their column with timestamp="):
         producer.send_table(topic, rows, pace=3600)

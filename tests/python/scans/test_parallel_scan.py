@@ -32,7 +32,7 @@ def value(rng: random.Random, number: int) -> str:
 
 
 @pytest.mark.parametrize("codec", ["none", "lz4"])
-def test_order_values_and_the_place_of_an_error_are_kept(cluster: sl.Cluster, codec: str) -> None:
+def test_parallel_scan_preserves_order_values_and_error_position(cluster: sl.Cluster, codec: str) -> None:
     rng, topic = random.Random(codec), cluster.create_topic(f"parallel-{codec}", num_partitions=2)
     values = [value(rng, number) for number in range(3_000)]
     with cluster.producer(compression_type=codec, transactional_id=topic.name) as producer:

@@ -72,13 +72,13 @@ def test_compaction_is_reported() -> None:
             assert topic.scan().within({0: (0, 2)}).count() == 1
 
 
-def test_a_start_past_the_end_is_not_a_truncation(topic: sl.Topic) -> None:
+def test_strict_start_past_log_end_is_out_of_range(topic: sl.Topic) -> None:
     with pytest.raises(OffsetOutOfRangeError, match=r"start offset 50 is out of range .* ends at offset 0"):
         topic.scan(50, strict=True)
 
 
 @pytest.mark.parametrize("option", ["start", "end", "limit", "latest"])
-def test_ranges_say_which_selection_to_repeat(cluster: sl.Cluster, topic: sl.Topic, option: str) -> None:
+def test_ranges_warning_names_the_option_to_reapply(cluster: sl.Cluster, topic: sl.Topic, option: str) -> None:
     def send() -> None:
         with cluster.producer() as producer:
             for year in (2001, 2003, 2001, 2003):

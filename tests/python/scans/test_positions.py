@@ -43,7 +43,7 @@ def client(cluster: sl.Cluster) -> Iterator[sl.Client]:
 
 
 @pytest.mark.parametrize("compression", ["none", "lz4"])
-def test_a_scan_between_times_has_exactly_their_rows(
+def test_time_range_scan_returns_exactly_matching_rows(
     cluster: sl.Cluster, client: sl.Client, new_topic: Callable[..., sl.Topic], compression: str
 ) -> None:
     topic, days = new_topic(3, retention_ms=-1), random.Random(1).choices(range(8), k=300)
@@ -54,15 +54,15 @@ def test_a_scan_between_times_has_exactly_their_rows(
         for first, last in [(2, 3), (0, 1), (5, 9), (4, 4), (6, 2), (None, 3), (6, None)]:
             start, end = "earliest" if first is None else day(first), "latest" if last is None else day(last)
             scan = source.scan(start, end, value_format="json")
-            right = [n for n, number in enumerate(days) if (first or 0) <= number < (last or 9)]
-            assert (sorted(scan.to_polars()["n"]), scan.count()) == (right, len(right))
+            expected = [n for n, number in enumerate(days) if (first or 0) <= number < (last or 9)]
+            assert (sorted(scan.to_polars()["n"]), scan.count()) == (expected, len(expected))
     scan = topic.scan(day(2), day(3))
     assert sum(pickle.loads(pickle.dumps(part)).count() for part in scan.splits(3)) == days.count(2)
     assert topic.scan().since(day(7)).count() == days.count(7)
     assert len(scan.tail(4)) == len(scan.head(4)) == 4
 
 
-def test_a_large_remote_topic_is_searched_on_request(
+def test_read_to_end_searches_entire_large_remote_topic(
     cluster: sl.Cluster, client: sl.Client, new_topic: Callable[..., sl.Topic]
 ) -> None:
     topic = new_topic(retention_ms=-1)
@@ -83,7 +83,7 @@ def test_a_filter_applies_after_the_limit(ten: sl.Topic) -> None:
 
 
 @pytest.mark.parametrize("integer", [np.int64, np.uint8, pa.scalar], ids=["int64", "uint8", "arrow"])
-def test_integers_of_libraries_are_integers(cluster: sl.Cluster, ten: sl.Topic, integer: Any) -> None:
+def test_numpy_and_arrow_integers_are_accepted_as_integers(cluster: sl.Cluster, ten: sl.Topic, integer: Any) -> None:
     zero, seven, name = integer(0), integer(7), (ten.name, integer(0))
     assert (ten.scan(seven).count(), ten.scan(end=seven).count(), ten.scan({zero: seven}).count()) == (3, 7, 3)
     assert ten.scan(partitions=[zero], limit=seven, batch_rows=seven).count() == len(ten.head(seven)) == 7
@@ -104,7 +104,7 @@ def test_integers_of_libraries_are_integers(cluster: sl.Cluster, ten: sl.Topic, 
         assert manual.clock.timestamp == before + 8000
 
 
-def test_columns_of_libraries_are_offsets_by_partition(ten: sl.Topic) -> None:
+def test_start_accepts_library_arrays_and_time_scalars(ten: sl.Topic) -> None:
     after = ten.scan(limit=7).to_pandas().groupby("partition")["offset"].max() + 1
     for start in (after, (7,), np.array([7]), pl.Series([7]), pa.array([7]), {sl.TopicPartition(ten.name, 0): 7}):
         assert ten.scan(start).count() == 3
@@ -125,31 +125,31 @@ def test_columns_of_libraries_are_offsets_by_partition(ten: sl.Topic) -> None:
         (dt.timedelta(hours=-1), "is ambiguous"),
     ],
 )
-def test_an_ambiguous_position_is_refused(topic: sl.Topic, position: Any, error: str) -> None:
+def test_ambiguous_position_is_rejected(topic: sl.Topic, position: Any, error: str) -> None:
     for what in ("start", "end"):
         with pytest.raises(ValueError, match=f"{what} .*{error}"):
             topic.scan(**{what: position})
 
 
 @pytest.mark.parametrize("position", [{0: MILLIS}, [MILLIS]])
-def test_a_time_is_no_offset_of_a_partition(topic: sl.Topic, position: Any) -> None:
+def test_timestamp_as_partition_offset_is_rejected(topic: sl.Topic, position: Any) -> None:
     for side in ("start", "end"):
         with pytest.raises(ValueError, match="looks like a time"):
             topic.scan(**{side: position})
 
 
-def test_the_zone_of_a_date_is_no_time_of_day(topic: sl.Topic) -> None:
+def test_date_with_zone_but_no_time_is_rejected(topic: sl.Topic) -> None:
     with pytest.raises(ValueError, match="ISO 8601"):
         topic.scan(start="2013-01-01+09:00")
 
 
 @pytest.mark.parametrize("text", ["2013-01-01T12:00,5", "2013-01-01 12.30", "20130101T1200.5"])
-def test_only_seconds_have_a_fraction(topic: sl.Topic, text: str) -> None:
+def test_fractional_hours_and_minutes_are_rejected(topic: sl.Topic, text: str) -> None:
     with pytest.raises(ValueError, match="ISO 8601"):
         topic.scan(start=text)
 
 
-def test_head_and_tail_have_the_first_and_the_newest_rows(twenty: sl.Topic) -> None:
+def test_head_and_tail_return_first_and_newest_rows(twenty: sl.Topic) -> None:
     assert twenty.head(3, value_format="json").to_polars()["n"].to_list() == [0, 2, 4]
     for rows in (0, 1, 3, 13, 99):
         assert sorted(twenty.tail(rows, value_format="json").to_polars()["n"]) == list(range(max(20 - rows, 0), 20))
@@ -158,20 +158,20 @@ def test_head_and_tail_have_the_first_and_the_newest_rows(twenty: sl.Topic) -> N
         twenty.head(-1)
 
 
-def test_a_part_of_a_head_has_only_its_rows(topic: sl.Topic, put: Callable[..., None]) -> None:
+def test_narrowing_head_stays_within_its_rows(topic: sl.Topic, put: Callable[..., None]) -> None:
     for number in range(5):
         put("x", timestamp=1_700_000_000_000 + number)
     for part in (topic.head(2).since(1_700_000_000_001), topic.head(2).within({0: (1, 5)})):
         assert part.to_pyarrow()["offset"].to_pylist() == [1]
 
 
-def test_the_positions_of_a_tail_have_all_partitions(new_topic: Callable[..., sl.Topic], producer: sl.Producer) -> None:
+def test_tail_positions_cover_all_partitions(new_topic: Callable[..., sl.Topic], producer: sl.Producer) -> None:
     topic = new_topic(partitions=3)
     producer.send_table(topic.name, [{"p": n % 2, "n": n} for n in range(6)], partition="p")
     assert topic.tail(1).positions == {0: 3, 1: 3, 2: 0}
 
 
-def test_a_block_commits_its_scan_if_it_succeeds(cluster: sl.Cluster, twenty: sl.Topic) -> None:
+def test_with_block_commits_scan_only_on_success(cluster: sl.Cluster, twenty: sl.Topic) -> None:
     group = sl.committed(twenty.name)
     with pytest.raises(ZeroDivisionError), twenty.scan(group):
         raise ZeroDivisionError
@@ -198,7 +198,7 @@ def test_positions_survive_json(cluster: sl.Cluster, twenty: sl.Topic) -> None:
         assert twenty.scan(json.loads(json.dumps(stream.positions))).count() == 0
 
 
-def test_an_end_before_the_position_does_not_move_it_back(topic: sl.Topic, put: Callable[..., None]) -> None:
+def test_end_before_committed_offset_does_not_rewind_group(topic: sl.Topic, put: Callable[..., None]) -> None:
     put(*"abcdef")
     counts = []
     for end in ("latest", 2, "earliest", "latest"):
@@ -222,7 +222,7 @@ def test_positions_of_deleted_records_warn(cluster: sl.Cluster, topic: sl.Topic,
         assert topic.scan({"0": 1}).count() == 1
 
 
-def test_positions_never_go_back(cluster: sl.Cluster, topic: sl.Topic, producer: sl.Producer) -> None:
+def test_positions_never_move_backward(cluster: sl.Cluster, topic: sl.Topic, producer: sl.Producer) -> None:
     nightly = sl.committed(topic.name)
     producer.send(topic.name, "a").result()
     older = topic.scan(nightly)
@@ -238,9 +238,7 @@ def test_positions_never_go_back(cluster: sl.Cluster, topic: sl.Topic, producer:
         assert cluster.admin().list_offsets(topic.name)[topic.name, 0].offset == 3
 
 
-def test_offsets_are_not_committed_for_a_topic_that_was_created_again(
-    cluster: sl.Cluster, topic: sl.Topic, producer: sl.Producer
-) -> None:
+def test_commit_rejects_recreated_topic(cluster: sl.Cluster, topic: sl.Topic, producer: sl.Producer) -> None:
     producer.send(topic.name, "a").result()
     scan = topic.scan(sl.committed(topic.name))
     cluster.admin().delete_topics([topic.name])

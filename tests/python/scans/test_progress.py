@@ -35,7 +35,9 @@ READS: dict[str, Callable[..., Any]] = {
 
 
 @pytest.mark.parametrize("read", READS.values(), ids=READS)
-def test_a_function_receives_the_progress(numbers: sl.Topic, tmp_path: Path, read: Callable[..., Any]) -> None:
+def test_progress_callback_is_called_for_each_batch(
+    numbers: sl.Topic, tmp_path: Path, read: Callable[..., Any]
+) -> None:
     calls: list[tuple[int, int]] = []
     scan = numbers.scan(batch_rows=25)
     assert read(scan, tmp_path, progress=lambda *progress: calls.append(progress)) == 100
@@ -46,14 +48,14 @@ def test_a_function_receives_the_progress(numbers: sl.Topic, tmp_path: Path, rea
     assert read(scan, tmp_path, progress=False) == read(scan, tmp_path) == 100
 
 
-def test_a_scan_without_rows_is_at_its_end(numbers: sl.Topic) -> None:
+def test_progress_totals_for_empty_and_limited_scans(numbers: sl.Topic) -> None:
     calls: list[tuple[int, int]] = []
     for scan in (numbers.scan(start="latest"), numbers.scan(limit=7, batch_rows=5)):
         scan.to_polars(progress=lambda *progress: calls.append(progress))
     assert calls == [(0, 0), (7, 7), (7, 7)]
 
 
-def test_an_exception_of_the_progress_function_ends_the_read(numbers: sl.Topic) -> None:
+def test_exception_in_progress_callback_aborts_read(numbers: sl.Topic) -> None:
     def stop(_read: int, _total: int) -> None:
         raise KeyboardInterrupt
 
@@ -71,7 +73,7 @@ def bar(monkeypatch: pytest.MonkeyPatch) -> io.StringIO:
     return shown
 
 
-def test_a_bar_moves_to_its_end(numbers: sl.Topic, bar: io.StringIO) -> None:
+def test_progress_bar_reaches_100_percent(numbers: sl.Topic, bar: io.StringIO) -> None:
     assert numbers.scan(batch_rows=25).to_polars(progress=True).height == 100
     shown = bar.getvalue().split("\r")
     assert "progress:   0%" in shown[1]
@@ -79,7 +81,7 @@ def test_a_bar_moves_to_its_end(numbers: sl.Topic, bar: io.StringIO) -> None:
     assert "100/100" in shown[-1]
 
 
-def test_a_bar_needs_tqdm(numbers: sl.Topic, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_progress_bar_requires_tqdm(numbers: sl.Topic, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "tqdm.auto", None)
     with pytest.raises(
         ImportError, match=r"progress=True \(but not a progress callback\) needs tqdm: pip install tqdm"

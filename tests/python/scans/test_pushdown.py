@@ -55,7 +55,7 @@ def events(cluster: sl.Cluster) -> sl.Topic:
         ("FROM (SELECT n AS partition FROM t) WHERE partition = 200", None, 300),
     ],
 )
-def test_a_query_reads_what_it_needs(
+def test_pushdown_reads_only_required_rows(
     cluster: sl.Cluster, events: sl.Topic, monkeypatch: pytest.MonkeyPatch, query: str, params: Any, read: int
 ) -> None:
     connection = duckdb.connect()
@@ -73,7 +73,7 @@ def test_a_query_reads_what_it_needs(
     assert found.to_arrow_table().to_pylist() == connection.sql(query, params=params).to_arrow_table().to_pylist()
 
 
-def test_a_limit_stops_the_reading_of_a_streamed_topic(
+def test_limit_stops_streaming_read_early(
     topic: sl.Topic, producer: sl.Producer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     producer.send_table(topic, pa.table({"n": range(50_000)}))
@@ -132,13 +132,13 @@ def ended(statement: str, *, interrupts: bool) -> subprocess.CompletedProcess[st
 
 
 @pytest.mark.parametrize("library", ABANDONING)
-def test_an_abandoned_reader_lets_the_process_end(library: str) -> None:
+def test_abandoned_reader_does_not_block_process_exit(library: str) -> None:
     process = ended(ABANDONING[library], interrupts=False)
     assert (process.returncode, process.stderr) == (0, "")
 
 
 @pytest.mark.parametrize("library", READING)
-def test_ctrl_c_ends_a_process_that_reads(library: str) -> None:
+def test_ctrl_c_terminates_process_during_read(library: str) -> None:
     process = ended(READING[library], interrupts=True)
     assert "KeyboardInterrupt" in process.stderr
     assert process.returncode in (1, -signal.SIGINT), process.stderr

@@ -56,7 +56,7 @@ def test_times_keep_nanoseconds_and_zones(
     assert [json.loads(value) for value in topic.to_pyarrow()["value"].to_pylist()] == [{"a": text}] * 2
 
 
-def test_times_with_and_without_a_zone_stay_apart(topic: sl.Topic, producer: sl.Producer) -> None:
+def test_naive_and_aware_datetimes_remain_distinct(topic: sl.Topic, producer: sl.Producer) -> None:
     rows = [{"a": dt.datetime(2020, 1, 1)}, {"a": dt.datetime(2020, 1, 1, 3, tzinfo=ZONE)}]
     producer.send_table(topic.name, rows)
     producer.send_table(topic.name, pd.DataFrame(rows))
@@ -66,7 +66,7 @@ def test_times_with_and_without_a_zone_stay_apart(topic: sl.Topic, producer: sl.
     ] * 2
 
 
-def test_addresses_of_objects_are_not_sent(topic: sl.Topic, put: Callable[..., None]) -> None:
+def test_numpy_object_arrays_are_rejected(topic: sl.Topic, put: Callable[..., None]) -> None:
     for kind in (object, [("name", object)]):
         with pytest.raises(TypeError, match="array of Python objects"):
             put(np.zeros(1, kind))

@@ -23,7 +23,7 @@ def set_quota(address: str, key: str) -> None:
         assert broker.recv(4096)[16:18] == b"\0\0"
 
 
-def test_a_quota_makes_tables_slower_and_does_not_fail_them() -> None:
+def test_quota_throttles_table_copy_without_failing_it() -> None:
     rows = pa.table({"text": [str(number) * 250 for number in range(1000, 4000)]})
     # The timeouts are shorter than the pauses that the quotas cause.
     with (

@@ -123,19 +123,19 @@ def test_large_batches_are_sampled_once(linked: tuple[sl.Cluster, Link], link: L
     assert link.downloaded < 22e6
 
 
-def test_the_lag_of_a_large_backlog_is_only_probed(backlog: str, link: Link, remote: sl.Client) -> None:
+def test_lag_of_large_backlog_downloads_little_data(backlog: str, link: Link, remote: sl.Client) -> None:
     remote.admin().alter_offsets("billing", {(backlog, partition): 10 for partition in range(12)})
     assert [lag.records for lag in remote.group("billing").lag().values()] == [240] * 12
     assert link.requests[FETCH] <= 5
     assert link.downloaded < 2e6
 
 
-def test_the_display_of_a_large_topic_only_probes_it(backlog: str, link: Link, remote: sl.Client) -> None:
+def test_displaying_large_topic_downloads_little_data(backlog: str, link: Link, remote: sl.Client) -> None:
     assert "<td>250</td>" in remote.topic(backlog)._repr_html_()
     assert link.downloaded < 4e6
 
 
-def test_find_reads_many_topics_together(linked: tuple[sl.Cluster, Link], link: Link, remote: sl.Client) -> None:
+def test_find_batches_requests_across_topics(linked: tuple[sl.Cluster, Link], link: Link, remote: sl.Client) -> None:
     names = [fill(linked[0], f"small-{number}", 2, 10) for number in range(20)]
     link.reset()
     assert len(remote.find('"id":9', names, start=FIRST).to_pyarrow()) == 20
@@ -184,7 +184,7 @@ def test_a_streaming_scan_buffers_at_most_64_mib_and_one_batch(partitions: int, 
 
 
 @pytest.mark.parametrize("partitions", [1, 4])
-def test_large_first_records_do_not_make_a_count_an_estimate(
+def test_count_stays_exact_with_large_first_records(
     linked: tuple[sl.Cluster, Link], remote: sl.Client, partitions: int
 ) -> None:
     cluster, _ = linked
@@ -235,7 +235,7 @@ def test_ctrl_c_stops_the_download(backlog: str, link: Link, remote: sl.Client) 
     assert link.downloaded < 52e6
 
 
-def test_a_slow_transfer_outlasts_the_timeouts(linked: tuple[sl.Cluster, Link], link: Link) -> None:
+def test_slow_transfer_does_not_time_out(linked: tuple[sl.Cluster, Link], link: Link) -> None:
     name = fill(linked[0], "slow", 1, 900, batch_size=1_000_000)
     link.reset()
     link.rate = 250_000
@@ -253,7 +253,7 @@ def test_a_slow_link_does_not_change_a_count(linked: tuple[sl.Cluster, Link], li
     assert remote.topic("slow-count").record_count == 3
 
 
-def test_progress_starts_before_the_sample(linked: tuple[sl.Cluster, Link], link: Link, remote: sl.Client) -> None:
+def test_progress_is_reported_before_sampling(linked: tuple[sl.Cluster, Link], link: Link, remote: sl.Client) -> None:
     topic = remote.topic(fill(linked[0], "watched", 1, 10))
     calls = []
     topic.to_pyarrow(value_format="json", progress=lambda *offsets: calls.append((*offsets, link.downloaded > 10_000)))

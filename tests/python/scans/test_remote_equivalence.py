@@ -45,14 +45,14 @@ def write_history(cluster: sl.Cluster, topic: sl.Topic, dice: random.Random) -> 
 @pytest.mark.filterwarnings("ignore:end offset .* is out of range for history", "ignore:topic history is compacted")
 @pytest.mark.parametrize("seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 20))])
 def test_remote_and_local_scans_agree(seed: int) -> None:
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     with sl.Cluster(clock="manual") as cluster, sl.connect(cluster.bootstrap_servers) as client:
-        local = cluster.create_topic("history", dice.choice([1, 3, 12]), config=COMPACTED if seed % 2 else {})
+        local = cluster.create_topic("history", rng.choice([1, 3, 12]), config=COMPACTED if seed % 2 else {})
         remote = client.topic("history")
-        write_history(cluster, local, dice)
+        write_history(cluster, local, rng)
         cluster.clock.advance("2s")
         moment = cluster.clock.now - dt.timedelta(milliseconds=450)
-        write_history(cluster, local, dice)
+        write_history(cluster, local, rng)
         written = local.scan().count()
         cluster.clock.advance("15s")
         assert (local.scan().count() < written) == bool(seed % 2)
@@ -60,9 +60,9 @@ def test_remote_and_local_scans_agree(seed: int) -> None:
         selections: list[dict[str, Any]] = [
             {},
             {"isolation_level": "read_uncommitted"},
-            {"start": dice.randrange(100), "end": dice.randrange(100, 1500)},
-            {dice.choice(["start", "end"]): moment},
-            {"limit": dice.randrange(1, 1500)},
+            {"start": rng.randrange(100), "end": rng.randrange(100, 1500)},
+            {rng.choice(["start", "end"]): moment},
+            {"limit": rng.randrange(1, 1500)},
         ]
         for selection in selections:
             expected, scan = (
@@ -72,7 +72,7 @@ def test_remote_and_local_scans_agree(seed: int) -> None:
             assert scan.to_pyarrow().equals(expected.to_pyarrow())
             assert scan.count() == expected.count()
 
-            rows = dice.randrange(40)
+            rows = rng.randrange(40)
             positions = ["partition", "offset"]
             assert (
                 scan.select(positions)

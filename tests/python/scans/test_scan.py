@@ -42,7 +42,7 @@ def either(request: pytest.FixtureRequest, cluster: sl.Cluster, numbers: sl.Topi
     return sl.connect(cluster.bootstrap_servers).topic(numbers.name)
 
 
-def test_a_table_has_every_record_with_all_fields(either: sl.Topic) -> None:
+def test_scan_returns_every_record_with_all_columns(either: sl.Topic) -> None:
     scan = either.scan(key_format="utf8")
     table = scan.to_pyarrow()
     assert table.schema == scan.schema
@@ -64,7 +64,7 @@ def test_a_table_has_every_record_with_all_fields(either: sl.Topic) -> None:
         assert row["timestamp"].timestamp() * 1000 == T0 + row["offset"] * 1000
 
 
-def test_each_library_sees_the_same(either: sl.Topic) -> None:
+def test_all_libraries_read_the_same_rows(either: sl.Topic) -> None:
     scan = either.scan(value_format="utf8", columns=["offset", "value"], partitions=[1])
     expected = scan.to_pyarrow().to_pydict()
     assert len(expected["offset"]) == 100
@@ -95,7 +95,7 @@ def test_binary_columns_have_the_requested_layout(numbers: sl.Topic) -> None:
 
 
 @pytest.mark.filterwarnings("ignore:ranges may include rows")
-def test_start_and_end_are_offsets_times_or_words(either: sl.Topic, cluster: sl.Cluster) -> None:
+def test_start_and_end_accept_offsets_times_and_keywords(either: sl.Topic, cluster: sl.Cluster) -> None:
     def ranges(**bounds: object) -> list[tuple[int, int]]:
         return list(either.scan(**bounds).ranges.values())
 
@@ -128,7 +128,7 @@ def test_start_and_end_are_offsets_times_or_words(either: sl.Topic, cluster: sl.
         ({"errors": "ignore"}, 'errors is "ignore"'),
     ],
 )
-def test_invalid_arguments_are_refused(numbers: sl.Topic, options: dict[str, object], message: str) -> None:
+def test_invalid_scan_arguments_are_rejected(numbers: sl.Topic, options: dict[str, object], message: str) -> None:
     with pytest.raises(ValueError, match=re.escape(message)):
         numbers.scan(**options)
 
@@ -157,7 +157,7 @@ def test_columns_can_be_renamed(numbers: sl.Topic) -> None:
 
 
 @pytest.mark.filterwarnings("ignore:ranges may include rows")
-def test_a_filter_bounds_what_is_read_and_is_exact(either: sl.Topic) -> None:
+def test_filter_pushdown_narrows_ranges_and_keeps_results_exact(either: sl.Topic) -> None:
     scan = either.scan(key_format="utf8")
     table = scan.to_pyarrow()
     moment = dt.datetime.fromtimestamp(T0 / 1000 + 50, dt.timezone.utc)
@@ -205,14 +205,14 @@ def test_a_scan_is_written_to_parquet(numbers: sl.Topic, tmp_path: Path) -> None
     assert pq.read_table(tmp_path / "numbers.parquet").to_pylist() == scan.to_pyarrow().to_pylist()
 
 
-def test_splits_have_the_rows_of_the_scan(either: sl.Topic) -> None:
+def test_splits_together_return_all_rows_in_order(either: sl.Topic) -> None:
     scan = either.scan(columns=["partition", "offset"])
     parts = scan.splits(7)
     assert len(parts) == 7
     assert [row for part in parts for row in part.to_pyarrow().to_pylist()] == scan.to_pyarrow().to_pylist()
 
 
-def test_a_snapshot_stays_the_same_or_reports_deleted_records(
+def test_scan_ignores_later_writes_and_reports_deleted_records(
     cluster: sl.Cluster, new_topic: Callable[..., sl.Topic]
 ) -> None:
     topic = new_topic()
@@ -247,7 +247,7 @@ def test_a_table_outlives_its_topic_and_its_cluster() -> None:
         reader.read_all()
 
 
-def test_memory_stays_bounded_and_batches_are_cut(numbers: sl.Topic) -> None:
+def test_batch_rows_limits_batch_size(numbers: sl.Topic) -> None:
     batches = [batch.num_rows for batch in numbers.scan(batch_rows=64).to_batches()]
     assert sum(batches) == 300
     assert max(batches) == 64
@@ -269,7 +269,7 @@ def flights(cluster: sl.Cluster) -> sl.Topic:
     return topic
 
 
-def test_json_becomes_columns_with_types_that_are_inferred_or_given(flights: sl.Topic) -> None:
+def test_json_columns_use_inferred_or_declared_types(flights: sl.Topic) -> None:
     # A field with the name of a record's column is called `value.NAME`.
     names = ["partition", "offset", "timestamp", "key", "carrier", "delay", "tags", "value.key", "headers"]
     assert flights.scan(value_format="json").columns == names
@@ -327,7 +327,7 @@ def test_to_pandas_equals_the_result_of_pyarrow(numbers: sl.Topic, topic: sl.Top
     assert not topic.scan(start=1).to_pandas().headers[0].flags.writeable
 
 
-def test_a_frame_without_headers_is_written_and_deduplicated(twenty: sl.Topic) -> None:
+def test_dropping_headers_allows_csv_export_and_deduplication(twenty: sl.Topic) -> None:
     whole = twenty.scan(key_format="utf8", value_format="json")
     for scan in (twenty.scan(key_format="utf8", value_format="json", headers=False), whole.drop("headers")):
         assert scan.to_polars().write_csv().startswith("partition,offset,timestamp,key,n,to\n")

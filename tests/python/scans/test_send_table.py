@@ -38,8 +38,8 @@ OBJECTS = [
 @pytest.fixture(params=["in this process", "over a socket"])
 def producer(request: pytest.FixtureRequest, cluster: sl.Cluster) -> Iterator[sl.Producer]:
     """A producer in this process, and one over a socket."""
-    way = cluster if request.param == "in this process" else sl.connect(cluster.bootstrap_servers)
-    with way.producer() as producer:
+    client = cluster if request.param == "in this process" else sl.connect(cluster.bootstrap_servers)
+    with client.producer() as producer:
         yield producer
 
 
@@ -55,7 +55,7 @@ def pandas_frame() -> pd.DataFrame:
     return pd.DataFrame({**FLIGHTS, "delay": pd.array(FLIGHTS["delay"], dtype="Int64")})
 
 
-def read_by_read() -> pa.RecordBatchReader:
+def row_by_row_reader() -> pa.RecordBatchReader:
     table = arrow_table()
 
     def batches() -> Iterator[pa.RecordBatch]:
@@ -96,7 +96,7 @@ def bounded(before_each: Callable[[], None]) -> Iterator[pa.RecordBatch]:
         arrow_table,
         lambda: arrow_table().to_batches()[0],
         lambda: arrow_table().to_struct_array().combine_chunks(),
-        read_by_read,
+        row_by_row_reader,
         lambda: pl.DataFrame(FLIGHTS),
         lambda: pl.DataFrame(FLIGHTS, schema_overrides={"carrier": pl.Categorical, "to": pl.Categorical}),
         pandas_frame,
@@ -107,7 +107,7 @@ def bounded(before_each: Callable[[], None]) -> Iterator[pa.RecordBatch]:
     ],
     ids=["table", "batch", "struct", "reader", "polars", "categorical", "pandas", "duckdb"],
 )
-def test_each_library_s_table_becomes_the_same_records(
+def test_tables_from_all_libraries_produce_the_same_records(
     make: Callable[[], object], producer: sl.Producer, topic: sl.Topic
 ) -> None:
     sent = producer.send_table(topic.name, make(), key="carrier")
@@ -127,11 +127,11 @@ def test_a_scan_is_copied_exactly(
             value = None if n % 7 == 0 else b"v" * (n % 50)
             key = None if n % 5 == 0 else f"k{n}"
             first.send(source.name, value, key=key, partition=n % 3, timestamp=T0 + n, headers=headers)
-    for way in (source, sl.connect(cluster.bootstrap_servers).topic(source.name)):
+    for readable_topic in (source, sl.connect(cluster.bootstrap_servers).topic(source.name)):
         target = new_topic(3)
         sent = producer.send_table(
             target.name,
-            way.scan(),
+            readable_topic.scan(),
             key="key",
             value="value",
             partition="partition",
@@ -147,14 +147,14 @@ def test_a_scan_is_copied_exactly(
         assert read(target) == read(source)
 
 
-def test_numbers_are_read_back_as_they_were(producer: sl.Producer, topic: sl.Topic) -> None:
+def test_numeric_keys_and_values_round_trip(producer: sl.Producer, topic: sl.Topic) -> None:
     table = pa.table({"id": pa.array([1, -2, 2**62, None]), "x": pa.array([0.5, -1e300, float("inf"), None])})
     producer.send_table(topic.name, table, key="id", value="x")
     found = topic.scan(key_format="int64", value_format="float64", columns=["key", "value"]).to_pyarrow()
     assert found.rename_columns(["id", "x"]).to_pydict() == table.to_pydict()
 
 
-def test_key_and_value_may_be_objects_of_some_columns(producer: sl.Producer, topic: sl.Topic) -> None:
+def test_key_and_value_can_be_objects_of_selected_columns(producer: sl.Producer, topic: sl.Topic) -> None:
     moment = dt.datetime(2013, 1, 1, 10, tzinfo=dt.timezone.utc)
     table = pa.table(
         {
@@ -208,7 +208,7 @@ def test_many_rows_keep_their_order_in_each_partition(
         assert rows["value"].to_pylist() == [f"value {n}" for n in numbers]
 
 
-def test_a_table_larger_than_the_buffer_is_waited_for(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_table_larger_than_buffer_memory_is_sent_completely(cluster: sl.Cluster, topic: sl.Topic) -> None:
     value = "x" * 1000
     batches = (pa.record_batch({"v": [value] * 1000}) for _ in range(20))
     reader = pa.RecordBatchReader.from_batches(pa.schema([("v", pa.string())]), batches)
@@ -251,14 +251,14 @@ def batch_sizes(of_topic: dict[str, Any], of_producer: dict[str, Any], *, may_de
         ({}, {"acks": 1}, False, 16_384),
     ],
 )
-def test_the_batches_of_a_large_table_grow_as_far_as_they_may(
+def test_large_table_batches_grow_to_the_allowed_size(
     of_topic: dict[str, Any], of_producer: dict[str, Any], may_describe: bool, largest: int
 ) -> None:
     assert 0.9 * largest < max(batch_sizes(of_topic, of_producer, may_describe=may_describe)) <= largest
 
 
 @pytest.mark.parametrize(("limit", "least"), [(1_000_000, 225_000), (200_000, 45_000), (20_000, 14_000)])
-def test_acknowledged_batches_of_a_large_table_grow_within_the_limit_of_the_topic(limit: int, least: int) -> None:
+def test_acknowledged_batches_grow_within_topic_size_limit(limit: int, least: int) -> None:
     assert least < max(batch_sizes({"max_message_bytes": limit}, {"acks": 1})) <= limit
 
 
@@ -270,7 +270,7 @@ def test_acknowledged_batches_grow_to_a_quarter_of_the_limit(limit: int, grown: 
 
 
 @pytest.mark.parametrize("acks", ["all", 0])
-def test_the_batches_of_a_large_table_fit_the_requests_that_its_broker_takes(acks: Any) -> None:
+def test_large_table_batches_fit_broker_request_size_limit(acks: Any) -> None:
     values = [b"%01000d" % number for number in range(8_000)]
     with sl.Cluster(socket_request_max_bytes=200_000) as cluster:
         topic = cluster.create_topic("large", num_partitions=1)
@@ -303,7 +303,7 @@ def test_batches_do_not_grow_while_the_limit_of_a_replica_is_unknown() -> None:
     ],
 )
 @pytest.mark.parametrize("row", [{"a\0b": 1}, {"a": [{"a\0b": 1}]}])
-def test_a_name_is_not_cut_at_a_zero(
+def test_column_name_with_nul_is_rejected_not_truncated(
     producer: sl.Producer, topic: sl.Topic, make: Callable[[Any], Any], row: dict[str, Any]
 ) -> None:
     with pytest.raises(ValueError, match=r"the name 'a\\x00b' contains U\+0000"):
@@ -313,7 +313,7 @@ def test_a_name_is_not_cut_at_a_zero(
         assert producer.send_table(topic.name, make([row | {"v": "x"}]), value="v").rows == 1
 
 
-def test_of_dicts_only_a_nested_name_may_have_a_zero(producer: sl.Producer, topic: sl.Topic) -> None:
+def test_dict_rows_allow_nul_only_in_nested_names(producer: sl.Producer, topic: sl.Topic) -> None:
     with pytest.raises(ValueError, match=r"the name 'a\\x00b' contains U\+0000"):
         producer.send_table(topic.name, [{"a\0b": 1}])
     assert topic.record_count == 0
@@ -324,7 +324,7 @@ def test_of_dicts_only_a_nested_name_may_have_a_zero(producer: sl.Producer, topi
 
 
 @pytest.mark.parametrize("settings", [{"acks": 0, "batch_size": 50_000}, {"acks": 1}])
-def test_rows_that_compress_less_than_those_before_still_fit(settings: dict[str, Any]) -> None:
+def test_batches_still_fit_when_compression_ratio_drops(settings: dict[str, Any]) -> None:
     values = [b"x" * 1000] * 12_000 + [random.Random(number).randbytes(1000) for number in range(3_000)]
     with sl.Cluster() as cluster:
         topic = cluster.create_topic("large", num_partitions=1)
@@ -393,7 +393,7 @@ def test_each_failed_row_is_reported_and_affects_no_other(
         ({"a": ["x"]}, {"key": "a"}, "no column is left for the value"),
     ],
 )
-def test_invalid_arguments_are_refused_before_anything_is_sent(
+def test_invalid_arguments_are_rejected_before_sending(
     producer: sl.Producer, topic: sl.Topic, data: dict[str, list[object]], options: dict[str, object], message: str
 ) -> None:
     with pytest.raises(ValueError, match=re.escape(message)):
@@ -401,7 +401,7 @@ def test_invalid_arguments_are_refused_before_anything_is_sent(
     assert topic.record_count == 0
 
 
-def test_objects_that_are_not_tables_are_refused(producer: sl.Producer, topic: sl.Topic) -> None:
+def test_non_table_data_and_wrong_argument_types_are_rejected(producer: sl.Producer, topic: sl.Topic) -> None:
     with pytest.raises(TypeError, match="data is list: it must support Arrow"):
         producer.send_table(topic.name, [1, 2])  # type: ignore[arg-type]
     for column in (pa.chunked_array([[1]]), pa.array([1]), pl.Series([1])):
@@ -415,7 +415,7 @@ def test_objects_that_are_not_tables_are_refused(producer: sl.Producer, topic: s
         producer.send_table("no such/name", arrow_table())
 
 
-def test_an_exception_of_the_source_is_the_cause_of_a_value_error(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_source_exception_is_chained_to_value_error(cluster: sl.Cluster, topic: sl.Topic) -> None:
     def batches() -> Iterator[pa.RecordBatch]:
         yield pa.record_batch({"v": ["one", "two"]})
         raise RuntimeError("the well is dry")
@@ -433,7 +433,7 @@ def test_an_exception_of_the_source_is_the_cause_of_a_value_error(cluster: sl.Cl
 
 
 @pytest.mark.parametrize("wrap", [lambda it: it, StreamOnly], ids=["reader", "stream"])
-def test_ctrl_c_ends_send_table_after_the_accepted_rows(cluster: sl.Cluster, topic: sl.Topic, wrap: Wrap) -> None:
+def test_ctrl_c_stops_send_table_and_keeps_accepted_rows(cluster: sl.Cluster, topic: sl.Topic, wrap: Wrap) -> None:
     pulled = threading.Event()
 
     def interrupt() -> None:
@@ -456,9 +456,7 @@ def test_ctrl_c_ends_send_table_after_the_accepted_rows(cluster: sl.Cluster, top
 
 
 @pytest.mark.parametrize("wrap", [lambda it: it, StreamOnly], ids=["reader", "stream"])
-def test_an_interrupt_that_the_source_ignores_still_ends_send_table(
-    cluster: sl.Cluster, topic: sl.Topic, wrap: Wrap
-) -> None:
+def test_interrupt_swallowed_by_source_still_stops_send_table(cluster: sl.Cluster, topic: sl.Topic, wrap: Wrap) -> None:
     # pyarrow does this while it looks for pandas.
     def swallow() -> None:
         with contextlib.suppress(KeyboardInterrupt):
@@ -468,7 +466,7 @@ def test_an_interrupt_that_the_source_ignores_still_ends_send_table(
         producer.send_table(topic.name, wrap(reader(bounded(swallow))), value="v")
 
 
-def test_a_source_can_handle_an_interrupt_and_end(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_source_can_catch_interrupt_and_finish_cleanly(cluster: sl.Cluster, topic: sl.Topic) -> None:
     def batches() -> Iterator[pa.RecordBatch]:
         yield pa.record_batch({"v": ["one"]})
         with contextlib.suppress(KeyboardInterrupt):
@@ -479,7 +477,7 @@ def test_a_source_can_handle_an_interrupt_and_end(cluster: sl.Cluster, topic: sl
         assert producer.send_table(topic.name, reader(batches()), value="v").rows == 2
 
 
-def test_a_closed_producer_refuses_a_table(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_send_table_on_closed_producer_raises(cluster: sl.Cluster, topic: sl.Topic) -> None:
     producer = cluster.producer()
     producer.close()
     with pytest.raises(sl.errors.ClosedError):

@@ -72,7 +72,7 @@ def test_a_pickled_scan_returns_the_same_rows(
     assert pickle.dumps(again) == pickle.dumps(scan)
 
 
-def test_parts_are_about_equal_and_are_read_elsewhere(flights: sl.Topic, elsewhere: ProcessPoolExecutor) -> None:
+def test_splits_are_balanced_and_readable_in_another_process(flights: sl.Topic, elsewhere: ProcessPoolExecutor) -> None:
     scan = flights.scan(value_format="utf8")
     expected = scan.to_pyarrow().to_pylist()
     for count in (1, 2, 4, 7):
@@ -106,7 +106,7 @@ def test_a_pickled_scan_keeps_its_offsets(
         rows([scan], elsewhere)
 
 
-def test_a_recreated_topic_is_another_topic(cluster: sl.Cluster) -> None:
+def test_scan_fails_after_topic_is_recreated(cluster: sl.Cluster) -> None:
     def fill() -> sl.Topic:
         topic = cluster.create_topic("splits-anew")
         with cluster.producer() as producer:
@@ -124,7 +124,7 @@ def test_a_recreated_topic_is_another_topic(cluster: sl.Cluster) -> None:
             scan.count()
 
 
-def test_a_data_dir_is_read_from_its_path(tmp_path: Path, elsewhere: ProcessPoolExecutor) -> None:
+def test_pickled_data_dir_scan_reopens_by_path(tmp_path: Path, elsewhere: ProcessPoolExecutor) -> None:
     with sl.Cluster(tmp_path) as cluster, cluster.producer() as producer:
         for n in range(6):
             producer.send("kept", str(n))
@@ -132,7 +132,7 @@ def test_a_data_dir_is_read_from_its_path(tmp_path: Path, elsewhere: ProcessPool
     assert rows(scan.splits(3), elsewhere) == [{"value": str(n)} for n in range(6)]
 
 
-def test_a_pickled_scan_has_plain_values_and_the_client_options(flights: sl.Topic, cluster: sl.Cluster) -> None:
+def test_pickle_contains_client_options_but_no_rows(flights: sl.Topic, cluster: sl.Cluster) -> None:
     client = sl.connect(cluster.bootstrap_servers, client_id="told", request_timeout_ms=7_000)
     pickled = pickle.dumps(client.topic(flights.name).scan())
     arguments = {argument for _, argument, _ in pickletools.genops(pickled)}
@@ -141,7 +141,7 @@ def test_a_pickled_scan_has_plain_values_and_the_client_options(flights: sl.Topi
     assert len(pickled) < 1_000
 
 
-def test_a_scan_pickled_by_another_version_is_refused(flights: sl.Topic) -> None:
+def test_scan_pickled_by_another_version_is_rejected(flights: sl.Topic) -> None:
     restore, (state,) = flights.scan().__reduce__()
     with pytest.raises(ValueError, match="pickled by another version of strandline"):
         restore({**state, "format": 99})
@@ -150,13 +150,13 @@ def test_a_scan_pickled_by_another_version_is_refused(flights: sl.Topic) -> None
         restore(state)
 
 
-def test_a_copy_is_the_scan_itself(flights: sl.Topic) -> None:
+def test_copy_and_deepcopy_return_the_same_scan(flights: sl.Topic) -> None:
     scan = flights.scan()
     assert copy.copy(scan) is scan
     assert copy.deepcopy([scan])[0] is scan
 
 
-def test_three_workers_of_dask_read_what_one_reads(flights: sl.Topic) -> None:
+def test_three_dask_workers_read_same_rows_as_one_process(flights: sl.Topic) -> None:
     scan = flights.scan(value_format="json")
     with three_workers() as client:
         processes, tables = read_by_workers(client, scan.splits(7))

@@ -46,7 +46,7 @@ def command(*arguments: str, code: int = 0) -> str:
     return done.stderr if code else done.stdout
 
 
-def test_topics_of_several_formats_are_joined_anywhere(tmp_path: Path) -> None:
+def test_join_across_formats_works_from_every_entry_point(tmp_path: Path) -> None:
     expected = [("NO", 11), ("SE", 31)]
     with sl.Cluster(tmp_path, schema_registry=True) as cluster:
         fill(cluster)
@@ -70,7 +70,7 @@ def test_topics_of_several_formats_are_joined_anywhere(tmp_path: Path) -> None:
         ("SELECT count(*) > 0 FROM information_schema.schemata", [(True,)]),
     ],
 )
-def test_each_table_that_the_query_does_not_define_is_a_topic(cluster: sl.Cluster, query: str, result: Any) -> None:
+def test_undefined_table_names_resolve_to_topics(cluster: sl.Cluster, query: str, result: Any) -> None:
     assert cluster.sql(query).fetchall() == result
 
 
@@ -85,7 +85,7 @@ def test_start_does_not_apply_to_the_latest_records(cluster: sl.Cluster) -> None
     assert found.fetchall() == [(2, "FI"), (3, "SE")]
 
 
-def test_a_keyword_gives_a_scan_a_topic_or_a_frame(cluster: sl.Cluster) -> None:
+def test_keyword_tables_accept_scans_topics_and_dataframes(cluster: sl.Cluster) -> None:
     first = cluster.topic("orders").scan(end="2026-01-01 00:00:01", value_format="json")
     tables = {"orders": first, "Fees": cluster.topic("shop.fees-v1"), "names": pl.DataFrame({"id": [0], "name": ["a"]})}
     found = cluster.sql("SELECT name, fee FROM orders JOIN fees USING (id) JOIN names USING (id)", **tables)
@@ -102,14 +102,14 @@ def test_an_unknown_name_lists_similar_topics(cluster: sl.Cluster) -> None:
         cluster.sql("SELEC 1 FROM FROM")
 
 
-def test_a_missing_column_names_a_topic_that_is_read_as_bytes() -> None:
+def test_missing_column_error_mentions_binary_topic() -> None:
     with sl.Cluster() as own, own.producer() as producer:
         producer.send("framed", b"\0\0\0\0\1\2").result()
         with pytest.raises(duckdb.BinderException, match=r"Topic framed is read as bytes: .* schema registry"):
             own.sql("SELECT amount FROM framed")
 
 
-def test_a_stray_record_is_explained_and_can_be_skipped(cluster: sl.Cluster) -> None:
+def test_non_json_record_is_explained_and_can_be_skipped(cluster: sl.Cluster) -> None:
     with cluster.producer() as producer:
         producer.send("stray", "hello").result()
         producer.send_table("stray", [{"amount": 2}, {"amount": 3}])
@@ -121,7 +121,7 @@ def test_a_stray_record_is_explained_and_can_be_skipped(cluster: sl.Cluster) -> 
     assert command("sql", f"{query} WHERE amount > $least", "--param", "least=2", *options).split() == ["total", "3"]
 
 
-def test_a_missing_column_says_where_the_key_is(cluster: sl.Cluster) -> None:
+def test_missing_column_error_suggests_keeping_the_key(cluster: sl.Cluster) -> None:
     with pytest.raises(duckdb.BinderException, match="keep=True"):
         cluster.sql("SELECT customer FROM customers")
     with pytest.raises(ValueError, match="keep=True"):
@@ -149,7 +149,7 @@ def test_show_tables_lists_the_topics(cluster: sl.Cluster) -> None:
     assert cluster.sql("FROM (SHOW TABLES) WHERE name LIKE 'shop%'").fetchall() == [("shop.fees-v1",)]
 
 
-def test_auto_takes_no_schema_that_cannot_decode_the_sample(cluster: sl.Cluster) -> None:
+def test_auto_format_ignores_schema_that_cannot_decode_sample(cluster: sl.Cluster) -> None:
     with cluster.producer() as producer:
         # These numbers begin like the id 1.
         producer.send_table("numbers", pa.table({"n": range(2**24, 2**24 + 9)}), key="n", value="n")
@@ -157,7 +157,9 @@ def test_auto_takes_no_schema_that_cannot_decode_the_sample(cluster: sl.Cluster)
     assert (scan.key_format, scan.value_format) == ("binary", "binary")
 
 
-def test_the_ends_are_fixed_before_any_topic_is_read(cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_end_offsets_are_captured_before_any_topic_is_read(
+    cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     shaped = latest.shaped
     with cluster.producer() as producer:
 
@@ -189,7 +191,7 @@ def test_a_large_topic_is_streamed_with_only_the_used_columns(
         cluster.sql("SELECT sum(other) FROM odd").fetchall()
 
 
-def test_the_command_writes_the_formats_of_scan(cluster: sl.Cluster) -> None:
+def test_sql_command_supports_scan_output_formats(cluster: sl.Cluster) -> None:
     at = ["-b", cluster.bootstrap_servers]
     query = "SELECT timestamp, key, amount, 1.5 AS d FROM orders ORDER BY id"
     line = command("sql", query, *at, "--format", "json", "--start", "2026-01-01T00:00:01Z", "--limit", "1")
@@ -199,12 +201,13 @@ def test_the_command_writes_the_formats_of_scan(cluster: sl.Cluster) -> None:
     assert command("sql", "FROM order_", *at, code=1) == 'strandline: topic "order_" not found (did you mean orders?)\n'
 
 
-def test_the_commands_show_formats_to_a_person(cluster: sl.Cluster) -> None:
+def test_cli_detects_formats_for_display(cluster: sl.Cluster) -> None:
     at = ["-b", cluster.bootstrap_servers, "--schema-registry", str(cluster.schema_registry_url)]
     listed = {
-        it["topic"]: it for it in map(json.loads, command("topics", "list", "--long", "--json", *at).splitlines())
+        entry["topic"]: entry
+        for entry in map(json.loads, command("topics", "list", "--long", "--json", *at).splitlines())
     }
-    shown = {name: (it["records"], it["key_format"], it["value_format"]) for name, it in listed.items()}
+    shown = {name: (entry["records"], entry["key_format"], entry["value_format"]) for name, entry in listed.items()}
     assert (shown["customers"], shown["shop.fees-v1"]) == ((5, "text", "json"), (4, "binary", "schema"))
     assert listed["orders"]["size"] == cluster.topic("orders").size
     assert command("scan", "shop.fees-v1", "--columns", "value", "--limit", "1", *at).split() == ["id", "fee", "0", "1"]

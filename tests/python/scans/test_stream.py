@@ -41,7 +41,7 @@ def committed(cluster: sl.Cluster, group: str) -> dict[int, int]:
     return {name.partition: at.offset for name, at in cluster.admin().committed_offsets(group).items()}
 
 
-def test_batches_arrive_as_records_do(topic: sl.Topic, producer: sl.Producer) -> None:
+def test_stream_yields_records_as_they_arrive(topic: sl.Topic, producer: sl.Producer) -> None:
     send(producer, topic, "before")
     with follow(topic, columns=["offset", "value"]) as stream:
         for number in range(3):
@@ -52,7 +52,7 @@ def test_batches_arrive_as_records_do(topic: sl.Topic, producer: sl.Producer) ->
 
 
 @pytest.mark.parametrize("binary", ["auto", "view", "large", "small"])
-def test_rows_are_those_of_a_scan(cluster: sl.Cluster, topic: sl.Topic, binary: str) -> None:
+def test_stream_rows_match_scan_rows(cluster: sl.Cluster, topic: sl.Topic, binary: str) -> None:
     with cluster.producer(compression_type="zstd") as producer:
         for n in range(500):
             headers = {"n": str(n).encode()} if n % 3 else None
@@ -94,9 +94,7 @@ def test_partitions_keep_their_order(new_topic: Callable[..., sl.Topic], produce
     assert found == {p: list(range(p, 300, 3)) for p in range(3)}
 
 
-def test_it_starts_at_the_given_position_and_reads_the_given_partitions(
-    new_topic: Callable[..., sl.Topic], producer: sl.Producer
-) -> None:
+def test_stream_honors_start_and_partitions(new_topic: Callable[..., sl.Topic], producer: sl.Producer) -> None:
     topic = new_topic(partitions=2)
     for partition in range(2):
         send(producer, topic, *(f"{partition}-{n}" for n in range(5)), partition=partition)
@@ -244,7 +242,7 @@ def test_records_deleted_by_retention_are_reported(cluster: sl.Cluster, topic: s
             list(stream)
 
 
-def test_a_member_continues_with_the_first_available_record(
+def test_group_member_skips_to_first_available_record(
     cluster: sl.Cluster, topic: sl.Topic, producer: sl.Producer, group: str
 ) -> None:
     send(producer, topic, *"abcd")
@@ -276,7 +274,7 @@ def test_closing_a_stream_ends_its_iteration(cluster: sl.Cluster, topic: sl.Topi
     assert repr(stream).startswith(f"<Stream of '{topic.name}': closed; partition, offset")
 
 
-def test_a_cluster_that_is_closed_meanwhile_is_reported() -> None:
+def test_closing_cluster_during_read_raises_closed_error() -> None:
     with sl.Cluster() as cluster:
         stream = cluster.create_topic("t").stream()
         ended: list[BaseException] = []
@@ -311,7 +309,7 @@ def test_a_dropped_stream_leaves_its_group(cluster: sl.Cluster, topic: sl.Topic,
         assert len(cluster.admin().describe_groups([group])[0].members) == 1
 
 
-def test_nothing_is_left_of_closed_clusters(topic: sl.Topic) -> None:
+def test_closed_streams_do_not_leak_file_descriptors(topic: sl.Topic) -> None:
     def files() -> int:
         return len(os.listdir("/proc/self/fd"))
 
@@ -334,12 +332,12 @@ def test_nothing_is_left_of_closed_clusters(topic: sl.Topic) -> None:
         ({"batch_rows": 0}, "batch_rows is 0"),
     ],
 )
-def test_invalid_arguments_are_refused(topic: sl.Topic, options: dict[str, object], message: str) -> None:
+def test_invalid_stream_arguments_are_rejected(topic: sl.Topic, options: dict[str, object], message: str) -> None:
     with pytest.raises(ValueError, match=message):
         topic.stream(**options)
 
 
-def test_a_commit_needs_a_group(topic: sl.Topic, producer: sl.Producer) -> None:
+def test_commit_requires_a_group(topic: sl.Topic, producer: sl.Producer) -> None:
     send(producer, topic, "v")
     with follow(topic, start="earliest") as stream:
         assert values(next(stream)) == ["v"]
@@ -349,7 +347,7 @@ def test_a_commit_needs_a_group(topic: sl.Topic, producer: sl.Producer) -> None:
 
 
 @pytest.mark.parametrize("columns", [None, ["b", "offset"]])
-def test_a_stream_of_an_empty_topic_waits_for_its_fields(
+def test_stream_of_empty_topic_infers_fields_from_first_records(
     cluster: sl.Cluster, topic: sl.Topic, columns: list[str] | None
 ) -> None:
     with topic.stream(value_format="json", columns=columns, max_wait=0) as stream, cluster.producer() as producer:
@@ -361,14 +359,14 @@ def test_a_stream_of_an_empty_topic_waits_for_its_fields(
         assert stream.columns == (columns or ["partition", "offset", "timestamp", "key", "a", "b", "headers"])
 
 
-def test_a_stream_waits_for_the_type_of_its_named_field(topic: sl.Topic, put: Callable[..., None]) -> None:
+def test_stream_defers_type_inference_until_field_has_a_value(topic: sl.Topic, put: Callable[..., None]) -> None:
     with topic.stream(value_format="json", columns=["a"], max_wait=0) as stream:
         for value in ({"b": 1}, {"a": 2}):
             put(value)
             assert stream.poll(60).to_pylist() == [{"a": value.get("a")}]
 
 
-def test_a_stream_warns_of_a_column_that_became_text(topic: sl.Topic, put: Callable[..., None]) -> None:
+def test_stream_warns_when_untyped_column_becomes_text(topic: sl.Topic, put: Callable[..., None]) -> None:
     with topic.stream(value_format="json", columns=["a", "b"], max_wait=0) as stream:
         put({"b": 1})
         stream.poll(60)

@@ -45,7 +45,7 @@ def test_a_transaction_commits_the_offsets_of_a_stream(cluster: sl.Cluster) -> N
 
 
 @pytest.mark.parametrize(("options", "sentence"), [({}, "has no group"), ({"group_id": "own"}, "commit=False")])
-def test_a_stream_that_cannot_be_exactly_once_is_refused(cluster: sl.Cluster, options: Any, message: str) -> None:
+def test_send_offsets_rejects_groupless_or_auto_commit_stream(cluster: sl.Cluster, options: Any, message: str) -> None:
     send(cluster, [1], topic="refused")
     with (
         cluster.producer(transactional_id="refused") as producer,
@@ -79,7 +79,7 @@ def test_callbacks_can_seek_and_commit(cluster: sl.Cluster) -> None:
 
     def on_assign(partitions: list[sl.TopicPartition]) -> None:
         if not seen:
-            first.seek({it.partition: 1 for it in partitions})
+            first.seek({partition.partition: 1 for partition in partitions})
         seen.append("assigned")
 
     def on_revoke(_: list[sl.TopicPartition]) -> None:

@@ -57,7 +57,7 @@ def values(topic: sl.Topic, part: str = "value") -> list[bytes]:
 
 @pytest.mark.parametrize("seed", seeds(2))
 @pytest.mark.soak
-def test_each_holder_gives_the_same_bytes(topic: sl.Topic, producer: sl.Producer, seed: int) -> None:
+def test_all_table_types_produce_the_same_bytes(topic: sl.Topic, producer: sl.Producer, seed: int) -> None:
     dice = random.Random(seed)
     rows = [{name: make(dice) for name, make in KINDS.items()} for _ in range(100)]
     table = pa.Table.from_pylist([{**row, "moment": row["moment"].astimezone(dt.timezone.utc)} for row in rows])
@@ -75,7 +75,7 @@ def test_each_holder_gives_the_same_bytes(topic: sl.Topic, producer: sl.Producer
 
 @pytest.mark.parametrize("seed", seeds(2))
 @pytest.mark.soak
-def test_objects_are_written_and_read_as_by_python(topic: sl.Topic, producer: sl.Producer, seed: int) -> None:
+def test_json_encoding_and_decoding_match_python_json_module(topic: sl.Topic, producer: sl.Producer, seed: int) -> None:
     dice = random.Random(seed)
     rows = [{"any": random_object(dice, 3), "x": dice.choice([double(dice), 1, math.inf])} for _ in range(300)]
     producer.send_table(topic.name, rows, allow_nan=True)
@@ -113,7 +113,7 @@ def test_objects_are_written_and_read_as_by_python(topic: sl.Topic, producer: sl
     ],
 )
 @pytest.mark.filterwarnings("ignore:key. field")
-def test_each_way_to_send_a_key_keeps_its_bytes(
+def test_key_encoding_is_stable_for_send_and_send_table(
     topic: sl.Topic, producer: sl.Producer, cell: object, of_send: str, of_table: str, in_value: str
 ) -> None:
     producer.send(topic.name, {"v": cell}, key={"k": cell})
@@ -123,7 +123,9 @@ def test_each_way_to_send_a_key_keeps_its_bytes(
 
 
 @pytest.mark.parametrize("cells", [(Decimal("1.5"), Decimal("2.25")), ([1], [0.5]), ({"a": 1}, {"b": 1})], ids=str)
-def test_a_key_that_other_rows_change_warns(topic: sl.Topic, producer: sl.Producer, cells: tuple[object, ...]) -> None:
+def test_key_encoding_that_depends_on_other_rows_warns(
+    topic: sl.Topic, producer: sl.Producer, cells: tuple[object, ...]
+) -> None:
     frame = pd.DataFrame({"k": cells, "v": 1})
     producer.send_table(topic, frame.iloc[[0, 0]], key=["k"])
     with pytest.warns(UserWarning, match="its partition depends on the other rows"):
@@ -131,8 +133,8 @@ def test_a_key_that_other_rows_change_warns(topic: sl.Topic, producer: sl.Produc
     assert values(topic, "key")[0] != values(topic, "key")[2]
 
 
-def test_times_of_numpy_in_any_units_are_keys_as_text(topic: sl.Topic, producer: sl.Producer) -> None:
-    rows = [{"k": np.datetime64(it), "n": 0} for it in ("2025-01-01", "2025-01-01T01:02")]
+def test_numpy_datetimes_in_mixed_units_are_valid_text_keys(topic: sl.Topic, producer: sl.Producer) -> None:
+    rows = [{"k": np.datetime64(text), "n": 0} for text in ("2025-01-01", "2025-01-01T01:02")]
     producer.send_table(topic, [*rows, {"k": np.datetime64("NaT", "h")}], key="k", key_format="text", partition=0)
     assert topic.to_polars()["key"].to_list() == [b"2025-01-01T00:00:00", b"2025-01-01T01:02:00", None]
     far = [{"k": np.datetime64(1, "ns"), "n": 0}, {"k": np.datetime64("9999-12-31")}]
@@ -140,38 +142,41 @@ def test_times_of_numpy_in_any_units_are_keys_as_text(topic: sl.Topic, producer:
         producer.send_table(topic, far, key="k", key_format="text")
 
 
-def test_a_hash_of_64_bits_is_a_key_as_text(topic: sl.Topic, producer: sl.Producer) -> None:
+def test_uint64_key_can_be_sent_as_text(topic: sl.Topic, producer: sl.Producer) -> None:
     producer.send_table(topic, [{"k": key, "v": 1} for key in (1, 2**64 - 1, None)], key="k", key_format="text")
     assert values(topic, "key") == [b"1", b"%d" % (2**64 - 1), None]
     with pytest.raises(ValueError, match="do not fit in 64 bits"):
         producer.send_table(topic, [{"k": 2**64, "v": 1}], key="k")
 
 
-def test_a_short_text_has_each_character_at_each_position(topic: sl.Topic, producer: sl.Producer) -> None:
+def test_short_strings_escape_every_character_at_every_position(topic: sl.Topic, producer: sl.Producer) -> None:
     letters, characters = "abcdefghijklmnopq", [*map(chr, range(128)), "é", "€", "😀"]
     texts = [
-        letters[:at] + one + letters[at:size] for size in range(18) for at in range(size + 1) for one in characters
+        letters[:at] + character + letters[at:size]
+        for size in range(18)
+        for at in range(size + 1)
+        for character in characters
     ]
     sent = {text: text for text in ["", *texts]}
     producer.send(topic, sent).result()
     assert values(topic) == [json.dumps(sent, ensure_ascii=False, separators=(",", ":")).encode()]
 
 
-def test_an_object_within_itself_is_refused(topic: sl.Topic, producer: sl.Producer) -> None:
+def test_self_referential_object_is_rejected(topic: sl.Topic, producer: sl.Producer) -> None:
     items: list[object] = []
     items.append(items)
     with pytest.raises(RecursionError, match="contains itself"):
         producer.send(topic.name, items)
 
 
-def test_nan_of_pandas_is_written_if_it_is_allowed(topic: sl.Topic, producer: sl.Producer) -> None:
+def test_pandas_nan_is_written_only_with_allow_nan(topic: sl.Topic, producer: sl.Producer) -> None:
     frame = pd.DataFrame({"x": [math.nan], "missing": pd.array([None], "Float64"), "list": [np.float32([1.1, "nan"])]})
     for allow_nan in (True, False):
         producer.send_table(topic.name, frame, allow_nan=allow_nan)
-    assert values(topic) == [b'{"x":%s,"missing":null,"list":[1.1,%s]}' % (it, it) for it in (b"NaN", b"null")]
+    assert values(topic) == [b'{"x":%s,"missing":null,"list":[1.1,%s]}' % (nan, nan) for nan in (b"NaN", b"null")]
 
 
-def test_headers_are_the_same_in_each_form(topic: sl.Topic, producer: sl.Producer) -> None:
+def test_all_header_representations_produce_the_same_headers(topic: sl.Topic, producer: sl.Producer) -> None:
     header = {"key": "a", "value": b"x"}
     rows = [{"h": cell, "v": 1} for cell in ({"a": "x"}, [("a", b"x")], [header], None)]
     for holder in (rows, pd.DataFrame(rows)):
@@ -193,7 +198,7 @@ def test_headers_are_the_same_in_each_form(topic: sl.Topic, producer: sl.Produce
     ],
     ids=str,
 )
-def test_an_object_is_written_as_its_column_of_arrow(topic: sl.Topic, producer: sl.Producer, cell: object) -> None:
+def test_python_object_is_encoded_like_its_arrow_column(topic: sl.Topic, producer: sl.Producer, cell: object) -> None:
     for holder in (pa.table({"x": [cell]}), [{"x": cell}]):
         producer.send_table(topic.name, holder)
     of_arrow, own = values(topic)
@@ -201,7 +206,7 @@ def test_an_object_is_written_as_its_column_of_arrow(topic: sl.Topic, producer: 
 
 
 @pytest.mark.parametrize(("zone", "key"), [("Asia/Tokyo", b"00:00:00Z"), ("+02:00", b"02:00:00+02:00")])
-def test_a_time_with_a_zone_is_a_key_of_text(topic: sl.Topic, producer: sl.Producer, zone: str, key: bytes) -> None:
+def test_zoned_timestamp_can_be_sent_as_text_key(topic: sl.Topic, producer: sl.Producer, zone: str, key: bytes) -> None:
     table = pa.table({"at": pa.array([0], pa.timestamp("s", zone)), "n": [1]})
     producer.send_table(topic.name, table, key="at", key_format="text")
     assert values(topic, "key") == [b"1970-01-01T" + key]

@@ -44,7 +44,7 @@ def is_zero_copy(result: Any) -> bool:
     return verdict
 
 
-def test_each_call_copies_as_the_guide_says(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_zero_copy_guide_table_matches_behavior(cluster: sl.Cluster, topic: sl.Topic) -> None:
     fill(cluster, topic)
 
     def observe(call: str, scan: sl.Scan) -> str:

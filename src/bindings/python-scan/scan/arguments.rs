@@ -156,7 +156,7 @@ pub(crate) fn fix<'py>(
         "debezium" => Some(origin.schemas(py, ColumnForm::Debezium)?),
         _ => None,
     };
-    let of_keys = (key == "schema").then(|| origin.schemas(py, ColumnForm::Key)).transpose()?;
+    let key_registry = (key == "schema").then(|| origin.schemas(py, ColumnForm::Key)).transpose()?;
     let mut infer = value == "json" || schemas.is_some();
     let has_json_keys = key == "json";
     let has_auto_keys = key == "auto";
@@ -189,7 +189,7 @@ pub(crate) fn fix<'py>(
         scan = capped.scan;
         group.next_partition = capped.next_partition;
     }
-    let may_sample = infer || has_auto_values || has_auto_keys || has_json_keys || of_keys.is_some();
+    let may_sample = infer || has_auto_values || has_auto_keys || has_json_keys || key_registry.is_some();
     if may_sample && !source.is_local() {
         names::scan_progress::report_sampling.call(py, (scan.offsets(),))?;
     }
@@ -204,7 +204,7 @@ pub(crate) fn fix<'py>(
             }
             false => Ok(scan.clone()),
         };
-        let key_schemas = match of_keys {
+        let key_schemas = match key_registry {
             Some(schemas) => Some((schemas.clone(), sample()?.infer_key(&schemas, Some(INFERRED_FROM))?)),
             None => None,
         };

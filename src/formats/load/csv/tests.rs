@@ -28,7 +28,7 @@ fn values(text: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_table_is_the_same_however_its_cells_are_separated() {
+fn all_separator_dialects_produce_the_same_records() {
     let plain = "id,name,price,day\n007,\"A, B\",1.50,01/02/2024\n008,,12.25,\n";
     let expected = [
         r#"{"id":"007","name":"A, B","price":1.50,"day":"01/02/2024"}"#,
@@ -63,10 +63,10 @@ fn line_breaks_in_cells_do_not_change_the_separator() {
 }
 
 #[test]
-fn a_cell_may_end_with_another_separator() {
+fn separator_detection_ignores_other_separator_in_quoted_cell() {
     for (own, other) in [(',', ';'), (';', ','), ('\t', '|')] {
         for (line, end) in [(0, ""), (0, "\n"), (1, "\n\n\n"), (2, "\r\n\r\n\r\n\r\n")] {
-            let mut lines = ["a", "b", "c"].map(|it| format!("{it}{own}x"));
+            let mut lines = ["a", "b", "c"].map(|cell| format!("{cell}{own}x"));
             lines[line] = format!("d{own}\"x{other}\"");
             let text = lines.join("\n") + end;
             assert_eq!(find_separator(text.as_bytes()), Ok(own as u8), "{text:?}");
@@ -75,7 +75,7 @@ fn a_cell_may_end_with_another_separator() {
 }
 
 #[test]
-fn rows_not_sent_and_columns_left_as_text_are_reported() {
+fn skipped_rows_and_ambiguous_columns_are_reported() {
     let text = "Sales of 2024;;\n\nshop;sum;note\nA;1.234;x\nB;5.678;y\n";
     let (records, notices) = read(text, &CsvOptions { key: Some("shop".to_owned()), ..CsvOptions::default() }).unwrap();
     assert_eq!(records[0], (Some("A".to_owned()), r#"{"shop":"A","sum":"1.234","note":"x"}"#.to_owned()));
@@ -91,7 +91,7 @@ fn rows_not_sent_and_columns_left_as_text_are_reported() {
 }
 
 #[test]
-fn a_row_without_values_is_sent_or_reported() {
+fn empty_rows_are_sent_or_reported() {
     assert_eq!(values("a\r\n1\r\n\"\"\r\n2\r\n"), [r#"{"a":1}"#, r#"{"a":null}"#, r#"{"a":2}"#]);
     for (text, expected) in [("a,b\n1,2\n,\n3,4\n,\n", "line 3 (and 1 more)"), ("a\n1\n\n2\n", "line 3")] {
         let (records, notices) = read(text, &CsvOptions::default()).unwrap();
@@ -100,7 +100,7 @@ fn a_row_without_values_is_sent_or_reported() {
 }
 
 #[test]
-fn a_row_may_end_before_the_last_column() {
+fn short_rows_are_padded_with_nulls() {
     let expected = [r#"{"id":1,"name":"Ann","note":"new"}"#, r#"{"id":2,"name":"Bob","note":null}"#];
     for text in
         ["id;name;note\n1;Ann;new\n2;Bob\n", "id;name;note\n1;Ann;new\n2;Bob;", "id,name,note\n1,Ann,new\n2,Bob\n"]
@@ -113,7 +113,7 @@ fn a_row_may_end_before_the_last_column() {
 }
 
 #[test]
-fn empty_cells_after_the_last_column_change_nothing() {
+fn trailing_empty_cells_are_ignored() {
     let rows = ["1,a", "2,5", ",kg", "Total,7", "-,-", "x,"];
     let options = CsvOptions { separator: Some(b','), ..CsvOptions::default() };
     for number in 0..rows.len().pow(4) {
@@ -124,7 +124,7 @@ fn empty_cells_after_the_last_column_change_nothing() {
 }
 
 #[test]
-fn units_and_totals_are_no_records() {
+fn unit_and_total_rows_are_skipped() {
     let rows = "1,160,50.5\n2,170,60\n";
     let expected = [r#"{"id":1,"height":160,"weight":50.5}"#, r#"{"id":2,"height":170,"weight":60}"#];
     for (text, line, cell) in [
@@ -159,7 +159,7 @@ fn units_and_totals_are_no_records() {
 }
 
 #[test]
-fn a_row_with_an_unusual_id_is_a_record_in_each_line() {
+fn row_with_unusual_id_is_kept_at_any_position() {
     for (id, line) in
         ["C536379", "INV-7", "a1", "SW1A 1AA"].into_iter().flat_map(|id| (0..5).map(move |line| (id, line)))
     {
@@ -171,7 +171,7 @@ fn a_row_with_an_unusual_id_is_a_record_in_each_line() {
 }
 
 #[test]
-fn a_column_of_numbers_with_a_text_names_its_line() {
+fn text_in_numeric_column_is_reported_with_its_line() {
     let (records, notices) = read("id,house\n1,5\n2,7\n3,12a\n4,9\n5,n/a\n6,1\n", &CsvOptions::default()).unwrap();
     assert_eq!(records[2].1, r#"{"id":3,"house":"12a"}"#);
     assert_eq!(notices, ["column \"house\" is sent as text: \"12a\" in line 4 is not a number"]);
@@ -182,7 +182,7 @@ fn a_column_of_numbers_with_a_text_names_its_line() {
 }
 
 #[test]
-fn line_ends_change_no_record_and_no_report() {
+fn line_ending_style_does_not_affect_records_or_notices() {
     for text in ["id,house\n1,5\n\n2,\"7\"\n3,12a\n4,9\n5,2\n6,1\n", "a\n1\n2", "a\n1\n\n2\n", "a,b\n1,2,3\n4,5\n"] {
         let with = |end| read(&text.replace('\n', end), &CsvOptions::default());
         assert_eq!((with("\r\n"), with("\r")), (with("\n"), with("\n")));
@@ -190,7 +190,7 @@ fn line_ends_change_no_record_and_no_report() {
 }
 
 #[test]
-fn the_error_of_an_invalid_table_has_the_line_and_a_remedy() {
+fn invalid_table_errors_include_line_and_remedy() {
     for (text, expected) in [
         ("a,b\n1,2,3\n4,5\n", "line 2 has 3 cells, but the table has 2 columns: quote values that contain ','"),
         ("a,b\n1,x\n2,\"open\n3,y\n", "line 3 has a quotation mark that is never closed"),
@@ -213,7 +213,7 @@ fn the_error_of_an_invalid_table_has_the_line_and_a_remedy() {
 }
 
 #[test]
-fn a_total_may_begin_with_a_word_that_has_a_digit() {
+fn total_row_label_may_contain_a_digit() {
     let (records, notices) = read("id,sales\n1,5\n2,7\nQ1 Total,12\n", &CsvOptions::default()).unwrap();
     assert_eq!((records.len(), notices.len()), (2, 1));
 }
