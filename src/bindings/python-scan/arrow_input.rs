@@ -1,8 +1,8 @@
-//! Imports record batches from any object with Arrow's PyCapsule interface.
+//! Imports record batches from any object that implements the Arrow PyCapsule interface.
 //!
-//! An Arrow stream turns an exception of the code behind it into text. So batches of a pyarrow reader are read through
-//! its own Python method, which keeps the exception. [`InterruptibleIterator`] keeps interrupts that the code behind a stream has
-//! dropped.
+//! An Arrow C stream reduces its producer's exceptions to strings. To preserve the original exception, a pyarrow reader
+//! is read through its Python method instead. [`InterruptibleIterator`] re-raises interrupts that a stream's producer
+//! swallowed.
 
 use std::sync::Arc;
 
@@ -20,8 +20,8 @@ use strandline_scan::plan::{KeyOrValueColumnMapping, PartitioningStrategy};
 use crate::capsules;
 use crate::table_spec::{InputBatches, TableSpec};
 
-/// Returns the batches of a table, for records that `spec` describes. Frames of pandas and polars are converted in
-/// `python/strandline/_sending/frames.py`, because their own export changes some columns.
+/// Imports a table's batches, to be converted to records according to `spec`. pandas and polars DataFrames are
+/// converted in `python/strandline/_sending/frames.py`, because their native Arrow export alters some columns.
 ///
 /// # Errors
 /// `TypeError` or `ValueError` if the object is not a table, or has a column that cannot be converted.
@@ -55,12 +55,12 @@ pub fn import(data: &Bound<'_, PyAny>, spec: &TableSpec) -> PyResult<InputBatche
         true => field.as_ref().clone().with_metadata([(EXTENSION_TYPE_NAME_KEY, encoder::JSON)]),
         false => field.as_ref().clone(),
     });
-    // The plan of the records uses only the schema of the reader, not those of its batches.
+    // The record encoding plan uses only the reader's schema, so the batches can keep their original schemas.
     let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
     Ok(Box::new(RecordBatchIterator::new(batches, schema)))
 }
 
-/// Returns the batches of an object with Arrow's PyCapsule interface.
+/// Reads the batches of an object that implements the Arrow PyCapsule interface.
 pub fn read(data: &Bound<'_, PyAny>) -> PyResult<InputBatches> {
     let not_a_table = |cause: ArrowError| {
         let type_name = data.get_type().name().map_or_else(|_| "?".to_owned(), |name| name.to_string());
@@ -114,13 +114,14 @@ fn next_batch(reader: &Bound<'_, PyAny>) -> PyResult<Option<Result<RecordBatch, 
     }
 }
 
-/// An iterator that raises an interrupt that occurred in the code behind it, even if that code dropped the exception.
+/// An iterator that re-raises an interrupt from the batch producer, even if the producer swallowed the exception.
 ///
-/// Code that catches an interrupt on purpose may still return one last batch and end: then nothing is raised.
+/// A producer that deliberately catches the interrupt may return one last batch and stop. In that case nothing is
+/// raised.
 pub struct InterruptibleIterator {
     /// The batches of the table.
     pub batches: InputBatches,
-    /// The exception that a signal handler raised while they were read.
+    /// The exception, if any, that a signal handler raised while the batches were being read.
     pub raised: SignalException,
 }
 

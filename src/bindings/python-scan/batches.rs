@@ -1,5 +1,4 @@
-//! The record batches of a scan, one by one, for libraries with Arrow's PyCapsule interface; and the warning about
-//! fields without a column.
+//! Exports a scan's record batches through the Arrow PyCapsule interface, and emits the scan's warnings.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,7 +30,7 @@ pub fn warn(py: Python<'_>, topic: &str, left_out: &BTreeMap<String, u64>) -> Py
     names::scan::_left_out.call(py, (topic, fields)).map(drop)
 }
 
-/// Warns about columns in which values may have become text.
+/// Warns about columns that are read as strings because they had no values during type inference.
 pub(crate) fn warn_of_untyped<'a>(py: Python<'_>, columns: impl IntoIterator<Item = &'a String>) -> PyResult<()> {
     let message = |name| {
         format!(
@@ -47,14 +46,14 @@ pub(crate) fn warn_of_lost(py: Python<'_>, lost: &[LostRange]) -> PyResult<()> {
     source::warn(py, &lost.iter().map(ToString::to_string).collect::<Vec<_>>())
 }
 
-/// Warns from a thread of another library. Returns the exception if warnings are errors.
+/// Emits a warning from a thread owned by another library. Returns an error if Python's warning filter raises.
 fn warn_from_foreign_thread(warn: impl FnOnce(Python<'_>) -> PyResult<()>) -> Result<(), ArrowError> {
     // While the interpreter exits, the warning cannot be shown.
     let warned = foreign::unless_exiting(|| Python::try_attach(warn)).flatten();
     warned.unwrap_or(Ok(())).map_err(|error| ArrowError::ExternalError(Box::new(error)))
 }
 
-/// Warns about all that a reader has noted.
+/// Emits every warning that a reader collected while decoding.
 fn emit_decode_warnings(py: Python<'_>, topic: &str, notices: &DecodeWarnings) -> PyResult<()> {
     warn(py, topic, &notices.left_out)?;
     warn_of_untyped(py, &notices.untyped)?;
@@ -65,8 +64,8 @@ fn exiting() -> ArrowError {
     ArrowError::ExternalError("the interpreter is shutting down".into())
 }
 
-/// A reader for code that may not be Python: it warns about skipped offsets, and at its end about fields that have
-/// no column.
+/// A batch reader for consumers that may run outside Python. It warns about skipped offsets as it reads and, after the
+/// last batch, about fields that have no column.
 pub struct WarningReader {
     topic: String,
     reader: ScanReader,
@@ -81,7 +80,8 @@ impl WarningReader {
     }
 
     fn read(&mut self) -> Result<Option<RecordBatch>, ArrowError> {
-        // Some engines open a stream only for its schema, so a read begins with the first batch.
+        // Some engines open a stream only to get its schema, so the read does not start until the first batch is
+        // requested.
         if !std::mem::replace(&mut self.has_begun, true) {
             self.receipt.iter().for_each(Receipt::begin);
         }
@@ -91,7 +91,7 @@ impl WarningReader {
             warn_from_foreign_thread(|py| warn_of_lost(py, &lost))?;
         }
 
-        // Some consumers ask once more at the end.
+        // Some consumers call `next` again after the end of the stream.
         if next.is_none() && !std::mem::replace(&mut self.ended, true) {
             if *self.reader.notices() != DecodeWarnings::default() {
                 warn_from_foreign_thread(|py| emit_decode_warnings(py, &self.topic, self.reader.notices()))?;
@@ -146,7 +146,7 @@ impl NativeBatches {
         }
     }
 
-    /// Records that the program has received the batches, which have all been read.
+    /// Records in `receipt` that the application has received all the batches.
     pub(crate) fn finish(&self, receipt: &Receipt) -> PyResult<()> {
         receipt.finish(&self.inner.get()?.reader.lock());
         Ok(())
@@ -157,7 +157,8 @@ type Next = Result<Option<RecordBatch>, ScanError>;
 
 struct Batches {
     reader: Arc<Mutex<ScanReader>>,
-    /// The batch that was being read when Ctrl-C ended the wait: it is the next one, or an error if its download was cancelled.
+    /// The read that was in flight when Ctrl-C interrupted the wait. It yields the next batch, or an error if its
+    /// download was cancelled.
     coming: Mutex<Option<ScanWork<Next>>>,
 }
 
@@ -258,7 +259,7 @@ impl NativeBatches {
         let batches = arrow_input::read(reader)?;
         let schema = batches.schema();
         let mut batches = foreign::ForeignOwned::new(batches);
-        // An exception needs Python to become text, so that happens behind the gate too.
+        // Formatting a Python exception calls into the interpreter, so it must also happen inside the shutdown guard.
         let as_text = |error: ArrowError| match error {
             ArrowError::ExternalError(cause) => ArrowError::ExternalError(cause.to_string().into()),
             error => error,

@@ -1,7 +1,7 @@
-//! Schemas, record batches and streams in the capsules of Arrow's PyCapsule interface.
+//! Imports schemas, record batches and streams through the Arrow PyCapsule interface.
 //!
-//! An Arrow column of type null has no buffers. polars exports it with one, which arrow-rs refuses. So streams are read
-//! here, and the number of buffers is corrected before arrow-rs imports a batch.
+//! An Arrow null array has no buffers, but polars exports it with one, which arrow-rs rejects. This module therefore
+//! reads streams itself, and corrects the buffer count before arrow-rs imports each batch.
 
 use std::ffi::{CStr, c_int, c_void};
 use std::sync::Arc;
@@ -25,7 +25,7 @@ pub(crate) const STREAM: &CStr = c"arrow_array_stream";
 /// Returns the schema in a capsule. The capsule keeps ownership.
 pub(crate) fn schema<'a>(capsule: &'a Bound<'_, PyCapsule>) -> PyResult<&'a FFI_ArrowSchema> {
     let pointer = capsule.pointer_checked(Some(SCHEMA))?;
-    // SAFETY: a capsule of this name holds an ArrowSchema, which lives as long as the capsule does; it is only read.
+    // SAFETY: a capsule with this name holds an ArrowSchema that lives as long as the capsule. The schema is only read.
     #[allow(unsafe_code)]
     Ok(unsafe { pointer.cast().as_ref() })
 }
@@ -35,14 +35,15 @@ pub(crate) fn schema<'a>(capsule: &'a Bound<'_, PyCapsule>) -> PyResult<&'a FFI_
 pub(crate) fn batch(data: &Bound<'_, PyAny>) -> PyResult<Result<RecordBatch, ArrowError>> {
     let (layout, array): (Bound<'_, PyCapsule>, Bound<'_, PyCapsule>) =
         data.call_method0("__arrow_c_array__")?.extract()?;
-    // SAFETY: a capsule of this name holds an ArrowArray that no other code uses. It is moved out, and its old place is
-    // marked as released, so that the capsule frees nothing.
+    // SAFETY: a capsule with this name holds an ArrowArray that no other code uses. The array is moved out and the
+    // source is marked as released, so the capsule's destructor frees nothing.
     let array = unsafe { FFI_ArrowArray::from_raw(array.pointer_checked(Some(ARRAY))?.cast().as_ptr()) };
     let layout = schema(&layout)?;
     if array.is_released() {
         return Ok(Err(ArrowError::CDataInterface("its array was already released".to_owned())));
     }
-    // SAFETY: both come from one call of `__arrow_c_array__`, so the array is laid out as the schema says.
+    // SAFETY: the array and the schema come from the same `__arrow_c_array__` call, so the schema describes the array's
+    // layout.
     Ok(Schema::try_from(layout).and_then(|schema| unsafe { import(array, layout, Arc::new(schema)) }))
 }
 
@@ -50,20 +51,21 @@ pub(crate) fn batch(data: &Bound<'_, PyAny>) -> PyResult<Result<RecordBatch, Arr
 #[allow(unsafe_code)]
 pub(crate) fn batches(data: &Bound<'_, PyAny>) -> PyResult<Result<InputBatches, ArrowError>> {
     let capsule = data.call_method0("__arrow_c_stream__")?.cast_into::<PyCapsule>()?;
-    // SAFETY: a capsule of this name holds an ArrowArrayStream that no other code uses. It is moved out, and its old
-    // place is marked as released, so that the capsule frees nothing.
+    // SAFETY: a capsule with this name holds an ArrowArrayStream that no other code uses. The stream is moved out and
+    // the source is marked as released, so the capsule's destructor frees nothing.
     let stream = unsafe { FFI_ArrowArrayStream::from_raw(capsule.pointer_checked(Some(STREAM))?.cast().as_ptr()) };
     Ok(read(Box::new(stream)))
 }
 
-/// Reads the schema of a stream, and returns its batches. The box keeps the stream at one address for all calls.
+/// Reads a stream's schema and returns an iterator over its batches. Boxing keeps the stream's address stable across
+/// calls.
 #[allow(unsafe_code)]
 fn read(mut stream: Box<FFI_ArrowArrayStream>) -> Result<InputBatches, ArrowError> {
     let (Some(_), Some(get_schema), Some(get_next)) = (stream.release(), stream.get_schema(), stream.get_next()) else {
         return Err(ArrowError::CDataInterface("its stream was already released".to_owned()));
     };
     let mut layout = FFI_ArrowSchema::empty();
-    // SAFETY: the stream is not released, and the function is its own.
+    // SAFETY: the stream has not been released, and `get_schema` is this stream's callback.
     unsafe { check(get_schema(&raw mut *stream, &raw mut layout), &mut stream, "schema")? };
     let schema = Arc::new(Schema::try_from(&layout)?);
     let batch_schema = schema.clone();
@@ -77,14 +79,15 @@ fn read(mut stream: Box<FFI_ArrowArrayStream>) -> Result<InputBatches, ArrowErro
     Ok(Box::new(RecordBatchIterator::new(std::iter::from_fn(move || next().transpose()), schema)))
 }
 
-/// Returns the error of a stream, unless its last call has returned the code 0.
-// SAFETY: the caller has a stream that is not released, and the code of its last call.
+/// Converts a nonzero return code from a stream callback into an error.
+// SAFETY: the stream must not have been released, and `code` must be the result of its most recent callback.
 #[allow(unsafe_code)]
 unsafe fn check(code: c_int, stream: &mut FFI_ArrowArrayStream, what: &str) -> Result<(), ArrowError> {
     if code == 0 {
         return Ok(());
     }
-    // SAFETY: after a failed call, the stream returns null or a text that is valid until its next call.
+    // SAFETY: after a failed call, `get_last_error` returns null or a C string that is valid until the next call on the
+    // stream.
     let cause = unsafe {
         let text = stream.get_last_error().map(|get| get(stream)).filter(|text| !text.is_null());
         text.map(|text| format!(". Producer error: {}", CStr::from_ptr(text).to_string_lossy())).unwrap_or_default()
@@ -93,14 +96,14 @@ unsafe fn check(code: c_int, stream: &mut FFI_ArrowArrayStream, what: &str) -> R
 }
 
 /// Converts an array of structs to a batch.
-// SAFETY: the caller has an array that is not released, and its schema in both forms.
+// SAFETY: the array must not have been released, and both `layout` and `schema` must describe it.
 #[allow(unsafe_code)]
 unsafe fn import(
     mut array: FFI_ArrowArray,
     layout: &FFI_ArrowSchema,
     schema: SchemaRef,
 ) -> Result<RecordBatch, ArrowError> {
-    // SAFETY: `Array` and `FFI_ArrowArray` are both laid out as the interface says.
+    // SAFETY: `Array` and `FFI_ArrowArray` both have the layout that the C data interface specifies.
     let data = unsafe {
         clear_null_buffers((&raw mut array).cast(), layout);
         from_ffi_and_data_type(array, DataType::Struct(schema.fields().clone()))?
@@ -109,7 +112,7 @@ unsafe fn import(
     RecordBatch::try_new_with_options(schema, StructArray::from(data).into_parts().1, &options)
 }
 
-/// An array in the layout of Arrow's C data interface. arrow-rs has the same struct, with private fields.
+/// The `ArrowArray` struct of the Arrow C data interface. It mirrors `FFI_ArrowArray`, whose fields are private.
 #[repr(C)]
 struct Array {
     length: i64,
@@ -120,16 +123,17 @@ struct Array {
     buffers: *mut *const c_void,
     children: *mut *mut Array,
     dictionary: *mut Array,
-    // SAFETY: it is called by arrow-rs only, as the interface says.
+    // SAFETY: only arrow-rs calls this callback, following the rules of the C data interface.
     release: Option<unsafe extern "C" fn(*mut Array)>,
     private_data: *mut c_void,
 }
 
-/// Removes the buffers of null columns, at any depth. The array's creator frees them by its private data.
-// SAFETY: the caller has an array that is not released, and its schema.
+/// Recursively sets the buffer count of null arrays to zero. The producer still frees the buffers through its private
+/// data.
+// SAFETY: the array must not have been released, and `schema` must describe it.
 #[allow(unsafe_code)]
 unsafe fn clear_null_buffers(array: *mut Array, schema: &FFI_ArrowSchema) {
-    // SAFETY: the array is not released and is what the schema says, so it has as many children.
+    // SAFETY: the array has not been released and matches the schema, so its child and dictionary pointers are valid.
     unsafe {
         if schema.format() == "n" {
             (*array).n_buffers = 0;

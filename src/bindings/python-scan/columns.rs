@@ -10,7 +10,7 @@ use strandline_scan::{FieldPath, ScanColumn, ScanError};
 
 use crate::capsules;
 
-/// Returns the columns: from a list of column names, or from a dict of new names and column names.
+/// Parses a list of column names, or a dict that maps aliases to column names, into `(output name, source name)` pairs.
 pub(crate) fn columns(given: &Bound<'_, PyAny>) -> PyResult<Vec<(String, String)>> {
     if given.is_instance_of::<PyString>() {
         return Err(PyTypeError::new_err("columns is a str: it must be a list of names, or a dict of name: column"));
@@ -19,7 +19,7 @@ pub(crate) fn columns(given: &Bound<'_, PyAny>) -> PyResult<Vec<(String, String)
         Ok(dict) => dict.iter().map(|(name, column)| Ok((name.extract()?, column.extract()?))).collect(),
         Err(_) => {
             let names: Vec<String> = given.try_iter()?.map(|name| name?.extract()).collect::<PyResult<_>>()?;
-            // A field keeps its prefix only if another column has its name.
+            // Strip the `value.` prefix, unless the short name would clash with another selected column.
             let named = |name: &String| {
                 let short = name.strip_prefix("value.").filter(|short| names.iter().all(|other| other != short));
                 (short.unwrap_or(name).to_owned(), name.clone())
@@ -29,7 +29,8 @@ pub(crate) fn columns(given: &Bound<'_, PyAny>) -> PyResult<Vec<(String, String)
     }
 }
 
-/// Returns the columns with `value` as the field of that name, if another field is named: it cannot mean all fields then.
+/// Rewrites `value` to `value.value` if other fields are selected too. In that case `value` means the field with that
+/// name, not the whole record value.
 pub(crate) fn with_field_value(mut columns: Vec<(String, String)>) -> Vec<(String, String)> {
     let is_field = |shown: &str| shown != "value.value" && ScanColumn::ALL.iter().all(|column| column.name() != shown);
     if columns.iter().any(|(_, shown)| is_field(shown)) {
@@ -38,7 +39,7 @@ pub(crate) fn with_field_value(mut columns: Vec<(String, String)>) -> Vec<(Strin
     columns
 }
 
-/// Returns whether a column is named that is neither a column of records nor one of these fields.
+/// Returns whether any selected column is neither a built-in record column nor one of `fields`.
 pub(crate) fn lacks(fields: Option<&Schema>, columns: Option<&[(String, String)]>) -> bool {
     let is_field = |name: &str| fields.is_some_and(|fields| FieldPath::find(fields.fields(), name).is_some());
     columns.unwrap_or_default().iter().any(|(_, name)| {
@@ -47,7 +48,8 @@ pub(crate) fn lacks(fields: Option<&Schema>, columns: Option<&[(String, String)]
     })
 }
 
-/// Imports the schema of a model, or of any object with Arrow's PyCapsule interface, including polars' schemas.
+/// Imports a schema from a model, or from any object that implements the Arrow PyCapsule interface, such as a polars
+/// schema.
 pub(crate) fn parse_schema(given: &Bound<'_, PyAny>) -> PyResult<Schema> {
     let given = &strandline_python_names::schemas::for_scan.call(given.py(), (given,))?;
     imported(given.call_method0("__arrow_c_schema__")?.cast::<PyCapsule>()?)
@@ -58,12 +60,13 @@ pub(crate) fn imported(capsule: &Bound<'_, PyCapsule>) -> PyResult<Schema> {
     Schema::try_from(capsules::schema(capsule)?).map_err(|cause| errors::scan(ScanError::Arrow(cause)))
 }
 
-/// Returns whether a selected column can only be a field of the value.
+/// Returns whether any selected column is not a built-in record column, and so must be a field of the value.
 pub(crate) fn selects_field(columns: Option<&[(String, String)]>) -> bool {
     lacks(None, columns)
 }
 
-/// Returns a warning for each declared field that the records lack while they contain an undeclared field.
+/// Returns a warning for each declared field that is missing from the records, provided that the records also contain
+/// an undeclared field.
 pub(crate) fn misspelled(declared: &Fields, found: &Fields) -> Vec<String> {
     fn nested(kind: &DataType) -> Option<&Fields> {
         if let DataType::Struct(fields) = kind { Some(fields) } else { nested(item_of(kind)?.data_type()) }

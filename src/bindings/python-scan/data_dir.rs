@@ -1,5 +1,5 @@
-//! The data dir of a stopped broker, of Strandline or Apache Kafka, or the remote segments of a cluster in an object store:
-//! their topics can be read without a broker.
+//! Reads topics without a broker, from the data directory of a stopped Strandline or Apache Kafka broker, or from a
+//! cluster's remote segments in an object store.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -30,7 +30,7 @@ use crate::scannable;
 use crate::store_logs::StoreLocation;
 use crate::{scan, store_logs};
 
-/// The number of offsets up to which records are counted.
+/// Above this many offsets, `record_count` returns an estimate instead of counting the records.
 const MAX_COUNTED: Offset = 1_000_000;
 
 /// The prefix of Kafka's internal topics.
@@ -109,7 +109,7 @@ pub fn open_log(
             format!("{name} is for object stores, whose address contains ://: {} is a directory", data_dir.display());
         return Err(PyValueError::new_err(message));
     }
-    // An archive is unpacked for as long as its topics are used.
+    // An archive is extracted to a temporary directory, which exists for as long as its topics are in use.
     let unpacked = if is_archive(&data_dir) { Some(Arc::new(TemporaryDir::new()?)) } else { None };
     if let Some(temp_dir) = &unpacked {
         let done = runtime::outside(py, || unpack(&RealFs, &data_dir, temp_dir.path()));
@@ -121,9 +121,10 @@ pub fn open_log(
     Ok(DataDir { inner: ProcessLocal::new("data dir", Arc::new(logs)) })
 }
 
-/// Where logs are that no broker is asked for.
+/// Log storage that is read directly, without a broker.
 enum Logs {
-    /// With the folder of an unpacked snapshot, which is deleted with the last topic in it.
+    /// A data directory. For an archive, it also holds the temporary directory, which is deleted when the last handle
+    /// to it is dropped.
     Dir(ReadOnlyDataDir, TopicLocation, Option<Arc<TemporaryDir>>),
     Store(RemoteTopicCatalog, StoreLocation),
 }
@@ -144,7 +145,7 @@ pub struct DataDir {
     inner: ProcessLocal<Arc<Logs>>,
 }
 
-/// Returns the number of partitions of each topic in the data dir.
+/// Returns the number of partitions of each topic in the data directory.
 fn topics(dir: &ReadOnlyDataDir) -> PyResult<BTreeMap<String, usize>> {
     let mut topics = BTreeMap::new();
     for partition in dir.partitions().map_err(errors::storage)? {
@@ -158,7 +159,7 @@ fn pluralize(count: usize, what: &str) -> String {
 }
 
 impl DataDir {
-    /// Returns the committed offsets of the groups; `None` for an object store, which has none.
+    /// Returns the committed consumer group offsets, or `None` for tiered storage, which does not contain them.
     fn groups(&self, py: Python<'_>) -> PyResult<Option<GroupOffsetsByTopic>> {
         let Logs::Dir(dir, ..) = &**self.inner.get()? else { return Ok(None) };
         let log = runtime::outside(py, || LocalLogSource::in_dir(dir, OFFSETS_TOPIC)).map_err(errors::storage)?;
@@ -245,7 +246,7 @@ impl DataDir {
             let message = format!("topic {name}: {} has {}", dir.root().display(), known.join(", "));
             return Err(errors::coded(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message));
         };
-        // `sql` and `find` never show the topic object that carries the notes.
+        // Log the notes, because users of `sql` and `find` never see the topic object that carries them.
         for note in source.notes() {
             log::now(py, log::Level::Warning, note)?;
         }

@@ -1,4 +1,4 @@
-//! A search of topics for a text; the native part of `find`, whose loop is in `python/strandline/hits.py`.
+//! Full-text search across topics. This is the native part of `find`, whose loop is in `python/strandline/hits.py`.
 
 use std::sync::Arc;
 
@@ -15,21 +15,21 @@ use crate::batches::NativeBatch;
 use crate::origin::TopicOrigin;
 use crate::{position, scan};
 
-/// The table of hits, the topics that may not be read, and the warnings.
+/// The table of matches, the topics that the user is not authorized to read, and the warnings.
 pub type SearchOutcome = (NativeBatch, Vec<String>, Vec<String>);
 
 /// A search of topics for a text, in steps.
 #[pyclass(frozen, module = "strandline._strandline")]
 pub struct NativeSearch {
     finder: ProcessLocal<Arc<Mutex<TopicSearcher>>>,
-    /// The topics whose offsets the next step looks up.
+    /// Newly added topics. The next call to `step` resolves their offset ranges.
     added: Mutex<Vec<SearchedTopic>>,
     start: Option<Py<PyAny>>,
     end: Option<Py<PyAny>>,
 }
 
 impl NativeSearch {
-    /// Runs work that may block, so that Ctrl-C ends the wait for it.
+    /// Runs blocking work in the background, so that Ctrl-C can interrupt the wait.
     fn run<T: Send + 'static>(
         &self,
         py: Python<'_>,
@@ -39,7 +39,7 @@ impl NativeSearch {
         crate::work::run(py, move || work(&mut finder.lock()))
     }
 
-    /// Adds a topic.
+    /// Adds a topic to the search.
     pub fn add(&self, py: Python<'_>, origin: &TopicOrigin<'_>, topic: &str) -> PyResult<()> {
         let parse = |given: &Option<Py<PyAny>>, what, default| {
             given.as_ref().map_or(Ok(default), |given| position::parse(origin, (topic, None), given.bind(py), what))
@@ -52,7 +52,7 @@ impl NativeSearch {
         Ok(())
     }
 
-    /// Returns the result. `groups` is called only if there are hits.
+    /// Returns the search result. `groups` is called only if there are matches.
     pub fn finish(&self, groups: impl FnOnce() -> PyResult<Option<GroupOffsetsByTopic>>) -> PyResult<SearchOutcome> {
         let found = self.finder.get()?.lock().finish();
         let groups = if found.hits.is_empty() { None } else { groups()? };
@@ -61,7 +61,7 @@ impl NativeSearch {
         Ok((NativeBatch::new(table), found.unreadable, warnings))
     }
 
-    /// Returns the result, with the groups of a cluster.
+    /// Returns the search result, fetching consumer group offsets from the cluster.
     pub fn finish_in(&self, py: Python<'_>, source: &ClusterSource) -> PyResult<SearchOutcome> {
         self.finish(|| {
             runtime::wait(py, GroupOffsetsByTopic::of_cluster(source.admin()?))?.map(Some).map_err(errors::client)

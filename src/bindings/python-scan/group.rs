@@ -1,7 +1,8 @@
-//! The consumer group of a scan that starts at `committed(group_id)`: where the group was, and how the scan commits.
+//! Fetches and commits consumer group offsets for a scan that starts at `committed(group_id)`.
 //!
-//! A scan tags its commits with the metadata `strandline-scan RUN_ID NEXT_PARTITION`. The run ID distinguishes a repeated
-//! commit from an overlapping run's. The partition is the first in turn for the next scan with a limit.
+//! A scan tags its commits with the metadata `strandline-scan RUN_ID NEXT_PARTITION`. The run ID distinguishes a
+//! repeated commit from a commit by an overlapping run. `NEXT_PARTITION` is where the next scan with a limit starts its
+//! round-robin over the partitions.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -23,12 +24,12 @@ const TAG_PREFIX: &str = "strandline-scan";
 pub(crate) struct GroupOffsets {
     pub(crate) group_id: String,
     pub(crate) offsets: BTreeMap<i32, Offset>,
-    /// The first partition in turn, for a scan with a limit.
+    /// The partition at which a scan with a limit starts its round-robin.
     pub(crate) next_partition: i32,
 }
 
 impl GroupOffsets {
-    /// Fetches the offsets of these partitions, or of all.
+    /// Fetches the group's committed offsets for the given partitions, or for all partitions if `None`.
     pub(crate) fn fetch(
         py: Python<'_>,
         source: &ClusterSource,
@@ -49,7 +50,7 @@ impl GroupOffsets {
     }
 }
 
-/// One run of a group: a scan, and all its pickled copies.
+/// The commit state shared by a scan and all its pickled copies, which together count as one run of the consumer group.
 pub(crate) struct GroupRun {
     source: Arc<ClusterSource>,
     pub(crate) group_id: String,
@@ -76,7 +77,8 @@ impl GroupRun {
         Ok(Some(GroupRun { source, group_id, initial_offsets, tag }))
     }
 
-    /// Commits `positions`. If another run has moved the group, this warns, or raises without committing if `is_strict`.
+    /// Commits `positions`. If another run has changed the group's offsets, this warns or, if `is_strict`, fails
+    /// without committing.
     pub(crate) fn commit(
         &self,
         py: Python<'_>,
@@ -106,7 +108,8 @@ impl GroupRun {
                     overlap.get_or_insert_with(|| format!("{name} from offset {initial} to {}", known.offset));
                 }
 
-                // An older scan must not undo a later one's commit. An offset past the end of the log is no such commit.
+                // An older scan must not undo a newer scan's commit. An offset past the log end cannot be such a
+                // commit, so it is overwritten.
                 let is_ahead =
                     log_ends.get(&name).is_some_and(|end| (position + 1..=end.offset).contains(&known.offset));
                 // After a rewind, committing would skip rows that this scan has not read.

@@ -1,10 +1,10 @@
-//! Hints for the keyword arguments that users guess for `scan` and `stream`.
+//! Error hints for keyword arguments that users often pass to `scan` and `stream` by mistake.
 
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 
-/// Raises `TypeError` for the first keyword that `method` does not accept, with the right call if one is known.
+/// Raises `TypeError` for the first keyword that `method` does not accept, suggesting the correct usage if it is known.
 pub fn reject_unknown(class: &str, method: &str, unknown: Option<&Bound<'_, PyDict>>) -> PyResult<()> {
     let Some((name, value)) = unknown.and_then(|unknown| unknown.iter().next()) else { return Ok(()) };
     let name: String = name.extract()?;

@@ -1,4 +1,5 @@
-//! The row index. Arrays cross the boundary as named columns of record batches; `scan/_index.py` wraps and documents them.
+//! Python bindings for the upsert row index, which `scan/_index.py` wraps and documents. Arrays are passed as named
+//! columns of record batches.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

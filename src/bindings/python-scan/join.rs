@@ -1,4 +1,4 @@
-//! The join of two types, for pipelines.
+//! Finds the common supertype of Arrow types, for pipelines.
 
 use arrow_schema::{ArrowError, DataType, Field, Schema};
 use pyo3::exceptions::PyValueError;

@@ -1,4 +1,4 @@
-//! Rows as JSON objects, for jobs that compare records before they write them.
+//! Encodes rows as JSON objects, for jobs that compare records before writing them.
 
 use std::sync::Arc;
 

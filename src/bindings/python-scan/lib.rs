@@ -1,4 +1,5 @@
-//! Topics as tables: scans and streams of a cluster, a data dir or an object store, and Arrow data from and for Python.
+//! Python bindings for reading topics as tables: scans and streams over a cluster, a data directory or an object store,
+//! plus Arrow import and export.
 
 pub mod arrow_input;
 pub mod batches;

@@ -1,4 +1,4 @@
-//! The objects in a cloud's store, for the files of an export.
+//! Cloud object store access for writing export files.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -13,7 +13,7 @@ use strandline_python_runtime as runtime;
 use strandline_python_runtime::ProcessLocal;
 use strandline_store::Store;
 
-/// The size of the parts of a large object. One request may take 30 s.
+/// Part size for multipart uploads. Each request times out after 30 s.
 const PART_BYTES: usize = 8 << 20;
 
 /// A folder in S3, GCS or Azure. A request that may succeed later raises `ConnectionError`.
@@ -62,7 +62,7 @@ impl NativeObjects {
 }
 
 impl NativeObjects {
-    /// Returns the path of an object. The name is taken as it is, so its escapes are not escaped again.
+    /// Returns an object's path. The name is used verbatim, so percent escapes are not encoded twice.
     fn path_of(&self, name: &str) -> PyResult<Path> {
         let root = &self.store.get()?.root;
         Path::parse(format!("{root}/{name}")).map_err(|error| PyValueError::new_err(error.to_string()))

@@ -1,4 +1,4 @@
-//! Where the records of a scan come from: a cluster, a data dir or an object store.
+//! The storage that a scan reads from: a cluster, a data directory or an object store.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,13 +18,13 @@ use strandline_scan::{Binary, ColumnForm, LocalLogSource, ScanError, ValueSchema
 
 use crate::store_logs::StoreLocation;
 
-/// Where the records of a topic are.
+/// The storage that holds a topic's records.
 pub enum TopicOrigin<'a> {
-    /// On the brokers of a cluster.
+    /// A running cluster.
     Cluster(&'a Arc<ClusterSource>),
-    /// In the logs of this data dir, which another process finds at this location.
+    /// A data directory, along with the location that another process can use to reopen it.
     Logs(&'a DataDirTopicSource, &'a ReadOnlyDataDir, &'a TopicLocation),
-    /// In this object store.
+    /// Remote segments in an object store.
     Store(&'a ObjectStoreSource, &'a StoreLocation),
 }
 
@@ -42,7 +42,7 @@ impl TopicOrigin<'_> {
         }
     }
 
-    /// Returns where the schemas are, if there are any.
+    /// Returns a function that looks up the schemas, or yields `None` if this origin has no schema registry.
     pub(crate) fn catalog(&self) -> PyResult<SchemaLookup> {
         Ok(match self {
             TopicOrigin::Cluster(source) => {
@@ -69,7 +69,7 @@ impl TopicOrigin<'_> {
         matches!(self, TopicOrigin::Cluster(source) if source.shares_directory())
     }
 
-    /// Returns how another process finds the topic.
+    /// Returns the location that another process can use to reopen the topic.
     pub fn place(&self) -> TopicLocation {
         match self {
             TopicOrigin::Cluster(source) => {
@@ -81,7 +81,8 @@ impl TopicOrigin<'_> {
     }
 }
 
-/// Returns the schemas for a topic in an object store, which has none: the topic with the schemas is compacted.
+/// Returns the schemas for a topic in tiered storage. The schemas topic is compacted and so is never tiered, which
+/// means that only schemaless Debezium events are supported.
 pub(crate) fn store_schemas(form: ColumnForm) -> PyResult<Arc<ValueSchemas>> {
     if form == ColumnForm::Debezium {
         return Ok(ValueSchemas::of_plain_changes());
@@ -102,7 +103,7 @@ pub(crate) fn layout(binary: &str) -> PyResult<Binary> {
     }
 }
 
-/// Opens a topic in the data directory at `location`; `None` if it has no such topic.
+/// Opens a topic in the data directory at `location`. Returns `None` if the topic does not exist.
 pub(crate) fn dir_topic(
     py: Python<'_>,
     dir: &ReadOnlyDataDir,
@@ -120,7 +121,7 @@ pub(crate) fn dir_topic(
     runtime::join(py, &mut runtime::apart(opening)?)?.map_err(errors::storage)
 }
 
-/// Returns the schemas in a data dir, for the values or keys of its topics.
+/// Returns the value or key schemas stored in a data directory.
 pub(crate) fn schemas(py: Python<'_>, dir: &ReadOnlyDataDir, form: ColumnForm) -> PyResult<Arc<ValueSchemas>> {
     let opened = runtime::outside(py, || LocalLogSource::in_dir(dir, SCHEMAS_TOPIC));
     match opened.map_err(errors::storage)? {
@@ -133,18 +134,18 @@ pub(crate) fn schemas(py: Python<'_>, dir: &ReadOnlyDataDir, form: ColumnForm) -
     }
 }
 
-/// How another process finds the topic.
+/// The information that another process needs to reopen a topic.
 #[derive(Clone)]
 pub enum TopicLocation {
-    /// At these servers, with these config keys for its clients.
+    /// A running cluster, identified by its bootstrap servers and client configuration.
     Cluster {
-        /// `host:port,...`
+        /// The bootstrap servers, as `host:port,...`.
         bootstrap: Arc<str>,
-        /// The other arguments of `connect`.
+        /// The remaining arguments to `connect`.
         config: Arc<[(String, String)]>,
     },
-    /// In this data dir.
+    /// The path of a data directory.
     DataDir(PathBuf),
-    /// In this object store.
+    /// An object store.
     Store(StoreLocation),
 }

@@ -1,4 +1,4 @@
-//! The `parse_dates` argument: a boolean, or the names of fields.
+//! The `parse_dates` argument, which is either a boolean or a list of field names.
 
 use arrow_schema::{DataType, Fields};
 use pyo3::IntoPyObjectExt;
@@ -24,7 +24,8 @@ pub(crate) fn to_python(py: Python<'_>, fields: &DateFields) -> PyResult<Py<PyAn
     }
 }
 
-/// Returns a warning for each named field that was not parsed. With `may_be_absent`, a field may belong to another topic.
+/// Returns a warning for each listed field that was not parsed as a date. With `may_be_absent`, missing fields are not
+/// reported, because they may belong to another topic.
 pub(crate) fn warnings(scan: &TopicScan, may_be_absent: bool) -> Vec<String> {
     let scan_schema = scan.scan_schema();
     let DateFields::Named(names) = &scan_schema.date_fields else { return Vec::new() };
@@ -48,7 +49,7 @@ pub(crate) fn warnings(scan: &TopicScan, may_be_absent: bool) -> Vec<String> {
     warnings
 }
 
-/// Returns the type at a dotted path, which may lead through lists.
+/// Returns the type of the field at a dotted path, descending into list items along the way.
 fn find(fields: &Fields, path: &str) -> Option<DataType> {
     fields.iter().find_map(|field| {
         let rest = path.strip_prefix(field.name().as_str())?;

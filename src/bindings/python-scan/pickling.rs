@@ -1,7 +1,7 @@
 //! Pickles scans, and restores them in another process.
 //!
-//! A scan is stored as a dict of plain values: the address of its cluster or the path of its data dir, the options of
-//! its clients, and its [`TopicScanSpec`]. Restoring it opens no connection; reading the first row does.
+//! A scan is stored as a dict of plain values: the cluster address or data directory path, the client options, and the
+//! [`TopicScanSpec`]. A restored scan does not connect to the cluster until the first row is read.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -31,7 +31,7 @@ use crate::origin::TopicLocation;
 use crate::store_logs::StoreLocation;
 use crate::{origin, store_logs};
 
-/// The format version in the dict: other versions may store other values.
+/// The version of the pickled dict's format. Unpickling rejects any other version.
 const FORMAT: u32 = 1;
 
 /// Converts a scan to a dict.
@@ -104,7 +104,7 @@ pub(crate) fn write<'py>(
 pub(crate) struct RestoredScan {
     pub(crate) scan: TopicScan,
     pub(crate) place: TopicLocation,
-    /// Whether the user left the layout to `auto`.
+    /// Whether the scan was created with `binary="auto"`.
     pub(crate) auto: bool,
     /// The new client, if the topic is in a running cluster.
     pub(crate) cluster: Option<Arc<ClusterSource>>,
@@ -142,7 +142,7 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<Restore
     let ranges: Vec<(i32, Offset, Offset)> = item(dict, "ranges")?;
     let topic_id: String = item(dict, "topic_id")?;
     let topic_id: Uuid = topic_id.parse().map_err(|error| PyValueError::new_err(format!("topic_id: {error}")))?;
-    // Earlier versions stored no times.
+    // Pickles from earlier versions have no `times` entry.
     let (start, end) = dict.get_item("times")?.map(|times| times.extract()).transpose()?.unwrap_or_default();
     let mut parts = TopicScanSpec {
         times: TimeRange { start, end },
@@ -184,7 +184,7 @@ struct OpenedTopic<'py> {
     cluster: Option<Arc<ClusterSource>>,
 }
 
-/// Opens the topic in this process: at the cluster's address, or in the data dir.
+/// Reopens the topic in this process, from its cluster, data directory or object store.
 fn open<'py>(py: Python<'py>, dict: &Bound<'_, PyDict>, parts: &TopicScanSpec) -> PyResult<OpenedTopic<'py>> {
     if let Some(path) = dict.get_item("data_dir")? {
         let path: PathBuf = path.extract()?;
@@ -239,7 +239,7 @@ fn item<T: for<'a, 'py> FromPyObject<'a, 'py>>(dict: &Bound<'_, PyDict>, name: &
     value.extract().map_err(Into::into)
 }
 
-/// Returns an item that earlier versions did not store.
+/// Returns a dict item that may be `None`, or absent from pickles written by earlier versions.
 pub(crate) fn optional<T: for<'a, 'py> FromPyObject<'a, 'py>>(
     dict: &Bound<'_, PyDict>,
     name: &str,
@@ -268,7 +268,7 @@ fn columns(dict: &Bound<'_, PyDict>) -> PyResult<Vec<(String, ScanColumn)>> {
     item::<Vec<(String, ColumnSource)>>(dict, "columns")?.into_iter().map(read).collect()
 }
 
-/// The content of a column: a field of the value or a path by its index, or another column by its name.
+/// The source of a pickled column: a value field or nested path (by index), or a built-in column (by name).
 #[derive(FromPyObject)]
 enum ColumnSource {
     Field(usize),

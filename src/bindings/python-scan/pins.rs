@@ -1,7 +1,7 @@
 //! Checks that a time range, or a range pinned with `end=` or `within`, still selects the same rows.
 //!
-//! Offsets that the topic lacks are an error for a strict scan, and a warning otherwise. A change that may predate the
-//! pin, such as compaction, is always a warning.
+//! Offsets that are missing from the topic are an error for a strict scan, and a warning otherwise. A change that may
+//! have happened before the range was pinned, such as compaction, is always a warning.
 
 use std::sync::{Arc, Weak};
 
@@ -19,14 +19,14 @@ use crate::origin::TopicOrigin;
 use crate::position;
 use crate::start_check::partitions_within_limit;
 
-/// The largest integers of common types, which programs pass to mean "no end".
+/// The maximum values of common integer types, which applications pass to mean "no end".
 const UNBOUNDED: [Offset; 3] = [i32::MAX as Offset, u32::MAX as Offset, Offset::MAX];
 
-/// How a scan checks pinned ranges.
+/// Validates a scan's pinned ranges, warning or raising depending on `is_strict`.
 #[derive(Clone)]
 pub(crate) struct RangeCheck {
     pub(crate) is_strict: bool,
-    /// The cluster that knows the topic's cleanup policy, if there is one.
+    /// The cluster to query for the topic's retention and cleanup policy. Empty if the scan has no cluster.
     cluster: Weak<ClusterSource>,
 }
 
@@ -36,7 +36,7 @@ impl RangeCheck {
         RangeCheck { is_strict, cluster }
     }
 
-    /// Adds the strictness to a pickled scan's state.
+    /// Adds the `strict` flag to a pickled scan's state.
     pub(crate) fn save<'py>(&self, state: Bound<'py, PyDict>) -> PyResult<Bound<'py, PyDict>> {
         if self.is_strict {
             state.set_item("strict", true)?;
@@ -48,7 +48,7 @@ impl RangeCheck {
         Ok(RangeCheck { is_strict: state.contains("strict")?, cluster: Weak::new() })
     }
 
-    /// Checks a new scan that ends at offsets. `start` is `None` if the argument was omitted.
+    /// Validates a new scan whose `end` is given as offsets. `start` is `None` if that argument was omitted.
     pub(crate) fn check_end(
         &self,
         scan: &TopicScan,
@@ -65,7 +65,7 @@ impl RangeCheck {
         let mut problems = Vec::new();
         let mut wanted = Vec::new();
         match end {
-            // One offset for all partitions is an upper bound for the shorter ones.
+            // A single offset is only an upper bound for shorter partitions, so check it against the longest partition.
             ScanBound::Offset(end) if !UNBOUNDED.contains(end) => {
                 let longest = scan.ranges().iter().max_by_key(|range| range.end);
                 wanted.extend(longest.map(|range| PartitionOffsetRange { end: *end, ..*range }));
@@ -164,7 +164,8 @@ impl RangeCheck {
     }
 }
 
-/// Describes the wanted offsets that the topic lacks. Offsets that only the scan excludes are not missing.
+/// Returns a message for each wanted range with offsets that are missing from the topic. Offsets that are in the topic
+/// but outside the scan do not count as missing.
 fn missing_offsets(py: Python<'_>, scan: &TopicScan, wanted: &[PartitionOffsetRange]) -> PyResult<Vec<String>> {
     let is_covered = |range: &PartitionOffsetRange| {
         let scanned = scan.ranges().iter().find(|scanned| scanned.partition == range.partition);
@@ -197,7 +198,7 @@ fn missing_offsets(py: Python<'_>, scan: &TopicScan, wanted: &[PartitionOffsetRa
     Ok(problems)
 }
 
-/// Describes a pinned range whose first records were deleted from `log`.
+/// Returns the message for a pinned range whose first records were deleted from `log`.
 pub(crate) fn deleted(topic: &str, log: &PartitionOffsetRange) -> String {
     format!(
         "retention or DeleteRecords deleted the records of {topic}-{} before offset {}, so the requested range is \

@@ -1,6 +1,7 @@
-//! The `start` and `end` of a scan: offsets, times and the committed offsets of a group.
+//! Parses a scan's `start` and `end` arguments: offsets, times and committed consumer group offsets.
 //!
-//! An integer of any library is an offset. A value that may mean an offset or a time is an error that shows both.
+//! Any integer type, including NumPy's, is an offset. A value that could be either an offset or a time raises an error
+//! that suggests both spellings.
 
 use std::collections::BTreeMap;
 
@@ -18,10 +19,10 @@ use strandline_scan::{ScanError, ScanOptions, TopicScan};
 use crate::group::GroupOffsets;
 use crate::origin::TopicOrigin;
 
-/// Text of digits is a time from this number of milliseconds on, which is in 1973.
+/// The smallest numeric string that is interpreted as a timestamp in milliseconds (a date in 1973).
 const MIN_TIMESTAMP_MILLIS: i64 = 100_000_000_000;
 
-/// Returns the id of the group, if a position is `committed(group_id)`.
+/// Returns the group ID if the position is `committed(group_id)`.
 pub fn group(given: &Bound<'_, PyAny>) -> PyResult<Option<String>> {
     match given.is_instance(names::scan::Committed.get(given.py())?)? {
         true => given.getattr("group_id")?.extract().map(Some),
@@ -29,8 +30,8 @@ pub fn group(given: &Bound<'_, PyAny>) -> PyResult<Option<String>> {
     }
 }
 
-/// Parses the position `what` for these partitions of a topic: an offset, offsets by partition, a time, a duration back
-/// from now, "earliest", "latest", or the committed offsets of a group.
+/// Parses a position in the given partitions of a topic: an offset, per-partition offsets, a time, a duration before
+/// now, "earliest", "latest", or a group's committed offsets. `what` names the argument in error messages.
 pub fn parse(
     origin: &TopicOrigin<'_>,
     (topic, partitions): (&str, Option<&[i32]>),
@@ -81,7 +82,8 @@ pub fn parse(
     }
 }
 
-/// Parses the time `what`, in the forms of a position; an integer is milliseconds since 1970.
+/// Parses a time argument named `what`. It accepts the same time formats as a position, except that an integer is
+/// milliseconds since the Unix epoch.
 pub fn time(origin: &TopicOrigin<'_>, topic: &str, given: &Bound<'_, PyAny>, what: &str) -> PyResult<i64> {
     if convert::is_integer(given)? {
         return convert::timestamp(given);
@@ -95,7 +97,7 @@ pub fn time(origin: &TopicOrigin<'_>, topic: &str, given: &Bound<'_, PyAny>, wha
     }
 }
 
-/// Parses a word or a duration; `None` for text that may be a time.
+/// Parses "earliest", "latest" or a duration. Returns `None` for any other string, which may be a timestamp.
 fn parse_keyword_or_duration(text: &str, now: i64, what: &str) -> PyResult<Option<ScanBound>> {
     match (text, text.parse::<i64>()) {
         ("earliest", _) => Ok(Some(ScanBound::Earliest)),
@@ -123,14 +125,15 @@ fn offset(given: &Bound<'_, PyAny>, what: &str) -> PyResult<Offset> {
     }
 }
 
-/// Returns the offsets of a mapping, such as a dict or a series of pandas, or of a sequence; `None` for another object.
+/// Parses per-partition offsets from a mapping (such as a dict or a pandas Series) or a sequence. Returns `None` for
+/// any other type.
 fn by_partition(given: &Bound<'_, PyAny>, topic: &str, what: &str) -> PyResult<Option<BTreeMap<i32, Offset>>> {
     let mut offsets = BTreeMap::new();
     let label = |partition: i32| format!("{what} of partition {partition}");
     if given.hasattr("items")? {
         for pair in given.call_method0("items")?.try_iter()? {
             let (key, value): (Bound<'_, PyAny>, Bound<'_, PyAny>) = pair?.extract()?;
-            // The keys of a JSON object are text.
+            // Accept string keys too, because JSON object keys are always strings.
             let number = key.extract::<i32>().ok().or_else(|| key.extract::<String>().ok()?.parse().ok());
             let named =
                 || key.extract::<(String, i32)>().ok().filter(|(name, _)| name == topic).map(|(_, index)| index);
@@ -152,7 +155,7 @@ fn by_partition(given: &Bound<'_, PyAny>, topic: &str, what: &str) -> PyResult<O
     Ok(Some(offsets))
 }
 
-/// Refuses an offset that is far after the end of each partition, and that looks like a time since 1970.
+/// Rejects an offset that is far past the end of every partition and looks like a Unix timestamp.
 pub(crate) fn check_offset(scan: &TopicScan, position: &ScanBound, what: &str) -> PyResult<()> {
     match position {
         ScanBound::Offset(offset) => check_not_time(scan, *offset, what),
@@ -163,7 +166,7 @@ pub(crate) fn check_offset(scan: &TopicScan, position: &ScanBound, what: &str) -
 
 fn check_not_time(scan: &TopicScan, offset: Offset, what: &str) -> PyResult<()> {
     let units = [("s", 1), ("ms", 1_000), ("us", 1_000_000), ("ns", 1_000_000_000)];
-    // The largest integers of 32 bits mean "no end".
+    // Values such as `i32::MAX` and `u32::MAX` mean "no end", and are not timestamps.
     let is_time =
         |length: i64| convert::SECONDS.contains(&(offset / length)) && !(offset.unsigned_abs() + 1).is_power_of_two();
     match units.into_iter().find(|(_, length)| is_time(*length)) {
@@ -178,17 +181,18 @@ fn check_not_time(scan: &TopicScan, offset: Offset, what: &str) -> PyResult<()> 
     }
 }
 
-/// A scan with fixed offsets, and what differs from the offsets that it was to start at.
+/// A scan with resolved offsets, and how those offsets differ from the requested start offsets.
 pub(crate) struct Resumed {
     pub(crate) scan: TopicScan,
-    /// A warning for each of them that its partition has not reached.
+    /// A warning for each requested start offset that is past the end of its partition.
     pub(crate) ahead: Vec<String>,
-    /// The least positions after the scan: it may end before its start, at an open transaction.
+    /// A lower bound for each partition's position after the scan. An open transaction can make the scan end before its
+    /// requested start.
     pub(crate) least: BTreeMap<i32, Offset>,
 }
 
-/// Fixes the offsets of a scan. If it starts at offsets by partition, it does not end before them, so that its end can be
-/// the next start.
+/// Resolves a scan's offsets. A scan that starts at per-partition offsets never ends before them, so its end offsets
+/// can be used as the start of the next scan.
 pub(crate) fn resumed(
     source: &SharedScanSource,
     options: ScanOptions,

@@ -1,6 +1,6 @@
-//! `sql` and `find`: the same for a cluster and for a data dir. Both are written in Python.
+//! The `sql` and `find` methods shared by clusters and data directories. Both are implemented in Python.
 
-/// Gives a class the methods `sql` and `find`. They use its methods `topics`, `topic`, `_search` and `_found`.
+/// Adds the `sql` and `find` methods to a class, which must provide `topics`, `topic`, `_search` and `_found`.
 #[macro_export]
 macro_rules! queryable {
     ($class:ident) => {

@@ -1,4 +1,5 @@
-//! Records which rows of a group's scan the program has received, so that its `with` block commits no others.
+//! Tracks which rows of a consumer group's scan the application has received, so that a `with` block never commits
+//! unread rows.
 //!
 //! A scan and everything derived from it share one [`Ledger`]. Readers report to it from any thread, without the GIL.
 
@@ -10,29 +11,29 @@ use strandline_scan::{PartitionOffsetRange, ScanReader, TopicScan};
 
 type Ranges = Vec<PartitionOffsetRange>;
 
-/// The reads of one scan so far.
+/// The read progress of one scan.
 #[derive(Default)]
 struct Ledger {
-    /// Whether any read has begun. A block that reads nothing commits everything.
+    /// Whether any read has started. A `with` block that reads nothing commits the whole scan.
     has_reads: bool,
-    /// The ranges of the reads that reached their end.
+    /// The ranges covered by completed reads.
     received: Ranges,
-    /// The ranges that were split for workers, which are trusted to read them.
+    /// The ranges of splits handed out for workers, which are trusted to read them.
     delegated: Ranges,
     /// The splits that were pickled.
     pickled: Ranges,
-    /// Whether this process began to read a split, and so acts as a worker itself.
+    /// Whether this process has started reading a split, and so acts as a worker itself.
     has_split_reads: bool,
     /// The partition and offset of the furthest row that `to_batches` has yielded.
     last_yielded: Option<(i32, Offset)>,
 }
 
-/// A scan's link to its ledger.
+/// A scan's handle to the shared [`Ledger`].
 #[derive(Clone)]
 pub(crate) struct ReadTracker {
     ledger: Arc<Mutex<Ledger>>,
-    /// The ranges that a complete read accounts for. A query's filter narrows the scan but not these, so pushdown does
-    /// not affect the commit.
+    /// The ranges that a complete read marks as received. A query's filter narrows the scan but not this scope, so
+    /// predicate pushdown does not affect the commit.
     scope: Ranges,
     is_split: bool,
 }
@@ -42,7 +43,7 @@ impl ReadTracker {
         ReadTracker { ledger: Arc::default(), scope: scan.ranges().to_vec(), is_split: false }
     }
 
-    /// Returns a tracker whose reads account only for the ranges of `part`.
+    /// Returns a tracker whose reads cover only the ranges of `part`.
     pub(crate) fn for_part(&self, part: &TopicScan) -> ReadTracker {
         ReadTracker { scope: part.ranges().to_vec(), ..self.clone() }
     }
@@ -55,7 +56,7 @@ impl ReadTracker {
         ReadTracker { is_split: true, ..self.for_part(split) }
     }
 
-    /// Records that the scan was pickled, which sends a split to a worker.
+    /// Records that the scan was pickled. A pickled split is assumed to be sent to a worker.
     pub(crate) fn note_pickled(&self) {
         if self.is_split {
             self.ledger.lock().pickled.extend(&self.scope);
@@ -67,9 +68,10 @@ impl ReadTracker {
         Receipt { tracker: self.clone(), ranges: scan.ranges().to_vec(), has_limit: scan.parts().limit.is_some() }
     }
 
-    /// Returns the ranges that the program has not received, unless it has not tried to read any.
+    /// Returns the ranges that the application has not received, or no ranges if it never started a read.
     ///
-    /// A process that reads splits itself must finish all those that cannot have reached another process.
+    /// A process that reads splits itself must finish every split that cannot have reached another process (by pickling
+    /// or forking).
     pub(crate) fn unreceived(&self, has_forked: bool) -> Ranges {
         let ledger = self.ledger.lock();
         if !ledger.has_reads {
@@ -86,12 +88,12 @@ impl ReadTracker {
         self.ledger.lock().last_yielded
     }
 
-    /// Accounts for every row, after an explicit commit.
+    /// Marks every row as received, after an explicit commit.
     pub(crate) fn receive_all(&self) {
         self.ledger.lock().received.clone_from(&self.scope);
     }
 
-    /// Forgets all reads, so that a retry does not inherit those of a failed block.
+    /// Clears all recorded reads, so that a retry does not inherit the reads of a failed `with` block.
     pub(crate) fn reset(&self) {
         *self.ledger.lock() = Ledger::default();
     }
@@ -111,7 +113,7 @@ impl Receipt {
         ledger.has_split_reads |= self.tracker.is_split && !self.has_limit;
     }
 
-    /// Records that `to_batches` yields the reader's last batch.
+    /// Records that `to_batches` is yielding the reader's most recent batch.
     pub(crate) fn yielded(&self, reader: &ScanReader) {
         let mut ledger = self.tracker.ledger.lock();
         ledger.last_yielded = ledger.last_yielded.max(reader.last_row());

@@ -1,7 +1,7 @@
-//! A topic as a table: the arguments of `Topic.scan`, and the streams for Arrow's PyCapsule interface.
+//! The native part of `strandline.Scan`, which reads a topic as a table and exports it as an Arrow stream.
 //!
-//! The public class, `strandline.Scan`, is written in Python (`python/strandline/scan/__init__.py`) and handles pyarrow, pandas,
-//! polars and DuckDB. This module is its native part.
+//! The public class is written in Python (`python/strandline/scan/__init__.py`), and handles conversion to pyarrow,
+//! pandas, polars and DuckDB.
 
 mod arguments;
 
@@ -36,7 +36,7 @@ use crate::pins::RangeCheck;
 use crate::receipts::{ReadTracker, Receipt};
 use crate::{numpy, pickling, work};
 
-/// Fixes the offsets of a scan of `topic`, and wraps it in the public class.
+/// Resolves the offsets of a scan of `topic`, and wraps the scan in the public Python class.
 pub fn make<'py>(
     py: Python<'py>,
     origin: &TopicOrigin<'_>,
@@ -73,24 +73,26 @@ pub fn make<'py>(
 #[pyclass(frozen, module = "strandline._strandline")]
 pub struct NativeScan {
     scan: ProcessLocal<TopicScan>,
-    /// Whether the user left the layout of bytes to `auto`.
+    /// Whether the scan was created with `binary="auto"`.
     auto: bool,
-    /// How another process finds the topic.
+    /// The location that another process uses to reopen the topic.
     place: TopicLocation,
-    /// The group that the scan commits for. Only a scan with all of the original's rows has one.
+    /// The consumer group that the scan commits to. A derived scan keeps it only if it has all the rows of the original
+    /// scan.
     group: Option<Arc<ProcessLocal<GroupRun>>>,
-    /// Records the reads of a group's scan, and of everything derived from it.
+    /// Tracks the reads of a consumer group's scan, and of every scan derived from it.
     tracker: Option<ReadTracker>,
     /// See [`Resumed::least`](crate::position::Resumed::least).
     least: BTreeMap<i32, Offset>,
-    /// Whether the user named no format for the keys, and for the values; and the schemas with which they are displayed.
+    /// Whether `key_format` and `value_format` were omitted, and the schema lookup used to auto-detect those formats
+    /// for display.
     unnamed: Option<([bool; 2], SchemaLookup)>,
     range_check: RangeCheck,
     failure: FailureCheck,
 }
 
 impl NativeScan {
-    /// Returns the scan for a call that contacts the broker.
+    /// Returns the scan for a call that contacts the broker, after checking that the cluster has not failed.
     fn readable(&self) -> PyResult<&TopicScan> {
         self.failure.check()?;
         self.scan.get()
@@ -114,13 +116,13 @@ impl NativeScan {
         self.tracker.as_ref().map(|tracker| tracker.receipt(scan))
     }
 
-    /// Returns the same rows with other columns.
+    /// Returns a scan of the same rows with a different schema.
     fn reshaped(&self, scan_schema: ScanSchema) -> PyResult<NativeScan> {
         let scan = self.scan.get()?.with_shape(scan_schema).map_err(errors::scan)?;
         Ok(NativeScan { group: self.group.clone(), ..self.with(scan) })
     }
 
-    /// Returns the scan in the layout for libraries without view types, unless the user chose a layout.
+    /// Returns the scan, switching to large binary columns if `views` is false and the user did not choose a layout.
     fn with_binary_layout(&self, views: bool) -> PyResult<TopicScan> {
         let scan = self.scan.get()?;
         if views || !self.auto {
@@ -206,7 +208,7 @@ impl NativeScan {
         let mut scan = self.scan.get()?.clone();
         let is_known = |name: &String| scan.scan_schema().columns.iter().any(|(known, _)| known == name);
         if scan.scan_schema().inferred == SchemaOrigin::Fields && !names.iter().all(is_known) {
-            // The field may be too rare for the sample.
+            // The field may be too rare to appear in the sample, so infer the schema from all records.
             scan = self.widened(py)?.scan.get()?.clone();
         }
         let own = &scan.scan_schema().columns;
@@ -233,7 +235,8 @@ impl NativeScan {
                 .any(|(column_name, column)| column_name == name && scan_schema.field_of(*column).is_none())
         };
         if !names.iter().all(is_own) {
-            // A field without a column would count as new, so all fields are fixed first.
+            // A dropped field would reappear as a new column when the schema is widened, so finalize the set of fields
+            // first.
             if scan_schema.inferred == SchemaOrigin::Fields {
                 scan_schema = self.widened(py)?.scan.get()?.scan_schema().clone();
             }
@@ -269,7 +272,7 @@ impl NativeScan {
     fn last_records(&self, py: Python<'_>, before: Option<i64>) -> PyResult<(NativeScan, bool)> {
         let mut search = LatestByKeySearch::new(self.readable()?, before).map_err(errors::scan)?;
         let mut has_more = true;
-        // Each batch is a call of its own, so that Ctrl-C ends the reading.
+        // Each batch is a separate call, so that Ctrl-C interrupts the read.
         while has_more {
             (has_more, search) = work::run(py, move || search.advance().map(|has_more| (has_more, search)))?;
             warn_of_lost(py, &search.take_lost())?;

@@ -1,4 +1,4 @@
-//! `scan` and its short forms: the same for a topic of a cluster and for a topic in a data dir.
+//! The `scan` method and its shorthands, shared by cluster topics and data directory topics.
 
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple};
@@ -49,7 +49,8 @@ check_crcs : bool, default True
     };
 }
 
-/// Gives a class the method `scan` and its short forms. Its method `origin` returns where the records are, and the topic's name.
+/// Adds `scan` and its shorthand methods to a class. The class must have an `origin` method that returns the
+/// `TopicOrigin` and the topic name.
 #[macro_export]
 macro_rules! scannable {
     ($class:ident) => {
@@ -207,7 +208,7 @@ macro_rules! scannable {
                 unknown: Option<&Bound<'py, pyo3::types::PyDict>>,
             ) -> PyResult<Bound<'py, PyAny>> {
                 $crate::guesses::reject_unknown(stringify!($class), "scan", unknown)?;
-                // `key`, `value` and `isolation` are older names, which the signature does not show.
+                // `key`, `value` and `isolation` are legacy aliases, which are hidden from the text signature.
                 let (origin, name) = self.origin()?;
                 let given = ScanArguments {
                     start,
@@ -549,7 +550,7 @@ macro_rules! scannable {
     };
 }
 
-/// Scans a topic and calls a method of the scan, which gets `argument` and the option `progress`.
+/// Scans a topic and calls `method` on the scan, passing it `argument` and the `progress` option.
 pub fn read<'py>(
     topic: &Bound<'py, PyAny>,
     method: &str,
@@ -567,7 +568,7 @@ pub fn read<'py>(
         method_options.set_item("progress", display.getattr("for_batches")?)?;
     }
 
-    // The display also covers `scan`, which downloads the sample.
+    // Start the progress display before calling `scan`, which downloads the sample.
     display.call_method0("__enter__")?;
     let result = topic
         .call_method("scan", (), Some(&options))

@@ -16,7 +16,7 @@ use crate::{pins, work};
 pub(crate) struct StartCheck<'a> {
     pub(crate) start: &'a ScanBound,
     pub(crate) end: &'a ScanBound,
-    /// The group whose committed offsets are the start.
+    /// The consumer group whose committed offsets provide the start position.
     pub(crate) group_id: Option<&'a str>,
     /// The committed offsets of a stream's group, which take precedence over the start.
     pub(crate) member_offsets: &'a BTreeMap<i32, Offset>,
@@ -74,7 +74,8 @@ impl StartCheck<'_> {
         match self.start {
             ScanBound::Offset(offset) => Some(*offset),
             ScanBound::Offsets(offsets) => {
-                // A group that has run before has read nothing of a partition that was added since.
+                // A group that has run before has not read any of a partition that was added later, so that partition
+                // starts at 0.
                 let has_run = self.group_id.is_some() && !offsets.is_empty();
                 offsets.get(&partition).copied().or(has_run.then_some(0))
             }
@@ -102,7 +103,7 @@ impl StartCheck<'_> {
     }
 }
 
-/// Returns the partitions that a scan reaches before its limit.
+/// Returns the partitions that a scan reads before it reaches its row limit.
 pub(crate) fn partitions_within_limit(py: Python<'_>, scan: &TopicScan) -> PyResult<Vec<i32>> {
     let ranges = match scan.parts().limit {
         None => scan.ranges().to_vec(),

@@ -1,4 +1,4 @@
-//! Topics in an object store, read without a broker; and the store with the remote records of a cluster's topics.
+//! Reads topics directly from an object store, either without a broker or for the remote segments of a running cluster.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,19 +17,20 @@ use strandline_scan::store::joined::ObjectStoreThenBrokerSource;
 use strandline_scan::{KafkaFetchSource, ScanError, ScanSource as _};
 use strandline_tiered::topics::{RemoteTopicCatalog, RemoteTopicLookupError};
 
-/// How an object store is found, also by another process.
+/// The information needed to open an object store, in this or another process.
 #[derive(Clone)]
 pub struct StoreLocation {
-    /// Its URL.
+    /// The object store URL.
     pub(crate) url: String,
-    /// The given options, which may be secret.
+    /// The user's object store options, which may contain credentials.
     pub(crate) options: BTreeMap<String, String>,
-    /// The cluster, if one was named.
+    /// The cluster ID, if the user specified one.
     pub(crate) cluster_id: Option<String>,
 }
 
 impl StoreLocation {
-    /// Opens the data dir there; `None` if there is none, or the remote segments of a cluster are wanted.
+    /// Opens the data directory in the object store. Returns `None` if there is none, or if `cluster_id` selects a
+    /// cluster's remote segments instead.
     pub(crate) fn data_dir(&self, py: Python<'_>) -> PyResult<Option<ReadOnlyDataDir>> {
         if self.cluster_id.is_some() {
             return Ok(None);
@@ -39,7 +40,7 @@ impl StoreLocation {
         runtime::join(py, &mut runtime::apart(reading)?)?.map_err(errors::storage)
     }
 
-    /// Lists the topics there.
+    /// Lists the topics in the object store.
     pub(crate) fn list(&self, py: Python<'_>) -> PyResult<RemoteTopicCatalog> {
         let location = self.clone();
         let listing = async move {
@@ -76,7 +77,8 @@ fn error(error: RemoteTopicLookupError) -> PyErr {
     }
 }
 
-/// Returns the same records, but the old ones are read from the cluster's object store, if the client knows it.
+/// Returns a source that reads remote segments directly from the cluster's object store if the client has one
+/// configured, and everything else from the brokers.
 pub(crate) fn joined(cluster: &ClusterSource, brokers: KafkaFetchSource) -> PyResult<SharedScanSource> {
     Ok(match cluster.store()? {
         Some(files) => Arc::new(ObjectStoreThenBrokerSource::new(brokers, files.clone(), runtime::handle()?.clone())),
@@ -84,7 +86,8 @@ pub(crate) fn joined(cluster: &ClusterSource, brokers: KafkaFetchSource) -> PyRe
     })
 }
 
-/// Does the same, and checks that the store can be read. Otherwise it warns the user, and the brokers send all records.
+/// Like [`joined`], but first checks that the object store is readable. If it is not, this warns and reads all records
+/// through the brokers.
 pub(crate) fn checked(
     py: Python<'_>,
     cluster: &ClusterSource,

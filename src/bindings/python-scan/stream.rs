@@ -1,4 +1,4 @@
-//! A followed topic: the arguments of `Topic.stream`, and the batches that it returns as records arrive.
+//! The native part of `Topic.stream`, which follows a topic and returns batches as records arrive.
 //!
 //! The public class, `strandline.Stream`, is written in Python (`python/strandline/stream.py`).
 
@@ -38,7 +38,7 @@ use crate::origin::TopicOrigin;
 use crate::scan::{Fixed, ScanArguments};
 use crate::{batches, scan};
 
-/// How long a stream that is dropped or closed may take to leave its group.
+/// Timeout for leaving the consumer group when a stream is closed or dropped.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 type Next = Result<Option<RecordBatch>, ScanError>;
@@ -46,31 +46,31 @@ type Next = Result<Option<RecordBatch>, ScanError>;
 struct Inner {
     follow: Arc<tokio::sync::Mutex<TopicTailReader>>,
     on_revoke: Option<Py<PyAny>>,
-    /// The partitions that the callbacks know as assigned.
+    /// The partitions that have been reported to the callbacks as assigned.
     announced: Mutex<BTreeSet<TopicPartition>>,
-    /// The thread that has the last batch.
+    /// The thread that received the most recent batch.
     taker: MessageRecipient,
-    /// Set when an end has shown that the last batch is not finished. Nothing is committed then.
+    /// Set at shutdown if the most recent batch was not fully processed. Nothing is committed in that case.
     is_unfinished: AtomicBool,
-    /// Set when an end begins. No more rows are returned then, but `on_revoke` can still commit.
+    /// Set when shutdown starts. No more rows are returned after that, but `on_revoke` can still commit.
     is_ending: AtomicBool,
-    /// Whether `on_revoke` is running for an end.
+    /// Whether `on_revoke` is running as part of shutdown.
     is_revoking: watch::Sender<bool>,
-    /// The columns and the positions after the last batch, which any thread may read.
+    /// Copies of the schema and the positions after the most recent batch, which any thread can read.
     scan_schema: Mutex<ScanSchema>,
     positions: Mutex<BTreeMap<i32, Offset>>,
-    /// Whether the last read found no rows left, with `stop_at_end`.
+    /// Whether the last read reached the end offsets. Only applies with `stop_at_end`.
     is_at_end: AtomicBool,
     closed: AtomicBool,
-    /// Whether the reader closed it, rather than its cluster.
+    /// Whether the application closed the stream itself, rather than by closing the cluster.
     left: AtomicBool,
     closing: Notify,
     failure: FailureCheck,
-    /// Fields without a column that a warning has already named.
+    /// The fields without a column, and the other decode warnings, that have already been reported.
     warned: Mutex<BTreeSet<String>>,
-    /// The columns that were named for a topic without fields.
+    /// The requested columns, if the topic had no fields to infer when the stream started.
     named: Option<Vec<(String, String)>>,
-    /// Columns without a type of their own that a warning has already named.
+    /// The columns that have already been reported as falling back to strings.
     as_text: Mutex<BTreeSet<String>>,
 }
 
@@ -83,7 +83,7 @@ impl Inner {
         })
     }
 
-    /// Returns the result of [`TopicTailReader::next`]; `None` if the stream is closed meanwhile.
+    /// Returns the result of [`TopicTailReader::next`], or `None` if the stream is closed while waiting.
     async fn next(&self, follow: &mut TopicTailReader, timeout: Option<Duration>) -> Option<Next> {
         let closing = self.closing.notified();
         if self.is_ending.load(Ordering::Acquire) {
@@ -95,7 +95,7 @@ impl Inner {
         }
     }
 
-    /// Keeps the columns and positions after a batch, and warns about its fields.
+    /// Saves the schema and positions after a batch, and emits any new decode warnings.
     fn note(
         &self,
         py: Python<'_>,
@@ -121,8 +121,9 @@ impl Inner {
         untyped.map_or(Ok(()), |untyped| batches::warn_of_untyped(py, &untyped))
     }
 
-    /// Handles columns of fields that had no value when the types were inferred. While this holds for all named fields,
-    /// the next batch decides. Otherwise they are text; returns each that has its first value of another type.
+    /// Handles columns whose fields had no values during type inference. If that is true of all requested fields, the
+    /// types are inferred again from the next batch. Otherwise those columns are strings, and this returns the ones
+    /// that received a non-string value for the first time.
     fn check_untyped(&self, follow: &mut TopicTailReader, batch: &RecordBatch) -> Vec<String> {
         let scan_schema = follow.scan_schema();
         let Some(json) = &scan_schema.json else { return Vec::new() };
@@ -136,13 +137,13 @@ impl Inner {
         scan_schema.untyped(batch).filter(|name| known.insert((*name).clone())).cloned().collect()
     }
 
-    /// Ends the waits for rows.
+    /// Interrupts any pending reads, and prevents new ones.
     fn stop_reading(&self) {
         self.is_ending.store(true, Ordering::Release);
         self.closing.notify_waiters();
     }
 
-    /// Waits for a call that needs the stream, and begins it again if a signal handler needed the stream meanwhile.
+    /// Runs a call that needs the stream's lock, restarting it if a signal handler needed the stream in the meantime.
     fn wait<T: Send + 'static>(
         &self,
         py: Python<'_>,
@@ -189,7 +190,7 @@ impl Close for Inner {
     }
 }
 
-/// The arguments of `Topic.stream` that `Topic.scan` lacks, unchecked.
+/// The unvalidated arguments that `Topic.stream` accepts in addition to the `Topic.scan` arguments.
 #[allow(missing_docs, reason = "the fields are the Python arguments of the same names")]
 pub struct StreamArguments<'py> {
     pub max_wait: Option<f64>,
@@ -199,7 +200,7 @@ pub struct StreamArguments<'py> {
     pub callbacks: [Option<Bound<'py, PyAny>>; 3],
 }
 
-/// Follows `topic` from the given start.
+/// Creates a stream that follows `topic` from the given start.
 pub fn make<'py>(
     py: Python<'py>,
     source: &Arc<ClusterSource>,
@@ -242,7 +243,7 @@ pub fn make<'py>(
             min_position.get(&range.partition).map_or(range.start, |min_position| range.start.max(*min_position));
     }
     if auto {
-        // The layout that pyarrow can process.
+        // Use large binary columns, because pyarrow cannot process view types.
         parts.scan_schema.binary = Binary::Large;
     }
     // If retention has removed the next records, a group member logs a warning and resets its position. A strict stream,
@@ -255,7 +256,7 @@ pub fn make<'py>(
         // Following a deleted topic must not create it again.
         ("allow.auto.create.topics", "false"),
     ];
-    // Without a group here, that of the client does not count.
+    // Always override `group.id`, so that a stream without a group does not inherit the client's.
     let overrides: Vec<_> = overrides.into_iter().chain([("group.id", group_id.unwrap_or_default())]).collect();
     let values = source.values(py, ConfigScope::Consumer, None, None, &overrides)?;
     let consumer = Consumer::new(source.connector()?, &values).map_err(errors::client)?;
@@ -307,8 +308,8 @@ pub fn make<'py>(
     names::stream::Stream.call(py, (native, following.callbacks))
 }
 
-/// Returns the offsets that a transaction commits for a `Stream`, and the identity to commit them with; `None` for an
-/// object of another class.
+/// Returns the consumer group metadata and the offsets that a transaction commits for a `Stream`, or `None` if `given`
+/// is not a `Stream`.
 pub fn offsets_to_send(
     given: &Bound<'_, PyAny>,
 ) -> PyResult<Option<(ConsumerGroupMetadata, HashMap<TopicPartition, CommittedOffset>)>> {

@@ -1,4 +1,5 @@
-//! How `send_table` uses the columns of a table, and keys as text.
+//! Validates the `send_table` arguments that map table columns to record fields, and converts keys to strings on
+//! request.
 
 use arrow_array::RecordBatchReader;
 use arrow_cast::can_cast_types;
@@ -12,24 +13,24 @@ use strandline_scan::{ArrowProduceOptions, ReplayRate};
 /// The batches of a table or stream.
 pub type InputBatches = Box<dyn RecordBatchReader + Send>;
 
-/// The name of the column that is added for keys as text.
+/// The name of the extra column that holds keys converted to strings.
 const TEXT_KEY: &str = "__key_as_text__";
 
-/// The checked arguments of `send_table`.
+/// The validated arguments of `send_table`.
 #[derive(Clone)]
 pub struct TableSpec {
-    /// The use of the columns.
+    /// How the columns map to record fields.
     pub options: ArrowProduceOptions,
-    /// The format of the value.
+    /// The record value format.
     pub format: String,
     has_text_key: bool,
-    /// The speed of a replay.
+    /// The replay speed, if sending is paced by the rows' timestamps.
     pub pace: Option<ReplayRate>,
 }
 
 impl TableSpec {
-    /// Checks the formats of the key and the value against the other options. `keep=True` is
-    /// [`ArrowProduceOptions::keeps_timestamp`], which keeps the key too.
+    /// Validates the key and value formats against the other options. `keep=True` arrives as
+    /// [`ArrowProduceOptions::keeps_timestamp`], and also keeps the key column in the value.
     pub fn new(
         mut options: ArrowProduceOptions,
         key_format: &str,
@@ -61,7 +62,7 @@ impl TableSpec {
         Ok(TableSpec { options, format: format.to_owned(), has_text_key: key_format == "text", pace: None })
     }
 
-    /// Checks the argument `pace`, and adds it.
+    /// Validates and sets the `pace` argument.
     pub fn at_pace(self, speed: Option<f64>) -> PyResult<TableSpec> {
         let Some(speed) = speed else { return Ok(self) };
         if self.options.timestamp.is_none() {
@@ -73,14 +74,15 @@ impl TableSpec {
         Ok(TableSpec { pace: Some(ReplayRate::new(speed).ok_or_else(invalid_pace)?), ..self })
     }
 
-    /// Returns the batches to send and the use of their columns: a key as text is a column of its own.
+    /// Returns the batches to send and their column mapping. With `key_format="text"`, the key is cast into a separate
+    /// string column.
     pub fn apply(&self, batches: InputBatches) -> PyResult<(InputBatches, ArrowProduceOptions)> {
         let schema = batches.schema();
         let mut options = self.options.clone();
         let (true, KeyOrValueColumnMapping::Column(name)) = (self.has_text_key, &self.options.key) else {
             return Ok((batches, options));
         };
-        // The plan reports a missing column.
+        // A missing column is reported later, when the encoding plan is built.
         let Some((index, field)) = schema.column_with_name(name) else { return Ok((batches, options)) };
         let kind = field.data_type();
         if kind.is_floating() || kind.is_nested() || !(is_uuid(field) || can_cast_types(kind, &DataType::LargeUtf8)) {
@@ -89,7 +91,7 @@ impl TableSpec {
             );
             return Err(PyValueError::new_err(message));
         }
-        // The original column stays if it has another use.
+        // Keep the original column if the value, the timestamp or the partition may also use it.
         let keeps_original = options.value != KeyOrValueColumnMapping::Rest
             || options.timestamp.as_ref() == Some(name)
             || options.partition == PartitioningStrategy::Column(name.clone());
@@ -102,7 +104,7 @@ impl TableSpec {
     }
 }
 
-/// Returns the warning for a key column of UUIDs, which `send` encodes differently.
+/// Returns a warning if the key column contains UUIDs, because `send` encodes UUID keys differently.
 pub fn uuid_key_warning(columns: &Schema, options: &ArrowProduceOptions) -> Option<String> {
     let KeyOrValueColumnMapping::Column(name) = &options.key else { return None };
     is_uuid(columns.field_with_name(name).ok()?).then(|| {

@@ -10,7 +10,7 @@ use strandline_scan::{ScanError, ScanMonitor};
 /// How often progress is reported during a wait.
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Scan work that has started.
+/// Scan work that is running on a background thread.
 pub(crate) struct ScanWork<T> {
     task: BackgroundWork<T>,
     monitor: ScanMonitor,
@@ -23,7 +23,8 @@ impl<T: Send + 'static> ScanWork<T> {
         Ok(ScanWork { task: runtime::apart(move || worker.run(work))?, monitor })
     }
 
-    /// Waits for the result. If an exception such as `KeyboardInterrupt` ends the wait, the work stops downloading.
+    /// Waits for the result. If an exception such as `KeyboardInterrupt` interrupts the wait, the work's downloads are
+    /// cancelled.
     pub(crate) fn join(&mut self, py: Python<'_>) -> PyResult<T> {
         self.wait(py).inspect_err(|_| self.monitor.cancel())
     }
@@ -41,7 +42,7 @@ impl<T: Send + 'static> ScanWork<T> {
         }
     }
 
-    /// Passes the work's progress to the display of the current call, if there is one.
+    /// Reports the work's progress to the current call's progress display, if there is one.
     pub(crate) fn report(&self, py: Python<'_>) -> PyResult<()> {
         self.monitor.progress().map_or(Ok(()), |progress| names::scan_progress::report.call(py, progress).map(drop))
     }

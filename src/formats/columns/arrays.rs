@@ -1,4 +1,4 @@
-//! Assembles the arrays of text, bytes and maps from the parts that the builders of columns have collected.
+//! Builds string, binary and map arrays from the buffers that the column builders have collected.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -15,13 +15,13 @@ use arrow_select::filter::filter;
 
 use crate::types::{children, flat};
 
-/// The number of entries from which the keys of a map are looked up in a hash table.
+/// Maps with at least this many entries use a hash set to detect duplicate keys.
 const HASH_LOOKUP_THRESHOLD: usize = 16;
 
 type Nulls = Option<NullBuffer>;
 type Assembled = Result<ArrayRef, ArrowError>;
 
-/// Returns an array of text or of bytes. `ends` begins with 0, and its type decides the width of the offsets.
+/// Builds a string or binary array. `ends` holds the offsets, starting with 0, and `O` determines their width.
 pub fn byte_array<O: OffsetSizeTrait>(is_text: bool, ends: Vec<O>, bytes: Buffer, nulls: Nulls) -> Assembled {
     let ends = OffsetBuffer::new(ends.into());
     Ok(match is_text {
@@ -30,8 +30,8 @@ pub fn byte_array<O: OffsetSizeTrait>(is_text: bool, ends: Vec<O>, bytes: Buffer
     })
 }
 
-/// Returns such an array with the views or the large offsets of `kind`, if it has them. Arrow's cast would do the same, but
-/// `pip install .` does not optimize it.
+/// Like [`byte_array`], but uses views or 64-bit offsets if `kind` requires them. Arrow's cast would do the same, but
+/// is compiled without optimizations by `pip install .`.
 pub fn byte_array_as(kind: &DataType, ends: Vec<i32>, bytes: Buffer, nulls: Nulls) -> Assembled {
     let is_text = flat(kind).is_string();
     if matches!(kind, DataType::LargeUtf8 | DataType::LargeBinary) {
@@ -45,8 +45,8 @@ pub fn byte_array_as(kind: &DataType, ends: Vec<i32>, bytes: Buffer, nulls: Null
     })
 }
 
-/// Returns an array of maps from all keys and all values. DuckDB and Iceberg require unique keys, so only the last entry of
-/// each key stays, which is the one that counts in Avro, Protobuf and JSON.
+/// Builds a map array from flattened keys and values. DuckDB and Iceberg require unique keys, so only the last entry
+/// for each key is kept, which matches Avro, Protobuf and JSON semantics.
 pub fn map_array(entry: FieldRef, sorted: bool, ends: Vec<i32>, pair: [ArrayRef; 2], nulls: Nulls) -> Assembled {
     let entries = StructArray::try_new(children(entry.data_type()).into(), pair.into(), None)?;
     let maps = MapArray::try_new(entry.clone(), OffsetBuffer::new(ends.into()), entries, nulls.clone(), sorted)?;

@@ -1,4 +1,5 @@
-//! The columns of JSON values while they grow. Each reads its next cell from the text, without anything in between.
+//! Column builders for JSON values. Each builder parses its next cell directly from the JSON text, with no intermediate
+//! representation.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -18,22 +19,22 @@ use crate::scalars::{self, Double, Parse, Rules};
 use crate::types::{flat, item_of, mistaken_unit};
 use crate::values::{column_name, shown};
 
-/// The number of fields from which their names are looked up in a hash table.
+/// Objects with at least this many fields look up field names in a hash table.
 const HASH_LOOKUP_THRESHOLD: usize = 16;
-/// The largest number of fields whose order is remembered.
+/// The maximum number of fields in an object's cached field order.
 const MAX_EXPECTED: usize = 4096;
 
-/// What the columns have found in the current value.
+/// Diagnostics collected while decoding the current value.
 #[derive(Default)]
 pub(crate) struct Notes {
-    /// Each with the position after it.
+    /// Type mismatches, each with the byte position just after the offending value.
     pub(crate) misfits: Vec<(usize, TypeMismatch)>,
     pub(crate) left_out: Vec<String>,
-    /// Whether a column of text has taken a value that is no string.
+    /// Whether a string column has accepted a non-string value.
     pub(crate) has_other_as_text: bool,
-    /// Why the value has no row, although it is JSON.
+    /// Why the whole value was rejected even though it is valid JSON.
     pub(crate) refusal: Option<String>,
-    /// The warnings about all values so far.
+    /// The warnings accumulated over all values so far.
     pub(crate) warnings: BTreeSet<String>,
 }
 
@@ -44,66 +45,69 @@ impl Notes {
     }
 }
 
-/// The cells of a column. The plain tag is cheaper to test, for each cell, than one that is hidden in a vector.
+/// The data buffers of a column. `repr(u8)` forces an explicit tag, which is cheaper to test for each cell than a tag
+/// stored in a `Vec`'s niche.
 #[repr(u8)]
 enum Cells {
     Nothing,
     Booleans(BooleanBufferBuilder),
     Integers(Vec<i64>, Parse),
     Doubles(Vec<f64>, Double, Parse),
-    /// Any other numbers, dates or times, and the bytes of one.
+    /// Any other numeric or temporal type, with the width of one value in bytes.
     Numbers(MutableBuffer, usize, Parse),
-    /// All bytes, and the end of each text.
+    /// The concatenated bytes, and the end offset of each string.
     Texts(Vec<u8>, Vec<i32>),
     Bytes(Vec<u8>, Vec<i32>),
-    /// All items, and the end of each list.
+    /// The flattened items, and the end offset of each list.
     Lists(Box<Column>, Vec<i32>),
-    /// All keys and values, and the end of each map.
+    /// The flattened keys and values, and the end offset of each map.
     Maps(Box<[Column; 2]>, Vec<i32>),
     Objects(Box<Object>),
-    /// JSON has no values of this type.
+    /// A type that cannot be decoded from JSON.
     Unsupported,
 }
 
 struct Column {
     cells: Cells,
     rows: usize,
-    /// Ends with the last null.
+    /// The validity bitmap. It is filled lazily, and only extends to the last null so far.
     nulls: NullBufferBuilder,
     field: FieldRef,
-    /// Its type, or that of the values of its dictionary.
+    /// The column's type, or the value type for a dictionary column.
     kind: DataType,
-    /// Its name with those of the structs around it: `order.price`.
+    /// The dotted path of the field, such as `order.price`.
     path: String,
-    /// Whether a number in it is still checked for the unit of time that it suggests.
+    /// Whether to keep checking numeric timestamps for a mistaken time unit. Cleared after the first warning.
     checks_unit: bool,
-    /// The [`TargetLogDir::rank`] of the name under which its last cell was read.
+    /// The [`Target::rank`] of the field name that supplied the most recent cell.
     rank: u32,
 }
 
-/// The column for a name.
+/// The column that a JSON field name maps to.
 #[derive(Clone, Copy)]
 struct Target {
     index: u32,
-    /// The position of the name among those of the column. If an object has several of them, the first one counts.
+    /// The name's position among the column's aliases. If an object contains several aliases, the lowest rank wins.
     rank: u32,
 }
 
-/// The columns of an object.
+/// The column builders for the fields of a JSON object.
 pub(crate) struct Object {
     columns: Vec<Column>,
-    /// Empty if there are few columns, and each has only its own name.
+    /// Maps field names to columns. Empty if there are few columns and no aliases, in which case a linear search is
+    /// used.
     by_name: HashMap<Vec<u8>, Target>,
     has_aliases: bool,
-    /// The fields of the last objects in their order, each with its column if it has one. Most objects have the same.
+    /// The field order of recent objects, with each field's column, if any. Most objects repeat the same order, so this
+    /// predicts the next field.
     expected: Vec<(FieldPrefix, Option<Target>)>,
-    /// What is before the name of a field in its path.
+    /// The path prefix of this object's fields, such as `order.`.
     prefix: String,
     /// Whether a field without a column must be reported.
     notes_others: bool,
-    /// The columns that cannot be null.
+    /// The indexes of the non-nullable columns.
     required: Vec<usize>,
-    /// The columns with a default, and its JSON.
+    /// The index of each column that has a default, with the default as JSON.
     defaults: Vec<(usize, String)>,
 }
 
@@ -139,7 +143,7 @@ impl Column {
         Column { cells, rows: 0, nulls, field, kind, path, checks_unit, rank: 0 }
     }
 
-    /// Adds a null, whether the column allows it or not: the cell around it may be null too.
+    /// Appends a null even if the column is not nullable, because the enclosing struct may be null too.
     fn push_null(&mut self) {
         match &mut self.cells {
             Cells::Nothing | Cells::Unsupported => {}
@@ -159,7 +163,7 @@ impl Column {
         self.rows += 1;
     }
 
-    /// Adds a null. If the column does not allow it, the whole value is refused.
+    /// Appends a null, or rejects the whole value if the column is not nullable.
     fn null(&mut self, notes: &mut Notes) -> Option<()> {
         if !self.field.is_nullable() {
             notes.refusal =
@@ -237,7 +241,7 @@ impl Column {
         Some(())
     }
 
-    /// Reads a value that needs a conversion, or does not fit.
+    /// The slow path, for a value that needs conversion or does not match the column's type.
     #[inline(never)]
     fn read_other(&mut self, json: &mut Reader<'_>, notes: &mut Notes) -> Option<()> {
         let value = json.skip()?;
@@ -276,7 +280,7 @@ impl Column {
         Some(())
     }
 
-    /// Adds a null for a value that does not fit, and notes it.
+    /// Appends a null for a value that does not match the column's type, and records the mismatch.
     #[cold]
     fn misfit(&mut self, value: &[u8], json: &Reader<'_>, notes: &mut Notes) -> Option<()> {
         let is_unreadable = is_unreadable(value);
@@ -296,7 +300,7 @@ impl Column {
         self.null(notes)
     }
 
-    /// Drops the rows after these, and what was read of an incomplete one.
+    /// Truncates the column to `rows` rows, discarding any partially read row.
     fn truncate(&mut self, rows: usize) {
         let truncate_offsets = |ends: &mut Vec<i32>| {
             ends.truncate(rows + 1);
@@ -353,7 +357,7 @@ impl Column {
     }
 }
 
-/// Returns whether a value has a string that is not UTF-8, or is a malformed number.
+/// Returns whether a value contains invalid UTF-8 or is a malformed number.
 pub(crate) fn is_unreadable(value: &[u8]) -> bool {
     Type::of_value(value).is_none() || str::from_utf8(value).is_err()
 }
@@ -379,7 +383,7 @@ impl Object {
         }
     }
 
-    /// Reads the object that is next into this row.
+    /// Reads the next JSON object into `row`.
     #[inline(never)]
     pub(crate) fn read(&mut self, json: &mut Reader<'_>, row: usize, notes: &mut Notes) -> Option<()> {
         let start = json.position();
@@ -414,7 +418,8 @@ impl Object {
         if filled < self.columns.len() {
             for (index, default) in &self.defaults {
                 let column = &mut self.columns[*index];
-                // A default that does not fit its column is null, and no fault of the record.
+                // A default that does not match its column's type becomes null, and is not reported as an error in the
+                // record.
                 if column.rows == row
                     && column.read(&mut Reader::new(default.as_bytes()), &mut Notes::default()).is_none()
                 {
@@ -429,7 +434,8 @@ impl Object {
         Some(())
     }
 
-    /// Reads a name that was not expected, and expects the bytes since `before` in the next object. Returns its column.
+    /// Reads a field name that differs from the prediction, and caches the bytes since `before` as the prediction for
+    /// the next object. Returns the field's column, if any.
     fn read_name(
         &mut self,
         json: &mut Reader<'_>,
@@ -463,7 +469,7 @@ impl Object {
         Some(column)
     }
 
-    /// Returns the column for a name, whose index is probably `guess`.
+    /// Looks up the column for a field name, trying the index `guess` first.
     #[inline]
     fn find(&self, name: &[u8], guess: usize) -> Option<Target> {
         let has_name = |column: &Column| column.field.name().as_bytes() == name;
@@ -475,7 +481,7 @@ impl Object {
         Some(Target { index: index as u32, rank: 0 })
     }
 
-    /// Adds null to the columns that lack this row.
+    /// Appends a null to every column that has no cell for `row` yet.
     pub(crate) fn fill(&mut self, row: usize) {
         self.columns.iter_mut().filter(|column| column.rows == row).for_each(Column::push_null);
     }
@@ -489,7 +495,8 @@ impl Object {
     }
 }
 
-/// Returns the column for each name. A name that several columns have belongs to the one for which it has the lowest rank.
+/// Builds the map from field names to columns. A name shared by several columns maps to the column in which it has the
+/// lowest rank.
 fn targets(fields: &Fields) -> HashMap<Vec<u8>, Target> {
     let mut targets: HashMap<Vec<u8>, Target> = HashMap::with_capacity(fields.len());
     for (index, field) in (0..).zip(fields) {
@@ -505,8 +512,8 @@ fn targets(fields: &Fields) -> HashMap<Vec<u8>, Target> {
     targets
 }
 
-/// Drops the cell and the misfits of a field in the object that begins at `start`: of two fields with one name, the last
-/// one counts.
+/// Discards a field's cell and type mismatches in the object that starts at `start`. This is used for duplicate field
+/// names, where the last occurrence wins.
 #[cold]
 fn discard_duplicate(column: &mut Column, row: usize, start: usize, notes: &mut Notes) {
     column.truncate(row);
@@ -515,10 +522,11 @@ fn discard_duplicate(column: &mut Column, row: usize, start: usize, notes: &mut 
     notes.misfits.retain(|(at, misfit)| *at <= start || !is_own(&misfit.field));
 }
 
-/// Returns whether all bytes are ASCII. The method of slices costs more for the short texts that most fields have.
+/// Returns whether all bytes are ASCII. This is faster than the slice method for the short strings that most fields
+/// contain.
 #[inline(always)]
 fn is_ascii(text: &[u8]) -> bool {
-    /// Checks a text of `N` to `2 * N` bytes by its first and its last `N`, which may overlap.
+    /// Checks a string of `N` to `2 * N` bytes by testing its first and last `N` bytes, which may overlap.
     #[inline(always)]
     fn by_ends<const N: usize>(text: &[u8]) -> bool {
         let ends = text.first_chunk::<N>().zip(text.last_chunk::<N>());

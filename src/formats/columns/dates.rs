@@ -1,4 +1,4 @@
-//! Infers a date or a timestamp from the strings of a field, if all are in ISO 8601.
+//! Infers a date or timestamp type for a field whose strings are all in ISO 8601 format.
 //!
 //! | strings | type |
 //! |---|---|
@@ -6,7 +6,7 @@
 //! | times without a zone, such as `2026-03-02T12:00` or `2026-03-02 12:00:00.5`, and dates | timestamp without a zone |
 //! | at least one time with `Z` or an offset | timestamp in UTC; a time without a zone is in UTC |
 //!
-//! A timestamp counts microseconds, or nanoseconds if a string needs them.
+//! Timestamps use microsecond precision, or nanosecond precision if any string requires it.
 
 use std::sync::LazyLock;
 
@@ -17,7 +17,7 @@ use crate::moment;
 
 static UTC: LazyLock<Option<Tz>> = LazyLock::new(|| "+00:00".parse().ok());
 
-/// What the strings of one field have been.
+/// A summary of the date and time formats seen in one field's strings.
 #[derive(Debug, Default)]
 pub(crate) struct Dates {
     has_date: bool,
@@ -47,7 +47,7 @@ impl From<bool> for DateFields {
 }
 
 impl Dates {
-    /// Adds a JSON string with its quotes.
+    /// Observes a JSON string literal, including its quotes.
     pub(crate) fn see(&mut self, string: &[u8]) {
         self.has_other_text = self.has_other_text || self.add(string).is_none();
     }
@@ -68,7 +68,7 @@ impl Dates {
         (!self.exceeds_micros || !self.exceeds_nanos).then_some(())
     }
 
-    /// Returns the type that holds all strings; `None` if that is text.
+    /// Returns the temporal type that can represent every string seen, or `None` if the field must remain a string.
     pub(crate) fn data_type(&self) -> Option<DataType> {
         if self.has_other_text || !self.has_date {
             return None;
@@ -79,7 +79,8 @@ impl Dates {
     }
 }
 
-/// Returns the rest of a text that begins with this pattern. A digit of the pattern is the greatest one for its place.
+/// Strips a prefix that matches `pattern`, and returns the rest. Each digit in the pattern is the highest digit allowed
+/// at that position.
 fn after<'a>(text: &'a [u8], pattern: &[u8]) -> Option<&'a [u8]> {
     let (start, rest) = text.split_at_checked(pattern.len())?;
     let is_match = |(actual, wanted): (&u8, &u8)| match wanted {
@@ -89,7 +90,7 @@ fn after<'a>(text: &'a [u8], pattern: &[u8]) -> Option<&'a [u8]> {
     start.iter().zip(pattern).all(is_match).then_some(rest)
 }
 
-/// Returns the rest of a text that begins with a time of day. Its seconds and their fraction are optional.
+/// Strips a leading time of day, and returns the rest. Seconds and fractional seconds are optional.
 fn after_time(text: &[u8]) -> Option<&[u8]> {
     let rest = after(text, b"29:59")?;
     let Some(rest) = after(rest, b":59") else { return Some(rest) };
@@ -98,7 +99,7 @@ fn after_time(text: &[u8]) -> Option<&[u8]> {
     Some(&rest[digits..])
 }
 
-/// Returns whether a text is empty, `Z`, or an offset from UTC.
+/// Returns whether `text` is empty, `Z`, or a UTC offset.
 fn is_zone(text: &[u8]) -> bool {
     let patterns: [&[u8]; 3] = [b"29:59", b"2959", b"29"];
     match text {

@@ -1,6 +1,7 @@
-//! Decodes values that are JSON objects to typed columns, one value after the other.
+//! Decodes JSON objects into typed Arrow columns, one value at a time.
 //!
-//! A field that does not fit its column is null, and is reported. A value that is no object is null in all columns.
+//! A field that does not match its column's type becomes null and is reported. A value that is not an object becomes
+//! null in all columns.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,10 +17,10 @@ use crate::modes::SchemaOrigin;
 use crate::scalars::Rules;
 use crate::values::{data, explained};
 
-/// The largest number of fields without a column that are counted.
+/// The maximum number of distinct fields without a column that are tracked.
 const MAX_LEFT_OUT: usize = 1_000;
 
-/// Collects the columns of values.
+/// Builds Arrow columns from JSON values.
 pub struct JsonBuilder {
     object: Object,
     notes: Notes,
@@ -29,14 +30,15 @@ pub struct JsonBuilder {
     left_out: BTreeMap<String, u64>,
 }
 
-/// A value that cannot be decoded, which is null in every column; or one invalid field, which alone is null.
+/// A decoding error: either an invalid value, which is null in every column, or a single invalid field, which is null
+/// only in its own column.
 #[derive(Debug)]
 pub struct BadValue {
-    /// The index of the value.
+    /// The row index of the value.
     pub row: usize,
-    /// The whole value.
+    /// The raw bytes of the whole value. Set only for the first error in a row.
     pub bytes: Vec<u8>,
-    /// What is wrong.
+    /// Why decoding failed.
     pub reason: MismatchReason,
 }
 
@@ -45,7 +47,7 @@ pub struct BadValue {
 pub enum MismatchReason {
     /// The whole value is invalid: for example, it is not a JSON object.
     Value(String),
-    /// A field does not fit its column.
+    /// A field does not match its column's type.
     Field(TypeMismatch),
 }
 
@@ -60,16 +62,16 @@ impl fmt::Display for MismatchReason {
     }
 }
 
-/// A value that does not fit its column.
+/// A field value that does not match its column's type.
 #[derive(Debug, Clone)]
 pub struct TypeMismatch {
     /// The path of the field: `order.price`.
     pub field: String,
-    /// The value as JSON, or its beginning.
+    /// The value as JSON, possibly truncated.
     pub value: String,
-    /// Why it does not fit.
+    /// A description of the mismatch.
     pub problem: String,
-    /// Whether no column can have the value: it is a text that is not UTF-8, or a malformed number.
+    /// Whether no column type could hold the value, because it is invalid UTF-8 or a malformed number.
     pub is_unreadable: bool,
 }
 
@@ -78,21 +80,23 @@ pub struct TypeMismatch {
 pub struct DecodedJson {
     /// The columns.
     pub columns: Vec<ArrayRef>,
-    /// The invalid values, in the order of their rows.
+    /// The invalid values, in row order.
     pub bad: Vec<BadValue>,
-    /// If all fields are wanted: the fields without a column, and the number of records that have them.
+    /// The fields that have no column, each with the number of records that contain it. Only tracked if the schema was
+    /// inferred.
     pub left_out: BTreeMap<String, u64>,
-    /// The warnings about values that fit, and that probably mean something else.
+    /// Warnings about values that decoded successfully but were probably misinterpreted.
     pub warnings: Vec<String>,
 }
 
 impl JsonBuilder {
-    /// Creates a builder of the columns in `schema`, which has passed [`check`]. Without columns, values are only checked.
+    /// Creates a builder for the columns in `schema`, which must have passed [`check`]. With an empty schema, values
+    /// are only validated.
     pub fn new(schema: &Schema, inferred: SchemaOrigin) -> JsonBuilder {
         JsonBuilder::with(schema, Rules { inferred, has_schema: false })
     }
 
-    /// Creates such a builder for values with a schema.
+    /// Creates a builder for values that were written with a schema, so numbers are never rounded.
     pub fn exact(schema: &Schema, inferred: SchemaOrigin) -> JsonBuilder {
         JsonBuilder::with(schema, Rules { inferred, has_schema: true })
     }
@@ -102,7 +106,7 @@ impl JsonBuilder {
         JsonBuilder { object, notes: Notes::default(), rows: 0, size: 0, bad: Vec::new(), left_out: BTreeMap::new() }
     }
 
-    /// Returns about how many bytes the values have used so far.
+    /// Returns the approximate memory usage in bytes, measured as the total size of the values added so far.
     pub fn copied(&self) -> usize {
         self.size
     }
@@ -117,7 +121,7 @@ impl JsonBuilder {
         (self.rows, self.size) = (self.rows + 1, self.size + value.len());
     }
 
-    /// Adds a value if each of its fields has a column of its own type. Returns whether it has.
+    /// Adds a value only if all its fields have a column of the matching type. Returns whether the value was added.
     pub fn push_plain(&mut self, value: &[u8]) -> bool {
         self.notes.has_other_as_text = false;
         let is_plain = self.read(value).is_ok() && self.notes.is_empty() && !self.notes.has_other_as_text;
@@ -145,7 +149,7 @@ impl JsonBuilder {
         }
     }
 
-    /// Drops what was read of the current value.
+    /// Discards the partially read current value.
     fn discard(&mut self) {
         self.object.truncate(self.rows);
         self.notes.misfits.clear();
@@ -164,7 +168,8 @@ impl JsonBuilder {
                 reason: MismatchReason::Value(explained(value, reason)),
             });
         }
-        // Only the first misfit of a value is shown with its bytes, so that memory does not grow with their product.
+        // Only a value's first mismatch carries its bytes, so that memory usage does not grow with value size times
+        // mismatch count.
         let mut bytes = value;
         for (_, misfit) in self.notes.misfits.drain(..) {
             self.bad.push(BadValue { row, bytes: take(&mut bytes).to_vec(), reason: MismatchReason::Field(misfit) });
@@ -175,27 +180,28 @@ impl JsonBuilder {
     /// Returns the columns.
     ///
     /// # Errors
-    /// A dictionary has more values than its keys can number.
+    /// Fails if a dictionary has more values than its key type can index.
     pub fn finish(self) -> Result<DecodedJson, ArrowError> {
         let JsonBuilder { object, notes, bad, left_out, .. } = self;
         Ok(DecodedJson { columns: object.finish()?, bad, left_out, warnings: Vec::from_iter(notes.warnings) })
     }
 }
 
-/// Counts a field without a column that `count` records have.
+/// Adds `count` to the number of records that contain `field`, which has no column. New fields are ignored once the map
+/// is full.
 pub fn count(left_out: &mut BTreeMap<String, u64>, field: String, count: u64) {
     if left_out.len() < MAX_LEFT_OUT || left_out.contains_key(&field) {
         *left_out.entry(field).or_default() += count;
     }
 }
 
-/// The columns of values, and the rows that are invalid or do not fit, each with the reason.
+/// The decoded columns, and the index and error message of each invalid row.
 type ColumnsAndErrors = (Vec<ArrayRef>, Vec<(usize, String)>);
 
-/// Decodes objects to these columns; other fields are only checked.
+/// Decodes JSON objects into the columns of `schema`. Other fields are only validated.
 ///
 /// # Errors
-/// A type has no decoder.
+/// Fails if a column type cannot be decoded from JSON.
 pub fn decode<'a>(schema: SchemaRef, values: impl Iterator<Item = &'a [u8]>) -> Result<ColumnsAndErrors, ArrowError> {
     let mut builder = JsonBuilder::new(&schema, SchemaOrigin::Types);
     values.for_each(|value| builder.push(Some(value)));
@@ -210,10 +216,10 @@ pub fn decode<'a>(schema: SchemaRef, values: impl Iterator<Item = &'a [u8]>) -> 
     Ok((decoded.columns, bad.collect()))
 }
 
-/// Checks whether values can be decoded to these columns.
+/// Checks that JSON values can be decoded into the columns of `schema`.
 ///
 /// # Errors
-/// The reason: one of the types has no decoder.
+/// Returns a message that names the first column with an unsupported type.
 pub fn check(schema: &Schema) -> Result<(), String> {
     schema.fields().iter().try_for_each(|field| {
         let built = JsonBuilder::new(&Schema::new(vec![Arc::clone(field)]), SchemaOrigin::No).finish();

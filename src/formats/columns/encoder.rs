@@ -1,4 +1,4 @@
-//! Writes the cells of Arrow's columns as JSON.
+//! Encodes Arrow columns as JSON.
 //!
 //! | type | written as |
 //! |---|---|
@@ -19,23 +19,23 @@ use strandline_json::{Strictness, check, time};
 
 use crate::types::{absent_id, per_second};
 
-/// The extension of a column whose text is JSON.
+/// The Arrow extension type name for strings that contain JSON.
 pub const JSON: &str = "arrow.json";
-/// The extension of a column of UUIDs.
+/// The Arrow extension type name for UUIDs.
 pub const UUID: &str = "arrow.uuid";
 
-/// Returns whether a column has UUIDs.
+/// Returns whether a field has the UUID extension type.
 pub fn is_uuid(field: &Field) -> bool {
     *field.data_type() == DataType::FixedSizeBinary(16) && field.extension_type_name() == Some(UUID)
 }
 
-/// Whether a cell was written; otherwise the reason why not.
+/// The result of encoding a cell. The error is a message for the user.
 pub type EncodeResult = Result<(), String>;
 
-/// How cells are written.
+/// Options for encoding cells.
 #[derive(Debug, Clone, Copy)]
 pub struct Format {
-    /// How single values are written.
+    /// The formatting options for scalar values.
     pub options: Options,
     /// Whether an infinite number is an error.
     pub refuses_infinity: bool,
@@ -56,7 +56,7 @@ pub struct Encoder {
 type Cell = dyn Fn(usize, &mut Vec<u8>) -> EncodeResult;
 
 enum Cells {
-    /// The most common type needs no call.
+    /// A fast path for the most common type, which avoids a dynamic call.
     Integers(ScalarBuffer<i64>),
     Others(Box<Cell>),
 }
@@ -65,7 +65,7 @@ fn fallible(write: impl Fn(usize, &mut Vec<u8>) -> EncodeResult + 'static) -> Ce
     Cells::Others(Box::new(write))
 }
 
-/// Returns the cells of a column that can all be written.
+/// Wraps a cell writer that cannot fail.
 fn infallible(write: impl Fn(usize, &mut Vec<u8>) + 'static) -> Cells {
     fallible(move |row, out| {
         write(row, out);
@@ -74,12 +74,12 @@ fn infallible(write: impl Fn(usize, &mut Vec<u8>) + 'static) -> Cells {
 }
 
 impl Encoder {
-    /// Creates the encoder of a column; `None` if JSON lacks its type.
+    /// Creates an encoder for a column. Returns `None` if the column's type has no JSON representation.
     pub fn new(field: &Field, column: &ArrayRef, format: Format) -> Option<Encoder> {
         let cells = match column.data_type() {
             DataType::Dictionary(..) => {
                 let dictionary = column.as_any_dictionary();
-                // If the dictionary has no values, each row is null.
+                // If the dictionary has no values, every row is null.
                 let keys = if dictionary.values().is_empty() { Vec::new() } else { dictionary.normalized_keys() };
                 let values = Encoder::new(field, dictionary.values(), format)?;
                 fallible(move |row, out| values.write(keys[row], out))
@@ -102,7 +102,7 @@ impl Encoder {
     /// Appends a cell.
     ///
     /// # Errors
-    /// Why JSON cannot have it.
+    /// Fails if the value cannot be represented in JSON.
     #[inline(infallible)]
     pub fn write(&self, row: usize, out: &mut Vec<u8>) -> EncodeResult {
         match &self.cells {
@@ -114,7 +114,7 @@ impl Encoder {
     }
 }
 
-/// Returns whether the dict of a row lacks this field.
+/// Returns whether this field was absent from the row's source dict, as opposed to null.
 pub fn is_absent(column: &ArrayRef, row: usize) -> bool {
     absent_id(column.data_type()).is_some_and(|id| column.as_union().type_id(row) == id)
 }
@@ -123,7 +123,7 @@ pub fn is_absent(column: &ArrayRef, row: usize) -> bool {
 pub struct ObjectEncoder(Vec<(ConstantBytes, Encoder)>);
 
 impl ObjectEncoder {
-    /// Creates it; `None` if JSON lacks the type of a column.
+    /// Creates an encoder for the given columns. Returns `None` if any column's type has no JSON representation.
     pub fn new(fields: &[FieldRef], columns: &[ArrayRef], format: Format) -> Option<ObjectEncoder> {
         let fields = fields.iter().zip(columns).enumerate().map(|(at, (field, column))| {
             let mut lead = vec![if at == 0 { b'{' } else { b',' }];
@@ -137,7 +137,7 @@ impl ObjectEncoder {
     /// Appends a row.
     ///
     /// # Errors
-    /// Why JSON cannot have one of its cells.
+    /// Fails if any of the row's values cannot be represented in JSON.
     pub fn write(&self, row: usize, out: &mut Vec<u8>) -> EncodeResult {
         for (lead, encoder) in &self.0 {
             lead.write(out);
@@ -313,7 +313,7 @@ fn nested_cells(column: &ArrayRef, format: Format) -> Option<Cells> {
                     lead.write(out);
                     encoder.write(row, out)?;
                 }
-                // The first member that is present may begin with a comma.
+                // Overwrite the first byte with the opening brace, because it is a comma if the first field was absent.
                 match out.get_mut(start) {
                     Some(first) => *first = b'{',
                     None => out.push(b'{'),
@@ -357,7 +357,7 @@ fn nested_cells(column: &ArrayRef, format: Format) -> Option<Cells> {
     })
 }
 
-/// Appends parts between brackets, with commas.
+/// Appends comma-separated elements between the given brackets.
 #[inline]
 fn separated(
     [open, close]: [u8; 2],

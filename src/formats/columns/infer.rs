@@ -1,4 +1,4 @@
-//! Infers the columns for JSON values.
+//! Infers an Arrow schema from JSON values.
 //!
 //! The type of a column is the [join](crate::join) of the types of its values, so it does not depend on their order:
 //!
@@ -12,9 +12,9 @@
 //! | lists, objects | list, struct, of the combined types of their contents |
 //! | anything else | text: a string as it is, any other value as JSON with its original digits |
 //!
-//! The last line applies to a number that does not fit the types above, to types that conflict, and to an object that is
-//! really a map: its names are data, such as ids of users, so that nearly all cells of its struct would be null. If a name
-//! occurs twice in an object, only its last value counts, as for most JSON parsers.
+//! The last row covers numbers that do not fit the types above, conflicting types, and objects that are really maps. An
+//! object is treated as a map if its keys are data, such as user IDs, so that nearly all cells of a struct would be
+//! null. If a key occurs twice in an object, the last value wins, as in most JSON parsers.
 
 use std::collections::{HashMap, HashSet};
 
@@ -28,21 +28,25 @@ use crate::join::join_json;
 use crate::types::with_children;
 use crate::values::{column_name, data};
 
-/// A struct may have this many cells for each byte of the records, and this many in any case. Otherwise it is a map.
+/// A struct column may have up to `CELLS_PER_BYTE` cells per input byte, or `FREE_CELLS` cells in total if that is
+/// more. A larger struct is treated as a map.
 const CELLS_PER_BYTE: u64 = 4;
 const FREE_CELLS: u64 = 1 << 22;
-/// An object with more names is a map, unless one of the objects has at least a fourth of them.
+/// An object with more distinct keys than this is treated as a map, unless a single object contains at least a quarter
+/// of the keys.
 pub const MANY_FIELDS: usize = 2_000;
-/// An object with more names is a map in any case.
+/// An object with more distinct keys than this is always treated as a map.
 const MAX_FIELDS: usize = 100_000;
-/// How deep columns may contain each other: pyarrow imports 64 levels. Deeper values are text.
+/// The maximum nesting depth of columns, chosen because pyarrow imports at most 64 levels. Deeper values become
+/// strings.
 const MAX_LEVELS: usize = 60;
 
-/// The key in the metadata of a field that has text at a place where no value was a string.
+/// The metadata key that marks a field in which some values fell back to the string type although none of them was a
+/// JSON string.
 pub const WITHOUT_STRINGS: &str = "strandline.without_strings";
 
-/// Infers the schema of values: their fields in the order in which they first occur, with types that fit all values.
-/// Values that are not JSON objects are skipped.
+/// Infers a schema from JSON values. Fields appear in order of first occurrence, with types that can represent all
+/// their values. Values that are not JSON objects are skipped.
 #[derive(Debug, Default)]
 pub struct Inference {
     root: Kind,
@@ -51,25 +55,25 @@ pub struct Inference {
     bytes: u64,
 }
 
-/// What the values of one field have been.
+/// Type statistics for the values seen in one field.
 #[derive(Debug, Default)]
 struct Kind {
-    /// The join of their types; [`Type::Json`] after a conflict.
+    /// The join of the values' types, or [`Type::Json`] after a conflict.
     own: Type,
-    /// Whether it stays a list or an object: see [`Inference::keep`].
+    /// Whether the field must remain a list or an object. See [`Inference::keep`].
     is_kept: bool,
     has_negative: bool,
     has_string: bool,
     dates: Dates,
-    /// Whether an integer was written as `2.0` or `1e3`, as most programs write doubles.
+    /// Whether an integer was written as `2.0` or `1e3`, which is how most encoders write doubles.
     has_point: bool,
-    /// The kind of the items of lists, and their number.
+    /// The statistics for list items, and the total number of items.
     item: Option<Box<Kind>>,
     items: u64,
     /// The fields of objects, in the order in which they first occurred.
     fields: Vec<FieldKind>,
     by_name: HashMap<String, usize>,
-    /// The number of objects, and the largest number of fields in one of them.
+    /// The number of objects seen, and the maximum number of fields in any one object.
     objects: u64,
     widest: usize,
 }
@@ -78,12 +82,12 @@ struct Kind {
 struct FieldKind {
     name: String,
     kind: Kind,
-    /// The number of the last object that has it.
+    /// The sequence number of the last object that contained this field, used to skip duplicate keys.
     last: u64,
 }
 
 impl Inference {
-    /// Creates it; fields with these names come first.
+    /// Starts an inference in which the fields in `names` come first in the schema.
     pub fn new<'a>(names: impl Iterator<Item = &'a str>) -> Inference {
         let mut new = Inference::default();
         for name in names {
@@ -98,8 +102,8 @@ impl Inference {
         Inference { date_fields, ..self }
     }
 
-    /// Keeps the lists and objects of these fields, for a reader that cannot change them to text. Values of another kind
-    /// do not count there, and no such object is a map.
+    /// Forces the lists and structs in `fields` to keep their shape, for readers that cannot change those columns to
+    /// strings. Values of a different type are ignored in those fields, and the objects are never treated as maps.
     pub fn keep(&mut self, fields: &Fields) {
         self.root.keep(&DataType::Struct(fields.clone()));
     }
@@ -112,12 +116,12 @@ impl Inference {
         }
     }
 
-    /// Returns the schema of all values, and the fields in which values other than strings become text because `declared`
-    /// has no type for them. A field that is always null has the type null. If the values are a sample, `rows` is the size
-    /// of the whole table.
+    /// Returns the inferred schema, and the names of the fields in which non-string values become strings because
+    /// `declared` has no type for them. A field that is always null has the null type. If the values are a sample,
+    /// `rows` is the row count of the whole table.
     ///
     /// # Errors
-    /// An error if there are more fields than a table can have.
+    /// Fails if the values have too many distinct top-level fields for a table.
     pub fn finish(mut self, rows: u64, declared: &Fields) -> Result<(Schema, HashSet<String>), String> {
         if self.root.has_too_many_names() {
             return Err(format!(
@@ -145,7 +149,7 @@ impl Inference {
 }
 
 impl Kind {
-    /// Returns the index of the field with this name, which is probably `guess`. A new name is added.
+    /// Returns the index of the named field, trying `guess` first. Adds the field if it is new.
     fn index(&mut self, name: &str, guess: usize) -> usize {
         if self.fields.get(guess).is_some_and(|field| field.name == name) {
             return guess;
@@ -175,12 +179,12 @@ impl Kind {
         }
     }
 
-    /// Adds a value that is within `level` lists and objects.
+    /// Observes a value at nesting depth `level`.
     fn see(&mut self, value: &[u8], level: usize, parses_dates: bool) {
         let mut value_type = Type::of_value(value).unwrap_or(Type::Json);
         match value_type {
             _ if self.is_kept && value_type != self.own => return,
-            // A text that is not UTF-8 says nothing about the other values.
+            // Ignore a string with invalid UTF-8, so that it does not change the type inferred from the other values.
             Type::Text if self.own != Type::Text && is_unreadable(value) => return,
             Type::Text if parses_dates => self.dates.see(value),
             Type::List | Type::Object if level >= MAX_LEVELS => {
@@ -241,8 +245,8 @@ impl Kind {
         self.fields.len() > MANY_FIELDS.max(4 * self.widest).min(MAX_FIELDS)
     }
 
-    /// Makes text of the objects whose struct would have more than `max_cells` cells, if this column has `rows`. Returns the
-    /// number of cells in one row.
+    /// Converts objects to strings if their struct would have more than `max_cells` cells in a column of `rows` rows.
+    /// Returns the number of cells per row.
     fn find_maps(&mut self, rows: u64, max_cells: u64) -> u64 {
         if let Some(item) = &mut self.item {
             item.find_maps(self.items, max_cells);
@@ -274,14 +278,14 @@ impl Kind {
         self.fields.iter().map(|field| Field::new(&field.name, field.kind.data_type(), true)).collect()
     }
 
-    /// Returns the fields in which values other than strings become text, at any depth where `declared` has no type.
+    /// Returns the fields in which non-string values become strings, at any depth for which `declared` has no type.
     fn with_others_as_text<'a>(&'a self, declared: &'a Fields) -> impl Iterator<Item = &'a FieldKind> {
         let known: HashMap<&str, _> = declared.iter().map(|entry| (entry.name().as_str(), entry.data_type())).collect();
         let declared = move |field: &FieldKind| known.get(field.name.as_str()).copied().unwrap_or(&DataType::Null);
         self.fields.iter().filter(move |field| field.kind.has_others_as_text(declared(field)))
     }
 
-    /// Returns whether no type but text holds all values.
+    /// Returns whether only the string type can represent all the values.
     fn has_conflict(&self) -> bool {
         self.own == Type::Json || self.own == Type::Unsigned && self.has_negative
     }
@@ -303,8 +307,8 @@ impl Kind {
     }
 }
 
-/// Returns the type of a column for readers that cannot start again when a field gets its first value: a field without
-/// values is text, which fits any value.
+/// Replaces null types with strings, recursively. This is for readers that cannot restart when a field gets its first
+/// value, because a string column can hold any value.
 pub fn settled(data_type: &DataType) -> DataType {
     if data_type.is_null() { DataType::Utf8 } else { with_children(data_type, |_, field| settled(field.data_type())) }
 }

@@ -1,4 +1,4 @@
-//! The one rule for two types in a column: [`join`].
+//! The type promotion rules for a column with values of two types. See [`join`].
 //!
 //! | values | column |
 //! |---|---|
@@ -7,7 +7,7 @@
 //! | times in several units, decimals of several scales | the finer unit, the larger scale |
 //! | texts and names of an enum; texts and bytes | text; bytes |
 //!
-//! Any other two types conflict. Only the answer to a conflict depends on who reads:
+//! Any other pair of types conflicts. Only the conflict resolution depends on the reader:
 //!
 //! | reader | answer |
 //! |---|---|
@@ -24,11 +24,11 @@ use strandline_json::Type;
 
 use crate::types::{MAX_DIGITS, by_name, list, map, pair_of, retyped};
 
-/// Returns the type for the values of both types; `None` if they conflict. Lists, maps and structs are joined by the
-/// types within them, which is the caller's part.
+/// Returns the common supertype of two types, or `None` if they conflict. The caller must handle lists, maps and
+/// structs by joining their child types.
 pub fn join(one: &DataType, other: &DataType) -> Option<DataType> {
     use DataType::*;
-    // Each pair is listed in one order.
+    // Each pair is listed in only one order, so both orders are tried below.
     let ordered = |one: &DataType, other: &DataType| {
         Some(match (one, other) {
             (Null, kind) => kind.clone(),
@@ -54,13 +54,13 @@ pub fn join(one: &DataType, other: &DataType) -> Option<DataType> {
     if one == other { Some(one.clone()) } else { ordered(one, other).or_else(|| ordered(other, one)) }
 }
 
-/// All types of JSON, in the order of their numbers.
+/// All JSON types, in discriminant order.
 const JSON_TYPES: [Type; 11] = {
     use Type::*;
     [Unknown, Boolean, Small, Long, Unsigned, Double, Text, List, Object, Json, Other]
 };
 
-/// Returns the [`join`] of two types of JSON. It is looked up, because each value of a table needs it.
+/// Returns the [`join`] of two JSON types. This uses a lookup table, because it is called for every value.
 #[inline]
 pub fn join_json(one: Type, other: Type) -> Option<Type> {
     static JOINS: LazyLock<[[Option<Type>; 11]; 11]> =
@@ -72,13 +72,13 @@ fn join_as_arrow_types(one: Type, other: Type) -> Option<Type> {
     let column = |kind: Type| match kind {
         Type::Unknown => DataType::Null,
         Type::Boolean => DataType::Boolean,
-        // What counts is that a double holds it.
+        // `Int32` stands in for any integer that a double can represent exactly.
         Type::Small => DataType::Int32,
         Type::Long => DataType::Int64,
         Type::Unsigned => DataType::UInt64,
         Type::Double => DataType::Float64,
         Type::Text => DataType::Utf8,
-        // Each is a nested type of its own.
+        // Map each of these to a distinct placeholder type, so that it conflicts with the others.
         Type::List | Type::Object | Type::Json | Type::Other => {
             DataType::new_fixed_size_list(DataType::Null, kind as i32, true)
         }
@@ -89,7 +89,7 @@ fn join_as_arrow_types(one: Type, other: Type) -> Option<Type> {
     }
 }
 
-/// Returns the column for the values of two schemas.
+/// Returns a column type for values written with two different schemas.
 pub fn joined(one: &DataType, other: &DataType) -> DataType {
     join_schema_types(one, other, false)
 }
@@ -98,7 +98,7 @@ fn join_schema_types(one: &DataType, other: &DataType, is_protobuf: bool) -> Dat
     use DataType::*;
     let inner = |one: &DataType, other: &DataType| join_schema_types(one, other, is_protobuf);
     let is_integer = |kind: &DataType| matches!(kind, Int32 | Int64 | UInt32 | UInt64);
-    // A value that the answer cannot hold makes its column `wider`.
+    // If a value does not fit the resolved type, its column is later widened by `wider`.
     let resolve_conflict = |one: &DataType, other: &DataType| match (one, other) {
         (Int64 | UInt64, Float16 | Float32 | Float64) => Some(Float64),
         (Int32, Date32 | Time32(_)) | (Int32 | Int64, Timestamp(..) | Time64(_)) => Some(other.clone()),
@@ -115,17 +115,18 @@ fn join_schema_types(one: &DataType, other: &DataType, is_protobuf: bool) -> Dat
     })
 }
 
-/// Returns the fields of two schemas, those of `one` first.
+/// Merges the fields of two schemas, with the fields of `one` first.
 pub fn joined_fields(one: &Fields, other: &Fields) -> Fields {
     merge_fields(one, other, joined)
 }
 
-/// Returns the fields of two Protobuf messages, those of `one` first.
+/// Merges the fields of two Protobuf messages, with the fields of `one` first.
 pub fn joined_messages(one: &Fields, other: &Fields) -> Fields {
     merge_fields(one, other, |one, other| join_schema_types(one, other, true))
 }
 
-/// Returns the fields of both, those of `one` first. `merge` returns the type of a field that both have.
+/// Returns the union of two field lists, with the fields of `one` first. `merge` computes the type of a field that is
+/// in both lists.
 pub fn merge_fields(one: &Fields, other: &Fields, merge: impl Fn(&DataType, &DataType) -> DataType) -> Fields {
     let mut fields = one.to_vec();
     let known = by_name(one);
@@ -180,7 +181,8 @@ mod tests {
         }
     }
 
-    /// Stored tables depend on these: a value that they have in a second column must not move to the first one.
+    /// Existing tables depend on these pairs: a value that they store in a second column must not move to the first
+    /// column.
     #[test]
     fn join_json_only_merges_numeric_types() {
         use Type::{Double, Long, Small, Unsigned};

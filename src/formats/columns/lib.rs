@@ -1,4 +1,4 @@
-//! JSON values as Arrow columns, and back.
+//! Converts between JSON values and Arrow columns.
 //!
 //! | file | what is in it |
 //! |---|---|

@@ -1,5 +1,5 @@
-//! What a model says about a field beyond its type. `python/strandline/_schemas/columns.py` puts it into the metadata of the
-//! fields that a scan reads.
+//! Field attributes that a model declares in addition to the type. `python/strandline/_schemas/columns.py` stores them
+//! in the Arrow field metadata of the scan's schema.
 //!
 //! | key | value |
 //! |---|---|
@@ -28,17 +28,17 @@ fn string_list(field: &Field, key: &str) -> Option<Vec<String>> {
     Some(items.into_iter().filter_map(raw::string).map(String::from).collect())
 }
 
-/// Returns the names that a field may have in a record, in the order in which they count; `None` if it has only its own.
+/// Returns the names that a field may have in a record, in priority order, or `None` if the field has no aliases.
 pub fn names(field: &Field) -> Option<Vec<String>> {
     string_list(field, NAMES)
 }
 
-/// Returns the JSON of a field's default.
+/// Returns a field's default value as JSON.
 pub(crate) fn default_json(field: &Field) -> Option<&str> {
     field.metadata().get(DEFAULT).map(String::as_str)
 }
 
-/// Returns a field's default as an array of one cell, in which texts and bytes have 32-bit offsets.
+/// Returns a field's default as a one-element array, with 32-bit offsets for strings and binary data.
 pub fn default_cell(field: &Field) -> Option<ArrayRef> {
     default_json(field)?;
     let small_field = field.clone().with_data_type(laid_out(field.data_type(), Binary::Small));
@@ -47,17 +47,18 @@ pub fn default_cell(field: &Field) -> Option<ArrayRef> {
     builder.finish().ok()?.columns.pop()
 }
 
-/// What the columns of a model have had.
+/// The results of validating decoded columns against a model's required fields and allowed values.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ModelFindings {
-    /// The path of each required field that a record could have had, and whether one has had a value for it.
+    /// Maps the path of each required field whose parent object was seen to whether any record had a value for the
+    /// field.
     required: BTreeMap<String, bool>,
-    /// The paths of the fields with a value that is none of their choices.
+    /// The paths of the fields that contained a value outside their allowed choices.
     unlisted: BTreeSet<String>,
 }
 
 impl ModelFindings {
-    /// Looks at the cells of a field at any depth. At least one of the objects around them must not be null.
+    /// Validates a field's cells, including nested fields. At least one of the enclosing objects must be non-null.
     pub fn see(&mut self, field: &Field, path: &str, cells: &ArrayRef) {
         if field.metadata().is_empty() && !field.data_type().is_nested() {
             return;
@@ -87,7 +88,7 @@ impl ModelFindings {
         }
     }
 
-    /// Adds the findings about further rows.
+    /// Merges in the findings from other rows.
     pub fn add(&mut self, other: ModelFindings) {
         for (path, has_value) in other.required {
             *self.required.entry(path).or_default() |= has_value;

@@ -1,21 +1,21 @@
-//! The modes of a scan that its decoders depend on: the layout of bytes, and the origin of the types.
+//! The scan options that affect decoding: the binary layout, and where the schema came from.
 
 use arrow_schema::DataType;
 
-/// The memory layout of bytes.
+/// The Arrow memory layout of binary and string columns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Binary {
-    /// Views into the record batches, without a copy. polars, DuckDB and DataFusion can process it.
+    /// Zero-copy views into the record batches. Supported by polars, DuckDB and DataFusion.
     #[default]
     View,
-    /// One buffer with 64-bit offsets: copied once; pyarrow and pandas can process it.
+    /// One contiguous buffer with 64-bit offsets, which requires one copy. Supported by pyarrow and pandas.
     Large,
-    /// One buffer with 32-bit offsets: at most 2 GiB in one batch.
+    /// One contiguous buffer with 32-bit offsets, which limits a batch to 2 GiB.
     Small,
 }
 
 impl Binary {
-    /// Its name.
+    /// Returns the layout's name, as used in the `binary` argument.
     pub fn name(self) -> &'static str {
         match self {
             Binary::View => "view",
@@ -24,7 +24,7 @@ impl Binary {
         }
     }
 
-    /// Returns the type of a column of bytes.
+    /// Returns the Arrow binary type for this layout.
     pub fn bytes(self) -> DataType {
         match self {
             Binary::View => DataType::BinaryView,
@@ -33,7 +33,7 @@ impl Binary {
         }
     }
 
-    /// Returns the type of a column of text.
+    /// Returns the Arrow string type for this layout.
     pub fn text(self) -> DataType {
         match self {
             Binary::View => DataType::Utf8View,
@@ -43,22 +43,22 @@ impl Binary {
     }
 }
 
-/// The origin of the fields of JSON values and their types.
+/// How much of the schema of JSON values was inferred.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum SchemaOrigin {
-    /// A schema from the user, which is final.
+    /// Nothing is inferred: the user provided the schema, and it never changes.
     #[default]
     No,
     /// The types are inferred from records; the user chose the columns.
     Types,
-    /// Both are inferred from records: fields that occur later also belong to the table.
+    /// Both the fields and their types are inferred, so fields that appear in later records also belong to the table.
     Fields,
 }
 
 impl SchemaOrigin {
     const ALL: [SchemaOrigin; 3] = [SchemaOrigin::No, SchemaOrigin::Types, SchemaOrigin::Fields];
 
-    /// Its name.
+    /// Returns the name that [`SchemaOrigin::parse`] accepts.
     pub fn name(self) -> &'static str {
         match self {
             SchemaOrigin::No => "no",
@@ -67,7 +67,7 @@ impl SchemaOrigin {
         }
     }
 
-    /// Returns the value with this name.
+    /// Parses a name returned by [`SchemaOrigin::name`].
     pub fn parse(name: &str) -> Option<SchemaOrigin> {
         SchemaOrigin::ALL.into_iter().find(|inferred| inferred.name() == name)
     }

@@ -1,7 +1,7 @@
-//! Parses dates, times and durations, which are strings in JSON, without loss.
+//! Losslessly parses dates, times and durations from JSON strings.
 //!
-//! Each function returns `None` for an invalid string, and for a value that its unit cannot represent exactly. A time
-//! without a zone is in UTC, whatever the zone of its column.
+//! Each function returns `None` for an invalid string, or for a value that the target unit cannot represent exactly. A
+//! time without a zone is interpreted as UTC, regardless of the column's time zone.
 
 use arrow_array::timezone::Tz;
 use arrow_cast::parse::{string_to_datetime, string_to_time_nanoseconds};
@@ -17,24 +17,25 @@ fn nanos(unit: TimeUnit) -> i128 {
     NANOS / i128::from(per_second(unit))
 }
 
-/// Converts nanoseconds to another unit.
+/// Converts nanoseconds to a unit that is `unit` nanoseconds long. Returns `None` if the conversion is inexact or
+/// overflows.
 fn convert_exact(number: i128, unit: i128) -> Option<i64> {
     if number % unit == 0 { i64::try_from(number / unit).ok() } else { None }
 }
 
-/// Returns the nanoseconds since 1970.
+/// Parses a timestamp as nanoseconds since the Unix epoch.
 fn moment(text: &str, utc: &Tz) -> Option<i128> {
     match string_to_datetime(utc, text) {
         Ok(moment) if has_at_most_nanosecond_precision(text) => {
             Some(i128::from(moment.timestamp()) * NANOS + i128::from(moment.timestamp_subsec_nanos()))
         }
         Ok(_) => None,
-        // Arrow's parser needs the seconds.
+        // Arrow's parser requires seconds, so fall back to a parser that does not.
         Err(_) => datetime::parse_nanos(text),
     }
 }
 
-/// Returns whether a time has no digits below nanoseconds, which the parser would ignore.
+/// Returns whether a time has at most nanosecond precision. Arrow's parser would silently drop further digits.
 fn has_at_most_nanosecond_precision(text: &str) -> bool {
     let Some((_, decimals)) = text.split_once('.') else { return true };
     decimals.bytes().take_while(u8::is_ascii_digit).skip(9).all(|digit| digit == b'0')
@@ -56,7 +57,8 @@ pub(crate) fn time_of_day(text: &str, unit: TimeUnit) -> Option<i64> {
     convert_exact(time.into(), nanos(unit))
 }
 
-/// Parses a duration in ISO 8601: `PT1.5S`, `-P1DT2H`. Years and months have no fixed length, so they are not accepted.
+/// Parses an ISO 8601 duration, such as `PT1.5S` or `-P1DT2H`. Years and months have no fixed length, so they are
+/// rejected.
 pub(crate) fn duration(text: &str, unit: TimeUnit) -> Option<i64> {
     convert_exact(datetime::parse_duration_nanos(text)?, nanos(unit))
 }

@@ -1,4 +1,4 @@
-//! Parses the numbers, dates, times and bytes of a column from JSON: exactly, or not at all.
+//! Parses numbers, dates, times and binary values from JSON, rejecting values that the column type cannot represent.
 
 use arrow_array::ArrowPrimitiveType;
 use arrow_array::timezone::Tz;
@@ -17,16 +17,17 @@ type Half = <Float16Type as ArrowPrimitiveType>::Native;
 /// Parses a double.
 pub(crate) type Double = fn(&[u8]) -> Option<f64>;
 
-/// What a column accepts.
+/// The conversion rules that determine which values a column accepts.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Rules {
     pub(crate) inferred: SchemaOrigin,
-    /// Whether the values have a schema. Then no fraction is rounded, and times are within [`range_of`].
+    /// Whether the values were written with a schema. If so, fractions are never rounded, and times must be within
+    /// [`range_of`].
     pub(crate) has_schema: bool,
 }
 
 impl Rules {
-    /// Returns whether the user has chosen the types, and so accepts the nearest double.
+    /// Returns whether to round to the nearest double, which is allowed only if the user chose the types.
     fn rounds(self) -> bool {
         self.inferred == SchemaOrigin::No && !self.has_schema
     }
@@ -36,7 +37,8 @@ impl Rules {
     }
 }
 
-/// Parses the bits of a cell, from the text of a number or from the content of a string.
+/// A pair of parsers that return a cell's raw bits: the first for JSON numbers, and the second for the contents of JSON
+/// strings.
 pub(crate) struct Parse(Box<Parser<[u8]>>, Box<Parser<str>>);
 
 type Parser<T> = dyn Fn(&T) -> Option<i256> + Send;
@@ -49,13 +51,13 @@ impl Parse {
         Parse(Box::new(move |text| number(text).map(N::into)), Box::new(move |text| string(text).map(T::into)))
     }
 
-    /// Parses a value that a reader has skipped.
+    /// Parses a raw JSON value, as returned by `Reader::skip`.
     pub(crate) fn value(&self, value: &[u8]) -> Option<i256> {
         raw::string(value).map_or_else(|| self.0(value), |content| self.1(&content))
     }
 }
 
-/// Returns the parser for a column of numbers, dates or times; `None` for another type.
+/// Returns the parser for a numeric or temporal column, or `None` for any other type.
 pub(crate) fn parser(kind: &DataType, rules: Rules) -> Option<Parse> {
     use DataType::*;
     let bits = 8 * kind.primitive_width()?.min(8);
@@ -70,11 +72,11 @@ pub(crate) fn parser(kind: &DataType, rules: Rules) -> Option<Parse> {
     }
     let integer =
         move |text: &[u8]| number::integer(text).filter(|value| (first..=last).contains(value)).map(i256::from_i128);
-    // A time that was inferred from strings gives a number no unit.
+    // A temporal type that was inferred from strings rejects numbers, because their unit is unknown.
     let since_1970 =
         move |text: &[u8]| integer(text).filter(|_| rules.inferred == SchemaOrigin::No || rules.has_schema);
     Some(match *kind {
-        // A string is no number of a type that was inferred, because it could not be restored.
+        // An inferred integer column rejects numeric strings, because the original string could not be recovered.
         _ if kind.is_integer() => Parse::new(integer, move |text| {
             integer(text.as_bytes()).filter(|number| rules.inferred == SchemaOrigin::No && number.to_string() == text)
         }),
@@ -98,8 +100,8 @@ pub(crate) fn parser(kind: &DataType, rules: Rules) -> Option<Parse> {
     })
 }
 
-/// Returns the parser of a narrow float: a number becomes the nearest one, but an integer must stay exact. `narrow` returns
-/// the nearest float as a double, and its bits.
+/// Returns the parser for a float type narrower than `f64`. Numbers are rounded to the nearest float, but integers must
+/// be exact. `narrow` returns the nearest float as a double, along with its bits.
 fn floats(narrow: fn(f64) -> (f64, i64)) -> Parse {
     let number = move |text: &[u8]| {
         let value = number::nearest(text)?;
@@ -110,7 +112,7 @@ fn floats(narrow: fn(f64) -> (f64, i64)) -> Parse {
     Parse::new(number, move |text| Some(narrow(parse_float_string(text)?).1))
 }
 
-/// Parses a number in a string, as some programs write all their numbers.
+/// Parses a float from a string, because some producers quote all their numbers.
 fn parse_float_string(text: &str) -> Option<f64> {
     if number::is_number(text.as_bytes()) {
         return number::nearest(text.as_bytes());
@@ -118,7 +120,7 @@ fn parse_float_string(text: &str) -> Option<f64> {
     text.parse().ok().filter(|value: &f64| !value.is_finite())
 }
 
-/// Parses bytes from hexadecimal digits; 16 bytes also from a UUID with dashes.
+/// Parses bytes from hexadecimal digits, or 16 bytes from a hyphenated UUID.
 pub(crate) fn bytes(text: &str, kind: &DataType) -> Option<Vec<u8>> {
     let uuid = text.len() == 36 && [8, 13, 18, 23].iter().all(|dash| text.as_bytes()[*dash] == b'-');
     let digits = if uuid { text.replace('-', "") } else { text.to_owned() };

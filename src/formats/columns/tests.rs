@@ -1,4 +1,4 @@
-//! JSON values as columns: each value is decoded as it was sent, or reported.
+//! Tests that each JSON value is either decoded exactly as it was sent, or reported as an error.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -48,7 +48,7 @@ fn null_values_and_missing_fields_decode_to_null() {
     assert_eq!(column.iter().collect::<Vec<_>>(), [Some(1), None, None, None]);
 }
 
-/// Values of a field, as different programs write them.
+/// Generates valid and invalid field values, in the spellings that different producers use.
 fn any_value() -> impl Strategy<Value = String> {
     prop_oneof![
         any::<i64>().prop_map(|number| number.to_string()),
@@ -79,7 +79,7 @@ fn any_value() -> impl Strategy<Value = String> {
     ]
 }
 
-/// Returns each row as JSON, with its problems.
+/// Decodes `values`, and renders each row as JSON followed by its errors.
 fn results(schema: &Schema, inferred: SchemaOrigin, values: &[String]) -> Vec<String> {
     let decoded = decode_as(schema.clone(), inferred, &values.iter().map(|value| Some(&**value)).collect::<Vec<_>>());
     let format = encoder::Format::from(strandline_json::write::Style::Value);
@@ -93,7 +93,7 @@ fn results(schema: &Schema, inferred: SchemaOrigin, values: &[String]) -> Vec<St
     (0..values.len()).map(shown).collect()
 }
 
-/// Structs of one to three fields, nested with lists.
+/// Generates struct types with one to three fields, including nested structs and lists.
 fn any_struct() -> impl Strategy<Value = DataType> {
     let make_struct = |types: Vec<DataType>| {
         DataType::Struct(
@@ -108,7 +108,7 @@ fn any_struct() -> impl Strategy<Value = DataType> {
     prop::collection::vec(nested, 1..4).prop_map(make_struct)
 }
 
-/// Values of a type, of which a few are null, lack fields, have others, or do not fit.
+/// Generates JSON values of the given type. A few are null, have missing or extra fields, or have the wrong type.
 fn value_of(kind: &DataType) -> BoxedStrategy<String> {
     let fitting = match kind {
         DataType::Int64 => (any::<i64>(), 0..64u32).prop_map(|(number, by)| (number >> by).to_string()).boxed(),
@@ -279,7 +279,7 @@ fn inferred_schema_preserves_field_order() {
     assert_eq!(columns[2], "c Null");
 }
 
-/// Returns the type that a field gets for these values.
+/// Returns the type that is inferred for a field with these values.
 fn kind_of(values: &[&str]) -> String {
     let objects: Vec<String> = values.iter().map(|value| format!("{{\"a\":{value}}}")).collect();
     infer(objects.iter().map(String::as_str)).field(0).data_type().to_string()
@@ -311,10 +311,10 @@ fn inferred_type_represents_every_value() {
     ] {
         assert_eq!(kind_of(values), expected, "{values:?}");
     }
-    // An object that is really a map.
+    // Many objects with one distinct key each are treated as a map.
     let names: Vec<String> = (0..infer::MANY_FIELDS + 1).map(|n| format!("{{\"user{n}\":{n}}}")).collect();
     assert_eq!(kind_of(&names.iter().map(String::as_str).collect::<Vec<_>>()), "Utf8");
-    // One that is really a wide table.
+    // A single object with many keys is treated as a wide table.
     let wide: Vec<String> = (0..infer::MANY_FIELDS + 1).map(|n| format!("\"gene{n}\":{n}")).collect();
     assert!(kind_of(&[&format!("{{{}}}", wide.join(",")), "{\"gene7\":1.5}"]).starts_with("Struct(\"gene0\": Int64"));
     let deep = format!("{}1{}", "[".repeat(10_000), "]".repeat(10_000));
@@ -444,7 +444,7 @@ fn decoder_accepts_bom_nan_and_infinity() {
     assert_eq!(text.columns[0].as_string::<i32>().value(1), "NaN");
 }
 
-/// A JSON value, with its numbers as text.
+/// A JSON value that stores numbers as their original text.
 #[derive(Debug, Clone)]
 enum Json {
     Null,
@@ -470,7 +470,7 @@ impl Json {
         }
     }
 
-    /// Returns whether a cell has this value.
+    /// Returns whether the cell at `row` equals this value.
     fn is(&self, column: &dyn Array, row: usize) -> bool {
         if column.is_null(row) || column.data_type() == &DataType::Null {
             return matches!(self, Json::Null);
@@ -537,7 +537,7 @@ proptest! {
         let schema = infer(objects.iter().map(String::as_str));
         let back = infer(objects.iter().rev().chain(&objects).map(String::as_str));
         let shape = |schema: &Schema| {
-            // The fields of objects are in the order in which they first occurred.
+            // Struct field order depends on record order, so compare the sorted characters of the type names.
             let mut letters: Vec<char> = format!("{}", schema.field(0).data_type()).chars().collect();
             letters.sort_unstable();
             letters

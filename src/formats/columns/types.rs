@@ -1,7 +1,7 @@
-//! Builds and changes the types of columns.
+//! Helpers for building and transforming Arrow column types.
 //!
-//! A type may be too small for some values of its schema, such as nanoseconds for the year 9999. If a topic has such a
-//! value, the column gets the next type that [`wider`] names.
+//! A type may be too narrow for some values that its schema allows, such as nanosecond timestamps in the year 9999. If
+//! a topic contains such a value, the column is widened to the type that [`wider`] returns.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::Hash;
@@ -13,19 +13,20 @@ use strandline_json::time::likely_unit;
 
 use crate::modes::Binary;
 
-/// The largest precision of a decimal with 128 bits.
+/// The maximum precision of a 128-bit decimal.
 pub const MAX_DIGITS: u8 = 38;
-/// The last day of the year 9999, counted from 1970.
+/// The last day of the year 9999, in days since the Unix epoch.
 const LAST_DAY: i128 = 2_932_896;
 
-/// How deep columns may contain each other: pyarrow imports 64 levels. What is deeper becomes text.
+/// The maximum nesting depth of columns, chosen because pyarrow imports at most 64 levels. Deeper values become
+/// strings.
 const MAX_DEPTH: usize = 58;
-/// How many columns a schema gets by using types again, and what a type within itself counts for.
+/// The budget for columns created by reusing named types in one schema. Each recursive reference costs `RECURSION`.
 const MAX_REPEATED: usize = 20_000;
 const RECURSION: usize = 100;
 
-/// The types around the one whose column is being made. A type within itself has no end, and types that each contain
-/// several others can have very many columns: both become text.
+/// Tracks the enclosing named types while a schema is converted to columns. A recursive type would expand forever, and
+/// repeatedly reused types can expand to a huge number of columns, so both fall back to strings.
 pub struct EnclosingTypes<T> {
     types: Vec<T>,
     seen: HashSet<T>,
@@ -34,13 +35,14 @@ pub struct EnclosingTypes<T> {
 }
 
 impl<T: Eq + Hash + Copy> EnclosingTypes<T> {
-    /// Creates it for the top of a schema.
+    /// Creates an empty tracker for the root of a schema.
     #[allow(clippy::new_without_default)]
     pub fn new() -> EnclosingTypes<T> {
         EnclosingTypes { types: Vec::new(), seen: HashSet::new(), depth: 0, left: MAX_REPEATED }
     }
 
-    /// Returns the column that `make` makes for a type with this many fields.
+    /// Calls `make` to build the column type for the named type `id`, which has `fields` fields. Returns the string
+    /// type instead if the type is recursive or exceeds a limit.
     pub fn column(&mut self, id: T, fields: usize, make: impl FnOnce(&mut EnclosingTypes<T>) -> DataType) -> DataType {
         if self.types.contains(&id) {
             self.left = self.left.saturating_sub(RECURSION);
@@ -56,7 +58,8 @@ impl<T: Eq + Hash + Copy> EnclosingTypes<T> {
         kind
     }
 
-    /// Returns the column that `make` makes for a type that takes this many levels in Arrow.
+    /// Calls `make` to build a column type that adds `levels` levels of Arrow nesting. Returns the string type instead
+    /// if that exceeds the maximum depth.
     pub fn inside(&mut self, levels: usize, make: impl FnOnce(&mut EnclosingTypes<T>) -> DataType) -> DataType {
         if self.depth + levels > MAX_DEPTH {
             return DataType::Utf8;
@@ -68,23 +71,23 @@ impl<T: Eq + Hash + Copy> EnclosingTypes<T> {
     }
 }
 
-/// Returns a field with a note in its metadata about what it holds.
+/// Returns a nullable field with one metadata entry, which maps `key` to `note`.
 pub fn marked(name: &str, kind: DataType, key: &str, note: &str) -> FieldRef {
     Arc::new(Field::new(name, kind, true).with_metadata(HashMap::from([(key.to_owned(), note.to_owned())])))
 }
 
-/// Returns the same field with another type.
+/// Returns a copy of `field` with a different type.
 pub fn retyped(field: &FieldRef, kind: DataType) -> FieldRef {
     Arc::new(field.as_ref().clone().with_data_type(kind))
 }
 
-/// Returns the type id of the cells whose dicts lack this field, if a column has any.
+/// Returns the union type ID that marks a field as absent from its source dict, if the type has such a variant.
 pub fn absent_id(kind: &DataType) -> Option<i8> {
     let DataType::Union(kinds, _) = kind else { return None };
     kinds.iter().find(|(_, variant)| variant.name() == "absent" && variant.data_type().is_null()).map(|(id, _)| id)
 }
 
-/// Returns the fields directly within a type.
+/// Returns the direct child fields of a type.
 pub fn children(kind: &DataType) -> Vec<FieldRef> {
     match kind {
         DataType::Struct(fields) => fields.to_vec(),
@@ -94,7 +97,7 @@ pub fn children(kind: &DataType) -> Vec<FieldRef> {
     }
 }
 
-/// Returns the same type with `change` applied to the fields directly within it, each with its index.
+/// Returns a copy of a type in which each direct child has the type that `change` returns for its index and field.
 pub fn with_children(kind: &DataType, mut change: impl FnMut(usize, &FieldRef) -> DataType) -> DataType {
     match kind {
         DataType::List(item) => DataType::List(retyped(item, change(0, item))),
@@ -108,29 +111,31 @@ pub fn with_children(kind: &DataType, mut change: impl FnMut(usize, &FieldRef) -
     }
 }
 
-/// The largest scale that leaves room for each integer of 64 bits.
+/// The largest decimal scale that leaves room for every 64-bit integer.
 const FINE_SCALE: i8 = 18;
 
-/// Returns the type for a column that has a value which this type cannot hold. Text holds every value.
+/// Returns the next wider type, for a column with a value that `kind` cannot hold. The string type is the last resort,
+/// and holds every value.
 pub fn wider(kind: &DataType) -> DataType {
     match kind {
         DataType::Timestamp(TimeUnit::Nanosecond, zone) => DataType::Timestamp(TimeUnit::Microsecond, zone.clone()),
         DataType::Duration(TimeUnit::Nanosecond) => DataType::Duration(TimeUnit::Microsecond),
         DataType::Decimal128(..MAX_DIGITS, scale) => DataType::Decimal128(MAX_DIGITS, *scale),
-        // A JSON Schema allows more digits after the point than its mark says.
+        // A JSON Schema can allow more fractional digits than the scale in its annotation.
         DataType::Decimal128(_, ..FINE_SCALE) => DataType::Decimal128(MAX_DIGITS, FINE_SCALE),
         _ => DataType::Utf8,
     }
 }
 
-/// The days of 250,000 years before and after 1970. polars panics at dates that are a little further away.
+/// The supported date range in days: 250,000 years on either side of 1970. polars panics on dates slightly beyond this
+/// range.
 const DAYS: RangeInclusive<i64> = -91_310_625..=91_310_625;
 
-/// Returns the numbers that a column of dates or timestamps may have; all numbers for another type.
+/// Returns the range of raw values allowed in a date or timestamp column, or the full `i64` range for any other type.
 pub fn range_of(kind: &DataType) -> RangeInclusive<i64> {
     match kind {
         DataType::Date32 => DAYS,
-        // For pandas the smallest number means a missing time.
+        // pandas reserves `i64::MIN` for `NaT`.
         DataType::Timestamp(TimeUnit::Nanosecond, _) => i64::MIN + 1..=i64::MAX,
         DataType::Timestamp(unit, _) => {
             let day = 86_400 * per_second(*unit);
@@ -140,7 +145,7 @@ pub fn range_of(kind: &DataType) -> RangeInclusive<i64> {
     }
 }
 
-/// The indexes that lead from a table to a column within others.
+/// The child indexes that lead from a table's root to a nested column.
 pub type Path = Vec<usize>;
 
 /// Returns the fields with `wider` applied to the columns at these paths.
@@ -160,12 +165,12 @@ pub fn widened(fields: &Fields, paths: &HashSet<Path>, wider: &dyn Fn(&DataType)
     fields.map(|(index, field)| retyped(field, at(field.data_type(), &mut vec![index], paths, wider))).collect()
 }
 
-/// Returns the index of each field by its name.
+/// Returns a map from field name to index.
 pub fn by_name(fields: &Fields) -> HashMap<&str, usize> {
     fields.iter().map(|field| field.name().as_str()).zip(0..).collect()
 }
 
-/// Returns a field of a table: any value may lack it.
+/// Returns a nullable field, because any record may omit it.
 pub fn field(name: &str, kind: DataType) -> FieldRef {
     Arc::new(Field::new(name, kind, true))
 }
@@ -179,7 +184,7 @@ pub fn flat(kind: &DataType) -> DataType {
     }
 }
 
-/// Returns the field of the items, if a type is a list.
+/// Returns the item field of a list type, or `None` for any other type.
 pub fn item_of(kind: &DataType) -> Option<&FieldRef> {
     use DataType::{FixedSizeList, LargeList, LargeListView, List, ListView};
     match kind {
@@ -188,20 +193,20 @@ pub fn item_of(kind: &DataType) -> Option<&FieldRef> {
     }
 }
 
-/// Returns the types of the keys and the values, if a type is a map.
+/// Returns the key and value types of a map type, or `None` for any other type.
 pub fn pair_of(kind: &DataType) -> Option<(&DataType, &DataType)> {
     let DataType::Map(entry, _) = kind else { return None };
     let DataType::Struct(pair) = entry.data_type() else { return None };
     Some((pair.first()?.data_type(), pair.get(1)?.data_type()))
 }
 
-/// Returns the type of a struct's field; null if there is none.
+/// Returns the type of a struct's named field, or the null type if there is no such field.
 pub fn field_of<'a>(kind: &'a DataType, name: &str) -> &'a DataType {
     let DataType::Struct(fields) = kind else { return &DataType::Null };
     fields.find(name).map_or(&DataType::Null, |(_, field)| field.data_type())
 }
 
-/// Returns the type of a list's items or a map's values; null for another type.
+/// Returns a list's item type or a map's value type, or the null type for any other type.
 pub fn content_of(kind: &DataType) -> &DataType {
     match kind {
         DataType::List(item) => item.data_type(),
@@ -220,12 +225,12 @@ pub fn map(key: DataType, value: DataType) -> DataType {
     DataType::Map(Arc::new(Field::new("entries", DataType::Struct(pair), false)), false)
 }
 
-/// Returns the type of texts that repeat.
+/// Returns the dictionary-encoded string type, for repetitive strings such as enum symbols.
 pub fn names() -> DataType {
     DataType::Dictionary(Box::new(DataType::Int32), Box::new(DataType::Utf8))
 }
 
-/// Returns how many of a unit a second has.
+/// Returns the number of units per second.
 pub fn per_second(unit: TimeUnit) -> i64 {
     match unit {
         TimeUnit::Second => 1,
@@ -235,7 +240,7 @@ pub fn per_second(unit: TimeUnit) -> i64 {
     }
 }
 
-/// Returns a warning if a number in a field of timestamps or dates looks like a time in another unit.
+/// Returns a warning if a number in a timestamp or date field looks like it uses a different time unit.
 pub fn mistaken_unit(number: i128, kind: &DataType, path: &str) -> Option<String> {
     let unit = match kind {
         DataType::Date32 if number <= LAST_DAY => return None,
@@ -258,8 +263,8 @@ pub fn mistaken_unit(number: i128, kind: &DataType, path: &str) -> Option<String
     })
 }
 
-/// Returns the same type with texts and bytes in this memory layout. The texts of dictionaries stay as they are, and there
-/// are no views within lists, maps and structs, because pandas cannot use them.
+/// Converts a type's strings and binary data to the given layout. Dictionary values are left unchanged. Views are not
+/// used inside lists, maps and structs, because pandas cannot handle them.
 pub fn laid_out(kind: &DataType, binary: Binary) -> DataType {
     let within = if binary == Binary::View { Binary::Small } else { binary };
     match kind {
@@ -269,8 +274,8 @@ pub fn laid_out(kind: &DataType, binary: Binary) -> DataType {
     }
 }
 
-/// Returns the path and the type of the column with a name such as `order.price`. A list is passed for its items, and a
-/// map is returned for everything within it.
+/// Returns the index path and type of the column with a dotted name such as `order.price`. The search descends through
+/// lists into their items, and stops at a map, which is returned for any path inside it.
 pub fn find(fields: &Fields, name: &str) -> Option<(Path, DataType)> {
     let mut kind = DataType::Struct(fields.clone());
     let mut rest = format!(".{name}");

@@ -1,4 +1,4 @@
-//! The value of a record around its JSON: what serializers write in front of it, and why it is no object.
+//! Strips serializer prefixes from record values, and explains why a value is not a JSON object.
 
 use std::borrow::Cow;
 
@@ -6,10 +6,10 @@ use strandline_json::{Strictness, check, raw};
 use strandline_registry::SchemaType;
 use strandline_registry::framing::{self, SchemaKey};
 
-/// The byte order mark, which Windows programs write before a text.
+/// The UTF-8 byte order mark, which some Windows programs write at the start of a text.
 const BOM: &[u8] = b"\xEF\xBB\xBF";
 
-/// Returns a value without what serializers write in front of JSON: a byte order mark, or the id of its schema.
+/// Strips any prefix that a serializer wrote before the JSON: a byte order mark, or a schema registry header.
 #[inline]
 pub fn data(value: &[u8]) -> &[u8] {
     match value.first() {
@@ -22,13 +22,15 @@ pub fn data(value: &[u8]) -> &[u8] {
     }
 }
 
-/// Returns the name of the column for a field. Arrow's C interface ends a name at U+0000, so that becomes its symbol, U+2400.
+/// Returns the column name for a field. The Arrow C data interface terminates names at U+0000, so that character is
+/// replaced with its symbol, U+2400.
 #[inline]
 pub fn column_name(name: &str) -> Cow<'_, str> {
     if name.contains('\0') { name.replace('\0', "\u{2400}").into() } else { name.into() }
 }
 
-/// Returns why a value cannot be read, if its bytes show it; `reason` is the parser's.
+/// Returns a specific explanation of why a value cannot be decoded if its format is recognizable, and otherwise the
+/// parser's `reason`.
 pub fn explained(value: &[u8], reason: String) -> String {
     if let Ok((SchemaKey::Id(id), framed)) = framing::split(value, None) {
         return format!(
@@ -53,10 +55,10 @@ pub fn explained(value: &[u8], reason: String) -> String {
     }
 }
 
-/// The number of characters of a value that an error shows.
+/// The maximum number of characters of a value to include in an error message.
 const MAX_SHOWN_CHARS: usize = 100;
 
-/// Returns the beginning of a value that a reader has skipped, for an error.
+/// Formats a raw JSON value for an error message, compacting and truncating it.
 pub(crate) fn shown(value: &[u8]) -> String {
     let mut compact = Vec::new();
     raw::put_compact(value, &mut compact);

@@ -1,48 +1,48 @@
 //! Infers a column's type from its cells.
 //!
-//! `1.5` and `1,5` have only one reading, so each reveals its decimal sign. `1.234` may be 1234 in one country and a
-//! bit more than 1 in another. Other cells of its column decide, or other columns of the file; if none does, it stays
-//! text.
+//! `1.5` and `1,5` are unambiguous, so each reveals its decimal separator. `1.234` means 1234 in some locales and
+//! slightly more than 1 in others. Such a cell is resolved using the other cells in its column, or else the other
+//! columns in the file. If it is still ambiguous, the column remains text.
 
 use crate::numbers::{DecimalSeparator, is_integer};
 
-/// The largest number of cells that are odd among the others of their column. With more, the others are no rule.
+/// The maximum number of outlier cells in a column. With more than this, they are no longer treated as exceptions.
 const MAX_ODD: u64 = 8;
 
-/// What programs write into the cells of numbers that they lack, besides nothing.
+/// Common placeholders for a missing number, in addition to the empty cell.
 const MISSING: [&str; 22] = [
     "-", "--", "?", "NA", "N/A", "n/a", "na", "NaN", "nan", "NULL", "Null", "null", "None", "#N/A", "#NA", "<NA>",
     "#DIV/0!", "#VALUE!", "#REF!", "#NAME?", "#NUM!", "#NULL!",
 ];
 
-/// A cell that does not fit the others of its column.
+/// An outlier: a cell that does not match the other cells in its column.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Odd {
-    /// The index of its row.
+    /// The row index.
     pub(crate) row: u64,
     pub(crate) line: u64,
     pub(crate) cell: String,
 }
 
-/// The properties of a column's cells so far. Empty cells do not count.
+/// Statistics about the cells seen so far in one column. Empty cells are ignored.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Seen {
-    /// The number of cells, without the missing ones.
+    /// The number of cells, excluding missing-value placeholders.
     cells: u64,
-    /// The cells that are no numbers, and the first of them.
+    /// The number of non-numeric cells. The first few are kept in `first_texts`.
     texts: u64,
     first_texts: Vec<Odd>,
-    /// The cells that do not begin with a digit. Numbers, dates and codes do.
+    /// The number of cells that do not start with a digit, unlike numbers, dates and codes.
     words: u64,
-    /// The cells that are neither true nor false.
+    /// The number of cells that are not booleans.
     not_booleans: u64,
-    /// The number of missing cells, and the first two.
+    /// The number of missing-value placeholders. The first two are kept in `first_missing`.
     missing: u64,
     first_missing: Vec<Odd>,
-    /// Whether a cell was a number with only one of the decimal signs.
+    /// Whether some cell rules out the decimal point (`no_point`) or the decimal comma (`no_comma`).
     no_point: bool,
     no_comma: bool,
-    /// A number whose value depends on the decimal sign.
+    /// The first number whose value depends on the decimal separator.
     pub(crate) unclear: Option<String>,
 }
 
@@ -61,7 +61,7 @@ pub(crate) fn trimmed(cell: &str) -> &str {
     if is_visible(cell.as_bytes().first()) && is_visible(cell.as_bytes().last()) { cell } else { cell.trim() }
 }
 
-/// Parses `true` and `false` as programs and spreadsheets write them.
+/// Parses a boolean in lowercase, title case or uppercase.
 pub(crate) fn boolean(cell: &str) -> Option<bool> {
     match cell {
         "true" | "True" | "TRUE" => Some(true),
@@ -70,18 +70,18 @@ pub(crate) fn boolean(cell: &str) -> Option<bool> {
     }
 }
 
-/// Returns whether programs write this cell where a number is missing.
+/// Returns whether a cell is a placeholder for a missing number, such as `N/A`.
 pub(crate) fn is_missing(cell: &str) -> bool {
     MISSING.contains(&cell)
 }
 
-/// Returns whether a cell begins with a digit, perhaps after a sign.
+/// Returns whether a cell starts with a digit, ignoring leading signs, separators and parentheses.
 fn starts_with_digit(cell: &str) -> bool {
     cell.trim_start_matches(['-', '+', '.', ',', '(']).starts_with(|letter: char| letter.is_ascii_digit())
 }
 
 impl Seen {
-    /// Adds a cell. Returns whether it may be odd, because it has no digit at its beginning.
+    /// Observes a cell. Returns whether it may be an outlier, because it does not start with a digit.
     #[inline]
     pub(crate) fn see(&mut self, cell: &str, row: u64, line: u64) -> bool {
         if !is_integer(cell) {
@@ -106,7 +106,7 @@ impl Seen {
         self.not_booleans += u64::from(boolean(cell).is_none());
         let is_word = !starts_with_digit(cell);
         self.words += u64::from(is_word);
-        // A column of texts stays one.
+        // Once a column is clearly text, there is no need to parse its cells as numbers.
         if self.texts <= MAX_ODD {
             match (DecimalSeparator::Point.number(cell), DecimalSeparator::Comma.number(cell)) {
                 (None, None) => {
@@ -124,18 +124,18 @@ impl Seen {
         is_word && self.words <= MAX_ODD
     }
 
-    /// Returns whether a cell is a word in a column where several cells begin with digits, and few do not.
+    /// Returns whether a cell is an outlier: a word in a column where most cells start with a digit.
     pub(crate) fn is_odd(&self, cell: &str) -> bool {
         let has_digits = self.words <= MAX_ODD && self.cells >= 2 + self.words;
         has_digits && !cell.is_empty() && !starts_with_digit(cell) && !is_missing(cell)
     }
 
-    /// Returns the number of cells that do not begin with a digit.
+    /// Returns the number of cells that do not start with a digit.
     pub(crate) fn words(&self) -> u64 {
         self.words
     }
 
-    /// Removes a cell of a row that is no record.
+    /// Removes a cell from the statistics, because its row is skipped.
     pub(crate) fn remove(&mut self, cell: &str, row: u64) {
         if cell.is_empty() {
             return;
@@ -151,7 +151,7 @@ impl Seen {
         self.first_texts.retain(|odd| odd.row != row);
     }
 
-    /// Returns the decimal sign that the cells reveal, if they do.
+    /// Returns the decimal separator, if the cells determine it.
     pub(crate) fn decimal(&self) -> Option<DecimalSeparator> {
         match (self.texts > 0, self.no_point, self.no_comma) {
             (false, false, true) => Some(DecimalSeparator::Point),
@@ -160,8 +160,8 @@ impl Seen {
         }
     }
 
-    /// Returns the type of the column. `given` is the user's decimal sign, and `file` the one that the other columns
-    /// reveal. Returns `None` if the type depends on a sign that is not known.
+    /// Returns the column's type. `given` is the decimal separator that the user specified, and `file` is the one
+    /// inferred from the other columns. Returns `None` if the type depends on a separator that is unknown.
     pub(crate) fn kind(&self, given: Option<DecimalSeparator>, file: Option<DecimalSeparator>) -> Option<Type> {
         let is_boolean = self.not_booleans == 0;
         if self.cells == 0 || (self.texts > 0 && !is_boolean) || (self.no_point && self.no_comma) {
@@ -183,12 +183,12 @@ impl Seen {
         }
     }
 
-    /// Returns the first missing cell, and the number of others.
+    /// Returns the first missing-value placeholder, and the number of further placeholders.
     pub(crate) fn missing(&self) -> Option<(&Odd, u64)> {
         Some((self.first_missing.first()?, self.missing - 1))
     }
 
-    /// Returns the cell because of which a column of numbers is text: a few are no numbers.
+    /// Returns the first non-numeric cell if the column is mostly numeric, to explain why the column is text.
     pub(crate) fn exception(&self) -> Option<&Odd> {
         let is_rare = self.texts <= MAX_ODD && self.cells >= 2 + self.texts && self.cells > 2 * self.texts;
         self.first_texts.first().filter(|_| is_rare)

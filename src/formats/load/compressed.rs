@@ -1,5 +1,5 @@
-//! Files that are packed: with gzip or zstd, or in a zip archive with a single file. They are unpacked while they are
-//! read. Other packed files, and formats that are clearly no text, are recognized by their first bytes and named.
+//! Streaming decompression of input files: gzip, zstd, and zip archives that contain a single file. Other compressed
+//! and binary formats are detected by their magic bytes, and rejected with an error that names the format.
 
 use std::fs::File;
 use std::io::{self, BufReader, Error, ErrorKind, Read, Seek};
@@ -8,7 +8,7 @@ use flate2::bufread::MultiGzDecoder;
 use zip::ZipArchive;
 use zip::result::ZipError;
 
-/// The number of bytes at the beginning of a file that tell its format.
+/// The number of leading bytes used to detect a file's format.
 const MAGIC_PREFIX_BYTES: usize = 512;
 
 /// A file that can be read several times.
@@ -16,7 +16,7 @@ const MAGIC_PREFIX_BYTES: usize = 512;
 pub struct InputFile {
     file: File,
     packing: Packing,
-    /// The name of the file in the archive.
+    /// The original file name stored in the archive.
     inner_name: Option<String>,
 }
 
@@ -29,7 +29,7 @@ enum Packing {
     Zip(ZipArchive<File>, usize),
 }
 
-/// Formats that are no text: their first bytes, and what to do.
+/// Unsupported binary formats: their magic bytes, and an error message with advice.
 const BINARY_FORMATS: [(&[u8], &str); 13] = [
     (b"\xFD7zXZ\0", "it is compressed with xz: decompress it with unxz"),
     (b"\x04\x22\x4D\x18", "it is compressed with lz4: decompress it with lz4 -d"),
@@ -46,7 +46,7 @@ const BINARY_FORMATS: [(&[u8], &str); 13] = [
     (b"\xFF\xFF\xFF\xFF", "it is an Arrow stream: use --format arrow"),
 ];
 
-/// Returns the sentence about a format that is no text.
+/// Returns an error message if the leading bytes identify a binary format.
 fn binary_format_error(beginning: &[u8]) -> Option<&'static str> {
     if beginning.get(257..262) == Some(b"ustar") {
         return Some("it is a tar archive: unpack it with tar -xf");
@@ -58,10 +58,10 @@ fn binary_format_error(beginning: &[u8]) -> Option<&'static str> {
 }
 
 impl InputFile {
-    /// Looks at the beginning of a file.
+    /// Wraps a file, detecting its compression from the leading bytes.
     ///
     /// # Errors
-    /// A sentence about an archive that cannot be read as one file, and what to do.
+    /// Returns a message with advice if the file is an archive that cannot be read as a single file.
     pub fn new(mut file: File) -> Result<InputFile, String> {
         let to_message = |error: io::Error| error.to_string();
         let beginning = beginning(&mut file).map_err(to_message)?;
@@ -69,12 +69,12 @@ impl InputFile {
             [0x1F, 0x8B, ..] => {
                 file.rewind().map_err(to_message)?;
                 let mut unpacked = MultiGzDecoder::new(BufReader::new(&mut file));
-                // The header is read with the first byte.
+                // Reading the first byte makes the decoder parse the gzip header.
                 let _ = unpacked.read(&mut [0]);
                 let name = unpacked.header().and_then(|header| header.filename());
                 (Packing::Gzip, name.map(|name| String::from_utf8_lossy(name).into_owned()))
             }
-            // A frame, or one that readers skip, with which pzstd begins.
+            // A zstd frame, or the skippable frame that pzstd writes first.
             [0x28, 0xB5, 0x2F, 0xFD, ..] | [0x50..=0x5F, 0x2A, 0x4D, 0x18, ..] => (Packing::Zstd, None),
             [b'P', b'K', 3 | 5, 4 | 6, ..] => {
                 let mut archive = ZipArchive::new(file.try_clone().map_err(to_message)?).map_err(unreadable)?;
@@ -91,30 +91,30 @@ impl InputFile {
         Ok(InputFile { file, packing, inner_name })
     }
 
-    /// Returns the name of the file before it was packed, if it is known.
+    /// Returns the file's name before compression, if the archive records it.
     pub fn inner_name(&self) -> Option<&str> {
         self.inner_name.as_deref()
     }
 
-    /// Returns whether the file is packed.
+    /// Returns whether the file is compressed or archived.
     pub fn is_packed(&self) -> bool {
         !matches!(self.packing, Packing::None)
     }
 
-    /// Checks that the unpacked file is not in a format that is no text.
+    /// Checks that the decompressed content is not in a known binary format.
     ///
     /// # Errors
-    /// A sentence that names the format, and what to do.
+    /// Returns a message that names the format and suggests a fix.
     pub fn check_text(&mut self) -> Result<(), String> {
         let beginning = beginning_of(&mut self.read().map_err(|error| error.to_string())?);
         binary_format_error(&beginning.map_err(|error| error.to_string())?)
             .map_or(Ok(()), |message| Err(message.to_owned()))
     }
 
-    /// Reads the unpacked file from its beginning.
+    /// Returns a reader over the decompressed content, from the start.
     ///
     /// # Errors
-    /// The errors of the file.
+    /// Fails if the file cannot be read.
     pub fn read(&mut self) -> io::Result<Box<dyn Read + '_>> {
         self.file.rewind()?;
         let file = &mut self.file;
@@ -127,10 +127,10 @@ impl InputFile {
         Ok(Box::new(Unpacked(reader)))
     }
 
-    /// Returns the unpacked file, for readers that need all of it at once.
+    /// Returns the decompressed content as a file, for readers that need random access.
     ///
     /// # Errors
-    /// The errors of the file, and of a temporary one.
+    /// Fails if the input cannot be read, or the temporary file cannot be written.
     pub fn into_file(mut self) -> io::Result<File> {
         if !self.is_packed() {
             self.file.rewind()?;
@@ -154,7 +154,7 @@ fn beginning_of(source: &mut impl Read) -> io::Result<Vec<u8>> {
     Ok(beginning)
 }
 
-/// A packed file, whose errors say so.
+/// A decompressing reader that reports errors as a damaged or incomplete file.
 struct Unpacked<'a>(Box<dyn Read + 'a>);
 
 impl Read for Unpacked<'_> {
@@ -171,7 +171,7 @@ fn only_entry(archive: &mut ZipArchive<File>) -> Result<(usize, String), String>
     let mut files = Vec::new();
     for (index, name) in archive.file_names().enumerate() {
         let name = name.map_err(unreadable)?;
-        // Folders, and what macOS adds.
+        // Skip directories and macOS metadata.
         if !name.ends_with('/') && !name.starts_with("__MACOSX/") && !name.ends_with(".DS_Store") {
             files.push((index, name.into_owned()));
         }
@@ -186,7 +186,8 @@ fn only_entry(archive: &mut ZipArchive<File>) -> Result<(usize, String), String>
     Ok((*index, name.clone()))
 }
 
-/// Counts the files in the list of a zip archive, which begins at `start`. The library keeps only the last one of each name.
+/// Counts the entries in a zip archive's central directory, which starts at `start`. The `zip` crate's count is not
+/// enough, because it keeps only the last entry for each name.
 fn count_zip_entries(file: &File, start: u64) -> io::Result<usize> {
     let mut list = BufReader::new(file);
     let mut header = [0; 46];
@@ -201,13 +202,13 @@ fn count_zip_entries(file: &File, start: u64) -> io::Result<usize> {
     Ok(count)
 }
 
-/// Returns the number of a compression method in the specification.
+/// Returns a compression method's numeric ID in the zip specification.
 #[allow(deprecated)]
 fn number(method: zip::CompressionMethod) -> u16 {
     method.to_u16()
 }
 
-/// Returns the sentence about a zip archive that cannot be read.
+/// Returns the error message for a zip archive that cannot be read.
 fn unreadable(error: ZipError) -> String {
     match error {
         ZipError::UnsupportedArchive(ZipError::PASSWORD_REQUIRED) => {
@@ -217,7 +218,7 @@ fn unreadable(error: ZipError) -> String {
     }
 }
 
-/// Returns the sentence about an archive with no file or several.
+/// Returns the error message for an archive that is empty or contains several files.
 fn file_count_error(names: Vec<&str>) -> String {
     if names.iter().any(|name| name.starts_with("xl/")) {
         return "it is an Excel workbook: save the sheet as CSV".to_owned();
@@ -265,7 +266,7 @@ mod tests {
         packed.finish().unwrap()
     }
 
-    /// Returns a zip archive of files with their names, flags and compression methods.
+    /// Builds a zip archive from `(name, flags, compression method, content)` tuples.
     fn zip(files: &[(&str, u16, u16, &[u8])]) -> Vec<u8> {
         let mut archive = Vec::new();
         let mut list = Vec::new();

@@ -1,9 +1,9 @@
-//! Tables of cells: CSV, and the variants that spreadsheets write.
+//! Reads CSV files, including the dialects that spreadsheets write.
 //!
-//! Each row becomes a JSON object: `{"id":7,"name":"Ann"}`. A column has numbers only if all its cells are numbers,
-//! which keep their digits; dates stay text. An empty cell is null, and so is one at the end of a row that is left out. Rows
-//! that are no records are skipped with a notice: a title above the names, units below them, rows of empty cells, totals
-//! at the end, and a Markdown code fence.
+//! Each row becomes a JSON object: `{"id":7,"name":"Ann"}`. A column is numeric only if all its cells are numbers, and
+//! numbers keep their original digits. Dates remain text. Empty cells, and cells omitted at the end of a row, become
+//! null. Non-data rows are skipped with a notice: a title above the header, units below it, rows of empty cells,
+//! trailing totals, and a Markdown code fence.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -20,35 +20,37 @@ use super::odd_rows::{OddRow, OddRows};
 use super::padding::Unpadded;
 use super::{RecordBatches, batches};
 
-/// The separators that are tried, unless one is given.
+/// The candidate separators, tried if the user does not specify one.
 const SEPARATORS: [u8; 4] = [b',', b';', b'\t', b'|'];
-/// The size of the beginning of a file that is searched for its separator and header, in bytes.
+/// The number of leading bytes used to detect a file's separator and header.
 const SAMPLE_BYTES: u64 = 64 << 10;
 
-/// The known properties of a table.
+/// User-specified options for reading a CSV file. Unset options are detected from the content.
 #[derive(Debug, Clone, Default)]
 pub struct CsvOptions {
     /// The separator between cells.
     pub separator: Option<u8>,
-    /// The decimal sign.
+    /// The decimal separator.
     pub decimal: Option<DecimalSeparator>,
-    /// The line with the names of the columns; 0 if there is none.
+    /// The line number of the header, or 0 if there is no header.
     pub header: Option<u64>,
-    /// The column whose cells are the keys.
+    /// The column to use as the record key.
     pub key: Option<String>,
-    /// Whether the values lack that column.
+    /// Whether to omit the key column from the record values.
     pub drops_key: bool,
-    /// Columns that are text, whatever their cells.
+    /// The columns to read as text, regardless of their content.
     pub text: Vec<String>,
-    /// The number of rows at the end that are no records. By default these are the rows of totals.
+    /// The number of trailing rows to skip. By default, only rows detected as totals are skipped.
     pub skip_footer: Option<u64>,
-    /// The fields of a declared schema that have text, and those that have numbers or booleans.
+    /// The names of the declared schema's text fields, followed by the names of its numeric and boolean fields.
     pub declared: [Vec<String>; 2],
-    /// The names of all its fields. A column whose name differs only in case from one of them gets that name.
+    /// The names of all the declared schema's fields. A column that matches a field case-insensitively is renamed to
+    /// that field.
     pub fields: Vec<String>,
 }
 
-/// Returns the field for the name of a column, if they are the only ones with these letters. Otherwise it returns that name.
+/// Returns the field that matches a column name case-insensitively, if the match is unique among both fields and
+/// columns. Otherwise returns the column name unchanged.
 fn field_name<'a>(name: &'a str, columns: &[String], fields: &'a [String]) -> &'a str {
     let letters = name.to_lowercase();
     let is_alike = |other: &&String| other.to_lowercase() == letters;
@@ -59,45 +61,45 @@ fn field_name<'a>(name: &'a str, columns: &[String], fields: &'a [String]) -> &'
     }
 }
 
-/// A table whose cells have all been checked.
+/// A CSV file that has been fully validated, with its inferred column types.
 #[derive(Debug)]
 pub struct Csv {
     separator: u8,
     /// The number of non-empty rows before the first record.
     above: usize,
-    /// The names and types of the columns; `None` for a column that the values lack.
+    /// The name and type of each column, or `None` for a column that is omitted from the values.
     columns: Vec<Option<(String, Type)>>,
     key: Option<usize>,
-    /// The rows after the names that are no records.
+    /// The indexes of the non-data rows after the header, such as units and totals.
     skipped: BTreeSet<u64>,
-    /// The number of rows between the names and the footer.
+    /// The number of rows between the header and the footer.
     count: u64,
     /// Messages for the user: lines that were skipped, and columns that stay text.
     pub notices: Vec<String>,
 }
 
-/// A file whose first bytes were read already, with a line end after its last byte.
+/// A complete file: the sample that was already read, the rest of the source, and a final newline.
 type Whole<R> = Chain<Chain<Cursor<Vec<u8>>, R>, &'static [u8]>;
 
-/// The rows of a source, without a first line that only declares the separator.
+/// A row reader that skips a leading `sep=` line.
 struct Rows<R> {
     reader: csv::Reader<Unpadded<Whole<R>>>,
     separator: u8,
-    /// The number of cells per row, as far as the beginning shows.
+    /// The number of cells per row, estimated from the sample.
     width: usize,
-    /// The number of lines that were removed.
+    /// The number of leading lines that were removed before parsing.
     taken: u64,
     record: csv::StringRecord,
     line: u64,
-    /// The line after the row.
+    /// The number of the first line after the current row.
     next_line: u64,
-    /// Whether the last cell of the row has several lines.
+    /// Whether the last cell of the current row spans several lines.
     ends_with_lines: bool,
     /// Whether `next` must return the same row again.
     again: bool,
-    /// The number of columns, once the names are read.
+    /// The number of columns, or 0 until the header has been read.
     columns: usize,
-    /// The first line of the rows without values that were skipped since then, and their number.
+    /// The line number of the first empty row skipped after the header, and the number of such rows.
     empty: Option<(u64, u64)>,
     /// The Markdown code fence above the header, if there is one.
     fence: Option<Fence>,
@@ -108,7 +110,7 @@ impl<R: Read> Rows<R> {
         let mut source = source;
         let mut beginning = Vec::new();
         source.by_ref().take(SAMPLE_BYTES).read_to_end(&mut beginning).map_err(|error| error.to_string())?;
-        // Excel reads and writes this line.
+        // Excel reads and writes a first line such as `sep=;`.
         let declared = match &beginning[..] {
             [b's' | b'S', b'e' | b'E', b'p' | b'P', b'=', declared, b'\r' | b'\n', ..] => Some(*declared),
             _ => None,
@@ -130,7 +132,7 @@ impl<R: Read> Rows<R> {
             .has_headers(false)
             .flexible(true)
             .trim(trim)
-            // The last row ends with its line, too, so that lines can be counted.
+            // Append a newline so that the last row is terminated too, which line counting relies on.
             .from_reader(Unpadded::new(Cursor::new(beginning).chain(source).chain(&b"\n"[..]), separator));
         Ok(Rows {
             reader,
@@ -148,17 +150,18 @@ impl<R: Read> Rows<R> {
         })
     }
 
-    /// Reads the next row with a value. Returns whether there is one.
+    /// Advances to the next non-empty row. Returns `false` at the end of the file.
     fn next(&mut self) -> Result<bool, String> {
         if std::mem::take(&mut self.again) {
             return Ok(true);
         }
         while self.reader.read_record(&mut self.record).map_err(|error| error.to_string())? {
-            // The position is before the empty lines that the reader skipped. The row ends with a line, and may have others.
+            // The record's own position precedes any skipped empty lines, so count back from the reader's position: one
+            // newline ends the row, and cells may contain more.
             let inner = memchr::memchr_iter(b'\n', self.record.as_slice().as_bytes()).count() as u64;
             self.line = self.reader.position().line().saturating_sub(inner + 1) + self.taken;
             self.ends_with_lines = inner > 0 && self.cells().last().is_some_and(|cell| cell.contains('\n'));
-            // With one column, an empty line may be a missing value, and `""` certainly is one.
+            // In a single-column file, an empty line may be a missing value, and `""` certainly is one.
             if self.columns == 1 && self.line > self.next_line {
                 self.empty.get_or_insert((self.next_line, 0)).1 += self.line - self.next_line;
             }
@@ -171,7 +174,7 @@ impl<R: Read> Rows<R> {
             }
         }
         if self.ends_with_lines && self.reader.get_ref().lacks_closing_mark() {
-            // That row had no line end of its own.
+            // The unterminated row had no newline of its own, so its line number is one too low.
             let line = self.line + 1;
             return Err(format!(
                 "line {line} has a quotation mark that is never closed, so all later lines would be in its cell: close \
@@ -181,7 +184,7 @@ impl<R: Read> Rows<R> {
         Ok(false)
     }
 
-    /// Checks that the row has no values after these columns.
+    /// Checks that the current row has no values beyond the first `columns` cells.
     fn check(&self, columns: usize) -> Result<(), String> {
         let cells = self.record.len();
         if cells <= columns || self.cells().skip(columns).all(str::is_empty) {
@@ -202,18 +205,18 @@ impl<R: Read> Rows<R> {
     }
 }
 
-/// The result of splitting a text at a separator.
+/// The result of parsing the sample with one candidate separator.
 #[derive(Debug, PartialEq, Eq)]
 struct Split {
     separator: u8,
-    /// The number of cells in the first row that it splits, which usually has the names.
+    /// The number of cells in the first row that has several, which is usually the header.
     width: usize,
-    /// How well the rows suit a table: the number of lines in rows that it splits into at most so many cells, of later rows
-    /// that it does not split, and of rows before the first.
+    /// The candidate's score. It prefers more lines in rows of 2 to `width` cells, then fewer later rows that are not
+    /// split, then fewer rows before the first split row.
     order: (usize, Reverse<usize>, Reverse<usize>),
 }
 
-/// Returns the separator of the table that begins with this text.
+/// Detects the separator from a sample of the start of the file.
 fn find_separator(beginning: &[u8]) -> Result<u8, String> {
     let mut splits: Vec<Split> = SEPARATORS.iter().filter_map(|separator| split(beginning, *separator)).collect();
     splits.sort_by_key(|split| Reverse(split.order));
@@ -234,7 +237,8 @@ fn split(beginning: &[u8], separator: u8) -> Option<Split> {
     let end = if is_cut { beginning.iter().rposition(|byte| b"\r\n".contains(byte))? } else { beginning.len() };
     let text = Unpadded::new(&beginning[..end], separator);
     let reader = csv::ReaderBuilder::new().delimiter(separator).has_headers(false).flexible(true).from_reader(text);
-    // A wrong separator makes several rows of a cell with line breaks, so only the numbers of lines can be compared.
+    // With the wrong separator, a multi-line cell is parsed as several rows, so compare line counts instead of row
+    // counts.
     let lines = |row: &csv::ByteRecord| {
         row.as_slice().split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty()).count().max(1)
     };
@@ -242,14 +246,16 @@ fn split(beginning: &[u8], separator: u8) -> Option<Split> {
         reader.into_byte_records().map_while(Result::ok).map(|record| (record.len(), lines(&record))).collect();
     let first = rows.iter().position(|(cells, _)| *cells > 1)?;
     let (width, _) = rows[first];
-    // The first row counts once: after a wrong separator, a closing quotation mark opens a cell that takes all later lines.
+    // The first row counts as one line, because with the wrong separator a closing quote can open a cell that swallows
+    // all later lines.
     let later = rows[first + 1..].iter().filter(|(cells, _)| (2..=width).contains(cells));
     let fitting = 1 + later.map(|(_, lines)| lines).sum::<usize>();
     let whole = rows[first..].iter().filter(|(cells, _)| *cells == 1).count();
     Some(Split { separator, width, order: (fitting, Reverse(whole), Reverse(first)) })
 }
 
-/// Returns whether a space follows each separator of the first row: then it is part of the separator.
+/// Returns whether every separator in the first row is followed by a space, in which case the space is part of the
+/// separator.
 fn is_spaced(beginning: &[u8], separator: u8) -> bool {
     let end = beginning.iter().position(|byte| *byte == b'\n').unwrap_or(beginning.len());
     let mut cells = beginning[..end].split(|byte| *byte == separator).skip(1).peekable();
@@ -257,10 +263,10 @@ fn is_spaced(beginning: &[u8], separator: u8) -> bool {
 }
 
 impl Csv {
-    /// Checks all cells of a table in UTF-8.
+    /// Validates an entire UTF-8 CSV file, and infers its column types.
     ///
     /// # Errors
-    /// The reason why it is not a table, with the line and what to do.
+    /// Returns a message with the line number and a suggested fix if the file is not a valid table.
     pub fn look(source: Box<dyn Read + '_>, options: &CsvOptions) -> Result<Csv, String> {
         let mut rows = Rows::new(source, options.separator)?;
         let mut notices = Vec::new();
@@ -276,7 +282,7 @@ impl Csv {
         let mut odd = OddRows::default();
         let mut count = 0;
         rows.columns = names.len();
-        // A row is looked at only when it is known to be above the footer, which may have any cells.
+        // Delay each row until it is known to be above the footer, because footer rows may contain anything.
         let footer = options.skip_footer.unwrap_or(0);
         let mut held = VecDeque::new();
         let mut closing_fence = None;
@@ -329,9 +335,9 @@ impl Csv {
         }
         let is_text = |index: usize| options.text.contains(&names[index]);
         let is_odd = |index: usize, cell: &str| !is_text(index) && seen[index].is_odd(cell);
-        // No row is at the end of a table that is longer.
+        // With `skip_footer`, pass an impossibly large row count, so that no row is detected as a trailing total.
         let [mut skipped, sent] = odd.skipped(if options.skip_footer.is_some() { u64::MAX } else { count }, is_odd);
-        // Another word in the column shows that words belong there.
+        // If the column contains other words too, then words are normal there, and the row is kept.
         let words = |rows: &[(OddRow, usize)], column: usize| {
             rows.iter().filter(|(row, _)| row.cells.get(column).is_some_and(|cell| is_odd(column, cell))).count() as u64
         };
@@ -392,7 +398,7 @@ impl Csv {
                 Type::Text
             };
             let kind = match seen.kind(options.decimal, file) {
-                // The schema then refuses only the cells that are no numbers.
+                // Parse the column as numbers anyway, so that the schema rejects only the non-numeric cells.
                 Some(Type::Text) if options.declared[1].contains(&name) => {
                     Type::Number(options.decimal.or(file).unwrap_or(DecimalSeparator::Point))
                 }
@@ -436,10 +442,10 @@ impl Csv {
         self.count - self.skipped.len() as u64
     }
 
-    /// Reads the same table again and returns its records.
+    /// Reads the same file again, and returns its records.
     ///
     /// # Errors
-    /// The errors of the source.
+    /// Fails if the source cannot be read.
     pub fn records<'a>(&'a self, source: Box<dyn Read + 'a>) -> Result<RecordBatches<'a>, String> {
         let mut rows = Rows::new(source, Some(self.separator))?;
         for _ in 0..self.above {
@@ -474,7 +480,7 @@ impl Csv {
     }
 }
 
-/// A column that appears in the values.
+/// A column that is written as a field of the JSON value.
 struct JsonField {
     column: usize,
     /// The bytes before the value, such as `,"price":`.
@@ -512,8 +518,8 @@ fn write_boolean(value: Option<bool>, json: &mut Vec<u8>) {
     json.extend_from_slice(literal.as_bytes());
 }
 
-/// Returns the names of the columns, which are empty for columns without one, and the number of non-empty rows before
-/// the first record. `given` is the line of the header, or 0 for none.
+/// Reads the header. Returns the column names (empty for unnamed columns), and the number of non-empty rows before the
+/// first record. `given` is the header's line number, or 0 if there is no header.
 fn header<R: Read>(
     rows: &mut Rows<R>,
     given: Option<u64>,
@@ -553,7 +559,7 @@ fn header<R: Read>(
         }
         let mut names: Vec<String> = rows.cells().map(str::to_owned).collect();
         if names[0].is_empty() {
-            // Programs that write row numbers do not name their column.
+            // Tools that write row numbers leave that column unnamed.
             names[0] = "column1".to_owned();
         }
         let twice = names.iter().enumerate().find(|(at, name)| !name.is_empty() && names[..*at].contains(name));

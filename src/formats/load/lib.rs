@@ -1,4 +1,5 @@
-//! Files as records: CSV tables and JSON objects, in the variants that Windows programs, spreadsheets and others write.
+//! Loads CSV and JSON files as records, including the dialects that Windows programs, spreadsheets and other tools
+//! write.
 //!
 //! | file | what is in it |
 //! |---|---|
@@ -12,9 +13,9 @@
 //! | [`lines`], `values` | JSON objects, one per line or in one list: [`lines::records`] |
 //! | [`render`] | the reverse direction: records as CSV and JSON text |
 //!
-//! A file is read twice: first to check all of it and to find the types of its columns, then to send it. So an error in
-//! its last line is reported before the first record is sent. The types of columns are inferred from their values, and
-//! `odd_rows` tells a row of units from a record by its look. Both can be wrong.
+//! A file is read twice: first to validate it and infer its column types, then to send it. An error in the last line is
+//! therefore reported before the first record is sent. Column types are inferred from the values, and `odd_rows` uses
+//! heuristics to distinguish a row of units from a record. Both can be wrong.
 //!
 //! The public functions accept and return trait objects. Generic code would be compiled in the unoptimized `cli` crate.
 
@@ -40,18 +41,18 @@ pub use self::compressed::InputFile;
 pub use self::csv::{Csv, CsvOptions};
 pub use self::text::Utf8Reader;
 
-/// The column of keys in the result.
+/// The name of the output column that holds the record keys.
 pub const KEY: &str = "key";
-/// The value: a JSON object.
+/// The name of the output column that holds the record values, which are JSON objects.
 pub const VALUE: &str = "value";
 
-/// The records of a file, with the columns of [`schema`]. An error is the last item.
+/// An iterator over a file's records, as batches with the columns of [`schema`]. It ends after the first error.
 pub type RecordBatches<'a> = Box<dyn Iterator<Item = Result<RecordBatch, ArrowError>> + 'a>;
 
 /// The number of records per batch.
 const ROWS: usize = 4096;
 
-/// Returns the schema of the result: keys and values.
+/// Returns the schema of the output batches: a key column and a value column.
 pub fn schema() -> SchemaRef {
     let fields = [Field::new(KEY, DataType::LargeUtf8, true), Field::new(VALUE, DataType::LargeUtf8, false)];
     Arc::new(Schema::new(fields.to_vec()))

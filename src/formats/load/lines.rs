@@ -1,4 +1,5 @@
-//! JSON objects: one per line, or the elements of one list. Each is sent as it is in the file, on one line.
+//! Reads JSON objects from JSON Lines or from a top-level array. Each object is sent verbatim, except that line breaks
+//! are removed.
 
 use std::io::Read;
 
@@ -9,8 +10,8 @@ use strandline_json::raw;
 use super::{RecordBatches, batches};
 use crate::values::{Found, Values};
 
-/// Returns the records of a text in UTF-8. The key is the field with the name `key`: a string without its quotes, any other
-/// value as JSON. With `drops_key`, the values lack that field.
+/// Returns the records in a UTF-8 source. The field named `key` provides the record key: a string is unquoted, and any
+/// other value is used as JSON. With `drops_key`, that field is removed from the values.
 pub fn records<'a>(source: Box<dyn Read + 'a>, key: Option<&'a str>, drops_key: bool) -> RecordBatches<'a> {
     let mut values = Values::new(source);
     batches(move |pairs| {
@@ -30,7 +31,7 @@ pub fn records<'a>(source: Box<dyn Read + 'a>, key: Option<&'a str>, drops_key: 
     })
 }
 
-/// Returns a JSON object without its fields of this name.
+/// Returns a copy of a JSON object without the fields called `name`.
 fn without(object: &str, name: &str) -> Option<String> {
     let mut rest = vec![b'{'];
     for (field_name, value) in raw::members(object.as_bytes())?.into_iter().filter(|(field_name, _)| field_name != name)

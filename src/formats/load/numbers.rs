@@ -1,15 +1,16 @@
-//! Converts a cell to a JSON number. Common forms take a fast path, which a property test compares with the general one.
+//! Converts a cell to a JSON number. Common forms take a fast path, which a property test compares with the general
+//! path.
 
 use std::borrow::Cow;
 
 use strandline_json::number::is_number;
 
-/// A decimal sign.
+/// The character that separates a number's integer and fractional parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DecimalSeparator {
-    /// `1.5`, and `1,234.5` with thousands.
+    /// A decimal point, as in `1.5` or `1,234.5`.
     Point,
-    /// `1,5`, and `1.234,5` with thousands.
+    /// A decimal comma, as in `1,5` or `1.234,5`.
     Comma,
 }
 
@@ -21,7 +22,8 @@ impl DecimalSeparator {
         }
     }
 
-    /// Returns the cell as a JSON number with the same digits; `None` if it is not a number with this decimal sign.
+    /// Converts a cell to a JSON number with the same digits. Returns `None` if the cell is not a number with this
+    /// decimal separator.
     #[inline]
     pub(crate) fn number(self, cell: &str) -> Option<Cow<'_, str>> {
         let (whole, rest) = split_digits(cell);
@@ -47,7 +49,8 @@ impl DecimalSeparator {
     #[inline(never)]
     fn any_number(self, cell: &str) -> Option<String> {
         let (decimal, thousands) = self.signs();
-        // Spreadsheets of some countries separate thousands with non-breaking spaces; ordinary texts have other spaces.
+        // In some locales, spreadsheets group thousands with non-breaking spaces. Ordinary spaces are not accepted,
+        // because they occur in plain text.
         let spaced = cell.contains(['\u{a0}', '\u{202f}']) && !cell.contains(thousands);
         let unspaced =
             if spaced { cell.replace(['\u{a0}', '\u{202f}'], &thousands.to_string()) } else { String::new() };

@@ -1,19 +1,20 @@
-//! Finds rows of a table that are no records: units below the names, and totals at the end.
+//! Detects non-data rows in a table: units below the header, and totals at the end.
 //!
-//! Such a row has a word in a column whose other cells begin with digits. A last row is a total only if that word says so, or if
-//! its numbers are the sums of their columns. Any other odd row is a record with an unusual value.
+//! Such a row has a word in a column whose other cells start with digits. A trailing row is a total only if that word
+//! is a label such as "Total", or if its numbers are the sums of their columns. Any other outlier row is a record with
+//! an unusual value.
 
 use std::collections::VecDeque;
 
 use super::cells::is_missing;
 use super::numbers::DecimalSeparator;
 
-/// How many rows below the names may be no records.
+/// The maximum number of unit rows below the header.
 const MAX_UNITS: usize = 2;
-/// How many rows at the end may be no records.
+/// The maximum number of total rows at the end.
 const MAX_TOTALS: usize = 8;
 
-/// Units that people write below the names of columns. Others have a sign such as `°`, or are in brackets.
+/// Common units in a row below the header. [`is_unit`] also accepts bracketed text and symbols such as `°`.
 const UNITS: [&str; 44] = [
     "kg", "g", "mg", "t", "lb", "lbs", "oz", "km", "m", "cm", "mm", "mi", "ft", "in", "s", "ms", "sec", "min", "h",
     "hrs", "d", "l", "ml", "K", "C", "F", "V", "A", "W", "kW", "kWh", "Hz", "Pa", "hPa", "bar", "J", "kcal", "m/s",
@@ -24,7 +25,7 @@ fn is_unit(cell: &str) -> bool {
     UNITS.contains(&cell) || cell.starts_with(['[', '(']) || cell.contains(['°', '%', '€', '$', '£', '²', '³', 'µ'])
 }
 
-/// The words that label a row as a total, in small letters.
+/// The lowercase words that label a row as a total.
 const TOTALS: [&str; 12] = [
     "total",
     "totals",
@@ -40,7 +41,7 @@ const TOTALS: [&str; 12] = [
     "somme",
 ];
 
-/// The sums of each column, if its cells are read with a decimal point and with a decimal comma.
+/// The running sum of each column, computed twice: with a decimal point and with a decimal comma.
 #[derive(Debug, Default)]
 pub(crate) struct Sums(Vec<[f64; 2]>);
 
@@ -53,7 +54,7 @@ fn numbers(cell: &str) -> [Option<f64>; 2] {
 }
 
 impl Sums {
-    /// Adds a cell, or with a `factor` of -1 removes it.
+    /// Adds a cell to its column's sum, or subtracts it if `factor` is -1.
     pub(crate) fn add(&mut self, column: usize, cell: &str, factor: f64) {
         if self.0.len() <= column {
             self.0.resize(column + 1, [0.0; 2]);
@@ -63,7 +64,8 @@ impl Sums {
         }
     }
 
-    /// Removes the last row. Returns whether it has numbers other than 0, and each is the sum of the rows above it.
+    /// Subtracts the last row from the sums. Returns whether the row has a nonzero number, and each of its numbers
+    /// equals the sum of the cells above.
     fn end_with(&mut self, cells: &[String]) -> bool {
         cells.iter().enumerate().for_each(|(column, cell)| self.add(column, cell, -1.0));
         let pairs = || cells.iter().map(|cell| numbers(cell)).zip(&self.0).filter(|(values, _)| *values != [None; 2]);
@@ -77,7 +79,7 @@ impl Sums {
     }
 }
 
-/// A row that may be no record.
+/// An outlier row, which may be a row of units or totals rather than data.
 #[derive(Debug)]
 pub(crate) struct OddRow {
     pub(crate) row: u64,
@@ -85,7 +87,7 @@ pub(crate) struct OddRow {
     pub(crate) cells: Vec<String>,
 }
 
-/// The odd rows at the beginning, and the last ones.
+/// The outlier rows directly below the header, and the most recent outlier rows after those.
 #[derive(Debug, Default)]
 pub(crate) struct OddRows {
     first: Vec<OddRow>,
@@ -105,12 +107,14 @@ impl OddRows {
         self.last.push_back(odd);
     }
 
-    /// Returns the rows directly below the names and at the end that are no records, each with a column that shows it.
-    /// `is_odd` returns whether a cell is a word in a column of digits. The second list has the odd rows at the end that are sent.
+    /// Returns two lists: the unit and total rows to skip, and the trailing outlier rows that are sent anyway. Each row
+    /// is paired with the column that made it an outlier. `is_odd` returns whether a cell is a word in a mostly numeric
+    /// column.
     pub(crate) fn skipped(self, count: u64, is_odd: impl Fn(usize, &str) -> bool) -> [Vec<(OddRow, usize)>; 2] {
         let OddRows { first, last, mut sums } = self;
         let label = |row: &OddRow| {
-            // A total begins with a word, and so do units. An id has a digit in each word, such as `C536379`.
+            // Total and unit rows start with a word. An ID, such as `C536379`, does not count, and has a digit in every
+            // word.
             let (column, cell) =
                 row.cells.iter().enumerate().find(|(_, cell)| !cell.is_empty() && !is_missing(cell))?;
             let is_id = cell.split_whitespace().all(|word| word.contains(|letter: char| letter.is_ascii_digit()));
@@ -123,7 +127,7 @@ impl OddRows {
             let mut odd = row.cells.iter().enumerate().filter(|(index, cell)| is_odd(*index, cell));
             let (column, cell) = odd.next()?;
             let has_digits = || row.cells.iter().any(|cell| cell.starts_with(|letter: char| letter.is_ascii_digit()));
-            // One word alone may be the value of a record.
+            // A single word that is not a known unit may be data.
             label(row).or(((odd.next().is_some() || is_unit(cell)) && !has_digits()).then_some(column))
         };
         let mut skipped = Vec::new();

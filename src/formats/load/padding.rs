@@ -1,15 +1,16 @@
-//! Removes the blanks around quoted cells of a CSV table: `1, "Lee, Ann"` has two cells.
+//! Removes the whitespace around quoted CSV cells, so that `1, "Lee, Ann"` has two cells.
 //!
-//! A CSV parser knows a quotation mark only as the first byte of a cell. After blanks it starts a quoted cell here if its
-//! closing mark ends the cell. Otherwise the marks are text, as in `1, "Hello" she said`.
+//! A CSV parser recognizes a quote only as the first byte of a cell. This filter also treats a quote after whitespace
+//! as the start of a quoted cell, provided that the closing quote ends the cell. Otherwise the quotes are literal text,
+//! as in `1, "Hello" she said`.
 
 use std::io::{self, Read};
 
 use memchr::{memchr, memchr_iter, memchr2};
 
-/// How far ahead the end of a quoted cell is searched, in bytes.
+/// The maximum lookahead when searching for the end of a quoted cell, in bytes.
 const LONGEST_CELL: usize = 1 << 20;
-/// How many bytes are read at once.
+/// The read size, in bytes.
 const BLOCK: u64 = 64 << 10;
 
 #[derive(Clone, Copy)]
@@ -17,11 +18,11 @@ enum State {
     CellStart,
     Unquoted,
     Quoted,
-    /// After a quotation mark in a quoted cell: its end, or the first of two.
+    /// Just after a quote in a quoted cell, which either closes the cell or starts an escaped `""`.
     AfterMark,
 }
 
-/// A table without blanks around its quoted cells.
+/// A reader that strips the whitespace around quoted CSV cells.
 pub(crate) struct Unpadded<R> {
     source: R,
     separator: u8,
@@ -30,7 +31,7 @@ pub(crate) struct Unpadded<R> {
     at: usize,
     state: State,
     line: u64,
-    /// The first line with text directly after the closing quotation mark of a cell.
+    /// The first line that has text directly after a cell's closing quote.
     pub(crate) stray_mark: Option<u64>,
 }
 
@@ -39,12 +40,12 @@ impl<R: Read> Unpadded<R> {
         Unpadded { source, separator, input: Vec::new(), at: 0, state: State::CellStart, line: 1, stray_mark: None }
     }
 
-    /// Returns whether the text has ended within a quoted cell.
+    /// Returns whether the input ended inside a quoted cell.
     pub(crate) fn lacks_closing_mark(&self) -> bool {
         matches!(self.state, State::Quoted)
     }
 
-    /// Returns the byte at this distance from the next one; `None` after the end.
+    /// Returns the byte at lookahead offset `ahead`, or `None` past the end of the input.
     #[inline]
     fn peek(&mut self, ahead: usize) -> io::Result<Option<u8>> {
         while self.at + ahead >= self.input.len() {
@@ -56,7 +57,7 @@ impl<R: Read> Unpadded<R> {
         Ok(Some(self.input[self.at + ahead]))
     }
 
-    /// Returns the distance of the first byte from `ahead` on that is no blank.
+    /// Returns the lookahead offset of the first non-blank byte at or after `ahead`.
     fn after_blanks(&mut self, mut ahead: usize) -> io::Result<usize> {
         while ahead < LONGEST_CELL
             && self.peek(ahead)?.is_some_and(|byte| b" \t".contains(&byte) && byte != self.separator)
@@ -66,7 +67,7 @@ impl<R: Read> Unpadded<R> {
         Ok(ahead)
     }
 
-    /// Returns the distance of the end of the cell, if there are only blanks from `ahead` to there.
+    /// Returns the lookahead offset of the cell's end, if only blanks lie between `ahead` and that end.
     fn cell_end(&mut self, ahead: usize) -> io::Result<Option<usize>> {
         let end = self.after_blanks(ahead)?;
         Ok(self.peek(end)?.is_none_or(|byte| self.ends_cell(byte)).then_some(end))
@@ -107,7 +108,7 @@ impl<R: Read> Unpadded<R> {
         self.at += skipped;
         let Some(mut byte) = self.peek(0)? else { return Ok(None) };
         self.at += 1;
-        // The parser ends a row at CR, but counts a line only at LF.
+        // The parser ends a row at CR, but counts lines only at LF, so normalize CR and CRLF to LF.
         if byte == b'\r' && !matches!(self.state, State::Quoted) {
             self.at += usize::from(self.peek(0)? == Some(b'\n'));
             byte = b'\n';
@@ -126,7 +127,8 @@ impl<R: Read> Unpadded<R> {
         Ok(Some(byte))
     }
 
-    /// The fast path: copies buffered bytes up to the first one that may need [`Unpadded::next_byte`]. Returns their number.
+    /// The fast path: copies buffered bytes up to the first byte that may need [`Unpadded::next_byte`]. Returns the
+    /// number of bytes copied.
     fn copy_plain(&mut self, output: &mut [u8]) -> usize {
         let buffered = &self.input[self.at..];
         let buffered = &buffered[..buffered.len().min(output.len())];

@@ -30,8 +30,8 @@ pub fn parse_rows(lines: &[u8]) -> Box<dyn Iterator<Item = Vec<Value>> + '_> {
     Box::new(rows.map(move |row| row.into_iter().map(|(_, json)| cell(json)).collect()))
 }
 
-/// Returns a value; `None` if it has a number whose digits a double would change. `serde_json` would read the last digit of
-/// some doubles wrongly.
+/// Parses a JSON value, or returns `None` if it contains a number whose digits would change as a double. Doubles are
+/// parsed here because `serde_json` gets the last digit of some of them wrong.
 fn exact(json: &[u8]) -> Option<Value> {
     let digits = |number: &str| {
         let all: String =
@@ -51,7 +51,7 @@ fn exact(json: &[u8]) -> Option<Value> {
     }
 }
 
-/// Returns a value as a CSV cell: a null is empty, a nested value is JSON.
+/// Formats a value as a CSV cell: null becomes an empty cell, and a nested value becomes JSON.
 pub fn cell_text(value: &Value) -> String {
     match value {
         Value::Null => String::new(),

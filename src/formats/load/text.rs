@@ -1,24 +1,24 @@
 //! Converts text in any encoding to UTF-8, and finds delimiters in it.
 //!
-//! A byte order mark reveals the encoding, and so do the zeros of UTF-16 without one. Otherwise the text is UTF-8,
-//! unless the user gives another encoding: a file does not say that it is Windows-1252, and guessing would change
-//! letters.
+//! The encoding is detected from a byte order mark, or from the zero bytes of UTF-16 without one. Otherwise the text is
+//! UTF-8, unless the user specifies another encoding. Encodings such as Windows-1252 cannot be detected reliably, and a
+//! wrong guess would corrupt characters.
 
 use std::io::{self, Error, ErrorKind, Read};
 
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
 
-/// The number of bytes to read at once.
+/// The read size, in bytes.
 const BLOCK: usize = 64 << 10;
 
-/// Reads a source as UTF-8, without a byte order mark.
+/// A reader that transcodes its source to UTF-8, and strips any byte order mark.
 pub struct Utf8Reader<'a> {
     source: Box<dyn Read + 'a>,
     encoding: &'static Encoding,
     decoder: Option<Decoder>,
     decoded: Vec<u8>,
     given: usize,
-    /// The line of the next byte.
+    /// The line number of the next byte.
     line: u64,
     ended: bool,
 }
@@ -26,7 +26,7 @@ pub struct Utf8Reader<'a> {
 /// Returns the encoding with this name, such as `windows-1252`.
 ///
 /// # Errors
-/// An error if there is none.
+/// Fails if the name is not a known encoding.
 pub fn encoding(name: &str) -> Result<&'static Encoding, String> {
     Encoding::for_label(name.as_bytes()).ok_or_else(|| {
         format!(
@@ -35,7 +35,7 @@ pub fn encoding(name: &str) -> Result<&'static Encoding, String> {
     })
 }
 
-/// Returns the encoding that the beginning of a text reveals, and the length of its byte order mark.
+/// Detects the encoding from the first bytes of a text. Also returns the length of the byte order mark.
 fn detect_encoding(beginning: &[u8]) -> Option<(&'static Encoding, usize)> {
     let zeros = beginning.first_chunk::<4>().map(|first| first.map(|byte| byte == 0));
     Encoding::for_bom(beginning).or(match zeros {
@@ -46,7 +46,8 @@ fn detect_encoding(beginning: &[u8]) -> Option<(&'static Encoding, usize)> {
 }
 
 impl<'a> Utf8Reader<'a> {
-    /// Reads a source in `encoding` (by default UTF-8), unless its beginning reveals another one.
+    /// Creates a reader for a source in `encoding` (UTF-8 by default). An encoding detected from the first bytes takes
+    /// precedence.
     pub fn new(source: impl Read + 'a, encoding: Option<&'static Encoding>) -> Utf8Reader<'a> {
         let source = Box::new(source);
         let encoding = encoding.unwrap_or(UTF_8);
@@ -56,7 +57,7 @@ impl<'a> Utf8Reader<'a> {
     fn fill(&mut self) -> io::Result<()> {
         let mut block = vec![0; BLOCK];
         let mut len = 0;
-        // The beginning must be long enough to reveal the encoding.
+        // Read at least 4 bytes, which encoding detection needs.
         while len < 4 && !self.ended {
             match self.source.read(&mut block[len..]) {
                 Ok(0) => self.ended = true,
@@ -123,11 +124,11 @@ impl std::fmt::Debug for Utf8Reader<'_> {
     }
 }
 
-/// Returns a source of any bytes without its byte order mark; UTF-16 becomes UTF-8. It reads no more ahead than the
+/// Strips the byte order mark from an arbitrary byte source, and transcodes UTF-16 to UTF-8. It never reads past the
 /// mark, because the source may be a terminal.
 ///
 /// # Errors
-/// The errors of the source.
+/// Fails if the source cannot be read.
 pub fn without_mark(mut source: Box<dyn Read>) -> io::Result<Box<dyn Read>> {
     const MARKS: [&[u8]; 3] = [b"\xEF\xBB\xBF", b"\xFF\xFE", b"\xFE\xFF"];
     let mut beginning = Vec::new();

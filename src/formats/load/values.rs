@@ -1,27 +1,27 @@
-//! Splits a text into its JSON values: one per line, or the elements of one list, also over several lines.
+//! Splits text into JSON values, from either JSON Lines or a top-level array. A value may span several lines.
 
 use std::io::Read;
 
 use strandline_json::{Reader, Strictness};
 
-/// How many bytes are read at least.
+/// The minimum read size, in bytes.
 const BLOCK: usize = 64 << 10;
 
-/// The values of a text in UTF-8.
+/// A streaming reader of the JSON values in a UTF-8 source.
 pub(crate) struct Values<R> {
     source: R,
-    /// Bytes of the source, of which `used` are done.
+    /// The read buffer. The first `used` bytes have been consumed.
     block: Vec<u8>,
     used: usize,
     is_at_end: bool,
-    /// The line of the next byte, and whether the last byte was a CR, which may end a line alone.
+    /// The line number of the next byte, and whether the previous byte was a CR, which can end a line on its own.
     line: u64,
     after_cr: bool,
-    /// The line in which the file's list begins, while it is open.
+    /// The line on which the top-level array starts, while that array is open.
     list: Option<u64>,
 }
 
-/// A value, and the line in which it begins.
+/// A JSON value, and the line on which it starts.
 pub(crate) struct Found {
     pub(crate) line: u64,
     pub(crate) text: String,
@@ -35,13 +35,13 @@ impl<R: Read> Values<R> {
     /// Returns the next value; `None` at the end.
     ///
     /// # Errors
-    /// The errors of the source, and a sentence about a text that is no JSON.
+    /// Fails if the source cannot be read, or contains invalid JSON.
     pub(crate) fn next(&mut self) -> Result<Option<Found>, String> {
         loop {
             match (self.block.get(self.used), self.list) {
                 (Some(b'['), None) => self.list = Some(self.line),
                 (Some(b']'), Some(_)) => self.list = None,
-                // Some programs write lines of JSON with commas at their ends.
+                // Some tools write JSON Lines with trailing commas.
                 (Some(b',' | b' ' | b'\t' | b'\r' | b'\n' | 0x1E), _) => {}
                 (None, None) if self.is_at_end => return Ok(None),
                 (None, Some(line)) if self.is_at_end => {
@@ -56,11 +56,11 @@ impl<R: Read> Values<R> {
         }
     }
 
-    /// Returns the value that is next. If the block ends before it, this reads more and returns `None`.
+    /// Parses the next value. If the buffer ends before the value does, this reads more input and returns `None`.
     fn value(&mut self) -> Result<Option<Found>, String> {
         let rest = &self.block[self.used..];
         let line = self.line;
-        // The value is sent as it is, so other programs must be able to read it.
+        // The value is sent verbatim, so validate it strictly enough that other programs can parse it.
         let mut json = Reader::with(rest, Strictness::Python);
         match (json.skip(), json.error()) {
             (_, error) if error.at.is_none() && !self.is_at_end => {
@@ -78,7 +78,7 @@ impl<R: Read> Values<R> {
                     return Ok(Some(Found { line, text: text.to_owned() }));
                 }
 
-                // Valid JSON has line breaks only between its parts.
+                // Valid JSON has line breaks only between tokens, so they can be removed safely.
                 let text = text.split(['\n', '\r']).map(str::trim).collect();
                 self.advance(value.len());
                 Ok(Some(Found { line, text }))
@@ -94,7 +94,7 @@ impl<R: Read> Values<R> {
 
     fn advance(&mut self, bytes: usize) {
         for byte in &self.block[self.used..][..bytes] {
-            // CRLF is one end of a line.
+            // CRLF counts as a single line ending.
             self.line += u64::from(*byte == b'\r' || (*byte == b'\n' && !self.after_cr));
             self.after_cr = *byte == b'\r';
         }

@@ -1,4 +1,4 @@
-"""Fixtures for the tests of scans and tables: a producer, and topics with records."""
+"""Fixtures for the scan tests: a producer, and pre-populated topics."""
 
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -10,14 +10,14 @@ import strandline as sl
 
 @pytest.fixture
 def producer(cluster: sl.Cluster) -> Iterator[sl.Producer]:
-    """A producer for a single test."""
+    """Yield a producer for a single test."""
     with cluster.producer() as producer:
         yield producer
 
 
 @pytest.fixture
 def put(producer: sl.Producer, topic: sl.Topic) -> Callable[..., None]:
-    """Returns a function that writes values to the topic of the test, and waits until they are written."""
+    """Return a function that sends values to the test's topic and flushes them."""
 
     def put(*values: object, **options: Any) -> None:
         for value in values:
@@ -29,7 +29,10 @@ def put(producer: sl.Producer, topic: sl.Topic) -> Callable[..., None]:
 
 @pytest.fixture
 def twenty(cluster: sl.Cluster, new_topic: Callable[..., sl.Topic]) -> sl.Topic:
-    """Twenty records that alternate between two partitions, in transactions, whose markers take offsets."""
+    """Return a topic with 20 records that alternate between two partitions.
+
+    The records are written in transactions, so commit markers also occupy offsets.
+    """
     topic = new_topic(2, retention_ms=-1)
     with cluster.producer(transactional_id=topic.name) as producer:
         for half in (0, 10):

@@ -1,4 +1,4 @@
-"""Each way to send or read rows gives the same names, times and values, or reports the difference once."""
+"""Tests that all send and read APIs produce the same names, times and values, or report any difference once."""
 
 import datetime as dt
 import itertools
@@ -22,7 +22,7 @@ from support.schemas import seeds
 
 pytestmark = pytest.mark.filterwarnings("ignore:column . has mixed types")
 
-#: The ways to read a whole scan as the cells of its column `a`.
+#: Functions that read column `a` of a whole scan as a list, one for each read API.
 READERS: dict[str, Callable[[sl.Scan], list[Any]]] = {
     "pyarrow": lambda scan: scan.to_pyarrow()["a"].to_pylist(),
     "pandas": lambda scan: scan.to_pandas()["a"].tolist(),
@@ -193,7 +193,7 @@ def test_small_table_does_not_retain_whole_fetch_response(cluster: sl.Cluster, t
             assert fetched.get_total_buffer_size() < 100_000, part
 
 
-#: Types of a schema, each with two values in JSON.
+#: Arrow types for a declared schema, each with two sample JSON values.
 TYPES = [
     (pa.int64(), [1, 2]),
     (pa.int8(), [1, None]),
@@ -212,7 +212,7 @@ TYPES = [
 
 @pytest.fixture(scope="module")
 def typed(cluster: sl.Cluster) -> sl.Scan:
-    """A scan with a column `id`, and one of each type."""
+    """Return a scan with an `id` column and one column for each of `TYPES`."""
     with cluster.producer() as producer:
         rows = [
             {"id": row % 50} | {f"c{index}": values[row % 2] for index, (_, values) in enumerate(TYPES)}
@@ -295,7 +295,7 @@ def test_dask_shuffles_and_indexes_each_type(typed: sl.Scan, tmp_path: Path) -> 
     options = {"processes": False, "n_workers": 1, "protocol": "tcp://", "host": "127.0.0.1", "dashboard_address": None}
     with Client(**options, local_directory=tmp_path):
         shuffled = frame.shuffle("id").compute().sort_values("offset", ignore_index=True)
-        # Dask would sample the bounds of the partitions, and fails if two of them are equal.
+        # Pass explicit divisions, because Dask fails if two of the partition bounds that it samples are equal.
         indexed = frame.set_index("c5", divisions=[shuffled["c5"].min(), shuffled["c5"].max()])
         assert indexed["id"].resample("1D").count().compute().tolist() == [550, 550]
         pd.testing.assert_frame_equal(shuffled, frame.compute().reset_index(drop=True))

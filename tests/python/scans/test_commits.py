@@ -1,4 +1,4 @@
-"""A group's scan commits only what the program has received, once."""
+"""Tests that a consumer group's scan commits only the rows that the application received, and only once."""
 
 import multiprocessing
 import pickle
@@ -17,7 +17,7 @@ from strandline.errors import IllegalGenerationError
 
 @pytest.fixture
 def trips(new_topic: Callable[..., sl.Topic], producer: sl.Producer) -> sl.Topic:
-    """Three partitions with ten rows each."""
+    """Return a topic with three partitions of ten rows each."""
     topic = new_topic(3)
     producer.send_table(topic, [{"id": number, "p": number // 10} for number in range(30)], partition="p")
     return topic
@@ -135,7 +135,7 @@ def test_a_limit_is_shared_by_the_partitions(trips: sl.Topic) -> None:
 
 
 def test_small_limit_reads_partitions_round_robin(twenty: sl.Topic) -> None:
-    """Transaction markers take offsets, so a run must count rows."""
+    """Check that the limit counts rows rather than offsets, which include transaction markers."""
     received = []
     for _ in range(21):
         with new_rows(twenty, limit=1) as new:

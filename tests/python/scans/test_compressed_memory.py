@@ -11,7 +11,7 @@ ROWS = 2000
 
 @pytest.fixture(scope="module")
 def compressed(cluster: sl.Cluster) -> sl.Topic:
-    """A topic that stores 20 MB of JSON in less than 1 MB. One record has a field that the sample misses."""
+    """Return a topic that stores 20 MB of JSON in under 1 MB, with one field too rare to be sampled."""
     topic = cluster.create_topic("highly_compressed")
     with cluster.producer(compression_type="zstd", batch_size=500_000, linger_ms=60_000) as producer:
         for number in range(ROWS):

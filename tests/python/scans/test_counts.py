@@ -1,4 +1,4 @@
-"""Tests of numbers of records: markers of transactions and aborted records do not count."""
+"""Tests that record counts exclude transaction markers and aborted records."""
 
 import json
 import re
@@ -17,14 +17,14 @@ GROUP = "billing"
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[sl.Cluster]:
-    """A broker without the topics of other modules, because a cluster shows only its first topics."""
+    """Yield a dedicated cluster, because a cluster's HTML display lists only its first topics."""
     with sl.Cluster() as cluster:
         yield cluster
 
 
 @pytest.fixture(scope="module")
 def orders(cluster: sl.Cluster) -> sl.Topic:
-    """A topic with `SALES` committed records, as many aborted ones, and a group that has read all."""
+    """Return a topic with `SALES` committed and `SALES` aborted records, fully consumed by `GROUP`."""
     topic = cluster.create_topic("orders-in-transactions", num_partitions=2)
     with cluster.producer(transactional_id="orders-in-transactions") as producer:
         for number in range(2 * SALES):

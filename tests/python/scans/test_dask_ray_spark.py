@@ -1,4 +1,7 @@
-"""Scans as sources of Dask, Ray and Spark. Ray probes the network when it starts, so only its tasks are run."""
+"""Tests for scans as data sources for Dask, Ray and Spark.
+
+Ray probes the network at startup, so its read tasks are run directly, without starting Ray.
+"""
 
 import importlib.util
 import json
@@ -16,7 +19,7 @@ from support.brokers import JARS, SHORT_JVM, Missing
 from support.compare import absent
 from support.lakes import Lake
 
-# A field and a double in one record that no sample has.
+# Row 777 has the only float, and row 778 has the only `rare` field. The inference sample includes neither row.
 ROWS = [
     {"id": n, "a": 0.5 if n == 777 else n, "tags": [n, 1], "user": {"name": f"u{n}"}, "rare": "x" if n == 778 else None}
     for n in range(6_000)

@@ -1,4 +1,4 @@
-"""Tests of frames as people bring them: each column arrives as what it shows, or an error names it."""
+"""Tests for sending DataFrames: each column is either sent as its displayed value, or named in an error."""
 
 import datetime as dt
 import enum
@@ -20,7 +20,7 @@ import strandline as sl
 
 ID = uuid.UUID(int=7)
 NOON = pd.Timestamp("2026-01-01 12:00", tz="UTC")
-# More digits than a float has.
+# An integer that a float cannot represent exactly.
 LARGE = 2**53 + 1
 
 Send = Callable[..., list[dict[str, object]]]
@@ -32,7 +32,7 @@ class Color(enum.Enum):
 
 @pytest.fixture
 def send(cluster: sl.Cluster, topic: sl.Topic) -> Send:
-    """Returns a function that sends a frame, and returns the JSON objects that arrive."""
+    """Return a function that sends a DataFrame and returns the resulting JSON objects."""
 
     def run(frame: object, **options: object) -> list[dict[str, object]]:
         with cluster.producer() as producer:
@@ -257,7 +257,7 @@ def test_to_pandas_keeps_precision_of_nullable_integers(
     assert keys.scan(key_format="int64").to_pandas()["key"][0] == LARGE
     schema = pa.schema([("id", pa.uint64())])
     assert str(topic.scan(value_format="json", schema=schema).to_pandas()["id"].dtype) == "UInt64"
-    # The options of pyarrow still count.
+    # Explicit pyarrow options take precedence.
     assert str(topic.scan(value_format="json").to_pandas(types_mapper=pd.ArrowDtype)["id"].dtype) == "int64[pyarrow]"
     assert str(topic.scan(value_format="json").to_pandas(integer_object_nulls=False)["id"].dtype) == "float64"
 

@@ -1,4 +1,4 @@
-"""`parse_dates` makes times of texts in ISO 8601 at every entry. Without it, a query that compares such texts warns."""
+"""Tests that every entry point supports `parse_dates`, and that queries warn when comparing unparsed dates."""
 
 import datetime as dt
 import pickle

@@ -1,4 +1,4 @@
-"""Displays label estimated record counts, and forget counts from before a compaction."""
+"""Tests that displays label estimated record counts, and refresh counts after compaction."""
 
 import pyarrow as pa
 

@@ -1,4 +1,4 @@
-"""`find`: records by a text in them, compared with a loop; their transactions and their groups."""
+"""Tests for `find`: matches are checked against a naive search, along with their transaction and group status."""
 
 import json
 import signal

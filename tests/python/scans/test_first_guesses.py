@@ -1,4 +1,4 @@
-"""A first guess works, or names the right call."""
+"""Tests that a new user's first guess at the API either works, or produces a hint about the correct call."""
 
 import asyncio
 import re

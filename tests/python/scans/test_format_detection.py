@@ -1,4 +1,4 @@
-"""The format "auto", JSON keys, and what displays records to a person."""
+"""Tests for the "auto" format, JSON keys, and format detection in previews."""
 
 import pickle
 from collections.abc import Callable, Iterator

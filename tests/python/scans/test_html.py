@@ -14,7 +14,7 @@ from strandline.types import TimeSpan
 
 
 def shown(thing: object) -> tuple[str, list[list[str]], str]:
-    """Check that HTML is well-formed, and return its sentence, the rows of its first table, and the text below."""
+    """Parse an object's HTML, and return its summary, the rows of its first table, and the text below."""
     html: str = thing._repr_html_()  # type: ignore[attr-defined]
     root = ElementTree.fromstring(f"<html>{html}</html>")
     messages = [element.text or "" for element in root.findall("div")]
@@ -28,7 +28,7 @@ def test_topic_html_shows_partitions_and_timeline(cluster: sl.Cluster) -> None:
     assert shown(topic)[1:] == ([heads, *([str(p), "0", "0", "0", "0 bytes", "1", "1"] for p in range(2))], "")
     with cluster.producer() as producer:
         for number in range(1200):
-            # Half of the records are in the first of 24 hours, and the others in the last but one.
+            # Put half of the records in the first of 24 hours, and the rest in the second-to-last hour.
             hour = 0 if number < 600 else 22
             producer.send("shown", str(number), partition=1, timestamp=f"2013-01-01T{hour:02}:30")
         producer.send("shown", "last", partition=0, timestamp="2013-01-02T00:29:59.999")

@@ -1,4 +1,4 @@
-"""Tests of JSON values as columns: each value is exact, in a type that holds it, or an error names it."""
+"""Tests for decoding JSON values into columns: each value is either preserved exactly, or named in an error."""
 
 import datetime as dt
 import io
@@ -25,7 +25,7 @@ MANY = 1500
 
 @pytest.fixture
 def sent(cluster: sl.Cluster, topic: sl.Topic) -> Callable[..., sl.Topic]:
-    """Send these values to a new topic."""
+    """Return a function that sends values to the test's topic and returns that topic."""
 
     def send(*values: str | bytes) -> sl.Topic:
         with cluster.producer() as producer:
@@ -61,7 +61,7 @@ def column(topic: sl.Topic, name: str = "a", **options: object) -> list[object]:
 def test_values_outside_sample_are_read_exactly(
     sent: Callable[..., sl.Topic], early: str, late: str, first: object, last: object
 ) -> None:
-    # The late value is not in any sample: samples are taken at the beginning, in the middle and at the end.
+    # Place the odd value outside the sample, which is taken from the start, middle and end of the topic.
     values = [f'{{"a":{early}}}'] * MANY
     topic = sent(*values[:500], f'{{"a":{late}}}', *values[500:])
     for read in (column(topic), topic.scan(value_format="json").to_polars()["a"].to_list()):
@@ -130,7 +130,7 @@ def test_mistyped_field_raises_or_nulls_only_that_field(sent: Callable[..., sl.T
 
 
 def framed(data: bytes) -> bytes:
-    """Put the id of a schema in front, as serializers with a schema registry do."""
+    """Prepend a schema ID header, as schema registry serializers do."""
     return b"\0" + (7).to_bytes(4, "big") + data
 
 

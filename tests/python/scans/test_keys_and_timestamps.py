@@ -1,4 +1,4 @@
-"""The keys and timestamps of sent records are what they appear to be, or cause an error or a warning."""
+"""Tests that record keys and timestamps are either sent as the user intended, or cause an error or a warning."""
 
 import asyncio
 import datetime as dt
@@ -26,7 +26,7 @@ MILLIS = 1_600_000_000_000
 
 @pytest.fixture
 def topic(new_topic: Callable[..., sl.Topic]) -> sl.Topic:
-    """A topic that takes old timestamps without a warning."""
+    """Return a topic that accepts old timestamps without a warning."""
     return new_topic(retention_ms=-1)
 
 

@@ -1,4 +1,4 @@
-"""A guessed keyword of `scan` or `stream` names the right call."""
+"""Tests that an unknown keyword argument to `scan` or `stream` produces a hint about the correct usage."""
 
 import re
 

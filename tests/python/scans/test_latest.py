@@ -1,4 +1,4 @@
-"""`Topic.latest`: the last record of each key, compared with a dict."""
+"""Tests for `Topic.latest`, which reads the last record of each key."""
 
 import pickle
 from collections.abc import Callable
@@ -61,7 +61,7 @@ def test_latest_supports_all_scan_operations(cluster: sl.Cluster, new_topic: Cal
     topic = new_topic(retention_ms=-1)
     with cluster.producer() as producer:
         for n in range(4000):
-            # The records that are replaced are never decoded.
+            # Superseded records are never decoded, so they can be invalid.
             producer.send(topic, {"n": n} if n >= 2000 else b"\xff", key=str(n % 2000), timestamp=DAY + n)
     scan = sl.connect(cluster.bootstrap_servers).topic(topic.name).latest(value_format="auto", columns=["n"])
     assert rows(pickle.loads(pickle.dumps(scan))) == [(n,) for n in range(2000, 4000)]

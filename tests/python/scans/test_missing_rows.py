@@ -1,4 +1,4 @@
-"""A read reports exactly the rows that it is missing: it warns and continues, or raises if it is strict."""
+"""Tests that a read reports exactly which rows are missing, with a warning or, if strict, an error."""
 
 import datetime as dt
 import pickle
@@ -24,7 +24,7 @@ def hour(number: int) -> dt.datetime:
 
 @pytest.fixture(params=["local", "remote"])
 def hours(request: pytest.FixtureRequest, cluster: sl.Cluster, topic: sl.Topic) -> Iterator[sl.Topic]:
-    """A record for each of ten hours, in two batches of five. The key repeats every five records."""
+    """Yield a topic with ten hourly records in two batches of five, whose keys repeat every five records."""
     with cluster.producer() as producer:
         for first in (0, 5):
             rows = [{"at": hour(number), "k": str(number % 5), "n": number} for number in range(first, first + 5)]

@@ -1,4 +1,4 @@
-"""NumPy arrays as records."""
+"""Tests for sending and reading NumPy arrays as records."""
 
 import array
 import asyncio

@@ -1,4 +1,4 @@
-"""Tests of reading the data dir of a stopped broker as tables, without changing it."""
+"""Tests for reading a stopped broker's data directory as tables, without modifying it."""
 
 import hashlib
 import json
@@ -19,7 +19,7 @@ BINARY = os.environ.get("STRANDLINE_BIN") or str(Path(sys.executable).parent / "
 
 
 def listing(folder: Path) -> dict[str, tuple[int, int, str]]:
-    """Return every file in a folder with its size, modification time and content."""
+    """Return the size, modification time and content hash of every file in a directory."""
     found = {}
     for path in sorted(folder.rglob("*")):
         stat = path.lstat()
@@ -29,7 +29,7 @@ def listing(folder: Path) -> dict[str, tuple[int, int, str]]:
 
 
 def fill(client: sl.Cluster | sl.Client, count: int = 300) -> None:
-    """Fill three partitions, with each codec in turn."""
+    """Fill three partitions, using each compression codec in turn."""
     client.create_topic("flights", num_partitions=3, retention_ms=-1)
     for turn, codec in enumerate(("none", "gzip", "snappy", "lz4", "zstd")):
         with client.producer(compression_type=codec, linger_ms=5) as producer:
@@ -41,7 +41,7 @@ def fill(client: sl.Cluster | sl.Client, count: int = 300) -> None:
 
 @pytest.fixture(scope="module")
 def stopped(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, pa.Table]:
-    """The data dir of a closed cluster, and the records of its topic."""
+    """Return a closed cluster's data directory, and the records of its topic."""
     data_dir = tmp_path_factory.mktemp("stopped")
     with sl.Cluster(data_dir, log_segment_bytes=1 << 20) as cluster:
         fill(cluster)

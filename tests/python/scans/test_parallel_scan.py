@@ -1,4 +1,4 @@
-"""Scans that are large enough for several threads, and that skip fields, give what Python's `json` gives."""
+"""Tests that multi-threaded scans that skip fields return the same values as Python's `json` module."""
 
 import json
 import random

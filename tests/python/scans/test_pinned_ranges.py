@@ -1,4 +1,4 @@
-"""A range pinned by offsets returns the same rows, or says why not."""
+"""Tests that a range pinned by offsets either returns the same rows, or reports why it cannot."""
 
 import json
 import pickle

@@ -1,4 +1,4 @@
-"""Where a scan begins and ends: offsets, times, heads and tails, and the positions that a group commits."""
+"""Tests for scan bounds: offsets, times, `head` and `tail`, and committed consumer group positions."""
 
 import datetime as dt
 import json
@@ -21,7 +21,7 @@ MILLIS = 1_600_000_000_000
 
 @pytest.fixture
 def topic(new_topic: Callable[..., sl.Topic]) -> sl.Topic:
-    """A topic that takes old timestamps without a warning."""
+    """Return a topic that accepts old timestamps without a warning."""
     return new_topic(retention_ms=-1)
 
 

@@ -1,4 +1,4 @@
-"""Tests of the progress of long reads, with a function and with tqdm's bar."""
+"""Tests for progress reporting during long reads, through a callback or a tqdm bar."""
 
 import io
 import sys
@@ -15,7 +15,7 @@ import strandline as sl
 
 @pytest.fixture(scope="module")
 def numbers(cluster: sl.Cluster) -> sl.Topic:
-    """Two partitions with fifty records each, and one batch per record."""
+    """Return a topic with two partitions of 50 records each, and one batch per record."""
     topic = cluster.create_topic("progress", num_partitions=2)
     with cluster.producer(batch_size=0) as producer:
         for n in range(100):

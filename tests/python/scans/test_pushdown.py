@@ -1,4 +1,4 @@
-"""A query reads only the records that it needs, with the same result, and no reader keeps a process from ending."""
+"""Tests that pushdown reduces reads without changing results, and that readers never block process exit."""
 
 import datetime as dt
 import signal
@@ -18,7 +18,7 @@ DAY = 1_767_225_600_000
 
 @pytest.fixture(scope="module")
 def events(cluster: sl.Cluster) -> sl.Topic:
-    """Three partitions of 100 records, one each second."""
+    """Return a topic with three partitions of 100 records each, one second apart."""
     topic = cluster.create_topic("events-to-narrow", num_partitions=3, retention_ms=-1)
     numbers = range(300)
     table = pa.table({"n": numbers, "at": [DAY + n // 3 * 1000 for n in numbers], "to": [n % 3 for n in numbers]})
@@ -91,7 +91,7 @@ def test_limit_stops_streaming_read_early(
     assert len(batches) < 20
 
 
-# The start of a program whose scans have no end. With `interrupts`, it gets a Ctrl-C while a library reads the scan.
+# Prelude for a script whose scans never end. With `interrupts`, it sends itself Ctrl-C while a library reads.
 ENDLESS = """
 import os, signal, threading
 import pyarrow as pa, strandline as sl
@@ -112,7 +112,7 @@ def endless(scan, views):
 
 reading.complete = endless
 """
-# Each statement leaves a reader before the end of the scan. Dask cannot, because its tasks read whole splits.
+# Each statement abandons a reader before the end of the scan. Dask is omitted, because its tasks read whole splits.
 ABANDONING = {
     "pyarrow": "reader = scan.dataset().scanner(filter=pa.dataset.field('n') < 0).to_reader()",
     "duckdb": "reader = scan.to_duckdb().to_arrow_reader(20_000); reader.read_next_batch()",

@@ -1,4 +1,4 @@
-"""Dicts and the Python objects in them arrive as JSON that keeps their types, zones and digits."""
+"""Tests that dicts and their Python values are sent as JSON that preserves types, time zones and precision."""
 
 import datetime as dt
 import json

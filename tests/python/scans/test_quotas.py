@@ -1,4 +1,4 @@
-"""Tests of tables under a quota: sending and reading them becomes slower, and does not fail."""
+"""Tests that a quota slows down sending and reading tables, but does not make them fail."""
 
 import socket
 import struct
@@ -7,12 +7,12 @@ import pyarrow as pa
 
 import strandline as sl
 
-#: Bytes per second, of which one second's worth may pass at once.
+#: The quota in bytes per second. Bursts of up to one second's worth are allowed.
 RATE = 250_000
 
 
 def set_quota(address: str, key: str) -> None:
-    """Set a quota for each client id, by AlterClientQuotas: key 49, version 0."""
+    """Set the default client ID quota with a raw AlterClientQuotas request (API key 49, version 0)."""
     name = key.encode()
     body = struct.pack(">iih9sh", 1, 1, 9, b"client-id", -1)
     body += struct.pack(f">ih{len(name)}sd??", 1, len(name), name, RATE, False, False)

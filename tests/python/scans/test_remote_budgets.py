@@ -1,4 +1,4 @@
-"""Budgets of requests and bytes for reads from a remote cluster, at two partition counts."""
+"""Tests that remote reads stay within request and byte budgets, at two different partition counts."""
 
 import datetime as dt
 import signal
@@ -59,7 +59,7 @@ def events(linked: tuple[sl.Cluster, Link], request: pytest.FixtureRequest) -> t
 
 @pytest.fixture(scope="module")
 def backlog(linked: tuple[sl.Cluster, Link]) -> str:
-    """A topic of 48 MB, which is larger than the read-ahead and the budget for counting."""
+    """Return a 48 MB topic, which exceeds both the read-ahead limit and the byte budget for counting."""
     cluster, _ = linked
     cluster.create_topic("backlog", 12)
     with cluster.producer(batch_size=16_384) as producer:
@@ -93,7 +93,7 @@ def view(client: sl.Client, name: str) -> None:
 BUDGETS = {
     "head": Budget(lambda client, name: repr(client.topic(name).head()), 7, 0.03),
     "tail": Budget(lambda client, name: repr(client.topic(name).tail()), 14, 0.06, 1),
-    # A topic this small is counted exactly. On a busy machine, the title repeats a count that missed its deadline.
+    # A topic this small is counted exactly. On a busy machine, the title may retry a count that timed out.
     "display": Budget(lambda client, name: client.topic(name)._repr_html_(), 60, 2.1 * TOPIC_MB),
     "count": Budget(lambda client, name: client.topic(name).scan().count(), 16, 1.01 * TOPIC_MB),
     "json": Budget(lambda client, name: client.topic(name).to_pyarrow(value_format="json"), 28, 1.07 * TOPIC_MB),
@@ -230,7 +230,7 @@ def test_ctrl_c_stops_the_download(backlog: str, link: Link, remote: sl.Client) 
     finally:
         signal.signal(signal.SIGINT, handler)
         interrupted.set()
-    # A download that continued would share the connection with this one, and double the bytes.
+    # If the interrupted download continued, it would share the connection with this read and double the bytes.
     assert scan.count() == 3000
     assert link.downloaded < 52e6
 

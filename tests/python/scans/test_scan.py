@@ -1,4 +1,4 @@
-"""Tests of topics as tables, in this process and over a socket, with each supported library."""
+"""Tests for reading topics as tables, both in-process and over a socket, with each supported library."""
 
 import datetime as dt
 import gc
@@ -22,7 +22,7 @@ LONG = "a value that is longer than a view holds by itself"
 
 @pytest.fixture(scope="module")
 def numbers(cluster: sl.Cluster) -> sl.Topic:
-    """Three partitions with a hundred records each, with timestamps a second apart."""
+    """Return a topic with three partitions of 100 records each, with timestamps one second apart."""
     topic = cluster.create_topic("scan-numbers", num_partitions=3)
     with cluster.producer(compression_type="lz4", linger_ms=1) as producer:
         for n in range(300):
@@ -36,7 +36,7 @@ def numbers(cluster: sl.Cluster) -> sl.Topic:
 
 @pytest.fixture(params=["in this process", "over a socket"])
 def either(request: pytest.FixtureRequest, cluster: sl.Cluster, numbers: sl.Topic) -> sl.Topic:
-    """The same topic, read in this process and over a socket."""
+    """Return the `numbers` topic, accessed either in-process or over a socket."""
     if request.param == "in this process":
         return numbers
     return sl.connect(cluster.bootstrap_servers).topic(numbers.name)
@@ -260,7 +260,7 @@ def test_a_scan_shows_its_bounds_and_columns(numbers: sl.Topic) -> None:
 
 @pytest.fixture(scope="module")
 def flights(cluster: sl.Cluster) -> sl.Topic:
-    """JSON values, one of which is invalid and one null."""
+    """Return a topic of JSON values, including one invalid value and one null."""
     topic = cluster.create_topic("scan-flights")
     values = ['{"carrier": "UA", "delay": 2.5, "tags": ["a"]}', '{"carrier": ', None, '{"carrier": "AA", "key": 1}']
     with cluster.producer() as producer:
@@ -270,7 +270,7 @@ def flights(cluster: sl.Cluster) -> sl.Topic:
 
 
 def test_json_columns_use_inferred_or_declared_types(flights: sl.Topic) -> None:
-    # A field with the name of a record's column is called `value.NAME`.
+    # A field whose name clashes with a built-in column is renamed to `value.NAME`.
     names = ["partition", "offset", "timestamp", "key", "carrier", "delay", "tags", "value.key", "headers"]
     assert flights.scan(value_format="json").columns == names
     assert flights.scan(value_format="json", columns=["value"]).columns == ["carrier", "delay", "tags", "key"]

@@ -1,4 +1,4 @@
-"""A model of scheduled runs: every row is delivered or reported, and only a faulty run repeats rows."""
+"""A model-based test of scheduled runs: every row is delivered or reported, and only a faulty run repeats rows."""
 
 import os
 import pickle
@@ -121,7 +121,7 @@ class Schedule:
             raise TaskFailedError
 
     def kill(self) -> None:
-        """A killed process never leaves its block."""
+        """Simulate a killed process, which never exits its `with` block."""
         next(self.scan().__enter__().to_batches(), None)
 
     def overlap(self) -> None:
@@ -149,7 +149,7 @@ def test_every_row_is_delivered_or_reported(
         runs = [schedule.finish, schedule.finish_during_retention, schedule.leave_early, schedule.cap]
         faults = [schedule.fail, schedule.kill, schedule.overlap]
 
-        # A group is responsible for the records from its first commit on.
+        # A group only tracks records from its first commit onward, so commit once before starting.
         schedule.step(schedule.finish)
         for _ in range(STEPS):
             schedule.step(schedule.random.choice(changes + runs + faults))

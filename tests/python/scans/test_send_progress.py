@@ -1,4 +1,4 @@
-"""`send_table` and `strandline load` report how far they have got."""
+"""Tests for progress reporting in `send_table` and `strandline load`."""
 
 import asyncio
 import os

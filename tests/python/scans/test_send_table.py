@@ -1,4 +1,4 @@
-"""Tests of tables as records, from each supported library, in this process and over a socket."""
+"""Tests for sending tables as records from each supported library, both in-process and over a socket."""
 
 import contextlib
 import datetime as dt
@@ -37,7 +37,7 @@ OBJECTS = [
 
 @pytest.fixture(params=["in this process", "over a socket"])
 def producer(request: pytest.FixtureRequest, cluster: sl.Cluster) -> Iterator[sl.Producer]:
-    """A producer in this process, and one over a socket."""
+    """Yield a producer that is either in-process or connected over a socket."""
     client = cluster if request.param == "in this process" else sl.connect(cluster.bootstrap_servers)
     with client.producer() as producer:
         yield producer
@@ -219,7 +219,7 @@ def test_table_larger_than_buffer_memory_is_sent_completely(cluster: sl.Cluster,
 
 
 def batch_sizes(of_topic: dict[str, Any], of_producer: dict[str, Any], *, may_describe: bool = True) -> list[int]:
-    """Send a large table, and return the bytes of the values in each of its batches."""
+    """Send a large table, and return the total value size of each produced batch."""
     values = [b"%01000d" % number for number in range(8_000)]
     with sl.Cluster() as cluster:
         topic, broker = cluster.create_topic("large", num_partitions=1, **of_topic), cluster.brokers[0]
@@ -228,7 +228,7 @@ def batch_sizes(of_topic: dict[str, Any], of_producer: dict[str, Any], *, may_de
         broker.record_requests()
         with cluster.producer(linger_ms=10_000, **{"buffer_memory": 2 << 20, **of_producer}) as producer:
             producer.send_table(topic.name, pa.table({"v": values}), value="v")
-            # With `acks` 0 there is no answer to wait for.
+            # With `acks=0` there is no response to wait for, so consume the records instead.
             with cluster.consumer(topic.name, auto_offset_reset="earliest") as consumer:
                 assert [message.value for message in itertools.islice(consumer, len(values))] == values
         batches = [request for request in broker.requests() if request.api == "Produce"]
@@ -239,7 +239,7 @@ def batch_sizes(of_topic: dict[str, Any], of_producer: dict[str, Any], *, may_de
 @pytest.mark.parametrize(
     ("of_topic", "of_producer", "may_describe", "largest"),
     [
-        # Batches that wait for a slow answer are joined, so the cases in which they may grow have no answers.
+        # Batches queued behind a slow response are merged, so the growth cases use `acks=0`, which has no responses.
         ({}, {"acks": 0}, True, 250_000),
         ({"max_message_bytes": 200_000}, {"acks": 0}, True, 50_000),
         ({"max_message_bytes": 20_000}, {"acks": 0}, True, 16_384),
@@ -264,7 +264,7 @@ def test_acknowledged_batches_grow_within_topic_size_limit(limit: int, least: in
 
 @pytest.mark.parametrize(("limit", "grown"), [(1_000_000, 247_000), (200_000, 49_000)])
 def test_acknowledged_batches_grow_to_a_quarter_of_the_limit(limit: int, grown: int) -> None:
-    # No batch waits for a free request, so few are joined. Joining batches of 16 records cannot produce these sizes.
+    # No batch waits for an in-flight slot, so few are merged. Merging 16-record batches cannot produce these sizes.
     producer = {"acks": 1, "max_in_flight_requests_per_connection": 1000}
     assert grown in batch_sizes({"max_message_bytes": limit}, producer)
 
@@ -276,7 +276,7 @@ def test_large_table_batches_fit_broker_request_size_limit(acks: Any) -> None:
         topic = cluster.create_topic("large", num_partitions=1)
         with cluster.producer(acks=acks, buffer_memory=2 << 20, linger_ms=10_000) as producer:
             assert not producer.send_table(topic.name, pa.table({"v": values}), value="v").failed
-            # With `acks` 0 there is no answer to wait for.
+            # With `acks=0` there is no response to wait for, so consume the records instead.
             with cluster.consumer(topic.name, auto_offset_reset="earliest") as consumer:
                 assert [message.value for message in itertools.islice(consumer, len(values))] == values
 
@@ -427,7 +427,7 @@ def test_source_exception_is_chained_to_value_error(cluster: sl.Cluster, topic: 
         assert isinstance(raised.value.__cause__, RuntimeError)
         producer.flush()
         assert topic.record_count == 2
-        # A plain Arrow stream only has the text of an exception.
+        # A plain Arrow stream preserves only the exception's message.
         with pytest.raises(ValueError, match=message):
             producer.send_table(topic.name, StreamOnly(reader(batches())), value="v")
 
@@ -444,7 +444,7 @@ def test_ctrl_c_stops_send_table_and_keeps_accepted_rows(cluster: sl.Cluster, to
     handler = signal.getsignal(signal.SIGINT)
     with cluster.producer() as producer:
         thread.start()
-        # The interrupt arrives while Python's generator runs, or while the rows are sent.
+        # The interrupt may arrive while the Python generator runs, or while the rows are being sent.
         with pytest.raises(KeyboardInterrupt):
             producer.send_table(topic.name, wrap(reader(bounded(pulled.set))), value="v")
         producer.flush()
@@ -457,7 +457,7 @@ def test_ctrl_c_stops_send_table_and_keeps_accepted_rows(cluster: sl.Cluster, to
 
 @pytest.mark.parametrize("wrap", [lambda it: it, StreamOnly], ids=["reader", "stream"])
 def test_interrupt_swallowed_by_source_still_stops_send_table(cluster: sl.Cluster, topic: sl.Topic, wrap: Wrap) -> None:
-    # pyarrow does this while it looks for pandas.
+    # pyarrow swallows interrupts like this while it tries to import pandas.
     def swallow() -> None:
         with contextlib.suppress(KeyboardInterrupt):
             signal.raise_signal(signal.SIGINT)

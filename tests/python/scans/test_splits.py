@@ -1,4 +1,4 @@
-"""Tests of scans that are split, pickled and read by other processes."""
+"""Tests for scans that are split, pickled and read by other processes."""
 
 import copy
 import multiprocessing
@@ -18,7 +18,7 @@ from support.workers import read_by_workers, three_workers
 
 @pytest.fixture(scope="module")
 def flights(cluster: sl.Cluster) -> sl.Topic:
-    """Three partitions of different lengths, with JSON values."""
+    """Return a topic of JSON values, with three partitions of unequal length."""
     topic = cluster.create_topic("splits-flights", num_partitions=3)
     with cluster.producer(compression_type="zstd", linger_ms=1) as producer:
         for n in range(600):
@@ -30,13 +30,13 @@ def flights(cluster: sl.Cluster) -> sl.Topic:
 
 @pytest.fixture(scope="module")
 def elsewhere() -> Iterator[ProcessPoolExecutor]:
-    """Another process that shares nothing with this one."""
+    """Yield a pool with one spawned process, which shares no state with this process."""
     with ProcessPoolExecutor(1, mp_context=multiprocessing.get_context("spawn")) as pool:
         yield pool
 
 
 def rows(parts: list[sl.Scan], pool: ProcessPoolExecutor) -> list[dict[str, object]]:
-    """Read a scan in another process, and return its rows."""
+    """Read scans in another process, and return their rows."""
     tables = pool.map(operator.methodcaller("to_pyarrow"), parts)
     return [row for table in tables for row in table.to_pylist()]
 
@@ -68,7 +68,7 @@ def test_a_pickled_scan_returns_the_same_rows(
     assert (repr(again), again.ranges, again.schema) == (repr(scan), scan.ranges, scan.schema)
     assert [batch.num_rows for batch in again.to_batches()] == [batch.num_rows for batch in scan.to_batches()]
     assert pa.RecordBatchReader.from_stream(again).schema == pa.RecordBatchReader.from_stream(scan).schema
-    # A scan that is pickled again is unchanged.
+    # Pickling a restored scan produces identical bytes.
     assert pickle.dumps(again) == pickle.dumps(scan)
 
 

@@ -1,4 +1,4 @@
-"""`sql`: queries on topics by their names, in Python and on the command line."""
+"""Tests for `sql`, which queries topics by name, from Python and from the command line."""
 
 import json
 import subprocess
@@ -151,7 +151,7 @@ def test_show_tables_lists_the_topics(cluster: sl.Cluster) -> None:
 
 def test_auto_format_ignores_schema_that_cannot_decode_sample(cluster: sl.Cluster) -> None:
     with cluster.producer() as producer:
-        # These numbers begin like the id 1.
+        # These integers start with the same bytes as the header for schema ID 1.
         producer.send_table("numbers", pa.table({"n": range(2**24, 2**24 + 9)}), key="n", value="n")
     scan = cluster.topic("numbers").scan(key_format="auto", value_format="auto")
     assert (scan.key_format, scan.value_format) == ("binary", "binary")

@@ -1,4 +1,4 @@
-"""Tests of followed topics, without a group and as a member of a group."""
+"""Tests for streams, both standalone and as members of a consumer group."""
 
 import gc
 import itertools
@@ -33,7 +33,7 @@ def values(batch: pa.RecordBatch | None) -> list[str]:
 
 
 def follow(topic: sl.Topic, **options: object) -> sl.Stream:
-    """Return a stream of values that returns available records at once."""
+    """Return a stream of string values that yields available records immediately."""
     return topic.stream(**{"value": "utf8", "max_wait": 0, **options})
 
 
@@ -73,7 +73,8 @@ def test_stream_rows_match_scan_rows(cluster: sl.Cluster, topic: sl.Topic, binar
 
 def test_batch_rows_and_max_wait_limit_a_batch(topic: sl.Topic, producer: sl.Producer) -> None:
     send(producer, topic, *map(str, range(10)))
-    # The day is never waited for: a full batch is returned at once, and so is a partial one when `poll` times out.
+    # The one-day `max_wait` never elapses: full batches return immediately, and a `poll` timeout returns a partial
+    # batch.
     with follow(topic, start="earliest", batch_rows=4, max_wait=86_400) as stream:
         assert [values(next(stream)) for _ in range(2)] == [["0", "1", "2", "3"], ["4", "5", "6", "7"]]
         assert values(stream.poll(timeout=0.5)) == ["8", "9"]
@@ -141,7 +142,7 @@ def test_a_batch_is_committed_when_the_next_is_requested(
         assert committed(cluster, group).get(0, 0) == 0
         assert values(next(stream)) == ["c", "d"]
         assert committed(cluster, group) == {0: 2}
-        # The reader fails while it processes the second batch.
+        # Simulate a reader that fails while processing the second batch.
     with follow(topic, start="latest", group_id=group, batch_rows=3) as stream:
         assert values(next(stream)) == ["c", "d", "e"]
         stream.commit()
@@ -163,7 +164,7 @@ def test_a_group_without_offsets_starts_where_stream_was_called(
     for partition in range(2):
         send(producer, topic, "before", partition=partition)
     with follow(topic, group_id=group) as stream:
-        # The stream joins the group with its first poll. Records that were sent before are not lost.
+        # The stream joins the group on its first poll. Records sent before that poll must not be lost.
         for partition in range(2):
             send(producer, topic, f"after {partition}", partition=partition)
         found: list[str] = []
@@ -232,7 +233,7 @@ def test_a_deleted_topic_is_reported(cluster: sl.Cluster, topic: sl.Topic, group
 
 
 def test_records_deleted_by_retention_are_reported(cluster: sl.Cluster, topic: sl.Topic, producer: sl.Producer) -> None:
-    # More records than are fetched ahead.
+    # Send more records than the stream prefetches.
     for _ in range(60):
         producer.send(topic.name, b"x" * 100_000)
     producer.flush()
@@ -260,7 +261,7 @@ def test_closing_a_stream_ends_its_iteration(cluster: sl.Cluster, topic: sl.Topi
     reading = threading.Thread(target=lambda: batches.extend(stream))
     reading.start()
     while stream._native.assignment() is not None:
-        # The thread does not wait yet.
+        # Spin until the reading thread holds the stream.
         pass
     with pytest.raises(sl.errors.InvalidRequestError, match="another thread is reading this stream"):
         stream.poll(timeout=0)
@@ -318,7 +319,7 @@ def test_closed_streams_do_not_leak_file_descriptors(topic: sl.Topic) -> None:
     for _ in range(60):
         with follow(topic) as stream:
             assert stream.poll(timeout=0) is None
-    # The broker, which runs in this process, notices the closed connections a moment later.
+    # The in-process broker notices the closed connections after a short delay.
     until("the files are closed", lambda: files() <= before + 5)
 
 

@@ -1,4 +1,4 @@
-"""Streams in scheduled tasks: a fixed end, positions to checkpoint, and lost commits."""
+"""Tests for streams in scheduled tasks: `stop_at_end`, checkpointing positions, and lost commits."""
 
 from collections.abc import Callable
 

@@ -1,4 +1,4 @@
-"""What a reader decides about a stream, exactly once with a stream, tombstones, and a strict start."""
+"""Tests for stream control (pause, seek and callbacks), exactly-once processing, tombstones and strict starts."""
 
 import json
 import math

@@ -1,4 +1,4 @@
-"""A value is written by its own type, whatever holds it and whatever is in other rows. Keys keep their bytes."""
+"""Tests that a value's encoding depends only on its own type, and that key encodings stay stable."""
 
 import datetime as dt
 import json
@@ -34,7 +34,7 @@ def double(dice: random.Random) -> float:
     return float(number) if math.isfinite(number) else 0.0
 
 
-#: Each makes values that all libraries hold in a column of one type.
+#: Random value generators. Every library stores each generator's values in a single-typed column.
 KINDS: dict[str, Callable[[random.Random], Any]] = {
     "integer": lambda dice: dice.randrange(-(2**63) + 1, 2**63) >> dice.randrange(64),
     "double": double,

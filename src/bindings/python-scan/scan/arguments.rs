@@ -1,4 +1,4 @@
-//! Turns the arguments of `Topic.scan` into a scan with fixed offsets and columns.
+//! Converts the arguments of `Topic.scan` into a scan with resolved offsets and columns.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ use crate::position::Resumed;
 use crate::start_check::StartCheck;
 use crate::{parse_dates, position, store_logs, work};
 
-/// The arguments of `Topic.scan`, unchecked.
+/// The unvalidated arguments of `Topic.scan`.
 #[allow(missing_docs, reason = "the fields are the Python arguments of the same names")]
 pub struct ScanArguments<'a, 'py> {
     pub start: Option<&'a Bound<'py, PyAny>>,
@@ -51,34 +51,34 @@ pub struct ScanArguments<'a, 'py> {
     pub tombstones: Option<String>,
     pub strict: bool,
     pub check_crcs: bool,
-    /// Whether this is for a stream. A stream starts after the last record by default, and infers the fields of JSON
-    /// from the whole topic.
+    /// Whether the arguments are for a stream. A stream starts at the end of the topic by default, and infers JSON
+    /// fields from the whole topic.
     pub follows: bool,
     /// The group that a stream joins.
     pub group_id: Option<&'a str>,
     /// Whether a job reads the scan. A job resolves the same start repeatedly, so a time or a single offset is not
-    /// checked, and its reads fail at a gap.
+    /// checked for deleted records. A job's reads fail at deleted offsets instead of skipping them.
     pub for_job: bool,
 }
 
-/// A scan with fixed offsets.
+/// A scan with resolved offsets and columns.
 pub(crate) struct Fixed {
     pub(crate) scan: TopicScan,
-    /// Whether the user left the layout of bytes to `auto`.
+    /// Whether the scan was created with `binary="auto"`.
     pub(crate) auto: bool,
-    /// Whether the values are JSON, and no record has shown their fields yet.
+    /// Whether the value fields must be inferred, but no record has provided any yet.
     pub(crate) lacks_fields: bool,
-    /// The columns that were asked for: the name and the content of each.
+    /// The requested columns, as `(output name, source name)` pairs.
     pub(crate) columns: Option<Vec<(String, String)>>,
     /// See [`Resumed::least`].
     pub(crate) least: BTreeMap<i32, Offset>,
-    /// The offsets of the group in `start=committed(group_id)`.
+    /// The committed offsets of the group in `start=committed(group_id)`.
     pub(crate) start_group: Option<GroupOffsets>,
     /// The committed offsets of the group that a stream joins.
     pub(crate) member_offsets: BTreeMap<i32, Offset>,
 }
 
-/// Fixes the offsets of a scan of `topic`.
+/// Resolves the offsets and columns of a scan of `topic`.
 pub(crate) fn fix<'py>(
     py: Python<'py>,
     origin: &TopicOrigin<'_>,
@@ -106,7 +106,7 @@ pub(crate) fn fix<'py>(
     scan_schema.columns.extend(given.tombstones.map(|name| (name, ScanColumn::Tombstone)));
     let open_start = if given.follows { ScanBound::Latest } else { ScanBound::Earliest };
     let read = (topic, given.partitions.as_deref());
-    // `latest` and `sql` fix their records first, and pass that scan as the start.
+    // `latest` and `sql` select their records first, and pass the resulting scan as `start`.
     let base = given.start.and_then(|start| start.cast::<NativeScan>().ok());
     let base = base.map(|base| base.get().scan.get().cloned()).transpose()?;
     let is_derived = base.is_some();
@@ -239,7 +239,8 @@ pub(crate) fn fix<'py>(
             (None, _) if infer => (Some(fields_of(&sample()?, Some(INFERRED_FROM))?), SchemaOrigin::Fields),
             (fields, _) => (fields, SchemaOrigin::No),
         };
-        // A field that is named may be too rare for the sample, or for the scan.
+        // A requested field may be missing from the sample, or even from the scanned range, so widen the search step by
+        // step.
         let lacks_named =
             |json: &Option<Schema>| inferred != SchemaOrigin::No && lacks(json.as_ref(), columns.as_deref());
         if lacks_named(&json) && !follows {
@@ -252,7 +253,7 @@ pub(crate) fn fix<'py>(
             json = Some(fields_of(&TopicScan::new(source.clone(), whole)?, None)?);
         }
         let lacks_fields = inferred != SchemaOrigin::No && json.as_ref().is_some_and(|json| json.fields().is_empty());
-        // The columns of a stream with schemas are fixed when it starts.
+        // A stream that decodes with registry schemas cannot add columns after it starts.
         if follows && lacks_fields && schemas.is_some() {
             let message = "the topic is empty, and its subject has no schema: register one first";
             return Err(ScanError::Invalid(message.to_owned()));
@@ -297,14 +298,14 @@ pub(crate) fn fix<'py>(
     Ok(Fixed { scan, auto, lacks_fields, columns, least, start_group, member_offsets })
 }
 
-/// Parses the format of plain bytes. The error names the `others` too.
+/// Parses the name of a primitive format. On failure, the error also lists the non-primitive formats in `others`.
 fn decoding(what: &str, name: &str, others: &str) -> PyResult<PrimitiveSerdeFormat> {
     PrimitiveSerdeFormat::parse(what, name)
         .map_err(|error| errors::scan(ScanError::Invalid(format!("{error}, {others}"))))
 }
 
-/// Opens the source of a topic's records: the logs of a cluster in this process or of a data dir, otherwise fetch
-/// requests, and requests to the object store for remote records.
+/// Opens the source of a topic's records. The logs of an in-process cluster or a data directory are read directly.
+/// Otherwise records come from fetch requests, or from the object store for remote segments.
 pub(crate) fn open(py: Python<'_>, origin: &TopicOrigin<'_>, topic: &str) -> PyResult<SharedScanSource> {
     let source = match origin {
         TopicOrigin::Cluster(source) => source,
@@ -317,9 +318,10 @@ pub(crate) fn open(py: Python<'_>, origin: &TopicOrigin<'_>, topic: &str) -> PyR
             Ok(source) => return Ok(Arc::new(source)),
             // Some records are only in the object store.
             Err(ErrorCode::OFFSET_MOVED_TO_TIERED_STORAGE) => {}
-            // A leader may still wait for the object store. Requests are repeated until it has read it.
+            // The leader may still be waiting for the object store. Fall back to fetch requests, which are retried
+            // until the leader is ready.
             Err(ErrorCode::KAFKA_STORAGE_ERROR) if source.store()?.is_some() => {}
-            // Keep the exception type, which programs may catch, but report the real cause.
+            // Keep the exception type, which applications may catch, but report the real cause.
             Err(code) if source.is_cluster_closed() => {
                 return Err(errors::coded(code, format!("topic {topic}: the cluster is closed")));
             }

@@ -1,4 +1,4 @@
-//! Tables as people and spreadsheets write them.
+//! Tests for reading the CSV dialects that people and spreadsheets write.
 
 use arrow_array::Array;
 use arrow_array::cast::AsArray;
@@ -107,7 +107,7 @@ fn short_rows_are_padded_with_nulls() {
     {
         assert_eq!(values(text), expected, "{text}");
     }
-    // Decimal commas split rows too.
+    // Decimal commas must not be mistaken for the separator.
     let prices = "id;name;a;b\n1;Ann;1,5;2,5\n2;Bob;1,5\n3;Eve\n";
     assert_eq!(values(prices)[1], r#"{"id":2,"name":"Bob","a":1.5,"b":null}"#);
 }
@@ -142,7 +142,7 @@ fn unit_and_total_rows_are_skipped() {
     }
     let (records, notices) = read("city,temp\nname,\u{b0}C\nOslo,5\nRome,20\n", &CsvOptions::default()).unwrap();
     assert_eq!((records.len(), notices.len(), &*records[0].1), (2, 1, r#"{"city":"Oslo","temp":5}"#));
-    // One word alone may be a value.
+    // A single word in the first row may be data rather than a unit.
     let (records, notices) = read("who,price\nAnn,free\nBob,5\nEve,20\n", &CsvOptions::default()).unwrap();
     assert_eq!((records.len(), &*records[1].1), (3, r#"{"who":"Bob","price":"5"}"#));
     assert_eq!(notices, ["column \"price\" is sent as text: \"free\" in line 2 is not a number"]);
@@ -151,7 +151,7 @@ fn unit_and_total_rows_are_skipped() {
     assert_eq!((records.len(), notices.len(), &*records[1].1), (2, 2, r#"{"day":"2026-01-02","sales":7}"#));
     let text = CsvOptions { text: vec!["day".to_owned()], ..CsvOptions::default() };
     assert_eq!(read(dates, &text).unwrap().0[2].1, r#"{"day":"Total","sales":12}"#);
-    // A word among words is a record.
+    // A last row is kept if its column contains other words too.
     let (records, notices) = read("id,sales\n1,5\nA,7\n2,8\n3,9\nB,12\n", &CsvOptions::default()).unwrap();
     assert_eq!(records.len(), 5);
     assert_eq!(notices, ["column \"id\" is sent as text: \"A\" in line 3 is not a number"]);
