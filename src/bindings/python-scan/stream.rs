@@ -239,8 +239,7 @@ pub fn make<'py>(
         scan::fix(py, &TopicOrigin::Cluster(source), topic, given)?;
     let mut parts: TopicScanSpec = scan.parts();
     for range in &mut parts.ranges {
-        range.start =
-            min_position.get(&range.partition).map_or(range.start, |min_position| range.start.max(*min_position));
+        range.start = least.get(&range.partition).map_or(range.start, |min_position| range.start.max(*min_position));
     }
     if auto {
         // Use large binary columns, because pyarrow cannot process view types.

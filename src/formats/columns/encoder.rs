@@ -3,9 +3,9 @@
 //! | type | written as |
 //! |---|---|
 //! | date, time, timestamp, duration | a string in ISO 8601; a timestamp with a zone in UTC |
-//! | bytes; extension `arrow.uuid` | hexadecimal digits; the same with dashes |
+//! | bytes; extension `arrow.uuid` | hexadecimal digits; a hyphenated UUID |
 //! | extension `arrow.json`; `arrow.bool8` | the JSON itself; true, false |
-//! | union | the value that it has |
+//! | union | the value of the active variant |
 //! | map | an object: the keys become strings |
 
 use arrow_array::cast::AsArray;
@@ -103,7 +103,7 @@ impl Encoder {
     ///
     /// # Errors
     /// Fails if the value cannot be represented in JSON.
-    #[inline(infallible)]
+    #[inline(always)]
     pub fn write(&self, row: usize, out: &mut Vec<u8>) -> EncodeResult {
         match &self.cells {
             _ if self.nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) => out.extend_from_slice(b"null"),

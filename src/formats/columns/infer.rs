@@ -10,7 +10,7 @@
 //! | numbers of which some have a fraction, or a point | float64, if it holds every integer among them |
 //! | strings | text; on request a date or a timestamp, if all are in ISO 8601 |
 //! | lists, objects | list, struct, of the combined types of their contents |
-//! | anything else | text: a string as it is, any other value as JSON with its original digits |
+//! | anything else | text: strings unchanged, any other value as JSON with its original digits |
 //!
 //! The last row covers numbers that do not fit the types above, conflicting types, and objects that are really maps. An
 //! object is treated as a map if its keys are data, such as user IDs, so that nearly all cells of a struct would be

@@ -5,15 +5,15 @@
 //! | integers of several sizes | the larger type; a decimal of 20 digits for uint64 and signed integers |
 //! | floats, and integers that a double holds | float64 |
 //! | times in several units, decimals of several scales | the finer unit, the larger scale |
-//! | texts and names of an enum; texts and bytes | text; bytes |
+//! | strings and enum symbols; strings and bytes | text; bytes |
 //!
 //! Any other pair of types conflicts. Only the conflict resolution depends on the reader:
 //!
-//! | reader | answer |
+//! | reader | resolution |
 //! |---|---|
-//! | a scan of JSON | text; what is no text is written as JSON |
-//! | a scan of schemas | float64 for any numbers, and times if one schema says that a number is a time; otherwise text |
-//! | a scan of Protobuf | the same, but first: the integer for booleans and integers, a list for single and repeated values |
+//! | a scan of JSON | text; non-string values are written as JSON |
+//! | a scan with registry schemas | float64 for mixed numbers; the temporal type for an integer and a time; otherwise text |
+//! | a scan of Protobuf | as above, except that booleans and integers become integers, and single and repeated values a list |
 //! | an Iceberg table | a second column |
 //! | a pipeline | the type to which pyarrow casts both; otherwise text |
 

@@ -1,17 +1,17 @@
 //! Converts between JSON values and Arrow columns.
 //!
-//! | file | what is in it |
+//! | module | purpose |
 //! |---|---|
-//! | `infer`, `dates` | the columns for JSON values: [`Inference`] |
-//! | [`join`] | the one rule for two types in a column |
-//! | [`types`] | builds and changes the types of columns |
-//! | `decoder`, `cells` | from values to columns: [`JsonBuilder`] |
-//! | `scalars`, `moment` | the exact numbers, dates and times in such values |
-//! | `values` | what is in front of a value, and why one is no object |
-//! | [`encoder`] | from columns to values |
-//! | `arrays` | the arrays of text, bytes and maps, for all builders of columns |
-//! | [`model`] | the aliases, the defaults and the choices of a model's fields |
-//! | `modes` | the layout of bytes, and the origin of the types |
+//! | `infer`, `dates` | schema inference for JSON values: [`Inference`] |
+//! | [`join`] | type promotion for a column with values of two types |
+//! | [`types`] | helpers for building and transforming column types |
+//! | `decoder`, `cells` | decoding JSON values into columns: [`JsonBuilder`] |
+//! | `scalars`, `moment` | lossless parsing of numbers, dates and times |
+//! | `values` | stripping serializer prefixes, and explaining invalid values |
+//! | [`encoder`] | encoding columns as JSON |
+//! | `arrays` | string, binary and map array construction, shared by all column builders |
+//! | [`model`] | aliases, defaults and allowed values of a model's fields |
+//! | `modes` | the binary layout and schema origin options |
 
 mod arrays;
 mod cells;

@@ -3,10 +3,10 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | `strandline.names` | a JSON list of the names that the field may have in a record. The first one that a record has counts |
-//! | `strandline.default` | the JSON of its value if a record lacks it |
-//! | `strandline.required` | empty. Each record should have a value for it |
-//! | `strandline.choices` | a JSON list of the texts of the only values that it should have |
+//! | `strandline.names` | a JSON list of the field's accepted names, in priority order |
+//! | `strandline.default` | the JSON value to use if a record omits the field |
+//! | `strandline.required` | empty; marks a field that every record should contain |
+//! | `strandline.choices` | a JSON list of the field's allowed values, as strings |
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 

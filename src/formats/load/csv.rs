@@ -356,7 +356,7 @@ impl Csv {
             let first = skipped
                 .iter()
                 .map(|(odd_row, _)| odd_row.row)
-                .filter(|odd_row| *odd_row >= 2)
+                .filter(|index| *index >= 2)
                 .chain([row.row])
                 .min()
                 .unwrap_or_default();

@@ -1,16 +1,16 @@
 //! Loads CSV and JSON files as records, including the dialects that Windows programs, spreadsheets and other tools
 //! write.
 //!
-//! | file | what is in it |
+//! | module | purpose |
 //! |---|---|
-//! | [`compressed`] | unpacking gzip, zstd and zip: [`InputFile`] |
+//! | [`compressed`] | decompressing gzip, zstd and zip: [`InputFile`] |
 //! | [`text`] | converting any encoding to UTF-8 |
-//! | [`csv`] | a table of cells, which become JSON objects: [`Csv`] |
+//! | [`csv`] | converting CSV rows to JSON objects: [`Csv`] |
 //! | `numbers`, `cells` | parsing numbers, and inferring column types |
 //! | `fence` | recognizing a Markdown code fence around a table |
 //! | `padding` | removing blanks around quoted cells |
-//! | `odd_rows` | recognising units and totals, which are no records |
-//! | [`lines`], `values` | JSON objects, one per line or in one list: [`lines::records`] |
+//! | `odd_rows` | detecting non-data rows, such as units and totals |
+//! | [`lines`], `values` | reading JSON Lines and JSON arrays: [`lines::records`] |
 //! | [`render`] | the reverse direction: records as CSV and JSON text |
 //!
 //! A file is read twice: first to validate it and infer its column types, then to send it. An error in the last line is

@@ -45,7 +45,7 @@ def console(cluster: sl.Cluster) -> Iterator[str]:
         yield console.url
 
 
-def answer(url: str) -> dict[str, object]:
+def get_json(url: str) -> dict[str, object]:
     with urllib.request.urlopen(url) as response:
         found: dict[str, object] = json.load(response)
     return found
@@ -57,14 +57,14 @@ def test_record_counts_include_only_committed_records(cluster: sl.Cluster, order
         assert re.search(r", (\d+) records", repr(topic))[1] == str(SALES)  # type: ignore[index]
     assert f"<td>{SALES}</td>" in cluster._repr_html_()
     assert "<td>3</td>" in orders._repr_html_()
-    assert answer(f"{console}api/topics/{orders.name}")["records"] == SALES
+    assert get_json(f"{console}api/topics/{orders.name}")["records"] == SALES
 
 
 def test_caught_up_group_has_no_lag(cluster: sl.Cluster, orders: sl.Topic, console: str) -> None:
     group = cluster.group(GROUP)
     assert [(lag.records, lag.end > lag.committed) for lag in group.lag().values()] == [(0, True)] * 2
     assert repr(group).endswith("2 partitions, 0 records behind")
-    assert answer(f"{console}api/group?id={GROUP}")["lag"] == 0
+    assert get_json(f"{console}api/group?id={GROUP}")["lag"] == 0
     command = [
         sys.executable,
         "-m",

@@ -13,7 +13,7 @@ from strandline.scan._html import sparkline
 from strandline.types import TimeSpan
 
 
-def shown(thing: object) -> tuple[str, list[list[str]], str]:
+def parse_html(thing: object) -> tuple[str, list[list[str]], str]:
     """Parse an object's HTML, and return its summary, the rows of its first table, and the text below."""
     html: str = thing._repr_html_()  # type: ignore[attr-defined]
     root = ElementTree.fromstring(f"<html>{html}</html>")
@@ -25,14 +25,14 @@ def shown(thing: object) -> tuple[str, list[list[str]], str]:
 def test_topic_html_shows_partitions_and_timeline(cluster: sl.Cluster) -> None:
     topic = cluster.create_topic("shown", num_partitions=2)
     heads = ["partition", "from", "to", "records", "size", "leader", "in sync"]
-    assert shown(topic)[1:] == ([heads, *([str(p), "0", "0", "0", "0 bytes", "1", "1"] for p in range(2))], "")
+    assert parse_html(topic)[1:] == ([heads, *([str(p), "0", "0", "0", "0 bytes", "1", "1"] for p in range(2))], "")
     with cluster.producer() as producer:
         for number in range(1200):
             # Put half of the records in the first of 24 hours, and the rest in the second-to-last hour.
             hour = 0 if number < 600 else 22
             producer.send("shown", str(number), partition=1, timestamp=f"2013-01-01T{hour:02}:30")
         producer.send("shown", "last", partition=0, timestamp="2013-01-02T00:29:59.999")
-    summary, rows, rate = shown(topic)
+    summary, rows, rate = parse_html(topic)
     assert summary == repr(topic)
     assert rows[0] == heads
     assert [row[:4] + row[5:] for row in rows[1:]] == [
@@ -42,7 +42,7 @@ def test_topic_html_shows_partitions_and_timeline(cluster: sl.Cluster) -> None:
     assert [re.sub(r"[\d.]+", "n", row[4]) for row in rows[1:]] == ["n bytes", "n kB"]
     assert rate == "2013-01-01 00:30:00 |█                     █▂| 2013-01-02 00:30:00"
     topic.delete()
-    assert shown(topic) == ("Topic 'shown': not there", [], "")
+    assert parse_html(topic) == ("Topic 'shown': not there", [], "")
 
 
 def test_records_over_time_counts_late_records_at_log_position(cluster: sl.Cluster, topic: sl.Topic) -> None:
@@ -65,7 +65,7 @@ def test_records_over_time_counts_late_records_at_log_position(cluster: sl.Clust
 
 def test_a_cluster_shows_its_topics() -> None:
     with sl.Cluster() as cluster:
-        assert shown(cluster) == (repr(cluster), [], "")
+        assert parse_html(cluster) == (repr(cluster), [], "")
         for number in range(22):
             cluster.create_topic(f"t{number:02}", num_partitions=3)
         with cluster.producer() as producer:
@@ -73,7 +73,7 @@ def test_a_cluster_shows_its_topics() -> None:
         size = f"{cluster.topic('t01').size} bytes"
         with sl.connect(cluster.bootstrap_servers) as client:
             for thing in (cluster, client):
-                summary, rows, rest = shown(thing)
+                summary, rows, rest = parse_html(thing)
                 assert summary == repr(thing)
                 assert rows[:3] == [
                     ["topic", "partitions", "records", "size"],
@@ -81,7 +81,7 @@ def test_a_cluster_shows_its_topics() -> None:
                     ["t01", "3", "1", size],
                 ]
                 assert (len(rows), rest) == (21, "and 2 more")
-    assert shown(cluster) == (repr(cluster), [], "")
+    assert parse_html(cluster) == (repr(cluster), [], "")
     assert "closed" in repr(cluster)
 
 
@@ -90,7 +90,7 @@ def test_a_scan_shows_its_offsets(cluster: sl.Cluster, topic: sl.Topic) -> None:
         for number in range(5):
             producer.send(topic.name, str(number))
     scan = topic.scan(start=2)
-    assert shown(scan) == (repr(scan), [["partition", "from", "to", "offsets"], ["0", "2", "5", "3"]], "")
+    assert parse_html(scan) == (repr(scan), [["partition", "from", "to", "offsets"], ["0", "2", "5", "3"]], "")
 
 
 def test_a_group_shows_its_members(cluster: sl.Cluster, topic: sl.Topic) -> None:
@@ -98,7 +98,7 @@ def test_a_group_shows_its_members(cluster: sl.Cluster, topic: sl.Topic) -> None
         while not consumer.assignment():
             consumer.poll(timeout=0.1)
         [group] = cluster.admin().describe_groups(["<b>&"])
-        assert shown(group) == (
+        assert parse_html(group) == (
             "Group '<b>&': Stable, 1 member",
             [["client", "host", "partitions", "which"], ["reader", "/127.0.0.1", "1", f"{topic.name} 0"]],
             "",
@@ -114,7 +114,7 @@ def test_a_group_shows_its_lag(cluster: sl.Cluster) -> None:
     admin = cluster.admin()
     group = cluster.group("<i>&")
     assert re.match("Group '<i>&': .*Group <i>& not found", repr(group))
-    assert shown(group) == (repr(group), [], "")
+    assert parse_html(group) == (repr(group), [], "")
     admin.alter_offsets("<i>&", {(topic.name, 0): 3, (topic.name, 1): 750})
     assert repr(group) == "Group '<i>&': Empty, 0 members, 2 partitions, 747 records behind"
     assert {name.partition: (*lag, lag.records) for name, lag in group.lag().items()} == {
@@ -124,7 +124,7 @@ def test_a_group_shows_its_lag(cluster: sl.Cluster) -> None:
     with cluster.consumer(topic.name, group_id="<i>&", client_id="<reader>") as consumer:
         while not consumer.assignment():
             consumer.poll(timeout=0.1)
-        summary, rows, _ = shown(group)
+        summary, rows, _ = parse_html(group)
         assert summary.startswith("Group '<i>&': Stable, 1 member, ")
         assert rows[0] == ["topic", "partition", "committed", "end", "lag", "client"]
         assert [row[:2] + row[5:] for row in rows[1:]] == [["lagging", str(p), "<reader>"] for p in range(3)]
@@ -135,7 +135,7 @@ def test_a_group_shows_its_lag(cluster: sl.Cluster) -> None:
     with sl.Cluster() as gone:
         group = gone.group("g")
     assert repr(group) == "Group 'g': the cluster is closed"
-    assert shown(group) == (repr(group), [], "")
+    assert parse_html(group) == (repr(group), [], "")
 
 
 def test_message_html_shows_timestamp_key_value_and_headers(cluster: sl.Cluster, topic: sl.Topic) -> None:
@@ -152,7 +152,7 @@ def test_message_html_shows_timestamp_key_value_and_headers(cluster: sl.Cluster,
         for record in sent:
             producer.send(topic.name, timestamp=moment, **record)
     with cluster.consumer(topic.name, auto_offset_reset="earliest", stop_at_end=True) as consumer:
-        pages = [shown(message) for message in consumer]
+        pages = [parse_html(message) for message in consumer]
     assert pages[0] == (
         f"Message of {topic.name}, partition 0, offset 0",
         [
@@ -194,10 +194,10 @@ def test_a_repr_gives_up_after_its_timeout(monkeypatch: pytest.MonkeyPatch) -> N
         client = sl.connect(f"127.0.0.1:{silent.getsockname()[1]}")
         group = client.group("g")
         assert repr(group) == "Group 'g': no answer within 0.2 s"
-        assert shown(group) == (repr(group), [], "")
-        assert shown(client) == (repr(client), [], "")
+        assert parse_html(group) == (repr(group), [], "")
+        assert parse_html(client) == (repr(client), [], "")
         topic = client.topic("t")
-        assert shown(topic) == ("Topic 't': no answer within 2 s", [], "")
+        assert parse_html(topic) == ("Topic 't': no answer within 2 s", [], "")
 
 
 def test_topics_and_scans_show_rows_and_types(twenty: sl.Topic) -> None:

@@ -18,13 +18,13 @@ T0 = 1_357_000_000_000
 BINARY = os.environ.get("STRANDLINE_BIN") or str(Path(sys.executable).parent / "strandline")
 
 
-def listing(folder: Path) -> dict[str, tuple[int, int, str]]:
+def listing(directory: Path) -> dict[str, tuple[int, int, str]]:
     """Return the size, modification time and content hash of every file in a directory."""
     found = {}
-    for path in sorted(folder.rglob("*")):
+    for path in sorted(directory.rglob("*")):
         stat = path.lstat()
         digest = hashlib.sha256(path.read_bytes()).hexdigest() if path.is_file() else "folder"
-        found[str(path.relative_to(folder))] = (stat.st_size, stat.st_mtime_ns, digest)
+        found[str(path.relative_to(directory))] = (stat.st_size, stat.st_mtime_ns, digest)
     return found
 
 

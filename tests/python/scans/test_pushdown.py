@@ -126,19 +126,19 @@ READING = {
 }
 
 
-def ended(statement: str, *, interrupts: bool) -> subprocess.CompletedProcess[str]:
+def run_endless_scan(statement: str, *, interrupts: bool) -> subprocess.CompletedProcess[str]:
     program = f"interrupts = {interrupts}\n{ENDLESS}\n{statement}\nassert is_reading.wait(60)"
     return subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=90, check=False)
 
 
 @pytest.mark.parametrize("library", ABANDONING)
 def test_abandoned_reader_does_not_block_process_exit(library: str) -> None:
-    process = ended(ABANDONING[library], interrupts=False)
+    process = run_endless_scan(ABANDONING[library], interrupts=False)
     assert (process.returncode, process.stderr) == (0, "")
 
 
 @pytest.mark.parametrize("library", READING)
 def test_ctrl_c_terminates_process_during_read(library: str) -> None:
-    process = ended(READING[library], interrupts=True)
+    process = run_endless_scan(READING[library], interrupts=True)
     assert "KeyboardInterrupt" in process.stderr
     assert process.returncode in (1, -signal.SIGINT), process.stderr

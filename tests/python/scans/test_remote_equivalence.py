@@ -12,31 +12,31 @@ from support.waiting import until
 COMPACTED = {"cleanup.policy": "compact", "segment.ms": 1000, "min.cleanable.dirty.ratio": 0.01}
 
 
-def write_history(cluster: sl.Cluster, topic: sl.Topic, dice: random.Random) -> None:
+def write_history(cluster: sl.Cluster, topic: sl.Topic, rng: random.Random) -> None:
     """Write plain, committed and aborted records, with rare fields, tombstones and batches larger than a fetch."""
 
     def send(producer: sl.Producer) -> None:
-        for _ in range(dice.randrange(150)):
-            value: dict[str, object] = {"n": dice.randrange(1000), "text": "x" * dice.randrange(400)}
-            if dice.random() < 0.02:
-                value[f"rare{dice.randrange(10)}"] = dice.choice([1, 1.5, "one"])
-            if dice.random() < 0.003:
+        for _ in range(rng.randrange(150)):
+            value: dict[str, object] = {"n": rng.randrange(1000), "text": "x" * rng.randrange(400)}
+            if rng.random() < 0.02:
+                value[f"rare{rng.randrange(10)}"] = rng.choice([1, 1.5, "one"])
+            if rng.random() < 0.003:
                 value["text"] = "y" * 700_000
-            timestamp = cluster.clock.now - dt.timedelta(milliseconds=dice.randrange(900))
+            timestamp = cluster.clock.now - dt.timedelta(milliseconds=rng.randrange(900))
             producer.send(
-                topic, None if dice.random() < 0.03 else value, key=str(dice.randrange(1500)), timestamp=timestamp
+                topic, None if rng.random() < 0.03 else value, key=str(rng.randrange(1500)), timestamp=timestamp
             )
         producer.flush()
 
     with (
-        cluster.producer(batch_size=dice.choice([500, 16_384]), compression_type=dice.choice(["none", "lz4"])) as plain,
-        cluster.producer(batch_size=dice.choice([2000, 900_000]), transactional_id="history") as transactional,
+        cluster.producer(batch_size=rng.choice([500, 16_384]), compression_type=rng.choice(["none", "lz4"])) as plain,
+        cluster.producer(batch_size=rng.choice([2000, 900_000]), transactional_id="history") as transactional,
     ):
         for _ in range(5):
             with transactional.transaction() as transaction:
                 for producer in (transactional, plain, transactional):
                     send(producer)
-                if dice.random() < 0.4:
+                if rng.random() < 0.4:
                     transaction.abort()
     until("all markers are written", lambda: [*topic.scan().positions.values()] == topic.latest_offsets())
 

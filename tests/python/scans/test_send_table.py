@@ -218,15 +218,17 @@ def test_table_larger_than_buffer_memory_is_sent_completely(cluster: sl.Cluster,
     assert topic.record_count == 20_000
 
 
-def batch_sizes(of_topic: dict[str, Any], of_producer: dict[str, Any], *, may_describe: bool = True) -> list[int]:
+def batch_sizes(
+    topic_config: dict[str, Any], producer_config: dict[str, Any], *, may_describe: bool = True
+) -> list[int]:
     """Send a large table, and return the total value size of each produced batch."""
     values = [b"%01000d" % number for number in range(8_000)]
     with sl.Cluster() as cluster:
-        topic, broker = cluster.create_topic("large", num_partitions=1, **of_topic), cluster.brokers[0]
+        topic, broker = cluster.create_topic("large", num_partitions=1, **topic_config), cluster.brokers[0]
         if not may_describe:
             broker.fail_requests("DescribeConfigs", error="TOPIC_AUTHORIZATION_FAILED", times=100)
         broker.record_requests()
-        with cluster.producer(linger_ms=10_000, **{"buffer_memory": 2 << 20, **of_producer}) as producer:
+        with cluster.producer(linger_ms=10_000, **{"buffer_memory": 2 << 20, **producer_config}) as producer:
             producer.send_table(topic.name, pa.table({"v": values}), value="v")
             # With `acks=0` there is no response to wait for, so consume the records instead.
             with cluster.consumer(topic.name, auto_offset_reset="earliest") as consumer:
@@ -237,7 +239,7 @@ def batch_sizes(of_topic: dict[str, Any], of_producer: dict[str, Any], *, may_de
 
 
 @pytest.mark.parametrize(
-    ("of_topic", "of_producer", "may_describe", "largest"),
+    ("topic_config", "producer_config", "may_describe", "largest"),
     [
         # Batches queued behind a slow response are merged, so the growth cases use `acks=0`, which has no responses.
         ({}, {"acks": 0}, True, 250_000),
@@ -252,9 +254,9 @@ def batch_sizes(of_topic: dict[str, Any], of_producer: dict[str, Any], *, may_de
     ],
 )
 def test_large_table_batches_grow_to_the_allowed_size(
-    of_topic: dict[str, Any], of_producer: dict[str, Any], may_describe: bool, largest: int
+    topic_config: dict[str, Any], producer_config: dict[str, Any], may_describe: bool, largest: int
 ) -> None:
-    assert 0.9 * largest < max(batch_sizes(of_topic, of_producer, may_describe=may_describe)) <= largest
+    assert 0.9 * largest < max(batch_sizes(topic_config, producer_config, may_describe=may_describe)) <= largest
 
 
 @pytest.mark.parametrize(("limit", "least"), [(1_000_000, 225_000), (200_000, 45_000), (20_000, 14_000)])
@@ -432,7 +434,7 @@ def test_source_exception_is_chained_to_value_error(cluster: sl.Cluster, topic: 
             producer.send_table(topic.name, StreamOnly(reader(batches())), value="v")
 
 
-@pytest.mark.parametrize("wrap", [lambda it: it, StreamOnly], ids=["reader", "stream"])
+@pytest.mark.parametrize("wrap", [lambda source: source, StreamOnly], ids=["reader", "stream"])
 def test_ctrl_c_stops_send_table_and_keeps_accepted_rows(cluster: sl.Cluster, topic: sl.Topic, wrap: Wrap) -> None:
     pulled = threading.Event()
 
@@ -455,7 +457,7 @@ def test_ctrl_c_stops_send_table_and_keeps_accepted_rows(cluster: sl.Cluster, to
     assert signal.getsignal(signal.SIGINT) is handler
 
 
-@pytest.mark.parametrize("wrap", [lambda it: it, StreamOnly], ids=["reader", "stream"])
+@pytest.mark.parametrize("wrap", [lambda source: source, StreamOnly], ids=["reader", "stream"])
 def test_interrupt_swallowed_by_source_still_stops_send_table(cluster: sl.Cluster, topic: sl.Topic, wrap: Wrap) -> None:
     # pyarrow swallows interrupts like this while it tries to import pandas.
     def swallow() -> None:

@@ -25,28 +25,28 @@ EPOCH = dt.datetime(1970, 1, 1)
 ZONE = dt.timezone(dt.timedelta(hours=2))
 
 
-def micros(dice: random.Random) -> dt.timedelta:
-    return dt.timedelta(microseconds=dice.randrange(-(10**9), 10**9) * 10 ** dice.randrange(7) * dice.randrange(2))
+def micros(rng: random.Random) -> dt.timedelta:
+    return dt.timedelta(microseconds=rng.randrange(-(10**9), 10**9) * 10 ** rng.randrange(7) * rng.randrange(2))
 
 
-def double(dice: random.Random) -> float:
-    number = dice.choice([struct.unpack("d", dice.randbytes(8))[0], dice.random() * 10.0 ** dice.randint(-9, 20)])
+def double(rng: random.Random) -> float:
+    number = rng.choice([struct.unpack("d", rng.randbytes(8))[0], rng.random() * 10.0 ** rng.randint(-9, 20)])
     return float(number) if math.isfinite(number) else 0.0
 
 
 #: Random value generators. Every library stores each generator's values in a single-typed column.
 KINDS: dict[str, Callable[[random.Random], Any]] = {
-    "integer": lambda dice: dice.randrange(-(2**63) + 1, 2**63) >> dice.randrange(64),
+    "integer": lambda rng: rng.randrange(-(2**63) + 1, 2**63) >> rng.randrange(64),
     "double": double,
-    "text": lambda dice: "".join(dice.choices('a"\\\n\x01\x7fä漢', k=dice.randrange(40))),
-    "boolean": lambda dice: dice.random() < 0.5,
-    "bytes": lambda dice: dice.randbytes(dice.randrange(3)),
-    "decimal": lambda dice: Decimal(dice.choice([0, dice.randrange(10**20)])).scaleb(-8),
-    "date": lambda dice: dt.date.fromordinal(dice.randint(1, 3_000_000)),
-    "time": lambda dice: (EPOCH + micros(dice)).time(),
-    "local": lambda dice: EPOCH + micros(dice),
-    "moment": lambda dice: (EPOCH + micros(dice)).replace(tzinfo=ZONE),
-    "nested": lambda dice: {"at": [EPOCH + micros(dice)], "x": double(dice)},
+    "text": lambda rng: "".join(rng.choices('a"\\\n\x01\x7fä漢', k=rng.randrange(40))),
+    "boolean": lambda rng: rng.random() < 0.5,
+    "bytes": lambda rng: rng.randbytes(rng.randrange(3)),
+    "decimal": lambda rng: Decimal(rng.choice([0, rng.randrange(10**20)])).scaleb(-8),
+    "date": lambda rng: dt.date.fromordinal(rng.randint(1, 3_000_000)),
+    "time": lambda rng: (EPOCH + micros(rng)).time(),
+    "local": lambda rng: EPOCH + micros(rng),
+    "moment": lambda rng: (EPOCH + micros(rng)).replace(tzinfo=ZONE),
+    "nested": lambda rng: {"at": [EPOCH + micros(rng)], "x": double(rng)},
     "duration": micros,
 }
 
@@ -58,8 +58,8 @@ def values(topic: sl.Topic, part: str = "value") -> list[bytes]:
 @pytest.mark.parametrize("seed", seeds(2))
 @pytest.mark.soak
 def test_all_table_types_produce_the_same_bytes(topic: sl.Topic, producer: sl.Producer, seed: int) -> None:
-    dice = random.Random(seed)
-    rows = [{name: make(dice) for name, make in KINDS.items()} for _ in range(100)]
+    rng = random.Random(seed)
+    rows = [{name: make(rng) for name, make in KINDS.items()} for _ in range(100)]
     table = pa.Table.from_pylist([{**row, "moment": row["moment"].astimezone(dt.timezone.utc)} for row in rows])
     for row in rows:
         producer.send(topic.name, row)
@@ -76,8 +76,8 @@ def test_all_table_types_produce_the_same_bytes(topic: sl.Topic, producer: sl.Pr
 @pytest.mark.parametrize("seed", seeds(2))
 @pytest.mark.soak
 def test_json_encoding_and_decoding_match_python_json_module(topic: sl.Topic, producer: sl.Producer, seed: int) -> None:
-    dice = random.Random(seed)
-    rows = [{"any": random_object(dice, 3), "x": dice.choice([double(dice), 1, math.inf])} for _ in range(300)]
+    rng = random.Random(seed)
+    rows = [{"any": random_object(rng, 3), "x": rng.choice([double(rng), 1, math.inf])} for _ in range(300)]
     producer.send_table(topic.name, rows, allow_nan=True)
     producer.send_table(topic.name, pd.DataFrame(rows, dtype=object), allow_nan=True)
     expected = [json.dumps(row, ensure_ascii=False, separators=(",", ":")).encode() for row in rows]
@@ -100,7 +100,7 @@ def test_json_encoding_and_decoding_match_python_json_module(topic: sl.Topic, pr
 
 
 @pytest.mark.parametrize(
-    ("cell", "of_send", "of_table", "in_value"),
+    ("cell", "send_key", "table_key", "value_text"),
     [
         (1e16, "1e+16", "1.0e16", "1e+16"),
         (12345678901.5, "12345678901.5", "1.23456789015e10", "12345678901.5"),
@@ -114,12 +114,12 @@ def test_json_encoding_and_decoding_match_python_json_module(topic: sl.Topic, pr
 )
 @pytest.mark.filterwarnings("ignore:key. field")
 def test_key_encoding_is_stable_for_send_and_send_table(
-    topic: sl.Topic, producer: sl.Producer, cell: object, of_send: str, of_table: str, in_value: str
+    topic: sl.Topic, producer: sl.Producer, cell: object, send_key: str, table_key: str, value_text: str
 ) -> None:
     producer.send(topic.name, {"v": cell}, key={"k": cell})
     producer.send_table(topic.name, [{"k": cell, "v": cell}], key=["k"])
-    assert values(topic, "key") == [f'{{"k":{text}}}'.encode() for text in (of_send, of_table)]
-    assert values(topic) == [f'{{"v":{in_value}}}'.encode()] * 2
+    assert values(topic, "key") == [f'{{"k":{text}}}'.encode() for text in (send_key, table_key)]
+    assert values(topic) == [f'{{"v":{value_text}}}'.encode()] * 2
 
 
 @pytest.mark.parametrize("cells", [(Decimal("1.5"), Decimal("2.25")), ([1], [0.5]), ({"a": 1}, {"b": 1})], ids=str)
@@ -201,8 +201,8 @@ def test_all_header_representations_produce_the_same_headers(topic: sl.Topic, pr
 def test_python_object_is_encoded_like_its_arrow_column(topic: sl.Topic, producer: sl.Producer, cell: object) -> None:
     for holder in (pa.table({"x": [cell]}), [{"x": cell}]):
         producer.send_table(topic.name, holder)
-    of_arrow, own = values(topic)
-    assert own == of_arrow
+    from_arrow, from_python = values(topic)
+    assert from_python == from_arrow
 
 
 @pytest.mark.parametrize(("zone", "key"), [("Asia/Tokyo", b"00:00:00Z"), ("+02:00", b"02:00:00+02:00")])
