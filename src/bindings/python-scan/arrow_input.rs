@@ -1,8 +1,8 @@
-//! Imports record batches from any object with Arrow's PyCapsule interface.
+//! Imports record batches from any object that implements the Arrow PyCapsule interface.
 //!
-//! An Arrow stream turns an exception of the code behind it into text. So batches of a pyarrow reader are read through
-//! its own Python method, which keeps the exception. [`InterruptibleIterator`] keeps interrupts that the code behind a stream has
-//! dropped.
+//! An Arrow C stream reduces its producer's exceptions to strings. To preserve the original exception, a pyarrow reader
+//! is read through its Python method instead. [`InterruptibleIterator`] re-raises interrupts that a stream's producer
+//! swallowed.
 
 use std::sync::Arc;
 
@@ -20,15 +20,15 @@ use strandline_scan::plan::{KeyOrValueColumnMapping, PartitioningStrategy};
 use crate::capsules;
 use crate::table_spec::{InputBatches, TableSpec};
 
-/// Returns the batches of a table, for records that `spec` describes. Frames of pandas and polars are converted in
-/// `python/strandline/_sending/frames.py`, because their own export changes some columns.
+/// Imports a table's batches, to be converted to records according to `spec`. pandas and polars DataFrames are
+/// converted in `python/strandline/_sending/frames.py`, because their native Arrow export alters some columns.
 ///
 /// # Errors
 /// `TypeError` or `ValueError` if the object is not a table, or has a column that cannot be converted.
 pub fn import(data: &Bound<'_, PyAny>, spec: &TableSpec) -> PyResult<InputBatches> {
     let options = &spec.options;
-    let mut whole: Vec<&String> = options.headers.iter().chain(&options.tombstones).collect();
-    whole.extend([&options.key, &options.value].into_iter().filter_map(|made| match made {
+    let mut whole_columns: Vec<&String> = options.headers.iter().chain(&options.tombstones).collect();
+    whole_columns.extend([&options.key, &options.value].into_iter().filter_map(|mapping| match mapping {
         KeyOrValueColumnMapping::Column(name) => Some(name),
         KeyOrValueColumnMapping::Null
         | KeyOrValueColumnMapping::Object(_)
@@ -36,57 +36,58 @@ pub fn import(data: &Bound<'_, PyAny>, spec: &TableSpec) -> PyResult<InputBatche
         | KeyOrValueColumnMapping::RestAndKey => None,
     }));
     if let PartitioningStrategy::Column(name) = &options.partition {
-        whole.push(name);
+        whole_columns.push(name);
     }
     let keys = options.key.names();
     let values = options.value.names();
     let timestamp = options.timestamp.as_deref();
     let is_json = spec.format.starts_with("json");
-    let arguments = (data, whole, timestamp, keys, values, is_json, &spec.format, options.allow_nan, &options.headers);
+    let arguments =
+        (data, whole_columns, timestamp, keys, values, is_json, &spec.format, options.allow_nan, &options.headers);
     let exported = names::frames::exported.call(data.py(), arguments)?;
-    let (data, json): (Bound<'_, PyAny>, Vec<String>) = exported.extract()?;
+    let (data, json_columns): (Bound<'_, PyAny>, Vec<String>) = exported.extract()?;
     let batches = read(&data)?;
-    if json.is_empty() {
+    if json_columns.is_empty() {
         return Ok(batches);
     }
     let schema = batches.schema();
-    let fields = schema.fields().iter().map(|field| match json.contains(field.name()) {
+    let fields = schema.fields().iter().map(|field| match json_columns.contains(field.name()) {
         true => field.as_ref().clone().with_metadata([(EXTENSION_TYPE_NAME_KEY, encoder::JSON)]),
         false => field.as_ref().clone(),
     });
-    // The plan of the records uses only the schema of the reader, not those of its batches.
+    // The record encoding plan uses only the reader's schema, so the batches can keep their original schemas.
     let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
     Ok(Box::new(RecordBatchIterator::new(batches, schema)))
 }
 
-/// Returns the batches of an object with Arrow's PyCapsule interface.
+/// Reads the batches of an object that implements the Arrow PyCapsule interface.
 pub fn read(data: &Bound<'_, PyAny>) -> PyResult<InputBatches> {
-    let wrong = |cause: ArrowError| {
-        let kind = data.get_type().name().map_or_else(|_| "?".to_owned(), |name| name.to_string());
-        PyValueError::new_err(format!("data is {kind}, which is not a table: {cause}"))
+    let not_a_table = |cause: ArrowError| {
+        let type_name = data.get_type().name().map_or_else(|_| "?".to_owned(), |name| name.to_string());
+        PyValueError::new_err(format!("data is {type_name}, which is not a table: {cause}"))
     };
     if data.hasattr("read_next_batch")?
         && let Some(schema) = data.getattr_opt("schema")?
         && schema.hasattr("__arrow_c_schema__")?
     {
         let schema = schema.call_method0("__arrow_c_schema__")?.cast_into::<PyCapsule>()?;
-        let schema = Arc::new(Schema::try_from(capsules::schema(&schema)?).map_err(wrong)?);
+        let schema = Arc::new(Schema::try_from(capsules::schema(&schema)?).map_err(not_a_table)?);
         let reader = data.clone().unbind();
         let next =
             move || Python::attach(|py| next_batch(reader.bind(py))).unwrap_or_else(|error| Some(Err(raise(error))));
         return Ok(Box::new(RecordBatchIterator::new(std::iter::from_fn(next), schema)));
     }
     if data.hasattr("__arrow_c_stream__")? {
-        return capsules::batches(data)?.map_err(wrong);
+        return capsules::batches(data)?.map_err(not_a_table);
     }
     if data.hasattr("__arrow_c_array__")? {
-        let batch = capsules::batch(data)?.map_err(wrong)?;
+        let batch = capsules::batch(data)?.map_err(not_a_table)?;
         let schema = batch.schema();
         return Ok(Box::new(RecordBatchIterator::new([Ok(batch)], schema)));
     }
-    let kind = data.get_type().name()?;
+    let type_name = data.get_type().name()?;
     Err(PyTypeError::new_err(format!(
-        "data is {kind}: it must support Arrow (__arrow_c_stream__ or __arrow_c_array__), as pyarrow tables, polars \
+        "data is {type_name}: it must support Arrow (__arrow_c_stream__ or __arrow_c_array__), as pyarrow tables, polars \
          and pandas DataFrames, DuckDB relations and scans do, or be a list of dicts"
     )))
 }
@@ -113,13 +114,14 @@ fn next_batch(reader: &Bound<'_, PyAny>) -> PyResult<Option<Result<RecordBatch, 
     }
 }
 
-/// An iterator that raises an interrupt that occurred in the code behind it, even if that code dropped the exception.
+/// An iterator that re-raises an interrupt from the batch producer, even if the producer swallowed the exception.
 ///
-/// Code that catches an interrupt on purpose may still return one last batch and end: then nothing is raised.
+/// A producer that deliberately catches the interrupt may return one last batch and stop. In that case nothing is
+/// raised.
 pub struct InterruptibleIterator {
     /// The batches of the table.
     pub batches: InputBatches,
-    /// The exception that a signal handler raised while they were read.
+    /// The exception, if any, that a signal handler raised while the batches were being read.
     pub raised: SignalException,
 }
 
@@ -127,9 +129,9 @@ impl Iterator for InterruptibleIterator {
     type Item = Result<RecordBatch, ArrowError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let struck_before = self.raised.is_some();
+        let was_interrupted = self.raised.is_some();
         let next = match self.batches.next()? {
-            Ok(batch) if !struck_before => return Some(Ok(batch)),
+            Ok(batch) if !was_interrupted => return Some(Ok(batch)),
             Err(ArrowError::ExternalError(cause)) => return Some(Err(ArrowError::ExternalError(cause))),
             next => next,
         };

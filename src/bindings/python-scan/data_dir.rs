@@ -1,5 +1,5 @@
-//! The data dir of a stopped broker, of Strandline or Apache Kafka, or the remote segments of a cluster in an object store:
-//! their topics can be read without a broker.
+//! Reads topics without a broker, from the data directory of a stopped Strandline or Apache Kafka broker, or from a
+//! cluster's remote segments in an object store.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -30,7 +30,7 @@ use crate::scannable;
 use crate::store_logs::StoreLocation;
 use crate::{scan, store_logs};
 
-/// The number of offsets up to which records are counted.
+/// Above this many offsets, `record_count` returns an estimate instead of counting the records.
 const MAX_COUNTED: Offset = 1_000_000;
 
 /// The prefix of Kafka's internal topics.
@@ -96,34 +96,35 @@ pub fn open_log(
 ) -> PyResult<DataDir> {
     let options = BTreeMap::from_iter(runtime::paths::resolve_configs(options.unwrap_or_default())?);
     if let Some(url) = data_dir.to_str().filter(|url| url.contains("://") || is_store(&RealFs, &data_dir)) {
-        let place = StoreLocation { url: url.to_owned(), options, cluster_id };
-        if let Some(dir) = place.data_dir(py)? {
-            let logs = Logs::Dir(dir, TopicLocation::Store(place), None);
+        let location = StoreLocation { url: url.to_owned(), options, cluster_id };
+        if let Some(dir) = location.data_dir(py)? {
+            let logs = Logs::Dir(dir, TopicLocation::Store(location), None);
             return Ok(DataDir { inner: ProcessLocal::new("data dir", Arc::new(logs)) });
         }
-        let topics = place.list(py)?;
-        return Ok(DataDir { inner: ProcessLocal::new("object store", Arc::new(Logs::Store(topics, place))) });
+        let topics = location.list(py)?;
+        return Ok(DataDir { inner: ProcessLocal::new("object store", Arc::new(Logs::Store(topics, location))) });
     }
     if let Some(name) = options.keys().next().map_or(cluster_id.as_ref().map(|_| "cluster_id"), |name| Some(name)) {
         let message =
             format!("{name} is for object stores, whose address contains ://: {} is a directory", data_dir.display());
         return Err(PyValueError::new_err(message));
     }
-    // An archive is unpacked for as long as its topics are used.
+    // An archive is extracted to a temporary directory, which exists for as long as its topics are in use.
     let unpacked = if is_archive(&data_dir) { Some(Arc::new(TemporaryDir::new()?)) } else { None };
-    if let Some(folder) = &unpacked {
-        let done = runtime::outside(py, || unpack(&RealFs, &data_dir, folder.path()));
+    if let Some(temp_dir) = &unpacked {
+        let done = runtime::outside(py, || unpack(&RealFs, &data_dir, temp_dir.path()));
         done.map_err(|error| strandline_python_runtime::errors::copy(&error))?;
     }
-    let root = unpacked.as_ref().map_or(data_dir.as_path(), |folder| folder.path());
+    let root = unpacked.as_ref().map_or(data_dir.as_path(), |temp_dir| temp_dir.path());
     let opened = runtime::outside(py, || ReadOnlyDataDir::open(RealFs::shared(), root));
     let logs = Logs::Dir(opened.map_err(errors::storage)?, TopicLocation::DataDir(root.to_owned()), unpacked);
     Ok(DataDir { inner: ProcessLocal::new("data dir", Arc::new(logs)) })
 }
 
-/// Where logs are that no broker is asked for.
+/// Log storage that is read directly, without a broker.
 enum Logs {
-    /// With the folder of an unpacked snapshot, which is deleted with the last topic in it.
+    /// A data directory. For an archive, it also holds the temporary directory, which is deleted when the last handle
+    /// to it is dropped.
     Dir(ReadOnlyDataDir, TopicLocation, Option<Arc<TemporaryDir>>),
     Store(RemoteTopicCatalog, StoreLocation),
 }
@@ -144,7 +145,7 @@ pub struct DataDir {
     inner: ProcessLocal<Arc<Logs>>,
 }
 
-/// Returns the number of partitions of each topic in the data dir.
+/// Returns the number of partitions of each topic in the data directory.
 fn topics(dir: &ReadOnlyDataDir) -> PyResult<BTreeMap<String, usize>> {
     let mut topics = BTreeMap::new();
     for partition in dir.partitions().map_err(errors::storage)? {
@@ -153,12 +154,12 @@ fn topics(dir: &ReadOnlyDataDir) -> PyResult<BTreeMap<String, usize>> {
     Ok(topics)
 }
 
-fn counted(count: usize, what: &str) -> String {
+fn pluralize(count: usize, what: &str) -> String {
     format!("{} {what}{}", grouped(count as i64), if count == 1 { "" } else { "s" })
 }
 
 impl DataDir {
-    /// Returns the committed offsets of the groups; `None` for an object store, which has none.
+    /// Returns the committed consumer group offsets, or `None` for tiered storage, which does not contain them.
     fn groups(&self, py: Python<'_>) -> PyResult<Option<GroupOffsetsByTopic>> {
         let Logs::Dir(dir, ..) = &**self.inner.get()? else { return Ok(None) };
         let log = runtime::outside(py, || LocalLogSource::in_dir(dir, OFFSETS_TOPIC)).map_err(errors::storage)?;
@@ -189,7 +190,7 @@ impl DataDir {
     fn path(&self) -> PyResult<&Path> {
         Ok(match &**self.inner.get()? {
             Logs::Dir(dir, ..) => dir.root(),
-            Logs::Store(_, place) => Path::new(&place.url),
+            Logs::Store(_, location) => Path::new(&location.url),
         })
     }
 
@@ -231,46 +232,48 @@ impl DataDir {
     ///     If the data directory does not contain the topic.
     fn topic(&self, py: Python<'_>, #[pyo3(from_py_with = arg::topic_name)] name: String) -> PyResult<DataDirTopic> {
         let name = name.as_str();
-        let (dir, place, unpacked) = match &**self.inner.get()? {
-            Logs::Dir(dir, place, unpacked) => (dir, place.clone(), unpacked.clone()),
-            Logs::Store(topics, place) => {
+        let (dir, location, unpacked) = match &**self.inner.get()? {
+            Logs::Dir(dir, location, unpacked) => (dir, location.clone(), unpacked.clone()),
+            Logs::Store(topics, location) => {
                 let source = store_logs::topic(py, topics, name)?;
-                return Ok(DataDirTopic { inner: ProcessLocal::new("topic", TopicLogs::Store(source, place.clone())) });
+                return Ok(DataDirTopic {
+                    inner: ProcessLocal::new("topic", TopicLogs::Store(source, location.clone())),
+                });
             }
         };
-        let Some(source) = dir_topic(py, dir, &place, name)? else {
+        let Some(source) = dir_topic(py, dir, &location, name)? else {
             let known: Vec<_> = topics(dir)?.into_keys().filter(|known| !known.starts_with(INTERNAL)).collect();
             let message = format!("topic {name}: {} has {}", dir.root().display(), known.join(", "));
             return Err(errors::coded(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message));
         };
-        // `sql` and `find` never show the topic object that carries the notes.
+        // Log the notes, because users of `sql` and `find` never see the topic object that carries them.
         for note in source.notes() {
             log::now(py, log::Level::Warning, note)?;
         }
         let source = match unpacked {
-            Some(folder) => source.keeping(folder),
+            Some(temp_dir) => source.keeping(temp_dir),
             None => source,
         };
-        Ok(DataDirTopic { inner: ProcessLocal::new("topic", TopicLogs::Dir(source, dir.clone(), place)) })
+        Ok(DataDirTopic { inner: ProcessLocal::new("topic", TopicLogs::Dir(source, dir.clone(), location)) })
     }
 
     fn __repr__(&self) -> PyResult<String> {
         let dir = match &**self.inner.get()? {
             Logs::Dir(dir, ..) => dir,
-            Logs::Store(topics, place) => {
-                let count = counted(topics.topics.len(), "topic");
-                return Ok(format!("DataDir '{}': {count}, of cluster {}", place.url, topics.cluster_id));
+            Logs::Store(topics, location) => {
+                let count = pluralize(topics.topics.len(), "topic");
+                return Ok(format!("DataDir '{}': {count}, of cluster {}", location.url, topics.cluster_id));
             }
         };
         let topics: Vec<_> = topics(dir)?.into_iter().filter(|(name, _)| !name.starts_with(INTERNAL)).collect();
         let partitions = topics.iter().map(|(_, count)| count).sum();
-        let whose = dir.meta().map_or(String::new(), |meta| format!(", of node {}", meta.node_id));
+        let node_suffix = dir.meta().map_or(String::new(), |meta| format!(", of node {}", meta.node_id));
         let state = if dir.is_clean().map_err(errors::storage)? { "closed cleanly" } else { "not closed cleanly" };
         Ok(format!(
-            "DataDir '{}': {}, {}{whose}, {state}",
+            "DataDir '{}': {}, {}{node_suffix}, {state}",
             dir.root().display(),
-            counted(topics.len(), "topic"),
-            counted(partitions, "partition")
+            pluralize(topics.len(), "topic"),
+            pluralize(partitions, "partition")
         ))
     }
 }
@@ -311,8 +314,8 @@ impl DataDirTopic {
 
     fn origin(&self) -> PyResult<(TopicOrigin<'_>, &str)> {
         Ok(match self.inner.get()? {
-            TopicLogs::Dir(logs, dir, place) => (TopicOrigin::Logs(logs, dir, place), logs.name()),
-            TopicLogs::Store(source, place) => (TopicOrigin::Store(source, place), source.topic()),
+            TopicLogs::Dir(logs, dir, location) => (TopicOrigin::Logs(logs, dir, location), logs.name()),
+            TopicLogs::Store(source, location) => (TopicOrigin::Store(source, location), source.topic()),
         })
     }
 }
@@ -369,7 +372,7 @@ impl DataDirTopic {
     }
 
     fn __repr__(&self, py: Python<'_>) -> PyResult<String> {
-        let partitions = counted(self.ranges()?.len(), "partition");
+        let partitions = pluralize(self.ranges()?.len(), "partition");
         let records = grouped(self.record_count(py)?);
         let size = bytes(i64::try_from(self.size()?).unwrap_or(i64::MAX));
         let damage = match self.inner.get()? {

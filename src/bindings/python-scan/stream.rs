@@ -1,4 +1,4 @@
-//! A followed topic: the arguments of `Topic.stream`, and the batches that it returns as records arrive.
+//! The native part of `Topic.stream`, which follows a topic and returns batches as records arrive.
 //!
 //! The public class, `strandline.Stream`, is written in Python (`python/strandline/stream.py`).
 
@@ -38,39 +38,39 @@ use crate::origin::TopicOrigin;
 use crate::scan::{Fixed, ScanArguments};
 use crate::{batches, scan};
 
-/// How long a stream that is dropped or closed may take to leave its group.
-const CLOSE: Duration = Duration::from_secs(30);
+/// Timeout for leaving the consumer group when a stream is closed or dropped.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 type Next = Result<Option<RecordBatch>, ScanError>;
 
 struct Inner {
     follow: Arc<tokio::sync::Mutex<TopicTailReader>>,
     on_revoke: Option<Py<PyAny>>,
-    /// The partitions that the callbacks know as assigned.
+    /// The partitions that have been reported to the callbacks as assigned.
     announced: Mutex<BTreeSet<TopicPartition>>,
-    /// The thread that has the last batch.
+    /// The thread that received the most recent batch.
     taker: MessageRecipient,
-    /// Set when an end has shown that the last batch is not finished. Nothing is committed then.
+    /// Set at shutdown if the most recent batch was not fully processed. Nothing is committed in that case.
     is_unfinished: AtomicBool,
-    /// Set when an end begins. No more rows are returned then, but `on_revoke` can still commit.
+    /// Set when shutdown starts. No more rows are returned after that, but `on_revoke` can still commit.
     is_ending: AtomicBool,
-    /// Whether `on_revoke` is running for an end.
+    /// Whether `on_revoke` is running as part of shutdown.
     is_revoking: watch::Sender<bool>,
-    /// The columns and the positions after the last batch, which any thread may read.
+    /// Copies of the schema and the positions after the most recent batch, which any thread can read.
     scan_schema: Mutex<ScanSchema>,
     positions: Mutex<BTreeMap<i32, Offset>>,
-    /// Whether the last read found no rows left, with `stop_at_end`.
+    /// Whether the last read reached the end offsets. Only applies with `stop_at_end`.
     is_at_end: AtomicBool,
     closed: AtomicBool,
-    /// Whether the reader closed it, rather than its cluster.
+    /// Whether the application closed the stream itself, rather than by closing the cluster.
     left: AtomicBool,
     closing: Notify,
     failure: FailureCheck,
-    /// Fields without a column that a warning has already named.
+    /// The fields without a column, and the other decode warnings, that have already been reported.
     warned: Mutex<BTreeSet<String>>,
-    /// The columns that were named for a topic without fields.
+    /// The requested columns, if the topic had no fields to infer when the stream started.
     named: Option<Vec<(String, String)>>,
-    /// Columns without a type of their own that a warning has already named.
+    /// The columns that have already been reported as falling back to strings.
     as_text: Mutex<BTreeSet<String>>,
 }
 
@@ -83,7 +83,7 @@ impl Inner {
         })
     }
 
-    /// Returns the result of [`TopicTailReader::next`]; `None` if the stream is closed meanwhile.
+    /// Returns the result of [`TopicTailReader::next`], or `None` if the stream is closed while waiting.
     async fn next(&self, follow: &mut TopicTailReader, timeout: Option<Duration>) -> Option<Next> {
         let closing = self.closing.notified();
         if self.is_ending.load(Ordering::Acquire) {
@@ -95,7 +95,7 @@ impl Inner {
         }
     }
 
-    /// Keeps the columns and positions after a batch, and warns about its fields.
+    /// Saves the schema and positions after a batch, and emits any new decode warnings.
     fn note(
         &self,
         py: Python<'_>,
@@ -111,7 +111,7 @@ impl Inner {
         let new: BTreeMap<String, u64> = new.map(|(field, count)| (field.clone(), *count)).collect();
         known.extend(new.keys().cloned());
         let warnings: Vec<String> =
-            follow.notices().all_warnings().into_iter().filter(|it| known.insert(it.clone())).collect();
+            follow.notices().all_warnings().into_iter().filter(|warning| known.insert(warning.clone())).collect();
         drop(known);
         let untyped = batch.map(|batch| self.check_untyped(&mut follow, batch));
         // Warnings run Python code, in which a signal handler may need the stream.
@@ -121,8 +121,9 @@ impl Inner {
         untyped.map_or(Ok(()), |untyped| batches::warn_of_untyped(py, &untyped))
     }
 
-    /// Handles columns of fields that had no value when the types were inferred. While this holds for all named fields,
-    /// the next batch decides. Otherwise they are text; returns each that has its first value of another type.
+    /// Handles columns whose fields had no values during type inference. If that is true of all requested fields, the
+    /// types are inferred again from the next batch. Otherwise those columns are strings, and this returns the ones
+    /// that received a non-string value for the first time.
     fn check_untyped(&self, follow: &mut TopicTailReader, batch: &RecordBatch) -> Vec<String> {
         let scan_schema = follow.scan_schema();
         let Some(json) = &scan_schema.json else { return Vec::new() };
@@ -136,13 +137,13 @@ impl Inner {
         scan_schema.untyped(batch).filter(|name| known.insert((*name).clone())).cloned().collect()
     }
 
-    /// Ends the waits for rows.
+    /// Interrupts any pending reads, and prevents new ones.
     fn stop_reading(&self) {
         self.is_ending.store(true, Ordering::Release);
         self.closing.notify_waiters();
     }
 
-    /// Waits for a call that needs the stream, and begins it again if a signal handler needed the stream meanwhile.
+    /// Runs a call that needs the stream's lock, restarting it if a signal handler needed the stream in the meantime.
     fn wait<T: Send + 'static>(
         &self,
         py: Python<'_>,
@@ -189,7 +190,7 @@ impl Close for Inner {
     }
 }
 
-/// The arguments of `Topic.stream` that `Topic.scan` lacks, unchecked.
+/// The unvalidated arguments that `Topic.stream` accepts in addition to the `Topic.scan` arguments.
 #[allow(missing_docs, reason = "the fields are the Python arguments of the same names")]
 pub struct StreamArguments<'py> {
     pub max_wait: Option<f64>,
@@ -199,7 +200,7 @@ pub struct StreamArguments<'py> {
     pub callbacks: [Option<Bound<'py, PyAny>>; 3],
 }
 
-/// Follows `topic` from the given start.
+/// Creates a stream that follows `topic` from the given start.
 pub fn make<'py>(
     py: Python<'py>,
     source: &Arc<ClusterSource>,
@@ -207,12 +208,12 @@ pub fn make<'py>(
     given: ScanArguments<'_, 'py>,
     following: StreamArguments<'py>,
 ) -> PyResult<Bound<'py, PyAny>> {
-    let all = given.partitions.is_none();
+    let reads_all_partitions = given.partitions.is_none();
     let group_id = given.group_id;
     let is_strict = given.strict;
     let has_default_start = given.start.is_none();
     let isolation = given.isolation.to_owned();
-    if let (false, Some(group)) = (all, group_id) {
+    if let (false, Some(group)) = (reads_all_partitions, group_id) {
         let message = format!(
             "partitions and group_id cannot be used together, because group {group:?} assigns the partitions: remove \
              one of them"
@@ -238,28 +239,29 @@ pub fn make<'py>(
         scan::fix(py, &TopicOrigin::Cluster(source), topic, given)?;
     let mut parts: TopicScanSpec = scan.parts();
     for range in &mut parts.ranges {
-        range.start = least.get(&range.partition).map_or(range.start, |least| range.start.max(*least));
+        range.start = least.get(&range.partition).map_or(range.start, |min_position| range.start.max(*min_position));
     }
     if auto {
-        // The layout that pyarrow can process.
+        // Use large binary columns, because pyarrow cannot process view types.
         parts.scan_schema.binary = Binary::Large;
     }
     // If retention has removed the next records, a group member logs a warning and resets its position. A strict stream,
     // or one without a group, returns an error.
     let reset = if group_id.is_some() && !is_strict { "earliest" } else { "none" };
-    let own = [
+    let overrides = [
         ("enable.auto.commit", "false"),
         ("auto.offset.reset", reset),
         ("isolation.level", &isolation),
         // Following a deleted topic must not create it again.
         ("allow.auto.create.topics", "false"),
     ];
-    // Without a group here, that of the client does not count.
-    let own: Vec<_> = own.into_iter().chain([("group.id", group_id.unwrap_or_default())]).collect();
-    let values = source.values(py, ConfigScope::Consumer, None, None, &own)?;
+    // Always override `group.id`, so that a stream without a group does not inherit the client's.
+    let overrides: Vec<_> = overrides.into_iter().chain([("group.id", group_id.unwrap_or_default())]).collect();
+    let values = source.values(py, ConfigScope::Consumer, None, None, &overrides)?;
     let consumer = Consumer::new(source.connector()?, &values).map_err(errors::client)?;
     let scan_schema = parts.scan_schema.clone();
-    let mut follow = TopicTailReader::new(consumer, &parts, all, max_wait, following.commit).map_err(errors::scan)?;
+    let mut follow = TopicTailReader::new(consumer, &parts, reads_all_partitions, max_wait, following.commit)
+        .map_err(errors::scan)?;
     if following.stop_at_end {
         follow.stop_at(parts.ranges.iter().map(|range| (range.partition, range.end)).collect());
         if has_default_start && member_offsets.is_empty() && scan.initial_logs().iter().any(|log| log.start < log.end) {
@@ -305,8 +307,8 @@ pub fn make<'py>(
     names::stream::Stream.call(py, (native, following.callbacks))
 }
 
-/// Returns the offsets that a transaction commits for a `Stream`, and the identity to commit them with; `None` for an
-/// object of another class.
+/// Returns the consumer group metadata and the offsets that a transaction commits for a `Stream`, or `None` if `given`
+/// is not a `Stream`.
 pub fn offsets_to_send(
     given: &Bound<'_, PyAny>,
 ) -> PyResult<Option<(ConsumerGroupMetadata, HashMap<TopicPartition, CommittedOffset>)>> {
@@ -460,7 +462,7 @@ impl NativeStream {
         let inner = self.inner.get()?;
         inner.left.store(true, Ordering::Release);
         let callback = inner.clone().begin_close(py, CloseCause::Call)?;
-        Call::raw(inner.clone().close(CLOSE), nothing).after(callback).wait(py).map(drop)
+        Call::raw(inner.clone().close(CLOSE_TIMEOUT), nothing).after(callback).wait(py).map(drop)
     }
 
     /// Whether the reader closed it, and whether it is closed at all.
@@ -476,7 +478,7 @@ impl Drop for NativeStream {
         if let Ok(inner) = self.inner.get()
             && !inner.closed.load(Ordering::Acquire)
         {
-            runtime::close_behind(inner.clone(), CLOSE);
+            runtime::close_behind(inner.clone(), CLOSE_TIMEOUT);
         }
     }
 }

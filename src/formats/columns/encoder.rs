@@ -1,11 +1,11 @@
-//! Writes the cells of Arrow's columns as JSON.
+//! Encodes Arrow columns as JSON.
 //!
 //! | type | written as |
 //! |---|---|
 //! | date, time, timestamp, duration | a string in ISO 8601; a timestamp with a zone in UTC |
-//! | bytes; extension `arrow.uuid` | hexadecimal digits; the same with dashes |
+//! | bytes; extension `arrow.uuid` | hexadecimal digits; a hyphenated UUID |
 //! | extension `arrow.json`; `arrow.bool8` | the JSON itself; true, false |
-//! | union | the value that it has |
+//! | union | the value of the active variant |
 //! | map | an object: the keys become strings |
 
 use arrow_array::cast::AsArray;
@@ -19,23 +19,23 @@ use strandline_json::{Strictness, check, time};
 
 use crate::types::{absent_id, per_second};
 
-/// The extension of a column whose text is JSON.
+/// The Arrow extension type name for strings that contain JSON.
 pub const JSON: &str = "arrow.json";
-/// The extension of a column of UUIDs.
+/// The Arrow extension type name for UUIDs.
 pub const UUID: &str = "arrow.uuid";
 
-/// Returns whether a column has UUIDs.
+/// Returns whether a field has the UUID extension type.
 pub fn is_uuid(field: &Field) -> bool {
     *field.data_type() == DataType::FixedSizeBinary(16) && field.extension_type_name() == Some(UUID)
 }
 
-/// Whether a cell was written; otherwise the reason why not.
+/// The result of encoding a cell. The error is a message for the user.
 pub type EncodeResult = Result<(), String>;
 
-/// How cells are written.
+/// Options for encoding cells.
 #[derive(Debug, Clone, Copy)]
 pub struct Format {
-    /// How single values are written.
+    /// The formatting options for scalar values.
     pub options: Options,
     /// Whether an infinite number is an error.
     pub refuses_infinity: bool,
@@ -56,45 +56,45 @@ pub struct Encoder {
 type Cell = dyn Fn(usize, &mut Vec<u8>) -> EncodeResult;
 
 enum Cells {
-    /// The most common type needs no call.
+    /// A fast path for the most common type, which avoids a dynamic call.
     Integers(ScalarBuffer<i64>),
     Others(Box<Cell>),
 }
 
-fn each(write: impl Fn(usize, &mut Vec<u8>) -> EncodeResult + 'static) -> Cells {
+fn fallible(write: impl Fn(usize, &mut Vec<u8>) -> EncodeResult + 'static) -> Cells {
     Cells::Others(Box::new(write))
 }
 
-/// Returns the cells of a column that can all be written.
-fn always(write: impl Fn(usize, &mut Vec<u8>) + 'static) -> Cells {
-    each(move |row, out| {
+/// Wraps a cell writer that cannot fail.
+fn infallible(write: impl Fn(usize, &mut Vec<u8>) + 'static) -> Cells {
+    fallible(move |row, out| {
         write(row, out);
         Ok(())
     })
 }
 
 impl Encoder {
-    /// Creates the encoder of a column; `None` if JSON lacks its type.
+    /// Creates an encoder for a column. Returns `None` if the column's type has no JSON representation.
     pub fn new(field: &Field, column: &ArrayRef, format: Format) -> Option<Encoder> {
         let cells = match column.data_type() {
             DataType::Dictionary(..) => {
                 let dictionary = column.as_any_dictionary();
-                // If the dictionary has no values, each row is null.
+                // If the dictionary has no values, every row is null.
                 let keys = if dictionary.values().is_empty() { Vec::new() } else { dictionary.normalized_keys() };
                 let values = Encoder::new(field, dictionary.values(), format)?;
-                each(move |row, out| values.write(keys[row], out))
+                fallible(move |row, out| values.write(keys[row], out))
             }
             DataType::RunEndEncoded(..) => downcast_run_array! {
                 column => {
                     let runs = column.clone();
                     let values = Encoder::new(field, column.values(), format)?;
-                    each(move |row, out| values.write(runs.get_physical_index(row), out))
+                    fallible(move |row, out| values.write(runs.get_physical_index(row), out))
                 },
                 _ => return None,
             },
-            kind if kind.is_nested() => nested(column, format)?,
-            kind if kind.is_temporal() => times(column, format.options.style)?,
-            _ => single(field.extension_type_name(), column, format)?,
+            kind if kind.is_nested() => nested_cells(column, format)?,
+            kind if kind.is_temporal() => temporal_cells(column, format.options.style)?,
+            _ => scalar_cells(field.extension_type_name(), column, format)?,
         };
         Some(Encoder { nulls: column.nulls().filter(|nulls| nulls.null_count() > 0).cloned(), cells })
     }
@@ -102,7 +102,7 @@ impl Encoder {
     /// Appends a cell.
     ///
     /// # Errors
-    /// Why JSON cannot have it.
+    /// Fails if the value cannot be represented in JSON.
     #[inline(always)]
     pub fn write(&self, row: usize, out: &mut Vec<u8>) -> EncodeResult {
         match &self.cells {
@@ -114,7 +114,7 @@ impl Encoder {
     }
 }
 
-/// Returns whether the dict of a row lacks this field.
+/// Returns whether this field was absent from the row's source dict, as opposed to null.
 pub fn is_absent(column: &ArrayRef, row: usize) -> bool {
     absent_id(column.data_type()).is_some_and(|id| column.as_union().type_id(row) == id)
 }
@@ -123,7 +123,7 @@ pub fn is_absent(column: &ArrayRef, row: usize) -> bool {
 pub struct ObjectEncoder(Vec<(ConstantBytes, Encoder)>);
 
 impl ObjectEncoder {
-    /// Creates it; `None` if JSON lacks the type of a column.
+    /// Creates an encoder for the given columns. Returns `None` if any column's type has no JSON representation.
     pub fn new(fields: &[FieldRef], columns: &[ArrayRef], format: Format) -> Option<ObjectEncoder> {
         let fields = fields.iter().zip(columns).enumerate().map(|(at, (field, column))| {
             let mut lead = vec![if at == 0 { b'{' } else { b',' }];
@@ -137,7 +137,7 @@ impl ObjectEncoder {
     /// Appends a row.
     ///
     /// # Errors
-    /// Why JSON cannot have one of its cells.
+    /// Fails if any of the row's values cannot be represented in JSON.
     pub fn write(&self, row: usize, out: &mut Vec<u8>) -> EncodeResult {
         for (lead, encoder) in &self.0 {
             lead.write(out);
@@ -159,7 +159,7 @@ macro_rules! with {
     }};
 }
 
-fn single(extension: Option<&str>, column: &ArrayRef, format: Format) -> Option<Cells> {
+fn scalar_cells(extension: Option<&str>, column: &ArrayRef, format: Format) -> Option<Cells> {
     use DataType::*;
     let options = format.options;
     let finite = move |is_infinite: bool| match is_infinite && format.refuses_infinity {
@@ -179,24 +179,30 @@ fn single(extension: Option<&str>, column: &ArrayRef, format: Format) -> Option<
     macro_rules! texts {
         ($typed:expr) => {
             match extension {
-                Some(JSON) => with!(it = $typed, each(move |row, out| json(it.value(row), out))),
-                _ => with!(it = $typed, always(move |row, out| write::text(it.value(row), out))),
+                Some(JSON) => with!(typed_array = $typed, fallible(move |row, out| json(typed_array.value(row), out))),
+                _ => with!(typed_array = $typed, infallible(move |row, out| write::text(typed_array.value(row), out))),
             }
         };
     }
     macro_rules! values {
         ($typed:expr, $write:expr) => {
-            with!(it = $typed, always(move |row, out| $write(it.value(row), out)))
+            with!(typed_array = $typed, infallible(move |row, out| $write(typed_array.value(row), out)))
         };
     }
     fn integers<T: ArrowPrimitiveType<Native: Into<i64>>>(column: &ArrayRef) -> Cells {
-        with!(it = column.as_primitive::<T>(), always(move |row, out| write::long(it.value(row).into(), out)))
+        with!(
+            typed_array = column.as_primitive::<T>(),
+            infallible(move |row, out| write::long(typed_array.value(row).into(), out))
+        )
     }
     fn decimals<T: DecimalType>(column: &ArrayRef) -> Cells {
-        with!(it = column.as_primitive::<T>(), always(move |row, out| out.extend(it.value_as_string(row).bytes())))
+        with!(
+            typed_array = column.as_primitive::<T>(),
+            infallible(move |row, out| out.extend(typed_array.value_as_string(row).bytes()))
+        )
     }
     Some(match column.data_type() {
-        Null => always(|_, out| out.extend_from_slice(b"null")),
+        Null => infallible(|_, out| out.extend_from_slice(b"null")),
         Boolean => values!(column.as_boolean(), boolean),
         Int8 if extension == Some("arrow.bool8") => {
             values!(column.as_primitive::<Int8Type>(), |number: i8, out| boolean(number != 0, out))
@@ -210,12 +216,20 @@ fn single(extension: Option<&str>, column: &ArrayRef, format: Format) -> Option<
         UInt32 => integers::<UInt32Type>(column),
         UInt64 => values!(column.as_primitive::<UInt64Type>(), |number: u64, out| write::integer(number.into(), out)),
         Float16 => {
-            with!(it = column.as_primitive::<Float16Type>(), each(move |row, out| float(it.value(row).into(), out)))
+            with!(
+                typed_array = column.as_primitive::<Float16Type>(),
+                fallible(move |row, out| float(typed_array.value(row).into(), out))
+            )
         }
-        Float32 => with!(it = column.as_primitive::<Float32Type>(), each(move |row, out| float(it.value(row), out))),
+        Float32 => with!(
+            typed_array = column.as_primitive::<Float32Type>(),
+            fallible(move |row, out| float(typed_array.value(row), out))
+        ),
         Float64 => {
             let numbers = column.as_primitive::<Float64Type>().values().clone();
-            each(move |row, out| finite(numbers[row].is_infinite()).map(|()| write::double(numbers[row], options, out)))
+            fallible(move |row, out| {
+                finite(numbers[row].is_infinite()).map(|()| write::double(numbers[row], options, out))
+            })
         }
         Decimal32(..) => decimals::<Decimal32Type>(column),
         Decimal64(..) => decimals::<Decimal64Type>(column),
@@ -233,7 +247,7 @@ fn single(extension: Option<&str>, column: &ArrayRef, format: Format) -> Option<
     })
 }
 
-fn times(column: &ArrayRef, style: write::Style) -> Option<Cells> {
+fn temporal_cells(column: &ArrayRef, style: write::Style) -> Option<Cells> {
     let kind = column.data_type().clone();
     let data = column.to_data();
     let unit = match kind {
@@ -243,13 +257,13 @@ fn times(column: &ArrayRef, style: write::Style) -> Option<Cells> {
         DataType::Interval(_) => {
             let shown =
                 with!(it = column, move |row| array_value_to_string(&it, row).map_err(|error| error.to_string()));
-            return Some(each(move |row, out| shown(row).map(|text| write::text(&text, out))));
+            return Some(fallible(move |row, out| shown(row).map(|text| write::text(&text, out))));
         }
         _ => TimeUnit::Millisecond,
     };
     let is_short = kind.primitive_width()? == 4;
     let per_second = per_second(unit);
-    Some(each(move |row, out| {
+    Some(fallible(move |row, out| {
         let number = if is_short { data.buffer::<i32>(0)[row].into() } else { data.buffer::<i64>(0)[row] };
         let nanos = 1_000_000_000 / per_second;
         let parts = (number.div_euclid(per_second), (number.rem_euclid(per_second) * nanos) as u32);
@@ -266,13 +280,13 @@ fn times(column: &ArrayRef, style: write::Style) -> Option<Cells> {
     }))
 }
 
-fn nested(column: &ArrayRef, format: Format) -> Option<Cells> {
+fn nested_cells(column: &ArrayRef, format: Format) -> Option<Cells> {
     let inner = |field: &FieldRef, column: &ArrayRef| Encoder::new(field, column, format);
     macro_rules! lists {
         ($item:expr, $typed:expr, $length:ident) => {{
             let lists = $typed.clone();
             let items = inner($item, $typed.values())?;
-            each(move |row, out| {
+            fallible(move |row, out| {
                 let start = lists.value_offsets()[row].as_usize();
                 separated(*b"[]", start..start + lists.$length(row).as_usize(), out, |at, out| items.write(at, out))
             })
@@ -286,18 +300,20 @@ fn nested(column: &ArrayRef, format: Format) -> Option<Cells> {
         DataType::FixedSizeList(item, size) => {
             let items = inner(item, column.as_fixed_size_list().values())?;
             let size = size.as_usize();
-            each(move |row, out| separated(*b"[]", row * size..(row + 1) * size, out, |at, out| items.write(at, out)))
+            fallible(move |row, out| {
+                separated(*b"[]", row * size..(row + 1) * size, out, |at, out| items.write(at, out))
+            })
         }
         DataType::Struct(fields) if fields.iter().any(|field| absent_id(field.data_type()).is_some()) => {
             let columns = column.as_struct().columns().to_vec();
             let ObjectEncoder(members) = ObjectEncoder::new(fields, &columns, format)?;
-            each(move |row, out| {
+            fallible(move |row, out| {
                 let start = out.len();
-                for ((lead, encoder), _) in members.iter().zip(&columns).filter(|(_, it)| !is_absent(it, row)) {
+                for ((lead, encoder), _) in members.iter().zip(&columns).filter(|(_, values)| !is_absent(values, row)) {
                     lead.write(out);
                     encoder.write(row, out)?;
                 }
-                // The first member that is present may begin with a comma.
+                // Overwrite the first byte with the opening brace, because it is a comma if the first field was absent.
                 match out.get_mut(start) {
                     Some(first) => *first = b'{',
                     None => out.push(b'{'),
@@ -308,7 +324,7 @@ fn nested(column: &ArrayRef, format: Format) -> Option<Cells> {
         }
         DataType::Struct(fields) => {
             let objects = ObjectEncoder::new(fields, column.as_struct().columns(), format)?;
-            each(move |row, out| objects.write(row, out))
+            fallible(move |row, out| objects.write(row, out))
         }
         DataType::Map(..) => {
             let map = column.as_map();
@@ -316,7 +332,7 @@ fn nested(column: &ArrayRef, format: Format) -> Option<Cells> {
             let pair = map.entries().fields();
             let keys = inner(pair.first()?, map.keys())?;
             let values = inner(pair.get(1)?, map.values())?;
-            each(move |row, out| {
+            fallible(move |row, out| {
                 separated(*b"{}", ends[row].as_usize()..ends[row + 1].as_usize(), out, |at, out| {
                     let start = out.len();
                     keys.write(at, out)?;
@@ -332,7 +348,7 @@ fn nested(column: &ArrayRef, format: Format) -> Option<Cells> {
                 children.resize_with(children.len().max(id.as_usize() + 1), || None);
                 children[id.as_usize()] = Some(inner(field, union.child(id))?);
             }
-            each(move |row, out| match children.get(union.type_id(row).as_usize()) {
+            fallible(move |row, out| match children.get(union.type_id(row).as_usize()) {
                 Some(Some(child)) => child.write(union.value_offset(row), out),
                 _ => Err("a union value matches none of the union's types".to_owned()),
             })
@@ -341,7 +357,7 @@ fn nested(column: &ArrayRef, format: Format) -> Option<Cells> {
     })
 }
 
-/// Appends parts between brackets, with commas.
+/// Appends comma-separated elements between the given brackets.
 #[inline]
 fn separated(
     [open, close]: [u8; 2],

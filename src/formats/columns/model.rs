@@ -1,12 +1,12 @@
-//! What a model says about a field beyond its type. `python/strandline/_schemas/columns.py` puts it into the metadata of the
-//! fields that a scan reads.
+//! Field attributes that a model declares in addition to the type. `python/strandline/_schemas/columns.py` stores them
+//! in the Arrow field metadata of the scan's schema.
 //!
 //! | key | value |
 //! |---|---|
-//! | `strandline.names` | a JSON list of the names that the field may have in a record. The first one that a record has counts |
-//! | `strandline.default` | the JSON of its value if a record lacks it |
-//! | `strandline.required` | empty. Each record should have a value for it |
-//! | `strandline.choices` | a JSON list of the texts of the only values that it should have |
+//! | `strandline.names` | a JSON list of the field's accepted names, in priority order |
+//! | `strandline.default` | the JSON value to use if a record omits the field |
+//! | `strandline.required` | empty; marks a field that every record should contain |
+//! | `strandline.choices` | a JSON list of the field's allowed values, as strings |
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -23,41 +23,42 @@ const DEFAULT: &str = "strandline.default";
 const REQUIRED: &str = "strandline.required";
 const CHOICES: &str = "strandline.choices";
 
-fn texts(field: &Field, key: &str) -> Option<Vec<String>> {
+fn string_list(field: &Field, key: &str) -> Option<Vec<String>> {
     let items = raw::items(field.metadata().get(key)?.as_bytes())?;
     Some(items.into_iter().filter_map(raw::string).map(String::from).collect())
 }
 
-/// Returns the names that a field may have in a record, in the order in which they count; `None` if it has only its own.
+/// Returns the names that a field may have in a record, in priority order, or `None` if the field has no aliases.
 pub fn names(field: &Field) -> Option<Vec<String>> {
-    texts(field, NAMES)
+    string_list(field, NAMES)
 }
 
-/// Returns the JSON of a field's default.
+/// Returns a field's default value as JSON.
 pub(crate) fn default_json(field: &Field) -> Option<&str> {
     field.metadata().get(DEFAULT).map(String::as_str)
 }
 
-/// Returns a field's default as an array of one cell, in which texts and bytes have 32-bit offsets.
+/// Returns a field's default as a one-element array, with 32-bit offsets for strings and binary data.
 pub fn default_cell(field: &Field) -> Option<ArrayRef> {
     default_json(field)?;
-    let own = field.clone().with_data_type(laid_out(field.data_type(), Binary::Small));
-    let mut builder = JsonBuilder::new(&Schema::new(vec![own]), SchemaOrigin::No);
+    let small_field = field.clone().with_data_type(laid_out(field.data_type(), Binary::Small));
+    let mut builder = JsonBuilder::new(&Schema::new(vec![small_field]), SchemaOrigin::No);
     builder.push(Some(b"{}"));
     builder.finish().ok()?.columns.pop()
 }
 
-/// What the columns of a model have had.
+/// The results of validating decoded columns against a model's required fields and allowed values.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ModelFindings {
-    /// The path of each required field that a record could have had, and whether one has had a value for it.
+    /// Maps the path of each required field whose parent object was seen to whether any record had a value for the
+    /// field.
     required: BTreeMap<String, bool>,
-    /// The paths of the fields with a value that is none of their choices.
+    /// The paths of the fields that contained a value outside their allowed choices.
     unlisted: BTreeSet<String>,
 }
 
 impl ModelFindings {
-    /// Looks at the cells of a field at any depth. At least one of the objects around them must not be null.
+    /// Validates a field's cells, including nested fields. At least one of the enclosing objects must be non-null.
     pub fn see(&mut self, field: &Field, path: &str, cells: &ArrayRef) {
         if field.metadata().is_empty() && !field.data_type().is_nested() {
             return;
@@ -69,11 +70,11 @@ impl ModelFindings {
         if !has_value {
             return;
         }
-        if let Some(choices) = texts(field, CHOICES)
-            && let Ok(own) = arrow_cast::cast(cells, &DataType::LargeUtf8)
+        if let Some(choices) = string_list(field, CHOICES)
+            && let Ok(strings) = arrow_cast::cast(cells, &DataType::LargeUtf8)
         {
             let choices: HashSet<&str> = choices.iter().map(String::as_str).collect();
-            if own.as_string::<i64>().iter().flatten().any(|text| !choices.contains(text)) {
+            if strings.as_string::<i64>().iter().flatten().any(|text| !choices.contains(text)) {
                 self.unlisted.insert(path.to_owned());
             }
         }
@@ -87,7 +88,7 @@ impl ModelFindings {
         }
     }
 
-    /// Adds the findings about further rows.
+    /// Merges in the findings from other rows.
     pub fn add(&mut self, other: ModelFindings) {
         for (path, has_value) in other.required {
             *self.required.entry(path).or_default() |= has_value;

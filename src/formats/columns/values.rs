@@ -1,4 +1,4 @@
-//! The value of a record around its JSON: what serializers write in front of it, and why it is no object.
+//! Strips serializer prefixes from record values, and explains why a value is not a JSON object.
 
 use std::borrow::Cow;
 
@@ -6,10 +6,10 @@ use strandline_json::{Strictness, check, raw};
 use strandline_registry::SchemaType;
 use strandline_registry::framing::{self, SchemaKey};
 
-/// The byte order mark, which Windows programs write before a text.
+/// The UTF-8 byte order mark, which some Windows programs write at the start of a text.
 const BOM: &[u8] = b"\xEF\xBB\xBF";
 
-/// Returns a value without what serializers write in front of JSON: a byte order mark, or the id of its schema.
+/// Strips any prefix that a serializer wrote before the JSON: a byte order mark, or a schema registry header.
 #[inline]
 pub fn data(value: &[u8]) -> &[u8] {
     match value.first() {
@@ -22,13 +22,15 @@ pub fn data(value: &[u8]) -> &[u8] {
     }
 }
 
-/// Returns the name of the column for a field. Arrow's C interface ends a name at U+0000, so that becomes its symbol, U+2400.
+/// Returns the column name for a field. The Arrow C data interface terminates names at U+0000, so that character is
+/// replaced with its symbol, U+2400.
 #[inline]
 pub fn column_name(name: &str) -> Cow<'_, str> {
     if name.contains('\0') { name.replace('\0', "\u{2400}").into() } else { name.into() }
 }
 
-/// Returns why a value cannot be read, if its bytes show it; `reason` is the parser's.
+/// Returns a specific explanation of why a value cannot be decoded if its format is recognizable, and otherwise the
+/// parser's `reason`.
 pub fn explained(value: &[u8], reason: String) -> String {
     if let Ok((SchemaKey::Id(id), framed)) = framing::split(value, None) {
         return format!(
@@ -53,15 +55,15 @@ pub fn explained(value: &[u8], reason: String) -> String {
     }
 }
 
-/// The number of characters of a value that an error shows.
-const SHOWN: usize = 100;
+/// The maximum number of characters of a value to include in an error message.
+const MAX_SHOWN_CHARS: usize = 100;
 
-/// Returns the beginning of a value that a reader has skipped, for an error.
+/// Formats a raw JSON value for an error message, compacting and truncating it.
 pub(crate) fn shown(value: &[u8]) -> String {
     let mut compact = Vec::new();
     raw::put_compact(value, &mut compact);
     let text = String::from_utf8_lossy(&compact);
-    text.char_indices().nth(SHOWN).map_or_else(|| text.to_string(), |(end, _)| format!("{}...", &text[..end]))
+    text.char_indices().nth(MAX_SHOWN_CHARS).map_or_else(|| text.to_string(), |(end, _)| format!("{}...", &text[..end]))
 }
 
 #[cfg(test)]
@@ -69,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_byte_order_mark_or_a_schema_id_is_skipped_once() {
+    fn data_strips_at_most_one_bom_or_schema_id() {
         assert_eq!(data(b"\xEF\xBB\xBF{}"), b"{}");
         assert_eq!(data(b"\xEF\xBB"), b"\xEF\xBB");
         assert_eq!(data(b"\xEF\xBB\xBF\xEF\xBB\xBF"), b"\xEF\xBB\xBF");
@@ -78,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn values_that_are_no_json_text_are_named() {
+    fn explained_identifies_common_non_object_formats() {
         for (value, expected) in [
             (&b"\0\0\0\0\x07\x06Ann\x54"[..], "it is Avro in schema registry format (schema id 7)"),
             (b" ", "it is empty"),

@@ -1,15 +1,16 @@
-//! Converts a cell to a JSON number. Common forms take a fast path, which a property test compares with the general one.
+//! Converts a cell to a JSON number. Common forms take a fast path, which a property test compares with the general
+//! path.
 
 use std::borrow::Cow;
 
 use strandline_json::number::is_number;
 
-/// A decimal sign.
+/// The character that separates a number's integer and fractional parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DecimalSeparator {
-    /// `1.5`, and `1,234.5` with thousands.
+    /// A decimal point, as in `1.5` or `1,234.5`.
     Point,
-    /// `1,5`, and `1.234,5` with thousands.
+    /// A decimal comma, as in `1,5` or `1.234,5`.
     Comma,
 }
 
@@ -21,7 +22,8 @@ impl DecimalSeparator {
         }
     }
 
-    /// Returns the cell as a JSON number with the same digits; `None` if it is not a number with this decimal sign.
+    /// Converts a cell to a JSON number with the same digits. Returns `None` if the cell is not a number with this
+    /// decimal separator.
     #[inline]
     pub(crate) fn number(self, cell: &str) -> Option<Cow<'_, str>> {
         let (whole, rest) = split_digits(cell);
@@ -47,7 +49,8 @@ impl DecimalSeparator {
     #[inline(never)]
     fn any_number(self, cell: &str) -> Option<String> {
         let (decimal, thousands) = self.signs();
-        // Spreadsheets of some countries separate thousands with non-breaking spaces; ordinary texts have other spaces.
+        // In some locales, spreadsheets group thousands with non-breaking spaces. Ordinary spaces are not accepted,
+        // because they occur in plain text.
         let spaced = cell.contains(['\u{a0}', '\u{202f}']) && !cell.contains(thousands);
         let unspaced =
             if spaced { cell.replace(['\u{a0}', '\u{202f}'], &thousands.to_string()) } else { String::new() };
@@ -58,8 +61,8 @@ impl DecimalSeparator {
             None if whole.is_empty() && fraction.is_some() => "0".to_owned(),
             None => whole.to_owned(),
             Some((first, groups)) => {
-                let sound = (1..=3).contains(&first.len()) && !first.starts_with('0');
-                if !sound || !groups.split(thousands).all(|group| group.len() == 3) {
+                let is_valid_first_group = (1..=3).contains(&first.len()) && !first.starts_with('0');
+                if !is_valid_first_group || !groups.split(thousands).all(|group| group.len() == 3) {
                     return None;
                 }
                 whole.replace(thousands, "")
@@ -98,7 +101,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_fast_path_matches_the_general_one(
+        fn fast_path_matches_general_path(
             cells in prop::collection::vec("-?[019]{0,4}(([.,]|[-+eE x:\u{a0}\u{202f}é])[019]{0,4}){0,3}", 40),
         ) {
             for cell in &cells {

@@ -1,4 +1,4 @@
-"""Tests of numbers of records: markers of transactions and aborted records do not count."""
+"""Tests that record counts exclude transaction markers and aborted records."""
 
 import json
 import re
@@ -17,14 +17,14 @@ GROUP = "billing"
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[sl.Cluster]:
-    """A broker without the topics of other modules, because a cluster shows only its first topics."""
+    """Yield a dedicated cluster, because a cluster's HTML display lists only its first topics."""
     with sl.Cluster() as cluster:
         yield cluster
 
 
 @pytest.fixture(scope="module")
 def orders(cluster: sl.Cluster) -> sl.Topic:
-    """A topic with `SALES` committed records, as many aborted ones, and a group that has read all."""
+    """Return a topic with `SALES` committed and `SALES` aborted records, fully consumed by `GROUP`."""
     topic = cluster.create_topic("orders-in-transactions", num_partitions=2)
     with cluster.producer(transactional_id="orders-in-transactions") as producer:
         for number in range(2 * SALES):
@@ -45,26 +45,26 @@ def console(cluster: sl.Cluster) -> Iterator[str]:
         yield console.url
 
 
-def answer(url: str) -> dict[str, object]:
+def get_json(url: str) -> dict[str, object]:
     with urllib.request.urlopen(url) as response:
         found: dict[str, object] = json.load(response)
     return found
 
 
-def test_only_committed_records_of_a_topic_count(cluster: sl.Cluster, orders: sl.Topic, console: str) -> None:
+def test_record_counts_include_only_committed_records(cluster: sl.Cluster, orders: sl.Topic, console: str) -> None:
     for topic in (orders, sl.connect(cluster.bootstrap_servers).topic(orders.name)):
         assert topic.scan().count() == topic.record_count == SALES
         assert re.search(r", (\d+) records", repr(topic))[1] == str(SALES)  # type: ignore[index]
     assert f"<td>{SALES}</td>" in cluster._repr_html_()
     assert "<td>3</td>" in orders._repr_html_()
-    assert answer(f"{console}api/topics/{orders.name}")["records"] == SALES
+    assert get_json(f"{console}api/topics/{orders.name}")["records"] == SALES
 
 
-def test_a_group_that_has_read_all_has_no_lag(cluster: sl.Cluster, orders: sl.Topic, console: str) -> None:
+def test_caught_up_group_has_no_lag(cluster: sl.Cluster, orders: sl.Topic, console: str) -> None:
     group = cluster.group(GROUP)
     assert [(lag.records, lag.end > lag.committed) for lag in group.lag().values()] == [(0, True)] * 2
     assert repr(group).endswith("2 partitions, 0 records behind")
-    assert answer(f"{console}api/group?id={GROUP}")["lag"] == 0
+    assert get_json(f"{console}api/group?id={GROUP}")["lag"] == 0
     command = [
         sys.executable,
         "-m",

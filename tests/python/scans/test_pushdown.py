@@ -1,4 +1,4 @@
-"""A query reads only the records that it needs, with the same result, and no reader keeps a process from ending."""
+"""Tests that pushdown reduces reads without changing results, and that readers never block process exit."""
 
 import datetime as dt
 import signal
@@ -18,7 +18,7 @@ DAY = 1_767_225_600_000
 
 @pytest.fixture(scope="module")
 def events(cluster: sl.Cluster) -> sl.Topic:
-    """Three partitions of 100 records, one each second."""
+    """Return a topic with three partitions of 100 records each, one second apart."""
     topic = cluster.create_topic("events-to-narrow", num_partitions=3, retention_ms=-1)
     numbers = range(300)
     table = pa.table({"n": numbers, "at": [DAY + n // 3 * 1000 for n in numbers], "to": [n % 3 for n in numbers]})
@@ -55,7 +55,7 @@ def events(cluster: sl.Cluster) -> sl.Topic:
         ("FROM (SELECT n AS partition FROM t) WHERE partition = 200", None, 300),
     ],
 )
-def test_a_query_reads_what_it_needs(
+def test_pushdown_reads_only_required_rows(
     cluster: sl.Cluster, events: sl.Topic, monkeypatch: pytest.MonkeyPatch, query: str, params: Any, read: int
 ) -> None:
     connection = duckdb.connect()
@@ -73,7 +73,7 @@ def test_a_query_reads_what_it_needs(
     assert found.to_arrow_table().to_pylist() == connection.sql(query, params=params).to_arrow_table().to_pylist()
 
 
-def test_a_limit_stops_the_reading_of_a_streamed_topic(
+def test_limit_stops_streaming_read_early(
     topic: sl.Topic, producer: sl.Producer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     producer.send_table(topic, pa.table({"n": range(50_000)}))
@@ -91,7 +91,7 @@ def test_a_limit_stops_the_reading_of_a_streamed_topic(
     assert len(batches) < 20
 
 
-# The start of a program whose scans have no end. With `interrupts`, it gets a Ctrl-C while a library reads the scan.
+# Prelude for a script whose scans never end. With `interrupts`, it sends itself Ctrl-C while a library reads.
 ENDLESS = """
 import os, signal, threading
 import pyarrow as pa, strandline as sl
@@ -112,7 +112,7 @@ def endless(scan, views):
 
 reading.complete = endless
 """
-# Each statement leaves a reader before the end of the scan. Dask cannot, because its tasks read whole splits.
+# Each statement abandons a reader before the end of the scan. Dask is omitted, because its tasks read whole splits.
 ABANDONING = {
     "pyarrow": "reader = scan.dataset().scanner(filter=pa.dataset.field('n') < 0).to_reader()",
     "duckdb": "reader = scan.to_duckdb().to_arrow_reader(20_000); reader.read_next_batch()",
@@ -126,19 +126,19 @@ READING = {
 }
 
 
-def ended(statement: str, *, interrupts: bool) -> subprocess.CompletedProcess[str]:
+def run_endless_scan(statement: str, *, interrupts: bool) -> subprocess.CompletedProcess[str]:
     program = f"interrupts = {interrupts}\n{ENDLESS}\n{statement}\nassert is_reading.wait(60)"
     return subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=90, check=False)
 
 
 @pytest.mark.parametrize("library", ABANDONING)
-def test_an_abandoned_reader_lets_the_process_end(library: str) -> None:
-    process = ended(ABANDONING[library], interrupts=False)
+def test_abandoned_reader_does_not_block_process_exit(library: str) -> None:
+    process = run_endless_scan(ABANDONING[library], interrupts=False)
     assert (process.returncode, process.stderr) == (0, "")
 
 
 @pytest.mark.parametrize("library", READING)
-def test_ctrl_c_ends_a_process_that_reads(library: str) -> None:
-    process = ended(READING[library], interrupts=True)
+def test_ctrl_c_terminates_process_during_read(library: str) -> None:
+    process = run_endless_scan(READING[library], interrupts=True)
     assert "KeyboardInterrupt" in process.stderr
     assert process.returncode in (1, -signal.SIGINT), process.stderr

@@ -1,4 +1,4 @@
-"""Tests of tables under a quota: sending and reading them becomes slower, and does not fail."""
+"""Tests that a quota slows down sending and reading tables, but does not make them fail."""
 
 import socket
 import struct
@@ -7,12 +7,12 @@ import pyarrow as pa
 
 import strandline as sl
 
-#: Bytes per second, of which one second's worth may pass at once.
+#: The quota in bytes per second. Bursts of up to one second's worth are allowed.
 RATE = 250_000
 
 
 def set_quota(address: str, key: str) -> None:
-    """Set a quota for each client id, by AlterClientQuotas: key 49, version 0."""
+    """Set the default client ID quota with a raw AlterClientQuotas request (API key 49, version 0)."""
     name = key.encode()
     body = struct.pack(">iih9sh", 1, 1, 9, b"client-id", -1)
     body += struct.pack(f">ih{len(name)}sd??", 1, len(name), name, RATE, False, False)
@@ -23,7 +23,7 @@ def set_quota(address: str, key: str) -> None:
         assert broker.recv(4096)[16:18] == b"\0\0"
 
 
-def test_a_quota_makes_tables_slower_and_does_not_fail_them() -> None:
+def test_quota_throttles_table_copy_without_failing_it() -> None:
     rows = pa.table({"text": [str(number) * 250 for number in range(1000, 4000)]})
     # The timeouts are shorter than the pauses that the quotas cause.
     with (

@@ -1,4 +1,4 @@
-"""Tests of followed topics, without a group and as a member of a group."""
+"""Tests for streams, both standalone and as members of a consumer group."""
 
 import gc
 import itertools
@@ -33,7 +33,7 @@ def values(batch: pa.RecordBatch | None) -> list[str]:
 
 
 def follow(topic: sl.Topic, **options: object) -> sl.Stream:
-    """Return a stream of values that returns available records at once."""
+    """Return a stream of string values that yields available records immediately."""
     return topic.stream(**{"value": "utf8", "max_wait": 0, **options})
 
 
@@ -41,7 +41,7 @@ def committed(cluster: sl.Cluster, group: str) -> dict[int, int]:
     return {name.partition: at.offset for name, at in cluster.admin().committed_offsets(group).items()}
 
 
-def test_batches_arrive_as_records_do(topic: sl.Topic, producer: sl.Producer) -> None:
+def test_stream_yields_records_as_they_arrive(topic: sl.Topic, producer: sl.Producer) -> None:
     send(producer, topic, "before")
     with follow(topic, columns=["offset", "value"]) as stream:
         for number in range(3):
@@ -52,7 +52,7 @@ def test_batches_arrive_as_records_do(topic: sl.Topic, producer: sl.Producer) ->
 
 
 @pytest.mark.parametrize("binary", ["auto", "view", "large", "small"])
-def test_rows_are_those_of_a_scan(cluster: sl.Cluster, topic: sl.Topic, binary: str) -> None:
+def test_stream_rows_match_scan_rows(cluster: sl.Cluster, topic: sl.Topic, binary: str) -> None:
     with cluster.producer(compression_type="zstd") as producer:
         for n in range(500):
             headers = {"n": str(n).encode()} if n % 3 else None
@@ -73,7 +73,8 @@ def test_rows_are_those_of_a_scan(cluster: sl.Cluster, topic: sl.Topic, binary: 
 
 def test_batch_rows_and_max_wait_limit_a_batch(topic: sl.Topic, producer: sl.Producer) -> None:
     send(producer, topic, *map(str, range(10)))
-    # The day is never waited for: a full batch is returned at once, and so is a partial one when `poll` times out.
+    # The one-day `max_wait` never elapses: full batches return immediately, and a `poll` timeout returns a partial
+    # batch.
     with follow(topic, start="earliest", batch_rows=4, max_wait=86_400) as stream:
         assert [values(next(stream)) for _ in range(2)] == [["0", "1", "2", "3"], ["4", "5", "6", "7"]]
         assert values(stream.poll(timeout=0.5)) == ["8", "9"]
@@ -94,9 +95,7 @@ def test_partitions_keep_their_order(new_topic: Callable[..., sl.Topic], produce
     assert found == {p: list(range(p, 300, 3)) for p in range(3)}
 
 
-def test_it_starts_at_the_given_position_and_reads_the_given_partitions(
-    new_topic: Callable[..., sl.Topic], producer: sl.Producer
-) -> None:
+def test_stream_honors_start_and_partitions(new_topic: Callable[..., sl.Topic], producer: sl.Producer) -> None:
     topic = new_topic(partitions=2)
     for partition in range(2):
         send(producer, topic, *(f"{partition}-{n}" for n in range(5)), partition=partition)
@@ -143,7 +142,7 @@ def test_a_batch_is_committed_when_the_next_is_requested(
         assert committed(cluster, group).get(0, 0) == 0
         assert values(next(stream)) == ["c", "d"]
         assert committed(cluster, group) == {0: 2}
-        # The reader fails while it processes the second batch.
+        # Simulate a reader that fails while processing the second batch.
     with follow(topic, start="latest", group_id=group, batch_rows=3) as stream:
         assert values(next(stream)) == ["c", "d", "e"]
         stream.commit()
@@ -165,7 +164,7 @@ def test_a_group_without_offsets_starts_where_stream_was_called(
     for partition in range(2):
         send(producer, topic, "before", partition=partition)
     with follow(topic, group_id=group) as stream:
-        # The stream joins the group with its first poll. Records that were sent before are not lost.
+        # The stream joins the group on its first poll. Records sent before that poll must not be lost.
         for partition in range(2):
             send(producer, topic, f"after {partition}", partition=partition)
         found: list[str] = []
@@ -234,7 +233,7 @@ def test_a_deleted_topic_is_reported(cluster: sl.Cluster, topic: sl.Topic, group
 
 
 def test_records_deleted_by_retention_are_reported(cluster: sl.Cluster, topic: sl.Topic, producer: sl.Producer) -> None:
-    # More records than are fetched ahead.
+    # Send more records than the stream prefetches.
     for _ in range(60):
         producer.send(topic.name, b"x" * 100_000)
     producer.flush()
@@ -244,7 +243,7 @@ def test_records_deleted_by_retention_are_reported(cluster: sl.Cluster, topic: s
             list(stream)
 
 
-def test_a_member_continues_with_the_first_available_record(
+def test_group_member_skips_to_first_available_record(
     cluster: sl.Cluster, topic: sl.Topic, producer: sl.Producer, group: str
 ) -> None:
     send(producer, topic, *"abcd")
@@ -262,7 +261,7 @@ def test_closing_a_stream_ends_its_iteration(cluster: sl.Cluster, topic: sl.Topi
     reading = threading.Thread(target=lambda: batches.extend(stream))
     reading.start()
     while stream._native.assignment() is not None:
-        # The thread does not wait yet.
+        # Spin until the reading thread holds the stream.
         pass
     with pytest.raises(sl.errors.InvalidRequestError, match="another thread is reading this stream"):
         stream.poll(timeout=0)
@@ -276,7 +275,7 @@ def test_closing_a_stream_ends_its_iteration(cluster: sl.Cluster, topic: sl.Topi
     assert repr(stream).startswith(f"<Stream of '{topic.name}': closed; partition, offset")
 
 
-def test_a_cluster_that_is_closed_meanwhile_is_reported() -> None:
+def test_closing_cluster_during_read_raises_closed_error() -> None:
     with sl.Cluster() as cluster:
         stream = cluster.create_topic("t").stream()
         ended: list[BaseException] = []
@@ -311,7 +310,7 @@ def test_a_dropped_stream_leaves_its_group(cluster: sl.Cluster, topic: sl.Topic,
         assert len(cluster.admin().describe_groups([group])[0].members) == 1
 
 
-def test_nothing_is_left_of_closed_clusters(topic: sl.Topic) -> None:
+def test_closed_streams_do_not_leak_file_descriptors(topic: sl.Topic) -> None:
     def files() -> int:
         return len(os.listdir("/proc/self/fd"))
 
@@ -320,7 +319,7 @@ def test_nothing_is_left_of_closed_clusters(topic: sl.Topic) -> None:
     for _ in range(60):
         with follow(topic) as stream:
             assert stream.poll(timeout=0) is None
-    # The broker, which runs in this process, notices the closed connections a moment later.
+    # The in-process broker notices the closed connections after a short delay.
     until("the files are closed", lambda: files() <= before + 5)
 
 
@@ -334,12 +333,12 @@ def test_nothing_is_left_of_closed_clusters(topic: sl.Topic) -> None:
         ({"batch_rows": 0}, "batch_rows is 0"),
     ],
 )
-def test_invalid_arguments_are_refused(topic: sl.Topic, options: dict[str, object], message: str) -> None:
+def test_invalid_stream_arguments_are_rejected(topic: sl.Topic, options: dict[str, object], message: str) -> None:
     with pytest.raises(ValueError, match=message):
         topic.stream(**options)
 
 
-def test_a_commit_needs_a_group(topic: sl.Topic, producer: sl.Producer) -> None:
+def test_commit_requires_a_group(topic: sl.Topic, producer: sl.Producer) -> None:
     send(producer, topic, "v")
     with follow(topic, start="earliest") as stream:
         assert values(next(stream)) == ["v"]
@@ -349,7 +348,7 @@ def test_a_commit_needs_a_group(topic: sl.Topic, producer: sl.Producer) -> None:
 
 
 @pytest.mark.parametrize("columns", [None, ["b", "offset"]])
-def test_a_stream_of_an_empty_topic_waits_for_its_fields(
+def test_stream_of_empty_topic_infers_fields_from_first_records(
     cluster: sl.Cluster, topic: sl.Topic, columns: list[str] | None
 ) -> None:
     with topic.stream(value_format="json", columns=columns, max_wait=0) as stream, cluster.producer() as producer:
@@ -361,14 +360,14 @@ def test_a_stream_of_an_empty_topic_waits_for_its_fields(
         assert stream.columns == (columns or ["partition", "offset", "timestamp", "key", "a", "b", "headers"])
 
 
-def test_a_stream_waits_for_the_type_of_its_named_field(topic: sl.Topic, put: Callable[..., None]) -> None:
+def test_stream_defers_type_inference_until_field_has_a_value(topic: sl.Topic, put: Callable[..., None]) -> None:
     with topic.stream(value_format="json", columns=["a"], max_wait=0) as stream:
         for value in ({"b": 1}, {"a": 2}):
             put(value)
             assert stream.poll(60).to_pylist() == [{"a": value.get("a")}]
 
 
-def test_a_stream_warns_of_a_column_that_became_text(topic: sl.Topic, put: Callable[..., None]) -> None:
+def test_stream_warns_when_untyped_column_becomes_text(topic: sl.Topic, put: Callable[..., None]) -> None:
     with topic.stream(value_format="json", columns=["a", "b"], max_wait=0) as stream:
         put({"b": 1})
         stream.poll(60)
