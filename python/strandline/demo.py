@@ -455,8 +455,8 @@ def show(screen: Screen, arguments: argparse.Namespace) -> int:
         step.what = f"{arguments.brokers} brokers" if several else cluster.bootstrap_servers
     with ExitStack() as outage, cluster:
         with screen.step("create the topic") as step:
-            # The flights are from 2013, so Kafka's default one-week retention would delete them immediately.
             replicas = min(arguments.brokers, 3)
+            # The flights are from 2013, so Kafka's default one-week retention would delete them immediately.
             topic = cluster.create_topic(
                 TOPIC,
                 partitions=PARTITIONS,

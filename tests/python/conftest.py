@@ -71,7 +71,7 @@ def three(isolation: Isolation) -> Iterator[sl.Cluster]:
 
 @pytest.fixture(scope="session")
 def needs() -> Callable[[str], None]:
-    """Return a function that skips a `peer` test if a program is not installed, or fails the test in CI."""
+    """Return a function that skips a `peer` test if a program is not installed. In CI, the test fails instead."""
 
     def needs(program: str) -> None:
         if shutil.which(program) is None:

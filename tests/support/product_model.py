@@ -204,7 +204,10 @@ class World:
             self.keep(instance, self.send(instance, producer, names))
 
     def produce_everywhere(self, instance: Life) -> None:
-        """Produce until no partition is empty, because an empty tiered partition waits for the correct store."""
+        """Produce until no partition is empty.
+
+        Call this before swapping in a wrong object store: an empty tiered partition waits until the right one is back.
+        """
         self.produce(instance)
         while empty := tuple(name for name in CONFIGS if 0 in instance.cluster.topic(name).latest_offsets()):
             self.produce(instance, empty)

@@ -98,7 +98,7 @@ class _Termination:
                 os._exit(128 + signal.SIGTERM)
 
     def wait_for_threads(self) -> None:
-        """Wait for the loops that the signal stopped in other threads to finish."""
+        """Wait until every loop that is stopping in another thread has finished or been abandoned."""
         while any(control.is_stopping and not control.is_abandoned for control in _IN_THREADS.copy()):
             time.sleep(TICK / 10)
 

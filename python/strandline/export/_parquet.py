@@ -33,7 +33,8 @@ if TYPE_CHECKING:
     from strandline.export._specs import ExportSpec, ExportState
     from strandline.export._target import Startup
 
-# The leading zeros exclude a user's file that is named after a date or a Unix time, such as `sales-1700000000.parquet`.
+# Ten digits starting with 0 or, after a failover, the failover count followed by ten digits starting with 00. Requiring
+# the zeros excludes a user's file that is named after a date or a Unix time, such as `sales-1700000000.parquet`.
 _MICRO_BATCH_NUMBER = r"0\d{9}|[1-9]\d?00\d{8}"
 
 
@@ -121,7 +122,8 @@ class ParquetTarget(Target):
             rows = self._without_empty_partition_values(rows)
         known = self.columns(state)
         if self.spec.schema is not None:
-            # Omit columns that were removed from the declared schema. With a registry, other versions still have them.
+            # Omit columns that were removed from the declared schema. Without a declared schema, missing columns are
+            # kept, because records written with other registry schema versions may still contain them.
             known = pa.schema([field for field in known if field.name in rows.column_names])
         rows = columns.continued(known, visible(rows))
         # Fail on a type that Parquet does not support before the micro-batch is checkpointed.

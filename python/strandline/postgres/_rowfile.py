@@ -102,7 +102,7 @@ class RowFile:
             self._db.execute(f"DELETE FROM {table}")
 
     def note_fresh(self, changes: Iterable[Change]) -> None:
-        """Mark the keys of these changes as fresh, so that the stream overrides any piece."""
+        """Mark the keys of these changes as fresh, so that their streamed rows override rows read from the table."""
         self._db.executemany("INSERT OR IGNORE INTO fresh VALUES (?)", [(change.key,) for change in changes])
 
     def hold(self, changes: Iterable[Change]) -> None:

@@ -125,7 +125,10 @@ class QueueRunner(Runner[QueueMessage]):
         return self._declined.pop(id(job), is_done)
 
     def _note_decision(self, job: QueueMessage) -> None:
-        """Record how the handler acknowledged a message, by probing: only the same acknowledgement can be repeated."""
+        """Record whether the handler accepted, rejected or released a message.
+
+        Repeating the same acknowledgement succeeds and any other raises, so trying them reveals the handler's choice.
+        """
         with suppress(InvalidRequestError):
             job.accept()
             return

@@ -285,7 +285,8 @@ def test_partitions_are_reassigned(stand: Stand) -> Transcript:
 @side_by_side_in_soak
 def test_a_reassignment_is_throttled(stand: Stand) -> Transcript:
     topic = "throttled"
-    # A follower fetches two of these records per request, so the reassignment would take minutes at the slow rate.
+    # Throttle rates in bytes per second. The 30 records below total 15 MB, and a follower fetches only two per request,
+    # so the reassignment would take minutes at the slow rate.
     slow, fast = "50000", "100000000"
     stand.create(topic, "ab")
     producer = Producer(at(stand.three.bootstrap))

@@ -197,7 +197,7 @@ def test_copied_data_dir_does_not_upload_new_records(origin: sl.Cluster, tmp_pat
     with sl.Cluster(tmp_path / "origin", **settings(store)) as again:
         fill(again, "undone", 5)
     before = segments(store)
-    # On the second startup, the local log extends past the end of the remote log.
+    # On the second startup, the copy's local log contains records that are not in the store.
     for count in (1, 2):
         with sl.Cluster(tmp_path / "copy", **settings(store)) as copy:
             fill(copy, "new", 3)

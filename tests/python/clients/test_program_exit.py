@@ -1,4 +1,7 @@
-"""However a program exits, it commits no unprocessed messages and drops no sent records."""
+"""An exiting program commits no unprocessed messages.
+
+Unless it is killed, it also flushes its buffered records, and reports any that it cannot deliver.
+"""
 
 import asyncio
 import contextlib

@@ -46,7 +46,7 @@ def scalars(draw: random.Random) -> dict[str, tuple[pa.DataType, Make]]:
 
 
 def nested(draw: random.Random, kinds: dict[str, tuple[Any, pa.DataType, Make]]) -> tuple[pa.DataType, Make]:
-    """Return a record's Arrow type and a value generator that shuffles the field order."""
+    """Return a record's Arrow type and a function that generates values with the fields in random order."""
 
     def make() -> dict[str, Any]:
         return {name: kinds[name][2]() for name in draw.sample([*kinds], len(kinds))}

@@ -392,7 +392,7 @@ SCALARS: dict[int, Callable[[random.Random], Any]] = {
 
 
 def random_message(source: random.Random, message: Any, depth: int) -> Callable[[], dict[str, Any]]:
-    """Add random fields to a message descriptor, and return a generator of values for those fields."""
+    """Add random fields to a message descriptor, and return a function that generates values for those fields."""
     makers: dict[str, Callable[[], Any]] = {}
     for number in source.sample(range(1, 400), source.randint(1, 6)):
         name, label = f"f{number}", source.choice([1, 1, 3])

@@ -25,7 +25,7 @@ USERS = {"alice": "secret", "scheduler": "secret"}
 
 @pytest.fixture(scope="module")
 def secure() -> Iterator[sl.Cluster]:
-    """Three brokers with an authorizer, so that most changes are forwarded to another broker."""
+    """A cluster with an authorizer. It has three brokers, so that most changes are forwarded to another broker."""
     # Brokers connect to the controllers as `User:ANONYMOUS`.
     acls = {"authorizer_class_name": AUTHORIZER, "super_users": "User:strandline;User:ANONYMOUS"}
     with sl.Cluster(brokers=3, users=USERS, delegation_token_secret_key=SECRET, **acls) as cluster:
