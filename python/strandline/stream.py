@@ -150,7 +150,7 @@ class Stream:
             Partitions to pause. Defaults to all assigned partitions.
         """
         self._native.set_paused(
-            [it.partition for it in self.assignment()]
+            [assigned.partition for assigned in self.assignment()]
             if partitions is None
             else convert.numbers("partitions", partitions),
             True,
@@ -271,15 +271,17 @@ def _next(streams: list[Stream], timeout: float | None) -> tuple[Stream, pyarrow
 
     Rebalances do not end the wait.
     """
-    began, left = monotonic(), timeout
+    started_at, remaining = monotonic(), timeout
     while True:
         for stream in streams:
             stream._run_callbacks()
-        index, batch = NativeStream.next([stream._native for stream in streams], left)
+        index, batch = NativeStream.next([stream._native for stream in streams], remaining)
         if batch is not None:
             return streams[index], streams[index]._pyarrow.record_batch(batch)
         if streams[index]._native.is_at_end:
             return None
-        if timeout is not None and (not any(streams[index]._callbacks) or (left := began + timeout - monotonic()) <= 0):
+        if timeout is not None and (
+            not any(streams[index]._callbacks) or (remaining := started_at + timeout - monotonic()) <= 0
+        ):
             streams[index]._run_callbacks()
             return None

@@ -269,37 +269,42 @@ def _positive(name: str, duration: Duration) -> int:
     return count
 
 
-def _column_names(name: str, given: object) -> list[str]:
-    names: list[Any] = [*given] if isinstance(given, list | tuple) else [given]
+def _column_names(name: str, value: object) -> list[str]:
+    names: list[Any] = [*value] if isinstance(value, list | tuple) else [value]
     if {*map(type, names)} != {str}:
-        message = f"{name} is {given!r}: it must be a column name or a list of column names"
+        message = f"{name} is {value!r}: it must be a column name or a list of column names"
         raise TypeError(message)
     return names
 
 
-def _is_frame(given: object) -> bool:
-    has_arrow = hasattr(given, "__arrow_c_stream__") or hasattr(given, "__arrow_c_array__")
-    return has_arrow and not isinstance(given, Topic | DataDirTopic)
+def _is_frame(value: object) -> bool:
+    has_arrow = hasattr(value, "__arrow_c_stream__") or hasattr(value, "__arrow_c_array__")
+    return has_arrow and not isinstance(value, Topic | DataDirTopic)
 
 
 def _named(inputs: Any) -> dict[str, Any]:
     """Return the inputs by their names."""
     if not isinstance(inputs, Mapping):
         listed = inputs if isinstance(inputs, list | tuple | set) else [inputs]
-        if any(isinstance(it, State) or _is_frame(it) for it in listed):
+        if any(isinstance(source, State) or _is_frame(source) for source in listed):
             message = "inputs contains an unnamed state or DataFrame: pass a dict that names each input"
             raise TypeError(message)
-        names = [it.topic if isinstance(it, Rows | Table) else convert.topic("inputs", it) for it in listed]
+        names = [
+            source.topic if isinstance(source, Rows | Table) else convert.topic("inputs", source) for source in listed
+        ]
         if len({*names}) < len(names):
             message = f"inputs contains the same topic twice, {names}: pass a dict that names each input"
             raise ValueError(message)
         inputs = dict(zip(names, listed, strict=True))
-    given = {name: rows(it) if isinstance(it, str | Topic | DataDirTopic) else it for name, it in inputs.items()}
-    for name, it in given.items():
-        if not isinstance(it, Rows | Table | State) and not _is_frame(it):
+    sources = {
+        name: rows(source) if isinstance(source, str | Topic | DataDirTopic) else source
+        for name, source in inputs.items()
+    }
+    for name, source in sources.items():
+        if not isinstance(source, Rows | Table | State) and not _is_frame(source):
             kinds = "strandline.rows(...), table(...), state(...) or a DataFrame"
-            raise TypeError(f"input {name!r} is {it!r}: it must be {kinds}")
-    return given
+            raise TypeError(f"input {name!r} is {source!r}: it must be {kinds}")
+    return sources
 
 
 class Pipeline(BaseJob[PipelineStatus]):
@@ -383,14 +388,14 @@ class Pipeline(BaseJob[PipelineStatus]):
         needs("pyarrow", "a pipeline", refuses_older=True)
         from strandline.pipeline._query import Query, to_table
 
-        given = _named(inputs)
+        sources = _named(inputs)
         self._spec = Spec(
             name=name,
             query=dict(query) if isinstance(query, Mapping) else query,
-            rows={name: it for name, it in given.items() if isinstance(it, Rows)},
-            tables={name: it for name, it in given.items() if isinstance(it, Table)},
-            states={name: it for name, it in given.items() if isinstance(it, State)},
-            frames={name: to_table(it, f"input {name!r}") for name, it in given.items() if _is_frame(it)},
+            rows={name: source for name, source in sources.items() if isinstance(source, Rows)},
+            tables={name: source for name, source in sources.items() if isinstance(source, Table)},
+            states={name: source for name, source in sources.items() if isinstance(source, State)},
+            frames={name: to_table(source, f"input {name!r}") for name, source in sources.items() if _is_frame(source)},
             tombstones=tombstones,
             output=None if output is None else convert.topic("output", output),
             key=key,
@@ -427,7 +432,9 @@ class Pipeline(BaseJob[PipelineStatus]):
         return Runner(self._spec, self._query(), self._client, until)
 
     def _reads(self) -> set[str]:
-        return {it.topic for it in self._spec.rows.values()} | {it.topic for it in self._spec.tables.values()}
+        return {source.topic for source in self._spec.rows.values()} | {
+            source.topic for source in self._spec.tables.values()
+        }
 
     def _writes(self, topic: str) -> bool:
         return topic in self._spec.named_outputs()
@@ -435,7 +442,7 @@ class Pipeline(BaseJob[PipelineStatus]):
     def _create_outputs(self, topics: Collection[str]) -> None:
         from strandline.pipeline._writer import MicroBatchWriter
 
-        for output in (it for it in self._spec.named_outputs() if it in topics):
+        for output in (name for name in self._spec.named_outputs() if name in topics):
             with closing(MicroBatchWriter(self._spec, self._client)) as writer:
                 writer.create(output)
 
@@ -524,7 +531,9 @@ class Pipeline(BaseJob[PipelineStatus]):
         if frame is None and self._spec.sql is not None:
             frame = next(name for name in ("polars", "pandas", "pyarrow") if find_spec(name))
         kind = frame or next(iter(self._kinds.values())).replace("lazy", "polars")
-        results = {topic: to_frame(it, kind) for topic, it in preview(self._spec, self._query(), inputs, check).items()}
+        results = {
+            topic: to_frame(result, kind) for topic, result in preview(self._spec, self._query(), inputs, check).items()
+        }
         output = self._spec.output or NO_TOPIC
         return results[output] if [*results] == [output] else results
 
@@ -596,5 +605,5 @@ class Pipeline(BaseJob[PipelineStatus]):
     def __repr__(self) -> str:
         """Show the name, the inputs and the output."""
         inputs: list[Rows | Table] = [*self._spec.rows.values(), *self._spec.tables.values()]
-        topics = dict.fromkeys(it.topic for it in inputs)
+        topics = dict.fromkeys(source.topic for source in inputs)
         return f"<Pipeline {self.name!r}: {', '.join(topics)} to {self._spec.output or 'the topics of its results'}>"

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 # The field with the time from which `ttl` counts.
 _SINCE = "strandline.time"
 # The names of the types whose values JSON keeps exactly.
-_KEPT = r"bool|u?int\d+|float|double|decimal128|(large_)?(string|binary|list)|date32|timestamp|struct"
+_JSON_SAFE_TYPES = r"bool|u?int\d+|float|double|decimal128|(large_)?(string|binary|list)|date32|timestamp|struct"
 # Retention is off, because a reset allows deletion for a moment.
 _CONFIGS = TopicConfigs(COMPACTED, tuning={**STATE_CONFIGS.tuning, "retention.ms": "-1", "retention.bytes": "-1"})
 
@@ -35,13 +35,13 @@ def checked_schema(schema: Any) -> pa.Schema:
     """Return the schema of a state, unless it has a type whose values JSON does not keep exactly."""
 
     def check(name: str, kind: pa.DataType) -> None:
-        if not re.match(rf"({_KEPT})\b", str(kind)):
+        if not re.match(rf"({_JSON_SAFE_TYPES})\b", str(kind)):
             advice = "use booleans, numbers, text, bytes, dates, timestamps, or lists and structs of those"
             raise TypeError(f"state column {name!r} has type {kind}, which cannot be stored: {advice}")
-        for at in range(kind.num_fields):
-            check(name, kind.field(at).type)
+        for index in range(kind.num_fields):
+            check(name, kind.field(index).type)
 
-    fields = pa.schema([(it.name, it.type) for it in to_arrow(schema)])
+    fields = pa.schema([(column.name, column.type) for column in to_arrow(schema)])
     for field in fields:
         check(field.name, field.type)
     return fields
@@ -73,7 +73,7 @@ class Changelog:
         if saved["key"] != key:
             raise spec.needs_reset(f"the key in topic {topic} changed from {saved['key']} to {key}")
         rows.clock = saved["clock"]
-        columns = {it: f"value.{it}" for it in rows.fields.names} | {KEY: "key", TIME: _SINCE}
+        columns = {name: f"value.{name}" for name in rows.fields.names} | {KEY: "key", TIME: _SINCE}
         options = {"value_format": "json", "schema": pa.schema([*rows.fields, (_SINCE, pa.int64())])}
         scan = self.topic._job_scan(
             self.first, UncheckedEnds({0: end}), partitions=[0], columns=columns, tombstones=TOMBSTONE, **options

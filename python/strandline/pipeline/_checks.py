@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 Tables = dict[str, pa.Table]
 # A run checks a query until a call of so many rows has passed.
-ENOUGH = 1000
+CHECKED_ROWS = 1000
 # The largest number of rows of other keys with which a run tries a query.
 _HIDDEN_ROWS = 100_000
 _ONLY_OWN_KEYS = "when every input has the state's key columns, each call receives only the state rows for its own keys"
@@ -38,7 +38,7 @@ _UNSORTABLE = (
     pa.types.is_nested,
     pa.types.is_dictionary,
     pa.types.is_interval,
-    lambda it: isinstance(it, pa.BaseExtensionType),
+    lambda kind: isinstance(kind, pa.BaseExtensionType),
 )
 
 
@@ -48,29 +48,39 @@ def slices(query: Query, call: Call, count: int) -> list[Call]:
         return []
     if query.spec.grid is None:
 
-        def piece(table: pa.Table, at: int) -> pa.Table:
-            return table[table.num_rows * at // count : table.num_rows * (at + 1) // count]
+        def piece(table: pa.Table, index: int) -> pa.Table:
+            return table[table.num_rows * index // count : table.num_rows * (index + 1) // count]
 
-        found = [Call({name: [piece(it, at) for it in its] for name, its in call.rows.items()}) for at in range(count)]
-        return [it for it in found if it.count]
-    spec, tables = query.spec, [it for its in call.rows.values() for it in its]
+        found = [
+            Call({name: [piece(table, index) for table in parts] for name, parts in call.rows.items()})
+            for index in range(count)
+        ]
+        return [sliced for sliced in found if sliced.count]
+    spec, tables = query.spec, [table for parts in call.rows.values() for table in parts]
     if spec.sessions is None:
-        tables = [between(it.select([TIME]), call.start, call.end) for it in tables]
-    starts = pa.concat_arrays([pc.unique(moments(spec, call, it)[1]) for it in tables]).unique().sort()
-    inner = (starts[len(starts) * at // count].as_py() for at in range(1, count) if len(starts))
+        tables = [between(table.select([TIME]), call.start, call.end) for table in tables]
+    starts = pa.concat_arrays([pc.unique(moments(spec, call, table)[1]) for table in tables]).unique().sort()
+    inner = (starts[len(starts) * index // count].as_py() for index in range(1, count) if len(starts))
     cuts = sorted({call.start, *inner, call.end})
     found = [call.part(query.spec, start, end) for start, end in itertools.pairwise(cuts)]
-    return [it for it in found if query.wants_windows or it.in_windows() or (not spec.has_margins and it.count)]
+    return [
+        sliced
+        for sliced in found
+        if query.wants_windows or sliced.in_windows() or (not spec.has_margins and sliced.count)
+    ]
 
 
-def dependence(spec: Spec, results: Tables, count: int, of_slices: Iterable[Tables]) -> str | None:
+def dependence(spec: Spec, results: Tables, count: int, slice_results: Iterable[Tables]) -> str | None:
     """Return a sentence if `count` slices of a call give other rows than the whole. Warn of another order."""
     # A query that reads its own output sees other rows in each call.
     if count < 2 or any(table.topic in results for table in spec.tables.values()):
         return None
-    sliced = list(of_slices)
+    sliced = list(slice_results)
     for topic in {*results, *itertools.chain(*sliced)}:
-        whole, parts = [results[topic]] if topic in results else [], [it[topic] for it in sliced if topic in it]
+        whole, parts = (
+            [results[topic]] if topic in results else [],
+            [result[topic] for result in sliced if topic in result],
+        )
         # An output with a key may have one row of each key in each call, as a state does.
         if spec.states and (spec.keys_of(topic) or topic == spec.output in spec.states):
             continue
@@ -80,9 +90,9 @@ def dependence(spec: Spec, results: Tables, count: int, of_slices: Iterable[Tabl
             if not rows[0]:
                 continue
             both = concat(_without_unions([table for table in whole + parts if table.num_rows]))
-            one, other = both[: rows[0]], both[rows[0] :]
-            if (column := _other_values(one, other)) is None:
-                _warn_of_order(spec, topic, one, other)
+            single, batched = both[: rows[0]], both[rows[0] :]
+            if (column := _differing_column(single, batched)) is None:
+                _warn_of_order(spec, topic, single, batched)
                 continue
             problem = f"different values of {column!r} in {count} batches than in a single batch"
         advice = (
@@ -99,12 +109,14 @@ def dependence(spec: Spec, results: Tables, count: int, of_slices: Iterable[Tabl
 
 def _without_unions(tables: list[pa.Table]) -> list[pa.Table]:
     """Make text of the columns that have a union in any table: equal objects have other types in other slices."""
-    names = {it.name for table in tables for it in table.schema if has(it.type, pa.types.is_union)}
+    names = {field.name for table in tables for field in table.schema if has(field.type, pa.types.is_union)}
 
     def column(table: pa.Table, name: str) -> Any:
         return [*map(_comparable, table[name].to_pylist())] if name in names else table[name]
 
-    return [pa.table({name: column(it, name) for name in it.column_names}) for it in tables] if names else tables
+    return (
+        [pa.table({name: column(table, name) for name in table.column_names}) for table in tables] if names else tables
+    )
 
 
 def _comparable(cell: object) -> str | None:
@@ -118,13 +130,16 @@ def _comparable(cell: object) -> str | None:
     return None if cell is None else json.dumps(cell, sort_keys=True, default=repr)
 
 
-def _flat(table: pa.Table) -> list[pa.Field]:
-    return [it for it in table.schema if not any(of(it.type) for of in _UNSORTABLE)]
+def _sortable_fields(table: pa.Table) -> list[pa.Field]:
+    return [field for field in table.schema if not any(is_kind(field.type) for is_kind in _UNSORTABLE)]
 
 
-def _other_values(one: pa.Table, other: pa.Table) -> str | None:
+def _differing_column(one: pa.Table, other: pa.Table) -> str | None:
     """Return a column in which two tables differ, apart from the order of rows."""
-    if order := [(it.name, "ascending") for it in sorted(_flat(one), key=lambda it: pa.types.is_floating(it.type))]:
+    if order := [
+        (field.name, "ascending")
+        for field in sorted(_sortable_fields(one), key=lambda field: pa.types.is_floating(field.type))
+    ]:
         one, other = one.sort_by(order), other.sort_by(order)
     return next((name for name in one.column_names if _differ(one[name], other[name])), None)
 
@@ -132,7 +147,7 @@ def _other_values(one: pa.Table, other: pa.Table) -> str | None:
 def _warn_of_order(spec: Spec, topic: str, one: pa.Table, other: pa.Table) -> None:
     """Warn if the rows of a key are in another order in two tables that have the same rows."""
     keys = spec.keys_of(topic)
-    if not keys or not {*keys} <= {it.name for it in _flat(one)}:
+    if not keys or not {*keys} <= {field.name for field in _sortable_fields(one)}:
         return
     one, other = (table.sort_by([(key, "ascending") for key in keys]) for table in (one, other))
     if any(_differ(one[name], other[name]) for name in one.column_names):
@@ -149,7 +164,7 @@ def _differ(left: Any, right: Any) -> bool:
         return bool(is_far) or not left.is_null(nan_is_null=True).equals(right.is_null(nan_is_null=True))
     if left.equals(right):
         return False
-    is_flat = not any(of(left.type) for of in _UNSORTABLE)
+    is_flat = not any(is_kind(left.type) for is_kind in _UNSORTABLE)
     return is_flat or sorted(map(repr, left.to_pylist())) != sorted(map(repr, right.to_pylist()))
 
 
@@ -182,16 +197,18 @@ class Trial:
         `run` takes a call and the rows of each state.
         """
         spec, whole = self.query.spec, call
-        if self._has_warned or self._passed >= ENOUGH or not results or not self._may_repeat:
+        if self._has_warned or self._passed >= CHECKED_ROWS or not results or not self._may_repeat:
             return
         if spec.grid is None and spec.sql is not None:
             # Rows that arrive one by one show an aggregate only together.
             if self._earlier is not None:
-                whole = Call({name: _joined([*its, *call.rows[name]]) for name, its in self._earlier.rows.items()})
-            self._earlier = whole if whole.count < ENOUGH else None
-        if whole.count < min(ENOUGH, max(2, 4 * self._passed)):
+                whole = Call(
+                    {name: _joined([*tables, *call.rows[name]]) for name, tables in self._earlier.rows.items()}
+                )
+            self._earlier = whole if whole.count < CHECKED_ROWS else None
+        if whole.count < min(CHECKED_ROWS, max(2, 4 * self._passed)):
             return
-        count, whole = whole.count, _thinned(spec, whole)
+        count, whole = whole.count, _sampled(spec, whole)
         # The order of the inputs' rows matters to a state, so its slices keep that order.
         pieces = _halves(spec, whole) if spec.states and spec.grid is None else slices(self.query, whole, 2)
         if len(pieces) < 2:
@@ -200,8 +217,8 @@ class Trial:
         def compared() -> str | None:
             if spec.states:
                 return dependence(spec, replayed(spec, [whole], empty, run), 2, [replayed(spec, pieces, empty, run)])
-            at_once = results if whole is call else run(whole, {})
-            return dependence(spec, at_once, 2, (run(piece, {}) for piece in pieces))
+            unsliced = results if whole is call else run(whole, {})
+            return dependence(spec, unsliced, 2, (run(piece, {}) for piece in pieces))
 
         self._passed = count
         self._warn(compared)
@@ -211,18 +228,18 @@ class Trial:
         spec = self.query.spec
         if self._has_warned or not spec.states or not self._may_repeat:
             return
-        counts = {name: min(ENOUGH, sum(map(len, tables))) for name, tables in call.rows.items()}
+        counts = {name: min(CHECKED_ROWS, sum(map(len, tables))) for name, tables in call.rows.items()}
         if all(count <= 4 * self._passed_with_hidden[name] for name, count in counts.items()):
             return
 
         def compared() -> str | None:
-            some = _thinned(spec, call)
-            given, shown = memory.with_hidden_rows(some, empty, _HIDDEN_ROWS)
+            sample = _sampled(spec, call)
+            given, shown = memory.with_hidden_rows(sample, empty, _HIDDEN_ROWS)
             hiding = [name for name in given if len(given[name]) < len(shown[name])]
-            if not hiding or not _lacks_rows(spec, run(some, given), run(some, shown)):
+            if not hiding or not _lacks_rows(spec, run(sample, given), run(sample, shown)):
                 return None
             # A query with the time or with random numbers never gives the same rows twice.
-            if _lacks_rows(spec, run(some, given), run(some, given)):
+            if _lacks_rows(spec, run(sample, given), run(sample, given)):
                 return None
             problem = (
                 f"returns different results with all rows of state {hiding[0]!r} than with the rows that a call "
@@ -250,8 +267,8 @@ class Trial:
 
 def _halves(spec: Spec, call: Call) -> list[Call]:
     """Cut a call without a window between two ranks. Return no halves if all its rows have the same rank."""
-    tables = [table for its in call.rows.values() for table in its]
-    ranks = pa.concat_arrays([pc.unique(moments(spec, call, it)[1]) for it in tables]).unique().sort()
+    tables = [table for parts in call.rows.values() for table in parts]
+    ranks = pa.concat_arrays([pc.unique(moments(spec, call, table)[1]) for table in tables]).unique().sort()
     if len(ranks) < 2:
         return []
     middle = ranks[len(ranks) // 2].as_py()
@@ -275,12 +292,16 @@ def _joined(tables: list[pa.Table]) -> list[pa.Table]:
     return [concat(tables).combine_chunks()] if tables else []
 
 
-def _thinned(spec: Spec, call: Call) -> Call:
+def _sampled(spec: Spec, call: Call) -> Call:
     """Return a call with about `ENOUGH` rows: the first ones, or some of each window."""
-    if (step := call.count // ENOUGH) < 2:
+    if (stride := call.count // CHECKED_ROWS) < 2:
         return call
 
     def some(table: pa.Table) -> pa.Table:
-        return table[: table.num_rows // step + 1] if spec.grid is None else table.take(row_numbers(len(table))[::step])
+        return (
+            table[: table.num_rows // stride + 1]
+            if spec.grid is None
+            else table.take(row_numbers(len(table))[::stride])
+        )
 
     return Call({name: [some(table) for table in tables] for name, tables in call.rows.items()}, call.start, call.end)

@@ -33,9 +33,9 @@ def _found(table: pa.Table, column: str) -> str | None:
 
 def _with_paths(table: pa.Table, names: list[str]) -> pa.Table:
     """Add a column for each of these names that is a path into an object."""
-    for name in (it for it in dict.fromkeys(names) if "." in it and _found(table, it) is None):
-        found = (at_path(table, it) for it in (name, name.removeprefix("value."), f"value.{name}"))
-        if (cells := next((it for it in found if it is not None), None)) is not None:
+    for name in (path for path in dict.fromkeys(names) if "." in path and _found(table, path) is None):
+        found = (at_path(table, path) for path in (name, name.removeprefix("value."), f"value.{name}"))
+        if (cells := next((column for column in found if column is not None), None)) is not None:
             table = table.append_column(name, cells)
     return table
 
@@ -54,19 +54,21 @@ def shaped(spec: Spec, name: str, table: pa.Table, lacks_fields: bool = False) -
             raise PipelineError(f"{problem}: its columns are {known}. {MOVED_COLUMNS}")
         return found
 
-    given = spec.rows.get(name) or spec.tables[name]
+    source_spec = spec.rows.get(name) or spec.tables[name]
     texts = {}
     _warn_of_hidden_fields(spec, name, table.column_names)
     scanned, is_rows = table.column_names, name in spec.rows
     unit, by = spec.rows[name].unit if is_rows else None, spec.session_sources(name)
     named = [spec.rows[name].time_source] if is_rows else []
-    table = _with_paths(table, [*named, *by, *(given.options.get("columns") or {}).values()])
-    of_paths = table.column_names[len(scanned) :]
+    table = _with_paths(table, [*named, *by, *(source_spec.options.get("columns") or {}).values()])
+    path_columns = table.column_names[len(scanned) :]
     if by:
-        found_by = [needed(it, "to group sessions by") for it in by]
-        table = table.append_column(KEY, identities(table[it] if it else pa.nulls(len(table)) for it in found_by))
+        found_by = [needed(column, "to group sessions by") for column in by]
+        table = table.append_column(
+            KEY, identities(table[column] if column else pa.nulls(len(table)) for column in found_by)
+        )
     if name in spec.tables:
-        key = source_of(given.options, spec.tables[name].key)
+        key = source_of(source_spec.options, spec.tables[name].key)
         table, identity = _keyed(spec, name, table, _found(table, key) or key)
         table = table.drop_columns(KEY).append_column(KEY, identity)
     elif spec.window is not None:
@@ -79,7 +81,7 @@ def shaped(spec: Spec, name: str, table: pa.Table, lacks_fields: bool = False) -
                 f"column {time!r} of input {name!r} is {kind}: an event time must be a timestamp, text or a number"
             )
         table = table.append_column(TIME, _times(name, table, time, unit))
-        if time is not None and (unit is not None or time in of_paths):
+        if time is not None and (unit is not None or time in path_columns):
             table = table.append_column(EXACT, table[time])
     else:
         # The time only orders the rows, so the query gets its column as it is, and can do without it.
@@ -90,11 +92,11 @@ def shaped(spec: Spec, name: str, table: pa.Table, lacks_fields: bool = False) -
                 message = f"input {name!r} has no time column {source!r}, so its partitions are not merged by time"
                 warnings.warn(f"{message}: its columns are {', '.join(visible(table).column_names)}", stacklevel=1)
         table = table.append_column(TIME, _times(name, table, time, unit))
-    sources = {it: it for it in table.column_names if it not in of_paths}
-    if (columns := given.options.get("columns")) is not None:
-        chosen = {it: found for it, source in columns.items() if (found := needed(source, "for columns="))}
-        sources = chosen | {it: it for it in sources if it.startswith(OWN)}
-    if columns is not None or of_paths:
+    sources = {target: target for target in table.column_names if target not in path_columns}
+    if (columns := source_spec.options.get("columns")) is not None:
+        chosen = {target: found for target, source in columns.items() if (found := needed(source, "for columns="))}
+        sources = chosen | {target: target for target in sources if target.startswith(OWN)}
+    if columns is not None or path_columns:
         table = table.select(list(sources.values())).rename_columns(list(sources))
     for column, source in sources.items():
         if source in texts:
@@ -145,7 +147,7 @@ def _warn_of_hidden_fields(spec: Spec, name: str, columns: list[str]) -> None:
 
 def _keyed(spec: Spec, name: str, table: pa.Table, column: str) -> tuple[pa.Table, Any]:
     """Return the rows of a table with its key column, and the identity of each. A missing key is the record's."""
-    keys, given = table[KEY], spec.tables[name]
+    keys, table_spec = table[KEY], spec.tables[name]
     is_bytes = pa.types.is_large_binary(keys.type) or pa.types.is_binary(keys.type)
     identity = keys.cast(pa.large_binary()) if is_bytes else as_bytes(keys)
     if column in table.column_names and pa.types.is_null(table[column].type):
@@ -154,23 +156,23 @@ def _keyed(spec: Spec, name: str, table: pa.Table, column: str) -> tuple[pa.Tabl
     if column not in table.column_names:
         if (values := _key_as(keys, pa.large_string() if is_bytes else keys.type)) is None:
             raise PipelineError(
-                f"the keys of topic {given.topic} are not text, and its values lack {column!r}: {advice}"
+                f"the keys of topic {table_spec.topic} are not text, and its values lack {column!r}: {advice}"
             )
         return table.append_column(column, values), identity
     identity = pc.coalesce(identity, as_bytes(table[column])) if identity.null_count else identity
-    is_lacking = pc.and_(table[column].is_null(), pc.and_(keys.is_valid(), pc.invert(table[TOMBSTONE])))
-    if not pc.any(is_lacking).as_py():
+    is_missing = pc.and_(table[column].is_null(), pc.and_(keys.is_valid(), pc.invert(table[TOMBSTONE])))
+    if not pc.any(is_missing).as_py():
         return table, identity
-    keys, kind = pc.if_else(is_lacking, keys, None), table[column].type
+    keys, kind = pc.if_else(is_missing, keys, None), table[column].type
     if (values := _key_as(keys, kind)) is None:
-        if given.options["errors"] != "null":
+        if table_spec.options["errors"] != "null":
             raise PipelineError(
-                f"a value of topic {given.topic} lacks {column!r}, and its key is not a valid {kind}: {advice}"
+                f"a value of topic {table_spec.topic} lacks {column!r}, and its key is not a valid {kind}: {advice}"
             )
         # A key that cannot be decoded is null, as the value is that it should have replaced.
         distinct = pc.unique(keys)
-        each = (_key_as(distinct[at : at + 1], kind) or pa.nulls(1, kind) for at in range(len(distinct)))
-        values = pa.concat_arrays(list(each)).take(pc.index_in(keys, distinct))
+        converted = (_key_as(distinct[index : index + 1], kind) or pa.nulls(1, kind) for index in range(len(distinct)))
+        values = pa.concat_arrays(list(converted)).take(pc.index_in(keys, distinct))
     return table.set_column(table.column_names.index(column), column, pc.coalesce(table[column], values)), identity
 
 

@@ -24,9 +24,13 @@ def for_sql(name: str, table: pa.Table, read: frozenset[str] | None) -> pa.Table
     A field hides a record's column whose name differs only in case.
     """
     names = Counter(column.lower() for column in table.column_names)
-    table = table.select([it for it in table.column_names if names[it.lower()] == 1 or it not in OF_RECORDS])
+    table = table.select(
+        [column for column in table.column_names if names[column.lower()] == 1 or column not in OF_RECORDS]
+    )
     # The names of the other columns count too, because DuckDB would rename one, perhaps to a name that is read.
-    fields = [it if read is None or it.name.lower() in read else it.with_type(pa.null()) for it in table.schema]
+    fields = [
+        field if read is None or field.name.lower() in read else field.with_type(pa.null()) for field in table.schema
+    ]
     for first, other in alike_names(fields):
         advice = "rename one with columns=" if other in table.column_names else "exclude one with schema="
         raise PipelineError(
@@ -40,7 +44,7 @@ def _leaves(cells: pa.Array) -> Iterator[pa.Array]:
     if pa.types.is_map(cells.type):
         cells = cells.cast(pa.list_(cells.type.field(0)))
     if pa.types.is_union(cells.type):
-        parts = [cells.field(at) for at in range(cells.type.num_fields)]
+        parts = [cells.field(index) for index in range(cells.type.num_fields)]
     elif pa.types.is_nested(cells.type):
         parts = parts_of(cells) if pa.types.is_struct(cells.type) else [cells.flatten()]
     else:
@@ -59,7 +63,7 @@ def _is_infinite(cells: pa.Array) -> bool:
     return 2 ** (bits - 1) - 1 in (ends["max"], -(ends["min"] or 0))
 
 
-def _lacks_keys(kind: pa.DataType) -> bool:
+def _has_null_key_type(kind: pa.DataType) -> bool:
     """Return whether a type is a map with keys of the type null. Some functions of pyarrow abort the process on it."""
     return bool(pa.types.is_map(kind) and pa.types.is_null(kind.key_type))
 
@@ -69,28 +73,33 @@ def _with_text_keys(maps: pa.Array) -> pa.Array:
     return pa.array(cells, pa.map_(pa.string(), maps.type.item_type))
 
 
-def narrowed(of: pa.DataType, kind: Any) -> pa.DataType:
-    """Return a type with 64 bits in place of each decimal that is a HUGEINT in DuckDB's type `kind`."""
-    if not has(of, pa.types.is_decimal):
-        return of
-    if kind.id == "hugeint":
+def narrowed(arrow_type: pa.DataType, duckdb_type: Any) -> pa.DataType:
+    """Return a type with 64 bits in place of each decimal that is a HUGEINT in DuckDB's type `duckdb_type`."""
+    if not has(arrow_type, pa.types.is_decimal):
+        return arrow_type
+    if duckdb_type.id == "hugeint":
         return pa.int64()
-    children = duck.children(kind)
-    if pa.types.is_struct(of):
-        return pa.struct([it.with_type(narrowed(it.type, child)) for it, child in zip(of, children, strict=True)])
-    if pa.types.is_map(of):
-        return pa.map_(narrowed(of.key_type, children[0]), narrowed(of.item_type, children[1]))
-    if kind.id in ("list", "array") and (item := narrowed(of.value_type, children[0])) != of.value_type:
+    children = duck.children(duckdb_type)
+    if pa.types.is_struct(arrow_type):
+        return pa.struct(
+            [field.with_type(narrowed(field.type, child)) for field, child in zip(arrow_type, children, strict=True)]
+        )
+    if pa.types.is_map(arrow_type):
+        return pa.map_(narrowed(arrow_type.key_type, children[0]), narrowed(arrow_type.item_type, children[1]))
+    if (
+        duckdb_type.id in ("list", "array")
+        and (item := narrowed(arrow_type.value_type, children[0])) != arrow_type.value_type
+    ):
         return pa.list_(item)
-    return of
+    return arrow_type
 
 
 def durations(column: str, advice: str, cells: Any) -> pa.Array:
     """Convert intervals, unless one has months."""
     intervals = cells.to_pylist()
-    if any(it and it.months for it in intervals):
+    if any(interval and interval.months for interval in intervals):
         raise PipelineError(f"column {column!r} has intervals with months, which {advice}")
-    micros = [it and it.days * 86_400_000_000 + it.nanoseconds // 1000 for it in intervals]
+    micros = [interval and interval.days * 86_400_000_000 + interval.nanoseconds // 1000 for interval in intervals]
     return pa.array(micros, pa.duration("us"))
 
 
@@ -100,7 +109,7 @@ def of_relation(relation: Any, is_protobuf: bool) -> pa.Table:
     for column, kind in zip(relation.columns, kinds, strict=True):
         for message in duck.wrong_exports(column, kind):
             raise PipelineError(message)
-    table = replaced(as_table(relation), _lacks_keys, _with_text_keys)
+    table = replaced(as_table(relation), _has_null_key_type, _with_text_keys)
     for column, cells in zip(table.column_names, table.columns, strict=True):
         if any(_is_infinite(leaf) for chunk in cells.chunks for leaf in _leaves(chunk)):
             message = f"column {column!r} has an infinite date or timestamp, which only DuckDB supports"
@@ -108,10 +117,10 @@ def of_relation(relation: Any, is_protobuf: bool) -> pa.Table:
     if not is_protobuf:
         return table
     # The sum of integers has 128 bits, which Protobuf lacks.
-    fields = [it.with_type(narrowed(it.type, kind)) for it, kind in zip(table.schema, kinds, strict=True)]
+    fields = [field.with_type(narrowed(field.type, kind)) for field, kind in zip(table.schema, kinds, strict=True)]
     table = table.cast(pa.schema(fields))
-    for at, name in enumerate(table.column_names):
+    for index, name in enumerate(table.column_names):
         convert = partial(durations, name, "Protobuf does not support: cast it to VARCHAR")
-        column = replaced(table.select([at]), pa.types.is_interval, convert)
-        table = table.set_column(at, column.field(0), column[0])
+        column = replaced(table.select([index]), pa.types.is_interval, convert)
+        table = table.set_column(index, column.field(0), column[0])
     return table

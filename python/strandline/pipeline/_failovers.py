@@ -24,7 +24,7 @@ def rewind(runner: BaseRunner[Any], state: PipelineState, *, has_state_rows: boo
     """Change the lanes of each input that has failed over since the state was saved, and warn of that."""
     if "windows" not in state:
         return
-    for name, lanes in state["windows"]["lanes"].items():
+    for name, saved_partitions in state["windows"]["lanes"].items():
         saved = state["inputs"][name]
         if not exists(runner.client, saved["topic"]):
             continue
@@ -32,20 +32,20 @@ def rewind(runner: BaseRunner[Any], state: PipelineState, *, has_state_rows: boo
         if not lineage.continues(saved["id"]) or not lineage.has_failed_over(saved["id"]):
             continue
         runner.warn_of_failover(saved["topic"], _WRONG_STATE if has_state_rows else "")
-        for partition, lane in lanes.items():
-            _rewind_lane(lane, partial(lineage.rewound, saved["id"], int(partition)))
+        for partition, saved_partition in saved_partitions.items():
+            _rewind_partition(saved_partition, partial(lineage.rewound, saved["id"], int(partition)))
 
 
-def _rewind_lane(lane: dict[str, Any], rewound: Callable[[int], int]) -> None:
-    end = rewound(lane["next"])
-    if end == lane["next"]:
+def _rewind_partition(saved: dict[str, Any], rewound: Callable[[int], int]) -> None:
+    end = rewound(saved["next"])
+    if end == saved["next"]:
         return
-    lane["next"] = end
-    lane["oldest"] = min(lane["oldest"], end)
-    lane["open"] = min(lane.get("open", lane["oldest"]), end)
-    lane["last"] = min(lane.get("last", -1), end - 1)
-    lane["span"] = [min(offset, end) for offset in lane.get("span", (0, 0))]
+    saved["next"] = end
+    saved["oldest"] = min(saved["oldest"], end)
+    saved["open"] = min(saved.get("open", saved["oldest"]), end)
+    saved["last"] = min(saved.get("last", -1), end - 1)
+    saved["span"] = [min(offset, end) for offset in saved.get("span", (0, 0))]
     # The clocks stay, so a new record of a closed window is late, and no window is written a second time.
-    lane["moves"] = [(min(offset, end), clock) for offset, clock in lane["moves"]]
+    saved["moves"] = [(min(offset, end), clock) for offset, clock in saved["moves"]]
     # The open windows have lost rows, so their number cannot be checked.
-    lane["held"] = None
+    saved["held"] = None

@@ -55,11 +55,13 @@ def at_path(table: pa.Table, path: str) -> Any:
     """
 
     def within(columns: dict[str, Any], rest: str) -> Any:
-        for name in sorted((it for it in columns if f"{rest}.".startswith(f"{it}.")), key=len, reverse=True):
+        for name in sorted(
+            (column for column in columns if f"{rest}.".startswith(f"{column}.")), key=len, reverse=True
+        ):
             if name == rest:
                 return columns[name]
             if pa.types.is_struct(kind := columns[name].type):
-                inner = {it.name: pc.struct_field(columns[name], [at]) for at, it in enumerate(kind)}
+                inner = {field.name: pc.struct_field(columns[name], [index]) for index, field in enumerate(kind)}
                 if (found := within(inner, rest[len(name) + 1 :])) is not None:
                     return found
         return None
@@ -69,8 +71,8 @@ def at_path(table: pa.Table, path: str) -> Any:
 
 def moved_branches(kind: pa.DataType, prefix: str = "") -> Iterator[str]:
     """Yield the branches of each union of Avro whose struct also has the fields of an earlier version's record."""
-    fields = [kind.field(at) for at in range(kind.num_fields)]
-    branches = [prefix + it.name for it in fields if _is_branch(it)]
+    fields = [kind.field(index) for index in range(kind.num_fields)]
+    branches = [prefix + field.name for field in fields if _is_branch(field)]
     yield from branches if len(branches) < len(fields) else ()
     for field in fields:
         yield from moved_branches(field.type, f"{prefix}{field.name}." if pa.types.is_struct(kind) else prefix)
@@ -84,9 +86,12 @@ def joined(known: pa.DataType, found: pa.DataType, fixed: pa.DataType | None = N
     if pa.types.is_null(known) or pa.types.is_null(found) or known == found:
         return found if pa.types.is_null(known) else known
     if pa.types.is_struct(known) and pa.types.is_struct(found):
-        new = {it.name: it for it in found}
-        kept = {it.name: it.type for it in fixed} if fixed is not None and pa.types.is_struct(fixed) else {}
-        old = [it.with_type(joined(it.type, new.pop(it.name, it).type, kept.get(it.name), grows)) for it in known]
+        new = {field.name: field for field in found}
+        kept = {field.name: field.type for field in fixed} if fixed is not None and pa.types.is_struct(fixed) else {}
+        old = [
+            field.with_type(joined(field.type, new.pop(field.name, field).type, kept.get(field.name), grows))
+            for field in known
+        ]
         return pa.struct([*old, *(new.values() if grows else ())])
     if pa.types.is_list(known) and pa.types.is_list(found):
         item = fixed.value_type if fixed is not None and pa.types.is_list(fixed) else None
@@ -104,14 +109,14 @@ def joined(known: pa.DataType, found: pa.DataType, fixed: pa.DataType | None = N
 
 def grown(known: pa.StructType, found: pa.StructType, fixed: pa.StructType) -> tuple[pa.StructType, list[str]]:
     """Return the `joined` columns within the limits for new fields, and why any fields are left out."""
-    first = {it.name: len([*paths([it])]) for it in fixed}
+    first = {field.name: len([*paths([field])]) for field in fixed}
 
     def added(column: pa.Field) -> int:
         return len([*paths([column])]) - first.get(column.name, 0)
 
     both, without = joined(known, found, fixed), joined(known, found, fixed, grows=False)
     full = {old.name: old for old, new in zip(without, both, strict=False) if old != new and added(new) > MAX_ADDED}
-    both = pa.struct([full.get(it.name, it) for it in both])
+    both = pa.struct([full.get(field.name, field) for field in both])
     if sum(map(added, both)) > MAX_ADDED_IN_ALL:
         return without, [f"its values have more than {MAX_ADDED_IN_ALL} new fields"]
     return both, [f"{name} has more than {MAX_ADDED} new fields" for name in full]
@@ -143,7 +148,7 @@ def of_several_types(known: pa.Schema | None, found: pa.Schema, both: pa.Schema)
         if not is_text(kind) and not pa.types.is_null(kind)
     ]
     names = {path[0] for path in typed if any(path[: end + 1] in texts for end in range(len(path)))}
-    return names | {it.name for it in found if _has_json(it.metadata or {})} & {path[0] for path in texts}
+    return names | {field.name for field in found if _has_json(field.metadata or {})} & {path[0] for path in texts}
 
 
 def _has_json(marks: dict[bytes, bytes]) -> bool:
@@ -157,7 +162,7 @@ def retyped(fields: pa.Schema, chosen: Collection[Path], leaf: pa.DataType) -> p
 
     def changed(kind: pa.DataType, path: Path) -> pa.DataType:
         if pa.types.is_struct(kind):
-            return pa.struct([it.with_type(changed(it.type, (*path, it.name))) for it in kind])
+            return pa.struct([field.with_type(changed(field.type, (*path, field.name))) for field in kind])
         if pa.types.is_list(kind):
             return pa.list_(kind.value_field.with_type(changed(kind.value_type, path)))
         if pa.types.is_large_list(kind):
@@ -183,10 +188,12 @@ def _is_branch(field: pa.Field) -> bool:
 
 def conformed(table: pa.Table, schema: pa.Schema) -> pa.Table:
     """Return a table with the types of a schema that has the same columns."""
-    for at, field in enumerate(schema):
-        if field.type != table.field(at).type:
-            chunks = [_converted(chunk, field.type) for chunk in table[at].chunks]
-            table = table.set_column(at, table.field(at).with_type(field.type), pa.chunked_array(chunks, field.type))
+    for index, field in enumerate(schema):
+        if field.type != table.field(index).type:
+            chunks = [_converted(chunk, field.type) for chunk in table[index].chunks]
+            table = table.set_column(
+                index, table.field(index).with_type(field.type), pa.chunked_array(chunks, field.type)
+            )
     return table
 
 
@@ -196,8 +203,8 @@ def _converted(cells: Any, kind: pa.DataType) -> Any:
     if cells.null_count == len(cells):
         return pa.nulls(len(cells), kind)
     if pa.types.is_struct(kind):
-        own = dict(zip(cells.type.names, parts_of(cells), strict=True))
-        parts = [_converted(own.get(it.name, pa.nulls(len(cells))), it.type) for it in kind]
+        children = dict(zip(cells.type.names, parts_of(cells), strict=True))
+        parts = [_converted(children.get(field.name, pa.nulls(len(cells))), field.type) for field in kind]
         return pa.StructArray.from_arrays(parts, fields=list(kind), mask=cells.is_null())
     if pa.types.is_list(kind) or pa.types.is_large_list(kind):
         # Arrow cannot combine a mask with the offsets of a slice.
@@ -216,33 +223,35 @@ def concat(tables: list[pa.Table]) -> pa.Table:
     kinds: dict[str, list[pa.DataType]] = {}
     for field in (field for table in tables for field in table.schema):
         kinds.setdefault(field.name, []).append(field.type)
-    for name, own in kinds.items():
-        if len(distinct := dict.fromkeys(own)) > 1:
+    for name, column_types in kinds.items():
+        if len(distinct := dict.fromkeys(column_types)) > 1:
             kind = reduce(joined, distinct)
             try:
-                kind = _holding(kind, name, tables)
+                kind = _lossless_type(kind, name, tables)
                 tables = [_with_type(table, name, kind) for table in tables]
             except _NO_COMMON_TYPE:
                 tables = [_with_type(table, name, pa.string()) for table in tables]
     return pa.concat_tables(tables, promote_options="default")
 
 
-def _holding(kind: pa.DataType, name: str, tables: list[pa.Table]) -> pa.DataType:
+def _lossless_type(kind: pa.DataType, name: str, tables: list[pa.Table]) -> pa.DataType:
     """Return the type of a column with text for each part whose type would change one of its values."""
     column = pa.schema({name: kind})
-    kinds, unfit = leaf_types(column), set()
-    for table in (it for it in tables if name in it.column_names and it[name].type != kind):
+    kinds, lossy_paths = leaf_types(column), set()
+    for table in (candidate for candidate in tables if name in candidate.column_names and candidate[name].type != kind):
         for path, cells in (leaf for chunk in table[name].chunks for leaf in leaves(chunk, (name,))):
             try:
                 _converted(cells, kinds.get(path, cells.type))
             except _NO_COMMON_TYPE:
-                unfit.add(path)
-    for path in sorted(unfit):
+                lossy_paths.add(path)
+    for path in sorted(lossy_paths):
         warnings.warn(
             f"{'.'.join(path)} is read as text because {kinds[path]} cannot represent all its values", stacklevel=1
         )
-    return retyped(column, unfit, pa.string()).field(0).type
+    return retyped(column, lossy_paths, pa.string()).field(0).type
 
 
 def _with_type(table: pa.Table, name: str, kind: pa.DataType) -> pa.Table:
-    return conformed(table, pa.schema([it.with_type(kind) if it.name == name else it for it in table.schema]))
+    return conformed(
+        table, pa.schema([field.with_type(kind) if field.name == name else field for field in table.schema])
+    )

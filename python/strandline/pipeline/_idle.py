@@ -37,7 +37,7 @@ class Fed(NamedTuple):
 
 def fed_lanes(windows: Windows, upstreams: Mapping[str, Upstream]) -> dict[Key, Fed]:
     """Return the lanes that pipelines write. An input counts as any other if another producer has written last."""
-    found: dict[Key, Fed] = {}
+    statuses: dict[Key, Fed] = {}
     for name, upstream in upstreams.items():
         lanes = {key: lane for key, lane in windows.lanes.items() if key[0] == name}
         if not upstream.writers or any(lane.last >= upstream.end(key[1]) for key, lane in lanes.items()):
@@ -45,11 +45,13 @@ def fed_lanes(windows: Windows, upstreams: Mapping[str, Upstream]) -> dict[Key, 
         has_time, quiet = upstream.has_time, upstream.quiet
         if any(lane.next < upstream.end(key[1]) for key, lane in lanes.items()):
             quiet = None
-        most = max(lane.clock for lane in lanes.values())
-        if quiet is not None and (has_time or most > NEVER):
-            most = quiet[1] if has_time else most + quiet[1] - quiet[0]
-        found |= dict.fromkeys(lanes, Fed(has_time, quiet is not None, most, quiet is not None and upstream.is_fresh))
-    return found
+        max_clock = max(lane.clock for lane in lanes.values())
+        if quiet is not None and (has_time or max_clock > NEVER):
+            max_clock = quiet[1] if has_time else max_clock + quiet[1] - quiet[0]
+        statuses |= dict.fromkeys(
+            lanes, Fed(has_time, quiet is not None, max_clock, quiet is not None and upstream.is_fresh)
+        )
+    return statuses
 
 
 class Idleness:
@@ -79,44 +81,50 @@ class Idleness:
                 return True
         return False
 
-    def observe(self, now: float, drained: Collection[Key], fed: Mapping[Key, Fed], hurried: Collection[Key]) -> None:
-        """Move idle lanes. `drained` are read to their high watermarks, and those in `hurried` are idle at once."""
+    def observe(
+        self, now: float, drained: Collection[Key], fed: Mapping[Key, Fed], immediately_idle: Collection[Key]
+    ) -> None:
+        """Move idle lanes. `drained` are read to their high watermarks, and those in `immediately_idle` are idle at once."""
         lanes = self.windows.lanes
         gap = 0.0 if self._observed is None else now - self._observed
         self._watched, self._observed = self._watched + min(gap, self._max_gap), now
-        told = {key: it.is_quiet for key, it in fed.items() if it.has_time}
+        upstream_quiet = {key: status.is_quiet for key, status in fed.items() if status.has_time}
         self._quiet = {
             key: known if (known := self._quiet.get(key)) and known[0] == lane.next else (lane.next, self._watched)
             for key, lane in lanes.items()
-            if told.get(key, key in drained)
+            if upstream_quiet.get(key, key in drained)
         }
         self.idle = [
             key
             for key, (_, since) in self._quiet.items()
-            if key in told or key in hurried or self._watched - since >= self.patience
+            if key in upstream_quiet or key in immediately_idle or self._watched - since >= self.patience
         ]
         self.wall = None
         if len(self.idle) < len(lanes):
             self._silence = None
-            least = min(lane.latest for key, lane in lanes.items() if key not in self.idle)
+            slowest_clock = min(lane.latest for key, lane in lanes.items() if key not in self.idle)
             for key in self.idle:
-                self.windows.move([key], least if key not in fed or fed[key].may_follow else min(least, fed[key].most))
+                self.windows.move(
+                    [key], slowest_clock if key not in fed or fed[key].may_follow else min(slowest_clock, fed[key].most)
+                )
         else:
             self._move_all(fed)
 
     def _move_all(self, fed: Mapping[Key, Fed]) -> None:
         windows, clocks = self.windows, sorted({lane.latest for lane in self.windows.lanes.values()})
-        began = max(since for _, since in self._quiet.values())
-        if self._silence is None or self._silence[1] != began:
-            self._silence = (clocks[-1], began)
+        quiet_since = max(since for _, since in self._quiet.values())
+        if self._silence is None or self._silence[1] != quiet_since:
+            self._silence = (clocks[-1], quiet_since)
         if not self.follows:
             # Open windows stay open, so the wall clock plays no part: only the slowest lanes follow the others.
-            own = clocks[:2][-1]
+            local_target = clocks[:2][-1]
         else:
-            own = NEVER if clocks[-1] == NEVER else self._silence[0] + round((self._watched - began) * 1000)
-        targets = dict.fromkeys(windows.lanes, own)
-        targets |= {key: max(it.most, clocks[-1] if it.may_follow else NEVER) for key, it in fed.items()}
-        if all(it.is_quiet for it in fed.values()):
+            local_target = (
+                NEVER if clocks[-1] == NEVER else self._silence[0] + round((self._watched - quiet_since) * 1000)
+            )
+        targets = dict.fromkeys(windows.lanes, local_target)
+        targets |= {key: max(status.most, clocks[-1] if status.may_follow else NEVER) for key, status in fed.items()}
+        if all(status.is_quiet for status in fed.values()):
             self.wall = min(targets.values())
         # A clock goes no further than the open windows need, because older rows may still come.
         closing = {name: windows.closing_clock(name) for name in windows.spec.rows}
@@ -129,5 +137,5 @@ class Idleness:
         timed = [key for key in lanes if key not in fed or not fed[key].has_time]
         silent = [key for key in timed if lanes[key].latest == NEVER or not lanes[key].has_new_rows]
         frontiers = {key: self.windows.frontier(lane.latest) for key, lane in lanes.items()}
-        least = min((frontier for key, frontier in frontiers.items() if key not in silent), default=NEVER)
-        return [key for key in silent if frontiers[key] == NEVER or frontiers[key] < least]
+        slowest_frontier = min((frontier for key, frontier in frontiers.items() if key not in silent), default=NEVER)
+        return [key for key in silent if frontiers[key] == NEVER or frontiers[key] < slowest_frontier]

@@ -47,9 +47,9 @@ if TYPE_CHECKING:
 
 LOG = logging.getLogger("strandline")
 # So many records are all in the sample from which a scan infers its columns.
-_SAMPLE = 500
+_SAMPLE_RECORDS = 500
 # A float64 holds every integer up to this one.
-_EXACT = 2**53
+_MAX_EXACT_INTEGER = 2**53
 
 
 def by_partition(table: pa.Table) -> Iterator[tuple[int, pa.Table]]:
@@ -70,12 +70,14 @@ def _table(scan: NativeScan, batches: Iterable[object] = ()) -> pa.Table:
     """Return the batches of a scan that has all fields, with the type null for those without values."""
     table = pa.Table.from_batches(map(pa.record_batch, batches), reading.schema(scan))
     names = [name for name, content in scan.columns if content == "field"]
-    own = dict(zip(names, _inferred(scan), strict=True)) if names else {}
-    schema = pa.schema([as_inferred(it, own[it.name]) if it.name in own else it for it in table.schema])
+    inferred = dict(zip(names, _inferred(scan), strict=True)) if names else {}
+    schema = pa.schema(
+        [as_inferred(field, inferred[field.name]) if field.name in inferred else field for field in table.schema]
+    )
     return pa.Table.from_arrays(conformed(table, schema).columns, schema=schema)
 
 
-def _sides(ranges: Ranges) -> list[dict[int, int]]:
+def _starts_and_ends(ranges: Ranges) -> list[dict[int, int]]:
     """Return the start and the end of a scan."""
     return [{partition: offsets[side] for partition, offsets in ranges.items()} for side in (0, 1)]
 
@@ -84,7 +86,7 @@ def _saved_format(saved: dict[str, Any], part: str) -> str | None:
     return formats.canonical(saved[part]) if part in saved else None
 
 
-def _loaded(text: str | None) -> pa.Schema | None:
+def _decode_schema(text: str | None) -> pa.Schema | None:
     return pa.ipc.read_schema(pa.py_buffer(base64.b64decode(text))) if text else None
 
 
@@ -120,19 +122,19 @@ class Reader:
         # The parts of the records whose format is left to them, and those of them that have not decided yet.
         self._chosen = {part for part in ("key", "value") if self.options[f"{part}_format"] in (None, "auto")}
         self._open: set[str] = set()
-        self._continue_formats(saved)
+        self._restore_formats(saved)
         has_same_format = "value" not in self._open and _saved_format(saved, "value") == self.options["value_format"]
         if not has_same_format or saved.get("dates", False) != self.options["parse_dates"]:
             saved = {}
-        self.fields = _loaded(saved.get("fields")) if given is None else pa.schema(given)
+        self.fields = _decode_schema(saved.get("fields")) if given is None else pa.schema(given)
         # The fields of the first sample.
-        self._fixed = (_loaded(saved.get("fixed")) if given is None else None) or self.fields
+        self._fixed = (_decode_schema(saved.get("fixed")) if given is None else None) or self.fields
         self._empty: pa.Table | None = None
         main = self.input.time_source if isinstance(self.input, Rows) else source_of(self.input.options, self.input.key)
         # The columns that the input names, and whether it needs no others.
         self._named = {*(chosen or {}).values(), *([main] if isinstance(self.input, Rows) else [])}
         self._named |= {*spec.session_sources(name)}
-        outer = {it[:at] for it in self._named for at, char in enumerate(it) if char == "."}
+        outer = {path[:index] for path in self._named for index, char in enumerate(path) if char == "."}
         self._wanted = None if chosen is None else {main, *self._named, *outer}
         self._has_searched = False
         self._left_out: set[str] = set()
@@ -142,7 +144,7 @@ class Reader:
         is_strict = bool(saved.get("fields")) and not saved.get("fractions") and self.options["errors"] != "raise"
         self._takes_fractions = not is_strict
 
-    def _continue_formats(self, saved: dict[str, Any]) -> None:
+    def _restore_formats(self, saved: dict[str, Any]) -> None:
         """Take the formats that records have decided in an earlier run. Until they do, stand-ins serve."""
         for part in self._chosen:
             found = _saved_format(saved, part)
@@ -155,11 +157,11 @@ class Reader:
                 found = "json" if part == "value" else "binary"
             self.options[f"{part}_format"] = found
 
-    def _choose_formats(self, ranges: Ranges | None = None) -> None:
+    def _detect_formats(self, ranges: Ranges | None = None) -> None:
         """Let the records at these offsets, or a sample of the whole topic, decide the formats that are open."""
         scan = partial(self.topic.scan, partitions=self.partitions)
         if ranges is not None:
-            scan = partial(self.topic.scan, *_sides(ranges), partitions=sorted(ranges))
+            scan = partial(self.topic.scan, *_starts_and_ends(ranges), partitions=sorted(ranges))
         for part in sorted(self._open):
             if self.input.options[f"{part}_format"] is None:
                 found = formats.of_fields(scan, reads_all=ranges is not None)
@@ -230,7 +232,7 @@ class Reader:
             with suppress(ValueError):
                 scan = self.topic.scan(partitions=self.partitions, **self.options)
                 if self._infers:
-                    self._continue_with(_inferred(scan._native))
+                    self._merge_fields(_inferred(scan._native))
                 else:
                     self._with_known_fields(self._without_errors(_table(scan._native)))
         if self._infers and self.fields is not None and not self._has_searched:
@@ -255,13 +257,13 @@ class Reader:
         """Continue the fields with those of all records of a scan, which reads these offsets or the whole topic."""
         try:
             found = pa.ipc.read_schema(pa.py_buffer(scan.infer_keeping(self._fixed or pa.schema([]))))
-            self._take_fractions(found, ranges)
-            self._continue_with(found)
+            self._widen_to_floats(found, ranges)
+            self._merge_fields(found)
             self._warn_of_rounding(found)
         except ValueError as error:
             if self.fields is None:
                 raise
-            self._leave_out(str(error))
+            self._warn_of_ignored_fields(str(error))
 
     def _warn_of_rounding(self, found: pa.Schema) -> None:
         """Warn once of each field that stays float64, although a scan needs text for its values."""
@@ -273,7 +275,7 @@ class Reader:
                 advice = "Numeric values are rounded: give the input a schema with a decimal type"
                 LOG.warning("pipeline %r: %s. %s", self.spec.name, problem, advice)
 
-    def _take_fractions(self, found: pa.Schema, ranges: Ranges | None) -> None:
+    def _widen_to_floats(self, found: pa.Schema, ranges: Ranges | None) -> None:
         """Change each field of integers to float64 if it has a fraction, unless that would round one of its integers.
 
         The values are read, because `found` has text for a field with both a fraction and an undecodable value.
@@ -283,18 +285,20 @@ class Reader:
         wider = {path for path, kind in leaf_types(found).items() if kind in (pa.float64(), pa.string())}
         wider &= {path for path, kind in leaf_types(self._fixed).items() if kind == pa.int64()}
         # As floats, the keys of results would get other bytes and partitions.
-        wider -= {(source_of(self.input.options, it).removeprefix("value."),) for it in self.spec.key_names()}
+        wider -= {(source_of(self.input.options, key).removeprefix("value."),) for key in self.spec.key_names()}
         chosen = set()
         for path, cells in self._values(retyped(self.fields, wider, pa.float64()), ranges) if wider else ():
             if path in wider and pc.any(pc.not_equal(cells, pc.floor(cells))).as_py():
                 chosen.add(path)
         for path, cells in self._values(self.fields, None) if chosen else ():
-            if path in chosen and any(abs(it or 0) > _EXACT for it in pc.min_max(cells).as_py().values()):
+            if path in chosen and any(
+                abs(bound or 0) > _MAX_EXACT_INTEGER for bound in pc.min_max(cells).as_py().values()
+            ):
                 chosen.remove(path)
             if not chosen:
                 return
         if chosen:
-            self.fields, self._fixed = (retyped(it, chosen, pa.float64()) for it in (self.fields, self._fixed))
+            self.fields, self._fixed = (retyped(schema, chosen, pa.float64()) for schema in (self.fields, self._fixed))
             LOG.info(
                 "pipeline %r found fractional values in %s: %s",
                 self.spec.name,
@@ -314,14 +318,16 @@ class Reader:
             for name, column in zip(fields.names, column_names(fields.names), strict=True):
                 yield from leaves(batch[column], (name,))
 
-    def _continue_with(self, found: pa.Schema) -> None:
+    def _merge_fields(self, found: pa.Schema) -> None:
         if not found.names:
             return
         if (wanted := self._wanted) is not None:
-            kept = [it for it in found if it.name in wanted or f"value.{it.name}" in wanted]
+            kept = [field for field in found if field.name in wanted or f"value.{field.name}" in wanted]
             # The key of a table comes from its records until a value has it.
             keys = [] if isinstance(self.input, Rows) else [source_of(self.input.options, self.input.key)]
-            kept += [pa.field(it, pa.null()) for it in keys if it not in (*OF_RECORDS, *found.names) and "." not in it]
+            kept += [
+                pa.field(key, pa.null()) for key in keys if key not in (*OF_RECORDS, *found.names) and "." not in key
+            ]
             # A text takes any value, and shows that the values have fields.
             found = pa.schema(kept or [found.field(0).with_type(pa.string())])
         known = self.fields
@@ -330,17 +336,17 @@ class Reader:
         else:
             both, reasons = grown(*map(pa.struct, (self.fields, found, self._fixed)))
             for reason in reasons:
-                self._leave_out(f"{reason}: give the input a schema")
+                self._warn_of_ignored_fields(f"{reason}: give the input a schema")
             # A scan of JSON has no decimals, which are the join of int64 and uint64.
             wide = {path for path, kind in leaf_types(pa.schema(both)).items() if pa.types.is_decimal(kind)}
             fields = retyped(pa.schema(both), wide, pa.string())
-            if changed := [it.name for it in fields if it not in list(self.fields)]:
+            if changed := [field.name for field in fields if field not in list(self.fields)]:
                 LOG.info("pipeline %r found new or wider columns in %s: %s", self.spec.name, self.name, changed[:10])
             self.fields = fields
-        self._warn_of_texts(of_several_types(known, found, self.fields))
+        self._warn_of_mixed_types(of_several_types(known, found, self.fields))
         self._empty = None
 
-    def _warn_of_texts(self, names: set[str]) -> None:
+    def _warn_of_mixed_types(self, names: set[str]) -> None:
         for name in sorted(names - self._mixed):
             found = f"{name} of {self.input.topic} can have several types, so it is compared and written as text"
             quotes = (
@@ -349,7 +355,7 @@ class Reader:
             LOG.warning("pipeline %r: %s%s: convert it in the query", self.spec.name, found, quotes)
         self._mixed |= names
 
-    def _leave_out(self, reason: str) -> None:
+    def _warn_of_ignored_fields(self, reason: str) -> None:
         if reason not in self._left_out:
             LOG.warning("pipeline %r ignores new fields in %s because %s", self.spec.name, self.input.topic, reason)
         self._left_out.add(reason)
@@ -357,7 +363,7 @@ class Reader:
     def empty(self) -> pa.Table:
         """Return the columns of the input, without rows."""
         if self._empty is None:
-            self._choose_formats()
+            self._detect_formats()
             self._begin()
             if not self.has_columns:
                 message = f"input {self.name!r} has no columns, because no value of {self.input.topic} has a field yet"
@@ -368,24 +374,24 @@ class Reader:
 
     def read(self, ranges: Ranges) -> pa.Table:
         """Return the committed rows at these offsets."""
-        self._choose_formats()
-        self._choose_formats(ranges)
+        self._detect_formats()
+        self._detect_formats(ranges)
         self._begin()
         try:
             table = self._json(ranges) if self.options["value_format"] == "json" else self._records(ranges)
         except errors.InvalidRecordError as error:
             raise self._unreadable(error) from error
-        own = {PARTITION: table["partition"], OFFSET: table["offset"], STAMP: table["timestamp"].cast(pa.int64())}
-        own[ERROR] = pa.nulls(table.num_rows, pa.string())
+        internal = {PARTITION: table["partition"], OFFSET: table["offset"], STAMP: table["timestamp"].cast(pa.int64())}
+        internal[ERROR] = pa.nulls(table.num_rows, pa.string())
         if self.options["errors"] == "column":
             reasons = pc.struct_field(table["error"], "reason").cast(pa.string())
-            own[ERROR] = pc.binary_join_element_wise(text("undecodable"), reasons, text(": "))
+            internal[ERROR] = pc.binary_join_element_wise(text("undecodable"), reasons, text(": "))
         table = self._without_errors(table)
         if self.options["value_format"] != "json" and self._has_fields:
             table = self._with_known_fields(table)
         if isinstance(self.input, Table):
-            own[KEY] = table["key"]
-        for name, column in own.items():
+            internal[KEY] = table["key"]
+        for name, column in internal.items():
             table = table.append_column(name, column)
         return shaped(self.spec, self.name, table, lacks_fields=not self.has_columns)
 
@@ -416,20 +422,25 @@ class Reader:
                 raise
             # A wrong argument fails again here. Otherwise no value of the sample has a schema.
             table = self._scan(ranges, value_format="binary").to_pyarrow()
-            if sum(end - start for start, end in ranges.values()) > _SAMPLE:
+            if sum(end - start for start, end in ranges.values()) > _SAMPLE_RECORDS:
                 starts = [
-                    (index, at, end) for index, (start, end) in ranges.items() for at in range(start, end, _SAMPLE)
+                    (index, offset, end)
+                    for index, (start, end) in ranges.items()
+                    for offset in range(start, end, _SAMPLE_RECORDS)
                 ]
                 return concat(
-                    [self._records({index: (at, min(end, at + _SAMPLE))}) for index, at, end in sorted(starts)]
+                    [
+                        self._records({index: (offset, min(end, offset + _SAMPLE_RECORDS))})
+                        for index, offset, end in sorted(starts)
+                    ]
                 )
-            is_junk, table = table["value"].is_valid(), table.drop_columns("value")
-            if self.options["errors"] == "raise" and pc.any(is_junk).as_py():
+            is_undecodable, table = table["value"].is_valid(), table.drop_columns("value")
+            if self.options["errors"] == "raise" and pc.any(is_undecodable).as_py():
                 raise self._unreadable(error) from error
             if self.options["errors"] != "column":
                 return table
             found = pa.scalar({"column": "value", "bytes": b"", "reason": str(error)}).cast(table["error"].type)
-            return table.drop_columns("error").append_column("error", pc.if_else(is_junk, found, table["error"]))
+            return table.drop_columns("error").append_column("error", pc.if_else(is_undecodable, found, table["error"]))
 
     def _unreadable(self, error: Exception) -> PipelineError:
         policy = "reject" if isinstance(self.input, Rows) else "null"
@@ -442,18 +453,27 @@ class Reader:
             return table
         table = table.drop_columns("error")
         if self.options["value_format"] != "json":
-            return table.rename_columns(["error" if it == "value.error" else it for it in table.column_names])
+            return table.rename_columns(
+                ["error" if column == "value.error" else column for column in table.column_names]
+            )
         names = iter(self.field_columns().names)
-        return table.rename_columns([it if it in OF_RECORDS else next(names) for it in table.column_names])
+        return table.rename_columns([column if column in OF_RECORDS else next(names) for column in table.column_names])
 
     def _with_known_fields(self, table: pa.Table) -> pa.Table:
         """Add the columns that other versions of the registry's schema had, and remember new ones."""
-        own, known = [name for name in table.column_names if name in (*OF_RECORDS, TOMBSTONE)], self.field_columns()
+        metadata_columns, known = (
+            [name for name in table.column_names if name in (*OF_RECORDS, TOMBSTONE)],
+            self.field_columns(),
+        )
         scanned = table.schema
-        table = concat([table.select(own).slice(0, 0), empty_table(known), table])
-        self._warn_of_texts(of_several_types(known, scanned, table.schema))
+        table = concat([table.select(metadata_columns).slice(0, 0), empty_table(known), table])
+        self._warn_of_mixed_types(of_several_types(known, scanned, table.schema))
         unprefixed = {f"value.{name}": name for name in OF_RECORDS}
-        fields = [it.with_name(unprefixed.get(it.name, it.name)) for it in table.schema if it.name not in own]
+        fields = [
+            field.with_name(unprefixed.get(field.name, field.name))
+            for field in table.schema
+            if field.name not in metadata_columns
+        ]
         if fields and pa.schema(fields) != self.fields:
             self.fields, self._empty = pa.schema(fields), None
             if moved := ", ".join(moved_branches(pa.struct(fields))):
@@ -464,7 +484,7 @@ class Reader:
     def field_columns(self) -> pa.Schema:
         """Return the known fields with the names of their columns."""
         fields = list(self.fields or ())
-        return pa.schema(map(pa.Field.with_name, fields, column_names([it.name for it in fields])))
+        return pa.schema(map(pa.Field.with_name, fields, column_names([field.name for field in fields])))
 
 
 def search_all(readers: Iterable[Reader]) -> bool:

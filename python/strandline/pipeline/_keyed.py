@@ -22,7 +22,9 @@ _NULL = text("\\N").cast(pa.large_binary())
 def as_bytes(values: Any) -> Any:
     """Return the bytes of a column, or those of its text."""
     if pa.types.is_nested(values.type):
-        return pa.array([None if it is None else repr(it).encode() for it in values.to_pylist()], pa.large_binary())
+        return pa.array(
+            [None if value is None else repr(value).encode() for value in values.to_pylist()], pa.large_binary()
+        )
     is_bytes = pa.types.is_large_binary(values.type) or pa.types.is_binary(values.type)
     return (values if is_bytes else values.cast(pa.large_string())).cast(pa.large_binary())
 
@@ -65,9 +67,9 @@ class KeyedRows:
         known_rows = self._table.index.key_rows(known_keys)
         return not rows.equals(known_rows) and pc.is_in(rows, known_rows).false_count > 0
 
-    def some(self, most: int) -> pa.Table:
-        """Return at most `most` rows."""
-        return self._table.store.take(self._table.live_rows()[:most])
+    def some(self, limit: int) -> pa.Table:
+        """Return at most `limit` rows."""
+        return self._table.store.take(self._table.live_rows()[:limit])
 
     def put(self, rows: pa.Table) -> None:
         """Replace the rows of keys, or delete those with `TOMBSTONE`, and note the change."""

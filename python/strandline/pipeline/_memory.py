@@ -47,7 +47,7 @@ class Memory:
                 seen = self._seen(name, call).sort_by([(KEY, "ascending"), (TIME, "ascending")])
                 earlier, later = seen[:-1], seen[1:]
                 is_gap = pc.and_(pc.equal(earlier[KEY], later[KEY]), rows.is_expired(earlier, later[TIME]))
-                gaps += zip(*(it[TIME].filter(is_gap).to_pylist() for it in (later, earlier)), strict=True)
+                gaps += zip(*(side[TIME].filter(is_gap).to_pylist() for side in (later, earlier)), strict=True)
         if not gaps:
             return [call]
         cuts = [NEVER if self.spec.grid is None else call.start]
@@ -59,21 +59,21 @@ class Memory:
 
     def call(self, call: Call, empty: Tables, run: Callable[[Tables], Tables]) -> Tables:
         """Call `run` with the state of a piece, apply its results, and return those for topics."""
-        given = {name: self._given(name, call, empty) for name in self.rows}
+        given = {name: self._rows_for_call(name, call, empty) for name in self.rows}
         results = run({name: rows for name, (rows, _) in given.items()})
         for name, (rows, spans) in given.items():
             result = results.get(name) if name == self.spec.output else results.pop(name, None)
             self._apply(name, call, rows, spans, result)
         return results
 
-    def with_hidden_rows(self, call: Call, empty: Tables, most: int) -> tuple[Tables, Tables]:
-        """Return the rows that a call gets, and the same with up to `most` rows of other keys in each state."""
+    def with_hidden_rows(self, call: Call, empty: Tables, limit: int) -> tuple[Tables, Tables]:
+        """Return the rows that a call gets, and the same with up to `limit` rows of other keys in each state."""
         given, shown = {}, {}
         for name, state in self.rows.items():
-            given[name] = self._given(name, call, empty)[0]
+            given[name] = self._rows_for_call(name, call, empty)[0]
             shown[name] = given[name]
             if self._is_keyed(name, empty):
-                seen, others = self._seen(name, call), state.some(most)
+                seen, others = self._seen(name, call), state.some(limit)
                 is_own = pc.is_in(others[KEY], seen[KEY].combine_chunks())
                 is_expired = state.is_expired(others, pc.max(seen[TIME]))
                 shown[name] = pa.concat_tables([given[name], others.filter(pc.invert(pc.or_(is_own, is_expired)))])
@@ -82,7 +82,10 @@ class Memory:
     def current(self) -> Tables:
         """Return all rows that have not expired."""
         found = {name: (rows, rows.get()) for name, rows in self.rows.items()}
-        return {name: visible(it.filter(pc.invert(of.is_expired(it, of.clock)))) for name, (of, it) in found.items()}
+        return {
+            name: visible(rows.filter(pc.invert(state.is_expired(rows, state.clock))))
+            for name, (state, rows) in found.items()
+        }
 
     def _is_keyed(self, name: str, empty: Tables) -> bool:
         """Return whether each input of rows has the columns of a state's key."""
@@ -103,17 +106,19 @@ class Memory:
     def _seen(self, name: str, call: Call, has_keys: bool = True) -> pa.Table:
         """Return the key and the moment of each row of a call. A moment is never before the state's clock."""
         parts, rows = [empty_table(pa.schema({KEY: pa.large_binary(), TIME: pa.int64()}))], self.rows[name]
-        for of, table in ((of, table) for of, tables in call.rows.items() for table in tables):
+        for input_name, table in ((input_name, table) for input_name, tables in call.rows.items() for table in tables):
             if rows.ttl:
                 table, times = moments(self.spec, call, table)
             else:
                 times = pa.repeat(integer(NEVER), table.num_rows)
-            columns = (self._typed(name, table, it, f"input {of!r}") for it in self.spec.states[name].key)
+            columns = (
+                self._typed(name, table, column, f"input {input_name!r}") for column in self.spec.states[name].key
+            )
             keys = identities(columns) if has_keys else pa.nulls(table.num_rows, pa.large_binary())
             parts.append(pa.table({KEY: keys, TIME: pc.max_element_wise(times, integer(rows.clock))}))
         return pa.concat_tables(parts)
 
-    def _given(self, name: str, call: Call, empty: Tables) -> tuple[pa.Table, pa.Table]:
+    def _rows_for_call(self, name: str, call: Call, empty: Tables) -> tuple[pa.Table, pa.Table]:
         """Return the rows of a state for a call, and its keys or the key null; with a `ttl`, also their moments."""
         state, is_keyed = self.rows[name], self._is_keyed(name, empty)
         seen = self._seen(name, call, is_keyed)
@@ -151,13 +156,17 @@ class Memory:
         marker = self.spec.tombstones_of(name)
         is_deleted = result[marker].fill_null(FALSE) if marker in result.column_names else pa.repeat(FALSE, count)
         needed = state.key if pc.all(is_deleted).as_py() else state.schema.names
-        if missing := [it for it in needed if it not in result.column_names]:
+        if missing := [column for column in needed if column not in result.column_names]:
             raise PipelineError(
                 f"{what} is missing the state column {missing[0]!r}: its columns are {result.column_names}"
             )
-        columns = {it: self._typed(name, result, it, what) for it in state.schema.names}
-        own = {KEY: identities(map(columns.get, state.key)), TIME: pa.nulls(count, pa.int64()), TOMBSTONE: is_deleted}
-        return pa.table(columns | own)
+        columns = {column: self._typed(name, result, column, what) for column in state.schema.names}
+        internal = {
+            KEY: identities(map(columns.get, state.key)),
+            TIME: pa.nulls(count, pa.int64()),
+            TOMBSTONE: is_deleted,
+        }
+        return pa.table(columns | internal)
 
     def _warn_of_unseen(self, name: str, changes: pa.Table, spans: pa.Table) -> None:
         replaced = changes[KEY].filter(pc.invert(changes[TOMBSTONE]))
@@ -180,5 +189,5 @@ def replayed(spec: Spec, calls: Iterable[Call], empty: Tables, run: Callable[[Ca
 def _at(spans: pa.Table, side: str, keys: Any, clock: int) -> Any:
     """Return the first or the last moment of each key; for a key without rows that of the whole call."""
     whole = (pc.min if side == "first" else pc.max)(spans[side]).as_py()
-    moments_of_keys = spans[side].take(pc.index_in(keys, spans[KEY].combine_chunks()))
-    return moments_of_keys.fill_null(integer(clock if whole is None else whole))
+    times = spans[side].take(pc.index_in(keys, spans[KEY].combine_chunks()))
+    return times.fill_null(integer(clock if whole is None else whole))

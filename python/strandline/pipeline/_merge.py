@@ -34,7 +34,7 @@ def merged(tables: list[pa.Table], names: Collection[str] | None) -> pa.Table:
     """Merge ranked rows, which are given in the order of partition and offset. Only the columns `names` are copied."""
     rows = concat(tables)
     columns = visible(rows).column_names
-    wanted = rows.select([it for it in columns if names is None or it.lower() in names] or columns)
+    wanted = rows.select([column for column in columns if names is None or column.lower() in names] or columns)
     if names is None:
         wanted = wanted.append_column(RANK, rows[RANK])
     return wanted if len(tables) == 1 else wanted.take(pc.array_sort_indices(rows[RANK].combine_chunks()))
@@ -58,7 +58,9 @@ class Merge:
         """Create it, with the ranks that `state()` has returned."""
         self._lanes: dict[Key, _Ahead] = {}
         # The rank of the last released row of each lane.
-        self._ranks = {(name, int(at)): rank for name, ranks in state.items() for at, rank in ranks.items()}
+        self._ranks = {
+            (name, int(partition)): rank for name, ranks in state.items() for partition, rank in ranks.items()
+        }
         # The rank up to which the last step has released rows.
         self.horizon = NEVER
 

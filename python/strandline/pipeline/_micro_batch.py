@@ -53,7 +53,7 @@ POLL = 0.02
 # How often to do what needs no new rows, in seconds. Tables are read, because compaction removes tombstones.
 CHORES = 1.0
 # After how many seconds the log names what keeps windows open.
-STALLED = 5.0
+STALL_SECONDS = 5.0
 
 
 class QueryFailed(Exception):
@@ -107,7 +107,7 @@ class MicroBatchLoop:
         self.has_caught_up = False
         topics.check_inputs(spec, runner.client, self.until)
         self.marks: dict[str, Mark | None] = {}
-        self._open_outputs({topic: Mark(**it) for topic, it in saved.get("outputs", {}).items()})
+        self._open_outputs({topic: Mark(**fields) for topic, fields in saved.get("outputs", {}).items()})
         # A table that is missing fails the start; later it would count as an error that may pass.
         for name in spec.tables:
             self._table_ends(name)
@@ -133,7 +133,8 @@ class MicroBatchLoop:
         for name, state in spec.states.items():
             # Integers of any width have the same identity, and so have texts of any layout.
             kinds = {
-                it: re.sub(r"^large_|^u?(?=int)|(?<=int)\d+", "", str(state.schema.field(it).type)) for it in state.key
+                column: re.sub(r"^large_|^u?(?=int)|(?<=int)\d+", "", str(state.schema.field(column).type))
+                for column in state.key
             }
             kept[spec.topic_of_state(name)] = self.memory.rows[name], [*map(" ".join, kinds.items())]
         if isinstance(self.windows, SessionWindows) and self.windows.rule.longest is not None:
@@ -195,7 +196,7 @@ class MicroBatchLoop:
     def _seen_ends(self) -> dict[tuple[str, int], int]:
         """Return the ends that the last micro-batch has seen in the inputs of rows and in their watermarks."""
         ends = {(self.spec.rows[name].topic, partition): end for (name, partition), end in self.known_ends.items()}
-        return ends | {(it.topic.name, 0): it.next for it in self.watermarks.values() if it.exists}
+        return ends | {(reader.topic.name, 0): reader.next for reader in self.watermarks.values() if reader.exists}
 
     def take(self, *, is_dormant: bool = False) -> float | None:
         """Run one micro-batch. Return the minimum seconds until the next one, or `None` at the end of the run.
@@ -236,7 +237,7 @@ class MicroBatchLoop:
             self._keep_publishing()
             self.has_caught_up = True
             return self.pace.rest(runner.now())
-        if self.until == "end" or not self._awaits_silent_lane(has_moved):
+        if self.until == "end" or not self._awaits_idle_timeout(has_moved):
             self._finish()
             return None
         return POLL
@@ -248,7 +249,7 @@ class MicroBatchLoop:
         wait = None if windows.is_recovering else wait_of(windows, self.fed, upstreams, read, self.drained)
         if self.stall[:2] != (found := (wait.reason if wait else None, windows.closed or NEVER)):
             self.stall = (*found, self.runner.now())
-        elif wait and wait.is_obstacle and self.until is None and self.runner.now() >= self.stall[2] + STALLED:
+        elif wait and wait.is_obstacle and self.until is None and self.runner.now() >= self.stall[2] + STALL_SECONDS:
             self.runner.log_once(wait.reason, f"waits for {wait.reason}")
         return wait.reason if wait and (wait.is_obstacle or self.until is None) else None
 
@@ -290,10 +291,10 @@ class MicroBatchLoop:
     def _readable(self, targets: dict[Key, int], ends: dict[Key, int], is_due: bool) -> dict[Key, int]:
         """Read the watermarks. Return the targets without records whose watermark is not committed yet."""
         for name, reader in self.watermarks.items():
-            own = [key for key in ends if key[0] == name]
-            has_news = any(ends[key] != self.known_ends.get(key) for key in own)
-            if (reader.exists or has_news or is_due) and not reader.read():
-                targets |= {key: min(targets[key], reader.upstream.end(key[1])) for key in own}
+            partitions = [key for key in ends if key[0] == name]
+            has_new_records = any(ends[key] != self.known_ends.get(key) for key in partitions)
+            if (reader.exists or has_new_records or is_due) and not reader.read():
+                targets |= {key: min(targets[key], reader.upstream.end(key[1])) for key in partitions}
         self.known_ends = ends
         return targets
 
@@ -338,7 +339,7 @@ class MicroBatchLoop:
         has_advanced = self._progress() != before
         # The wall clock advances session frontiers constantly, which is not worth a commit in each micro-batch.
         if ranges or spec.sessions is None or self.until or self.runner.now() >= self.committed_at + CHORES:
-            self._close(rejected, has_advanced and not was_recovering, self._whereabouts(ranges))
+            self._close(rejected, has_advanced and not was_recovering, self._failure_note(ranges))
         if was_recovering:
             self.runner.report(waiting=windows.waiting)
         if ranges and (held := windows.held_bytes) > spec.memory:
@@ -347,7 +348,7 @@ class MicroBatchLoop:
                 f"the open windows of pipeline {spec.name!r} use {held:,} bytes, which exceeds the memory limit of "
                 f"{spec.memory:,}"
             )
-            raise PipelineError(f"{message}: {advice}{self._writers()}")
+            raise PipelineError(f"{message}: {advice}{self._upstream_clause()}")
         return has_advanced
 
     def _add(self, ranges: dict[Key, tuple[int, int]], targets: dict[Key, int]) -> list[pa.Table]:
@@ -355,9 +356,13 @@ class MicroBatchLoop:
         lanes = self.windows.lanes
         parts: dict[Key, tuple[pa.Table | None, int]] = {}
         for name in self.spec.rows:
-            if own := {partition: offsets for (of, partition), offsets in ranges.items() if of == name}:
-                found = dict(by_partition(self.readers[name].read(own)))
-                parts |= {(name, partition): (found.get(partition), end) for partition, (_, end) in own.items()}
+            if input_ranges := {
+                partition: offsets for (input_name, partition), offsets in ranges.items() if input_name == name
+            }:
+                found = dict(by_partition(self.readers[name].read(input_ranges)))
+                parts |= {
+                    (name, partition): (found.get(partition), end) for partition, (_, end) in input_ranges.items()
+                }
         if self.spec.window is None:
             for key, (rows, end) in parts.items():
                 self.merge.add(key, rows, end)
@@ -372,7 +377,9 @@ class MicroBatchLoop:
             if (table := self.windows.add((name, partition), rows, end, published)) is not None:
                 rejected.append(rejections(name, self.spec.rows[name].topic, table))
         for name, reader in self.watermarks.items():
-            reader.upstream.forget({partition: lane.next for (of, partition), lane in lanes.items() if of == name})
+            reader.upstream.forget(
+                {partition: lane.next for (input_name, partition), lane in lanes.items() if input_name == name}
+            )
         return rejected
 
     def _drained(self, ends: dict[Key, int], *, has_backlog: bool, is_due: bool) -> list[Key]:
@@ -385,7 +392,7 @@ class MicroBatchLoop:
         read = [key for key, lane in lanes.items() if lane.next >= ends[key]]
         may_be_truncated = any(ends[key] < max(lane.next, lane.checked) for key, lane in lanes.items())
         may_idle = self.idleness is not None and (
-            self._hurried(read, has_backlog) or self.idleness.may_become_idle(read)
+            self._immediately_idle(read, has_backlog) or self.idleness.may_become_idle(read)
         )
         explains_wait = self.spec.window is not None and (is_due or self.until is not None or self.has_hidden_records)
         if not (may_be_truncated or may_idle or explains_wait):
@@ -394,7 +401,7 @@ class MicroBatchLoop:
         self.has_hidden_records = drained != read
         return drained
 
-    def _hurried(self, drained: list[Key], has_backlog: bool) -> list[Key]:
+    def _immediately_idle(self, drained: list[Key], has_backlog: bool) -> list[Key]:
         """Return the lanes that are idle immediately."""
         if self.spec.window is not None:
             return []
@@ -424,29 +431,33 @@ class MicroBatchLoop:
             (key for key in self.merge.waiting() if key not in fed or not fed[key].has_time), self.merge.horizon
         )
         if self.idleness is not None:
-            self.idleness.observe(self.runner.now(), drained, fed, self._hurried(drained, has_backlog))
+            self.idleness.observe(self.runner.now(), drained, fed, self._immediately_idle(drained, has_backlog))
         for upstream in upstreams.values():
             upstream.is_fresh &= has_backlog or self.until is not None
 
-    def _close(self, rejected: list[pa.Table], is_unsaved: bool, whereabouts: str) -> None:
+    def _close(self, rejected: list[pa.Table], is_unsaved: bool, failure_note: str) -> None:
         """Commit each call that is due, or else only the rejected rows and the state."""
         saved = self.windows.closed
         for call in self.windows.calls():
-            self._commit(self._results(call, whereabouts), rejected)
+            self._commit(self._results(call, failure_note), rejected)
             rejected, is_unsaved, saved = [], False, self.windows.closed
         if is_unsaved or saved != self.windows.closed:
             self._commit([], rejected)
 
-    def _results(self, call: Call, whereabouts: str) -> list[tuple[str, pa.Table]]:
+    def _results(self, call: Call, failure_note: str) -> list[tuple[str, pa.Table]]:
         empty = {name: self.readers[name].empty() for name in self.spec.rows}
-        written = [it for piece in self.memory.pieces(call, empty) for it in self._results_of_piece(piece, whereabouts)]
+        written = [
+            result
+            for piece in self.memory.pieces(call, empty)
+            for result in self._results_of_piece(piece, failure_note)
+        ]
         for topic, table in written:
             note_key(self.key_forms, topic, table, self.spec.key_of(topic))
             if (mark := self._open_output(topic)) is not None:
                 mark.note(table, Call({}, call.start, call.end + self.spec.overlap), self.spec.time_names())
         return written
 
-    def _results_of_piece(self, call: Call, whereabouts: str) -> list[tuple[str, pa.Table]]:
+    def _results_of_piece(self, call: Call, failure_note: str) -> list[tuple[str, pa.Table]]:
         empty = {name: self.readers[name].empty() for name in self.spec.rows}
         tables = {name: table.update(self._table_ends(name)) for name, table in self.tables.items()}
 
@@ -464,8 +475,8 @@ class MicroBatchLoop:
                 raise self.spec.needs_output()
         except BaseException as error:
             if isinstance(error, mistakes()) and search_all(self.readers.values()):
-                return self._results_of_piece(call, whereabouts)
-            error.__notes__ = [*getattr(error, "__notes__", []), whereabouts]  # type: ignore[attr-defined]
+                return self._results_of_piece(call, failure_note)
+            error.__notes__ = [*getattr(error, "__notes__", []), failure_note]  # type: ignore[attr-defined]
             raise QueryFailed(error) from None
         self.trial.check(call, results, empty, run)
         self.origin, self.has_tried_query = None, True
@@ -501,7 +512,7 @@ class MicroBatchLoop:
             self.writer.settle(table.topic)
         return self.readers[name].bounds()
 
-    def _whereabouts(self, ranges: dict[Key, tuple[int, int]]) -> str:
+    def _failure_note(self, ranges: dict[Key, tuple[int, int]]) -> str:
         read = [
             f"{self.spec.rows[name].topic}-{index} from {start} to {end}"
             for (name, index), (start, end) in ranges.items()
@@ -509,13 +520,13 @@ class MicroBatchLoop:
         offsets = f"; it had read offsets of {', '.join(read[:8])}" if read else ""
         return f"Pipeline {self.spec.name!r} wrote no output for this micro-batch{offsets}."
 
-    def _writers(self) -> str:
+    def _upstream_clause(self) -> str:
         """Name the pipelines whose watermarks keep the windows open."""
         readers = [reader for reader in self.watermarks.values() if reader.upstream.has_time]
         names = ", ".join(sorted({repr(name) for reader in readers for name in reader.upstream.writers}))
         return f"; the windows wait for the watermarks of pipeline {names}" if names else ""
 
-    def _awaits_silent_lane(self, has_moved: bool) -> bool:
+    def _awaits_idle_timeout(self, has_moved: bool) -> bool:
         """Return whether windows wait only until a partition without new rows counts as idle."""
         if self.idleness is None or not self.windows.waiting or not (silent := self.idleness.behind(self.fed)):
             return False
@@ -549,12 +560,14 @@ class MicroBatchLoop:
             before, closing = self._progress(), {name: windows.closing_clock(name) for name in self.spec.rows}
             for key in windows.lanes:
                 windows.move([key], closing[key[0]])
-            self._close([], self._progress() != before, self._whereabouts({}))
+            self._close([], self._progress() != before, self._failure_note({}))
             self.runner.report(waits_for=None)
         elif any(mark is not None and mark.quiet != self._quiet() for mark in self.marks.values()):
             self._commit([], [])
         if waiting := windows.waiting:
-            message = f'has {waiting:,} rows waiting in open windows{self._writers()}: run(until="end") closes them'
+            message = (
+                f'has {waiting:,} rows waiting in open windows{self._upstream_clause()}: run(until="end") closes them'
+            )
             LOG.log(logging.INFO if self.origin is None else logging.WARNING, "pipeline %r %s", self.spec.name, message)
         self.writer.settle_all()
 
@@ -582,7 +595,7 @@ class MicroBatchLoop:
             mark.time, mark.quiet = windows.watermark, quiet
         self.committed_at, self.published_wall = runner.now(), self.idleness.wall if self.idleness else None
         self._check_state_topic()
-        changes = [it for changelog in self.changelogs.values() for it in changelog.changes()]
+        changes = [change for changelog in self.changelogs.values() for change in changelog.changes()]
         self.writer.write_micro_batch(results, rejected, state, offsets, marks, changes)
         if results:
             runner.newest = newest_rows(results[-1][1])
@@ -603,8 +616,8 @@ class MicroBatchLoop:
         """Log the first rejected row of each input and kind."""
         kinds = pc.list_element(pc.split_pattern(rows["reason"], ":", max_splits=1), integer(0))
         for kind in pc.unique(kinds).to_pylist():
-            at = pc.index(kinds, text(kind).cast(kinds.type)).as_py()
-            name, topic, partition, offset, reason = (column[at].as_py() for column in rows.columns[:5])
+            index = pc.index(kinds, text(kind).cast(kinds.type)).as_py()
+            name, topic, partition, offset, reason = (column[index].as_py() for column in rows.columns[:5])
             message = f"rejected the record at offset {offset} of {topic}-{partition} ({reason})"
             message += f": rejected records are written to {self.spec.rejected_topic}"
             if kind.startswith(LATE) and name in self.watermarks:

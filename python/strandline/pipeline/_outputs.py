@@ -24,7 +24,7 @@ def for_schema(table: pa.Table, value_format: str) -> pa.Table:
     """Return a result with the marks for its format."""
     if value_format == "json":
         return table
-    fields = [_marked(it, _RESULT) for it in map(_with_fractions, table.schema, table.columns)]
+    fields = [_marked(field, _RESULT) for field in map(_with_fractions, table.schema, table.columns)]
     marked = map(_as_inferred, fields) if value_format == "json-schema" else fields
     return pa.Table.from_arrays(table.columns, schema=pa.schema(marked))
 
@@ -32,15 +32,17 @@ def for_schema(table: pa.Table, value_format: str) -> pa.Table:
 def with_placeholders(table: pa.Table) -> pa.Table:
     """Mark the columns of the type null whose names Protobuf allows, so that they get fields before their values."""
     fields = [
-        _marked(it, _PLACEHOLDER) if pa.types.is_null(it.type) and it.name.isascii() and it.name.isidentifier() else it
-        for it in table.schema
+        _marked(field, _PLACEHOLDER)
+        if pa.types.is_null(field.type) and field.name.isascii() and field.name.isidentifier()
+        else field
+        for field in table.schema
     ]
     return pa.Table.from_arrays(table.columns, schema=pa.schema(fields))
 
 
 def warn_of_float_keys(table: pa.Table, keys: list[str]) -> None:
     """Warn of keys that may have been integers before a fraction widened their column."""
-    for name in (it for it in keys if it in table.column_names):
+    for name in (key for key in keys if key in table.column_names):
         if pa.types.is_float64(table[name].type) and pc.any(pc.equal(pc.floor(table[name]), table[name])).as_py():
             found = (
                 f"key: column {name!r} contains whole-number floats, which are serialized and partitioned "
@@ -80,7 +82,7 @@ def _with_fractions(field: pa.Field, cells: Any) -> pa.Field:
         return field
     if pa.types.is_struct(kind):
         chunks = [*map(parts_of, cells.chunks)]
-        parts = (pa.chunked_array([chunk[at] for chunk in chunks], it.type) for at, it in enumerate(kind))
+        parts = (pa.chunked_array([chunk[index] for chunk in chunks], child.type) for index, child in enumerate(kind))
         return field.with_type(pa.struct([*map(_with_fractions, kind, parts)]))
     if pa.types.is_list(kind) or pa.types.is_large_list(kind):
         item = _with_fractions(kind.value_field, pc.list_flatten(cells))
@@ -88,7 +90,7 @@ def _with_fractions(field: pa.Field, cells: Any) -> pa.Field:
     if kind in (pa.float64(), pa.float32()):
         has_fraction = pc.any(pc.less(pc.floor(cells), cells)).as_py()
     else:
-        has_fraction = any(map(_has_scale, [it.type for it in kind] if pa.types.is_union(kind) else [kind]))
+        has_fraction = any(map(_has_scale, [member.type for member in kind] if pa.types.is_union(kind) else [kind]))
     return _marked(field, _FRACTIONS) if has_fraction else field
 
 

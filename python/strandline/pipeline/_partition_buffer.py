@@ -28,7 +28,7 @@ Key = tuple[str, int]
 # The prefix of the columns that only the pipeline uses. Fields may begin with underscores, so it is a control code.
 OWN = "\x1f\x1f"
 # The columns that the reader adds to each row. `ERROR` is the reason why a record cannot be decoded.
-PARTITION, OFFSET, STAMP, TIME, ERROR = (OWN + it for it in ("partition", "offset", "timestamp", "time", "error"))
+PARTITION, OFFSET, STAMP, TIME, ERROR = (OWN + name for name in ("partition", "offset", "timestamp", "time", "error"))
 # The clock of the row's partition before the row, and why the row is rejected.
 CLOCK, REASON = OWN + "clock", OWN + "reason"
 # The identity of a row in a table, a state or a session, and whether its record has no value.
@@ -82,10 +82,10 @@ def floor(times: Any, grid: Grid) -> Any:
 
 def between(rows: pa.Table, start: int, end: int = ENDLESS) -> pa.Table:
     """Return the rows whose times are from `start` to before `end`, without a copy if these are all or none."""
-    found = pc.min_max(rows[TIME]).as_py()
-    if found["min"] is None or found["min"] >= end or found["max"] < start:
+    bounds = pc.min_max(rows[TIME]).as_py()
+    if bounds["min"] is None or bounds["min"] >= end or bounds["max"] < start:
         return rows.slice(0, 0)
-    if start <= found["min"] and found["max"] < end:
+    if start <= bounds["min"] and bounds["max"] < end:
         return rows
     return rows.filter(is_within(rows[TIME], start, end))
 
@@ -232,7 +232,7 @@ class Lane:
             cuts = [0, *(count_before(rows[OFFSET].chunk(0), offset) for offset, _ in moves), len(times)]
             frontiers = [NEVER, *(grid.floor(clock - lateness) for _, clock in moves)]
             lengths = [end - start for start, end in pairwise(cuts)]
-            runs = [pa.repeat(it, length) for it, length in zip(integers(frontiers), lengths, strict=True)]
+            runs = [pa.repeat(frontier, length) for frontier, length in zip(integers(frontiers), lengths, strict=True)]
             is_late = pc.less(times, moved := pa.concat_arrays(runs))
             reasons = reject(is_late, pc.if_else(self._is_in_span(rows), text(AFTER_WATERMARK), text(AFTER_MOVE)))
             # A restart needs only the watermarks that have made a row late, and a backfill has thousands.

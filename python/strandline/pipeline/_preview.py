@@ -48,7 +48,7 @@ if TYPE_CHECKING:
     from strandline.typing import KeyReading
 
 # Into how many slices the rows are cut for the check.
-PIECES = 5
+CHECK_SLICES = 5
 
 
 class Inputs(NamedTuple):
@@ -67,7 +67,7 @@ def of_topics(spec: Spec, client: Connected, start: Any, end: Any) -> Inputs:
     # A state that cannot be continued needs a reset, which forgets the columns.
     with suppress(UnknownTopicOrPartitionError, TopicAuthorizationFailedError, PipelineError):
         found = continued(spec, client, {**(FORMAT.last(spec.job, client) or {})}).get("inputs", {})
-        saved = {name: {**it, "id": None} for name, it in found.items()}
+        saved = {name: {**saved_input, "id": None} for name, saved_input in found.items()}
     readers = {name: Reader(spec, name, client, saved.get(name)) for name in [*spec.rows, *spec.tables]}
     begin, ranges = first_ranges(spec, client, readers, fixed(spec, client, start), end)
     until = readers[next(iter(spec.rows))].topic.scan(end=end, columns=["offset"])._native.state()["times"][1]
@@ -96,8 +96,10 @@ def _table(reader: Reader) -> pa.Table:
     records = (
         other.scan("latest", key_format=key, headers=reader.wants_headers, limit=0).drop("value").to_pyarrow().schema
     )
-    own = {KEY: records.field("key").type, TOMBSTONE: pa.bool_()}
-    return shaped(reader.spec, reader.name, pa.schema([*records, *reader.field_columns(), *own.items()]).empty_table())
+    internal = {KEY: records.field("key").type, TOMBSTONE: pa.bool_()}
+    return shaped(
+        reader.spec, reader.name, pa.schema([*records, *reader.field_columns(), *internal.items()]).empty_table()
+    )
 
 
 def of_frames(spec: Spec, frames: Mapping[str, Any]) -> Inputs:
@@ -118,11 +120,11 @@ def _as_read(spec: Spec, name: str, table: pa.Table) -> pa.Table:
     is_json = options["value_format"] in (None, "auto", "json")
     fields = pa.schema(options["schema"]) if options["schema"] is not None and is_json else None
     if options["parse_dates"] and is_json and fields is None:
-        for at, column in enumerate(table.column_names):
+        for index, column in enumerate(table.column_names):
             if isinstance(options["parse_dates"], list) and column not in options["parse_dates"]:
                 continue
-            if column not in OF_RECORDS and (dates := as_dates(table[at])) is not None:
-                table = table.set_column(at, column, dates)
+            if column not in OF_RECORDS and (dates := as_dates(table[index])) is not None:
+                table = table.set_column(index, column, dates)
     wanted = named | {*column_names(fields.names if fields else [])}
     for column in OF_RECORDS:
         # The frame's column is a field, if the input names that.
@@ -131,17 +133,21 @@ def _as_read(spec: Spec, name: str, table: pa.Table) -> pa.Table:
             table = table if column in named else table.drop_columns(column)
     if fields is not None:
         table = _with_schema(name, table, fields, [*OF_RECORDS, main] if name in spec.tables else [*OF_RECORDS])
-    own = {PARTITION: pa.repeat(0, count), OFFSET: row_numbers(count), STAMP: pa.repeat(-NEVER, count)}
-    own[ERROR] = pa.nulls(count, pa.string())
+    internal = {PARTITION: pa.repeat(0, count), OFFSET: row_numbers(count), STAMP: pa.repeat(-NEVER, count)}
+    internal[ERROR] = pa.nulls(count, pa.string())
     missing = named - {*table.column_names}
-    own |= {it: own[source] for it, source in (("partition", PARTITION), ("offset", OFFSET)) if it in missing}
+    internal |= {
+        column: internal[source]
+        for column, source in (("partition", PARTITION), ("offset", OFFSET))
+        if column in missing
+    }
     if name in spec.tables:
-        keys = [it for it in (main, main.removeprefix("value."), "key") if it in table.column_names]
+        keys = [column for column in (main, main.removeprefix("value."), "key") if column in table.column_names]
         if not keys:
             known = ", ".join(table.column_names)
             raise PipelineError(f"input {name!r} has no key column {main!r}: its columns are {known}")
-        own |= {KEY: table[keys[0]], TOMBSTONE: pa.repeat(False, count)}
-    for column, values in own.items():
+        internal |= {KEY: table[keys[0]], TOMBSTONE: pa.repeat(False, count)}
+    for column, values in internal.items():
         table = table.append_column(column, values)
     return table
 
@@ -149,7 +155,7 @@ def _as_read(spec: Spec, name: str, table: pa.Table) -> pa.Table:
 def _with_schema(name: str, table: pa.Table, fields: pa.Schema, kept: list[str]) -> pa.Table:
     """Return the columns `kept`, and the fields of a schema with their types."""
     columns = dict(zip(column_names(fields.names), fields.types, strict=True))
-    typed = table.select([it for it in table.column_names if it in kept and it not in columns])
+    typed = table.select([column for column in table.column_names if column in kept and column not in columns])
     for column, kind in columns.items():
         cells = table[column] if column in table.column_names else pa.nulls(table.num_rows, kind)
         if pa.types.is_timestamp(kind) and is_text(cells.type):
@@ -180,7 +186,7 @@ def preview(spec: Spec, query: Query, inputs: Inputs, check: bool) -> Tables:
         message = f"pipeline {spec.name!r} rejects {reasons.total():,} of {total:,} rows: {counts}"
         advice = "; send rows in event time order, or increase lateness" if "late" in reasons else ""
         if "late" in reasons:
-            advice += "".join(dict.fromkeys(it.cause_of_late_rows() for it in inputs.upstreams.values()))
+            advice += "".join(dict.fromkeys(upstream.cause_of_late_rows() for upstream in inputs.upstreams.values()))
         warnings.warn(message + advice, stacklevel=4)
     empty, whole = {name: table.slice(0, 0) for name, table in inputs.rows.items()}, windows.whole()
 
@@ -194,7 +200,7 @@ def preview(spec: Spec, query: Query, inputs: Inputs, check: bool) -> Tables:
             raise
         empty = {name: inputs.readers[name].empty() for name in spec.rows}
         results = run(whole)
-    pieces = slices(query, whole, PIECES) if check else []
+    pieces = slices(query, whole, CHECK_SLICES) if check else []
     # The slices of a query with a state are no independent calls.
     sliced = starmap(run, [pieces]) if spec.states else map(run, pieces)
     if (problem := dependence(spec, results, len(pieces), sliced)) is not None:
@@ -205,21 +211,23 @@ def preview(spec: Spec, query: Query, inputs: Inputs, check: bool) -> Tables:
 def _as_written(spec: Spec, query: Query, topic: str, table: pa.Table) -> pa.Table:
     """Return a result with the types that its topic gets: those of its declared schema, and integers for their sums."""
     sql_types = {} if topic in spec.states else query.sql_types.get(topic, {})
-    kinds = {it.name: narrowed(it.type, sql_types[it.name]) for it in table.schema if it.name in sql_types}
+    kinds = {
+        field.name: narrowed(field.type, sql_types[field.name]) for field in table.schema if field.name in sql_types
+    }
     if (schema := spec.schema_of(topic)) is not None:
         marker = spec.tombstones_of(topic)
         values = table.filter(pc.invert(table[marker].fill_null(False))) if marker in table.column_names else table
         values = values.select(spec.value_of(topic, table.column_names))
-        if misfit := _first_misfit(values, schema, spec.value_format):
-            message = f"row {misfit[0]} of the result of pipeline {spec.name!r} does not match its output_schema"
-            raise PipelineError(f"{message}: {misfit[1]}")
-        kinds |= {it.name: it.type for it in to_arrow(schema)} if has_columns(schema) else {}
-    for at, field in enumerate(table.schema):
+        if mismatch := _first_misfit(values, schema, spec.value_format):
+            message = f"row {mismatch[0]} of the result of pipeline {spec.name!r} does not match its output_schema"
+            raise PipelineError(f"{message}: {mismatch[1]}")
+        kinds |= {field.name: field.type for field in to_arrow(schema)} if has_columns(schema) else {}
+    for index, field in enumerate(table.schema):
         # A column that Arrow cannot cast keeps its type, such as a sum beyond 64 bits.
         with suppress(pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowTypeError):
-            cells, kind = table[at], kinds.get(field.name, field.type)
+            cells, kind = table[index], kinds.get(field.name, field.type)
             if pa.types.is_decimal(field.type) and pa.types.is_floating(kind):
                 # Only a cast of their text gives the nearest floats.
                 cells = cells.cast(pa.string())
-            table = table.set_column(at, field.with_type(kind), cells.cast(kind))
+            table = table.set_column(index, field.with_type(kind), cells.cast(kind))
     return table

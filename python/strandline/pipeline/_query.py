@@ -55,19 +55,19 @@ def to_frame(table: pa.Table, kind: str) -> Any:
     """Convert a table to a frame of pyarrow, pandas, polars, or a lazy one of polars."""
     if kind == "pyarrow":
         return table
-    for at, field in enumerate(table.schema):
+    for index, field in enumerate(table.schema):
         if has(field.type, pa.types.is_union):
-            table = table.set_column(at, field.name, _with_one_type(table[at].to_pylist()))
+            table = table.set_column(index, field.name, _with_one_type(table[index].to_pylist()))
     if kind == "pandas":
         needs("pandas", "a pandas pipeline")
         from strandline.scan import _for_pandas as for_pandas
 
         # Otherwise one null would change the type of a column, in some calls only.
         return for_pandas.with_exact_cells(for_pandas.to_frame(table, types_mapper=for_pandas.stable_type))
-    for at, field in enumerate(table.schema):
+    for index, field in enumerate(table.schema):
         if pa.types.is_interval(field.type):
             table = table.set_column(
-                at, field.name, durations(field.name, 'polars does not support: pass frame="pyarrow"', table[at])
+                index, field.name, durations(field.name, 'polars does not support: pass frame="pyarrow"', table[index])
             )
     frame = needs("polars", "a polars pipeline").from_arrow(table)
     return frame.lazy() if kind == "lazy" else frame
@@ -77,10 +77,12 @@ def _with_one_type(cells: list[Any]) -> pa.Array:
     """Convert the cells of a column with unions, which pandas and polars lack; if need be, to their JSON."""
     with suppress(pa.ArrowException, TypeError, ValueError, OverflowError):
         if groups_of(cells) == {Decimal, int}:
-            cells = [it if it is None else Decimal(it) for it in cells]
+            cells = [cell if cell is None else Decimal(cell) for cell in cells]
         if has_one_type(cells, True) and not any(map(has_inner_nanos, cells)):
             return pa.array(cells)
-    return pa.array([it if it is None or isinstance(it, str) else written(it) for it in cells], pa.large_string())
+    return pa.array(
+        [cell if cell is None or isinstance(cell, str) else written(cell) for cell in cells], pa.large_string()
+    )
 
 
 def to_table(
@@ -115,13 +117,13 @@ def to_table(
     if polars is not None and isinstance(converted, polars.DataFrame):
         converted = converted.to_arrow(compat_level=polars.CompatLevel.oldest())
     table = as_table(converted)
-    if same := [name for name, count in Counter(table.column_names).items() if count > 1]:
-        raise PipelineError(f"two columns of {what} are named {same[0]!r}: rename one of them")
+    if duplicates := [name for name, count in Counter(table.column_names).items() if count > 1]:
+        raise PipelineError(f"two columns of {what} are named {duplicates[0]!r}: rename one of them")
     if missing := [name for name in keys if name not in table.column_names and (table.num_rows or is_exact)]:
         raise PipelineError(
             f"key: {what} has no column {missing[0]!r}: its columns are {', '.join(table.column_names)}"
         )
-    fields = [it.with_metadata(_JSON) if it.name in json_columns else it for it in table.schema]
+    fields = [field.with_metadata(_JSON) if field.name in json_columns else field for field in table.schema]
     return pa.Table.from_arrays(table.columns, schema=pa.schema(fields)) if json_columns else table
 
 
@@ -226,7 +228,9 @@ class Query:
             return self._results(inputs)
         if self.wants_windows:
             bounds = integers(grid.boundaries(call.start, call.end))
-            starts, ends = (it.cast(_instant(grid)) for it in (bounds[:-1], pc.add(bounds[1:], integer(spec.overlap))))
+            starts, ends = (
+                times.cast(_instant(grid)) for times in (bounds[:-1], pc.add(bounds[1:], integer(spec.overlap)))
+            )
             inputs["windows"] = pa.table({"window_start": starts, "window_end": ends})
         results, names_end = None, spec.sql is None or "window_end" in spec.sql.words
         if not self._has_ends and spec.sessions is None:
@@ -237,17 +241,23 @@ class Query:
             self._has_ends = True
         # The last row of a key replaces its state, so such a result keeps its order.
         return {
-            it: table if it in spec.states else self._sorted(it, table, call, grid) for it, table in results.items()
+            topic: table if topic in spec.states else self._sorted(topic, table, call, grid)
+            for topic, table in results.items()
         }
 
     def _input(self, name: str, parts: list[pa.Table], call: Call) -> pa.Table:
         if (grid := self.spec.grid) is None:
             return concat([visible(part) for part in parts])
-        own = (TIME, EXACT, START, END)
-        table = concat([it.select([c for c in it.column_names if c in own or not c.startswith(OWN)]) for it in parts])
+        kept_internal = (TIME, EXACT, START, END)
+        table = concat(
+            [
+                part.select([c for c in part.column_names if c in kept_internal or not c.startswith(OWN)])
+                for part in parts
+            ]
+        )
         # The time column may be finer than milliseconds. The sort is stable, so partition and offset come next.
-        exact = [it for it in self.spec.rows[name].time_names if it in table.column_names][:1]
-        finer = [it for it in exact if table[it].type not in (pa.int64(), pa.timestamp("ms", "UTC"))]
+        exact = [column for column in self.spec.rows[name].time_names if column in table.column_names][:1]
+        finer = [column for column in exact if table[column].type not in (pa.int64(), pa.timestamp("ms", "UTC"))]
         finer = [EXACT] if EXACT in table.column_names and not pa.types.is_null(table[EXACT].type) else finer
         table = table.take(pc.sort_indices(table.select([TIME, *finer]).combine_chunks(), _ascending([TIME, *finer])))
         table, starts = in_their_windows(self.spec, call, table)
@@ -258,7 +268,10 @@ class Query:
         for bound, times in bounds.items():
             if bound in table.column_names:
                 table = table.rename_columns(
-                    [f"value.{it}" if re.fullmatch(rf"(value\.)*{bound}", it) else it for it in table.column_names]
+                    [
+                        f"value.{column}" if re.fullmatch(rf"(value\.)*{bound}", column) else column
+                        for column in table.column_names
+                    ]
                 )
             table = table.append_column(bound, times.cast(_instant(grid)))
         return table
@@ -285,7 +298,7 @@ class Query:
                 names = untyped.default_types(table, parts, "pandas" in self.kinds.values() and form == "avro")
             else:
                 doubles = self._later_doubles(inputs, parts, self._texts if has_texts else [], self.spec.sql.words)
-                names = {it.name for it in table.schema if it.name in doubles and it.type != pa.float64()}
+                names = {field.name for field in table.schema if field.name in doubles and field.type != pa.float64()}
             plain = untyped.without_types(table, names, has_texts, typed)
             plain = untyped.without_decimals(plain, names - self.spec.key_names())
             results[topic] = with_placeholders(plain) if form == "protobuf" else plain
@@ -302,20 +315,22 @@ class Query:
         if schemas != self._doubles[0]:
             names, empty = set(), {name: table[:0] for name, table in inputs.items()}
             empty = untyped.with_type(empty, [*{*texts} & {*parts}], pa.string())
-            named = [it for it in parts if it[-1].lower() in words]
+            named = [path for path in parts if path[-1].lower() in words]
             for part, kind in product(named, (pa.float64(), pa.list_(pa.float64()))):
                 # The query need not work on numbers, nor without rows.
                 with suppress(sys.modules["duckdb"].Error, PipelineError, pa.ArrowException, OSError):
                     result = self._run(untyped.with_type(empty, [part], kind))
                     for table in result.values() if isinstance(result, dict) else [result]:
-                        names |= {it.name for it in table.schema if it.type == pa.float64()}
+                        names |= {field.name for field in table.schema if field.type == pa.float64()}
             self._doubles = schemas, names
         return self._doubles[1]
 
     def _log_untyped_columns(self, inputs: dict[str, pa.Table], parts: list[Path]) -> None:
         """Log once for each column that pandas gets as objects: they compare and compute unlike its later type."""
-        columns = {it for it in parts if self.kinds.get(it[0]) == "pandas" and len(inputs[it[0]])} - self._logged
-        if new := sorted(it for it in columns if pa.types.is_null(inputs[it[0]][it[1]].type)):
+        columns = {
+            path for path in parts if self.kinds.get(path[0]) == "pandas" and len(inputs[path[0]])
+        } - self._logged
+        if new := sorted(path for path in columns if pa.types.is_null(inputs[path[0]][path[1]].type)):
             self._logged |= {*new}
             found = "pandas receives None, so results may differ from a backfill"
             LOG.warning("pipeline %r: %s. %s", self.spec.name, found, untyped.advice(new))
@@ -323,8 +338,8 @@ class Query:
     def _failures(self) -> tuple[type[BaseException], ...]:
         """Return the errors after which the query is tried with other types. A function may raise any."""
         polars = imported("polars")
-        of_functions = (Exception, *([polars.exceptions.PanicException] if polars else []))
-        return of_functions if self.spec.sql is None else mistakes()
+        function_errors = (Exception, *([polars.exceptions.PanicException] if polars else []))
+        return function_errors if self.spec.sql is None else mistakes()
 
     def _with_fewest_texts(self, inputs: dict[str, pa.Table], parts: list[Path]) -> dict[str, pa.Table] | None:
         """Return the results with text for only those untyped parts that need it; `None` if the query still fails."""
@@ -421,9 +436,11 @@ class Query:
         """Sort a result by its times, so that its order does not depend on how many windows a call has."""
         unsortable = (pa.types.is_null, pa.types.is_nested, pa.types.is_dictionary, pa.types.is_interval)
         bounds = ["window_start"] if self.spec.sessions is None else ["window_end", "window_start"]
-        named = [it for it in (*bounds, *self.spec.time_names()) if it in table.column_names]
-        first = [it for it in named if not any(of(table[it].type) for of in unsortable)]
-        stamps = [it.name for it in table.schema if pa.types.is_timestamp(it.type) or pa.types.is_date(it.type)]
+        named = [column for column in (*bounds, *self.spec.time_names()) if column in table.column_names]
+        first = [column for column in named if not any(is_kind(table[column].type) for is_kind in unsortable)]
+        stamps = [
+            field.name for field in table.schema if pa.types.is_timestamp(field.type) or pa.types.is_date(field.type)
+        ]
         statement = self.spec.query[topic] if isinstance(self.spec.query, dict) else self.spec.query
         is_ordered = isinstance(statement, str) and parsed(statement).is_ordered
         if not first and table.num_rows > 1:
@@ -434,7 +451,7 @@ class Query:
 
 def _column_at(table: pa.Table, name: Path) -> Any:
     """Return the field of the values that a name in SQL means, which may begin with that of its table."""
-    columns = {it.lower(): it for it in table.column_names if it not in OF_RECORDS}
+    columns = {column.lower(): column for column in table.column_names if column not in OF_RECORDS}
     for first, *inner in filter(None, (name, name[1:])):
         if first in columns:
             return at_path(table, ".".join([columns[first], *inner])) if inner else table[columns[first]]
@@ -444,8 +461,14 @@ def _column_at(table: pa.Table, name: Path) -> Any:
 def _check_tombstones(spec: Spec, results: dict[str, pa.Table], is_exact: bool) -> None:
     """Refuse a column of tombstones that cannot work. With `is_exact`, the query always returns these results."""
     filled = {name: table for name, table in results.items() if table.num_rows or spec.sql is not None}
-    marked = {name: it for name, table in filled.items() if (it := spec.tombstones_of(name)) in table.column_names}
-    if is_exact and not marked and (named := [it for it in map(spec.tombstones_of, filled) if it is not None]):
+    marked = {
+        name: marker for name, table in filled.items() if (marker := spec.tombstones_of(name)) in table.column_names
+    }
+    if (
+        is_exact
+        and not marked
+        and (named := [marker for marker in map(spec.tombstones_of, filled) if marker is not None])
+    ):
         raise PipelineError(f"tombstones: no result of pipeline {spec.name!r} has a column {named[0]!r}")
     for name, column in marked.items():
         if (cells := filled[name][column]).type != pa.bool_():
@@ -458,15 +481,19 @@ def _check_tombstones(spec: Spec, results: dict[str, pa.Table], is_exact: bool) 
 
 def _renamed_time(table: pa.Table, stamps: list[str], call: Call, grid: Grid, is_ordered: bool) -> list[str]:
     """Return the columns by which a result may be sorted that has neither `window_start` nor the time by name."""
-    numbers = [it.name for it in table.schema if it.type == pa.int64()]
-    times = {it: millis_of(table[it]) for it in stamps + numbers}
-    spans = {it: pc.min_max(cells).as_py() for it, cells in times.items() if cells.null_count < table.num_rows}
-    within = [it for it, span in spans.items() if call.start <= span["min"] and span["max"] <= call.end]
-    boundaries = [it for it in within if floor(times[it], grid).equals(times[it])]
-    rising = [it for it in stamps if it in spans and pc.all(pc.less_equal(times[it][:-1], times[it][1:])).as_py()]
+    numbers = [field.name for field in table.schema if field.type == pa.int64()]
+    times = {column: millis_of(table[column]) for column in stamps + numbers}
+    spans = {column: pc.min_max(cells).as_py() for column, cells in times.items() if cells.null_count < table.num_rows}
+    within = [column for column, span in spans.items() if call.start <= span["min"] and span["max"] <= call.end]
+    boundaries = [column for column in within if floor(times[column], grid).equals(times[column])]
+    rising = [
+        column
+        for column in stamps
+        if column in spans and pc.all(pc.less_equal(times[column][:-1], times[column][1:])).as_py()
+    ]
     if is_ordered:
-        return [] if any(spans[it]["min"] < spans[it]["max"] for it in rising) else boundaries
-    return [it for it in rising + stamps if it in within] or boundaries
+        return [] if any(spans[column]["min"] < spans[column]["max"] for column in rising) else boundaries
+    return [column for column in rising + stamps if column in within] or boundaries
 
 
 def _ascending(columns: list[str]) -> list[tuple[str, str]]:
@@ -480,8 +507,11 @@ def _instant(grid: Grid) -> pa.DataType:
 def mistakes() -> tuple[type[Exception], ...]:
     """Return the errors that the libraries raise for a column that is missing or has the wrong type."""
     polars, duckdb = imported("polars"), imported("duckdb")
-    of_libraries = [*([polars.exceptions.PolarsError] if polars else []), *([duckdb.BinderException] if duckdb else [])]
-    return (KeyError, NameError, AttributeError, TypeError, pa.ArrowException, *of_libraries)
+    library_errors = [
+        *([polars.exceptions.PolarsError] if polars else []),
+        *([duckdb.BinderException] if duckdb else []),
+    ]
+    return (KeyError, NameError, AttributeError, TypeError, pa.ArrowException, *library_errors)
 
 
 def _with_ends(table: pa.Table, grid: Grid, overlap: int) -> pa.Table:

@@ -105,7 +105,9 @@ class Runner(BaseRunner[PipelineStatus]):
         """Wait until the topics of the inputs exist. All records of a topic that is created later are new."""
         spec = self.spec
         tables = [table.topic for table in spec.tables.values() if not spec.may_write(table)]
-        missing = [it for it in [*(rows.topic for rows in spec.rows.values()), *tables] if not exists(self.client, it)]
+        missing = [
+            topic for topic in [*(rows.topic for rows in spec.rows.values()), *tables] if not exists(self.client, topic)
+        ]
         if missing and isinstance(spec.start, str) and spec.start == "latest":
             self.origin = latest(spec, self.client, missing)
         self.await_topics(missing)
@@ -125,9 +127,12 @@ class Runner(BaseRunner[PipelineStatus]):
             # Before its first call, a pipeline still has its origin, and begins again by itself.
             if not lineage.continues(saved_id) and saved["topic"] == rows.topic and state.get("origin") is None:
                 waits_for = lineage.remedy(rows.topic)
-            lanes = windows["lanes"].get(name, {}) if lineage.continues(saved_id) else {}
-            positions = {int(at): lineage.rewound(saved_id, int(at), lane["next"]) for at, lane in lanes.items()}
-            start = "earliest" if lanes else self.spec.start
+            saved_partitions = windows["lanes"].get(name, {}) if lineage.continues(saved_id) else {}
+            positions = {
+                int(index): lineage.rewound(saved_id, int(index), partition["next"])
+                for index, partition in saved_partitions.items()
+            }
+            start = "earliest" if saved_partitions else self.spec.start
             scan = self.client.topic(rows.topic)._job_scan(start, partitions=rows.options.get("partitions"))
             lag += unread_records(scan, positions)
         closed = None if windows["closed"] is None else windows["closed"] + self.spec.overlap

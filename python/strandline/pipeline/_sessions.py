@@ -53,9 +53,9 @@ def _with_cuts(is_first: Any, times: Any, longest: int) -> Any:
         return is_first
     spans, cuts = [*pairwise([*pc.indices_nonzero(is_first).to_pylist(), len(times)])], []
     for first, end in map(spans.__getitem__, long):
-        run, at = times[first:end].to_pylist(), 0
-        while (at := bisect_left(run, run[at] + longest, at)) < len(run):
-            cuts.append(first + at)
+        run, index = times[first:end].to_pylist(), 0
+        while (index := bisect_left(run, run[index] + longest, index)) < len(run):
+            cuts.append(first + index)
     return pc.or_(is_first, pc.is_in(row_numbers(len(times)), pa.array(cuts, pa.int64())))
 
 
@@ -89,7 +89,7 @@ class SessionWindows(Windows):
 
     def calls(self) -> Iterator[Call]:
         """Close what can be closed, and yield the call for it."""
-        if self.is_recovering or (end := self._least_frontier()) <= (NEVER if self.closed is None else self.closed):
+        if self.is_recovering or (end := self._min_frontier()) <= (NEVER if self.closed is None else self.closed):
             return
         call = self._take(end, saves_cuts=True)
         self.cuts.advance(end)
@@ -105,15 +105,15 @@ class SessionWindows(Windows):
     def recover(self) -> None:
         """Drop the rows of closed sessions already during a restart, because one long session may span many."""
         if self.is_recovering and self.closed is not None:
-            self._forget(min(self.closed, self._least_frontier()))
+            self._forget(min(self.closed, self._min_frontier()))
         super().recover()
 
-    def _least_frontier(self) -> int:
+    def _min_frontier(self) -> int:
         return min((self.frontier(lane.latest) for lane in self.lanes.values()), default=NEVER)
 
     def _forget(self, closed: int) -> None:
         for lane in self.lanes.values() if self.cuts else ():
-            kept = (it.filter(pc.greater_equal(it[TIME], self._cuts_of(it[KEY]))) for it in lane.held)
+            kept = (table.filter(pc.greater_equal(table[TIME], self._cuts_of(table[KEY]))) for table in lane.held)
             lane.held = [table for table in kept if table.num_rows]
         self._take(closed)
 
@@ -127,18 +127,20 @@ class SessionWindows(Windows):
         held = [(key, table) for key, lane in sorted(self.lanes.items()) for table in lane.held]
         if call.start + min(self.rule.gap, self.rule.longest or self.rule.gap) > end:
             return call
-        keys, times = (pa.concat_arrays([c for _, it in held for c in it[name].chunks]) for name in (KEY, TIME))
+        keys, times = (
+            pa.concat_arrays([chunk for _, table in held for chunk in table[name].chunks]) for name in (KEY, TIME)
+        )
         starts, ends, is_cut = _bounds(self.rule, keys, times)
-        is_closed, at = pc.less_equal(ends, end), 0
+        is_closed, position = pc.less_equal(ends, end), 0
         for lane in self.lanes.values():
             lane.held = []
         for key, table in held:
-            own, at = slice(at, at + table.num_rows), at + table.num_rows
-            if count := is_closed[own].true_count:
-                rows = table.append_column(START, starts[own]).append_column(END, ends[own])
-                call.rows[key[0]].append(rows.filter(is_closed[own]))
+            span, position = slice(position, position + table.num_rows), position + table.num_rows
+            if count := is_closed[span].true_count:
+                rows = table.append_column(START, starts[span]).append_column(END, ends[span])
+                call.rows[key[0]].append(rows.filter(is_closed[span]))
             if count < table.num_rows:
-                self._hold(key, table.filter(pc.invert(is_closed[own])) if count else table)
+                self._hold(key, table.filter(pc.invert(is_closed[span])) if count else table)
         if saves_cuts and (is_cut := pc.and_(is_cut, is_closed)).true_count:
             cuts = pa.table({KEY: keys, "end": ends}).filter(is_cut).group_by(KEY).aggregate([("end", "max")])
             self.cuts.put(pa.table({"end": cuts["end_max"], KEY: cuts[KEY], TIME: cuts["end_max"]}))

@@ -65,10 +65,10 @@ def windows_of_arguments(window: object, every: object, zone: object) -> dict[st
     if grid is None or not grid.is_fixed:
         message = f'every is {every!r}: it requires a fixed-length window, such as "10m", without a zone'
         raise ValueError(message)
-    if not 0 < (step := millis("every", every, is_exact=True)) <= grid.size:
+    if not 0 < (interval := millis("every", every, is_exact=True)) <= grid.size:
         message = f"every is {every!r}: it must be at least 1 ms, and at most the window of {window!r}"
         raise ValueError(message)
-    return {"grid": Grid(step), "overlap": grid.size - step}
+    return {"grid": Grid(interval), "overlap": grid.size - interval}
 
 
 def scan_options(**options: Any) -> dict[str, Any]:
@@ -189,11 +189,11 @@ class Spec:
             (self.window is None and (has_margins or self.lateness), "lateness, before and after need a window"),
             (has_margins and (self.sessions or self.overlap), "before and after need tumbling windows"),
             (
-                has_margins and any(it.ttl for it in self.states.values()),
+                has_margins and any(state.ttl for state in self.states.values()),
                 "ttl cannot be combined with before and after",
             ),
             (
-                not all(re.fullmatch(r"[\w.-]{1,249}", self.topic_of_state(it), re.ASCII) for it in self.states),
+                not all(re.fullmatch(r"[\w.-]{1,249}", self.topic_of_state(name), re.ASCII) for name in self.states),
                 "a state name becomes part of a topic name, so it may contain only letters, digits, _, . and -",
             ),
             ({*map(type, statements)} != {str}, "a query dict must contain a SQL statement for each result"),
@@ -252,7 +252,7 @@ class Spec:
     def session_sources(self, name: str) -> list[str]:
         """Return the columns of an input that identify its sessions, before `columns=` renames them."""
         by = self.sessions.by if self.sessions is not None and name in self.rows else []
-        return [source_of(self.rows[name].options, it) for it in by]
+        return [source_of(self.rows[name].options, column) for column in by]
 
     @cached_property
     def sql(self) -> Sql | None:
@@ -272,7 +272,7 @@ class Spec:
 
     def named_outputs(self) -> list[str]:
         """Return the topics that it is known to write before its query has run."""
-        named = [it for it in self.query if it not in self.states] if isinstance(self.query, dict) else []
+        named = [name for name in self.query if name not in self.states] if isinstance(self.query, dict) else []
         return [*dict.fromkeys(named if self.output is None else [self.output, *named])]
 
     def schema_of(self, result: str) -> Any:
@@ -287,8 +287,8 @@ class Spec:
 
     def value_of(self, result: str, columns: list[str]) -> list[str]:
         """Return those of a result's columns that are in its values."""
-        left_out = [self.tombstones_of(result), *([] if self.keep_key else self.keys_of(result))]
-        return [name for name in columns if name not in left_out]
+        excluded = [self.tombstones_of(result), *([] if self.keep_key else self.keys_of(result))]
+        return [name for name in columns if name not in excluded]
 
     def tombstones_of(self, result: str) -> str | None:
         """Return the column that marks the deletions in a result, if the result has it."""
@@ -330,7 +330,7 @@ class Spec:
 
     def time_names(self) -> dict[str, str | None]:
         """Return the names under which a result may have the time columns of the inputs, with their units."""
-        return {it: rows.unit for rows in self.rows.values() for it in (rows.time, *rows.time_names)}
+        return {name: rows.unit for rows in self.rows.values() for name in (rows.time, *rows.time_names)}
 
     def first_like(self, name: str) -> str:
         """Return the first input that reads the same records as this one, and so rejects the same rows."""
@@ -338,7 +338,7 @@ class Spec:
         def identity(rows: Rows) -> list[Any]:
             return [rows.topic, rows.time_source, rows.unit, rows.options | {"columns": None}]
 
-        return next(other for other, it in self.rows.items() if identity(it) == identity(self.rows[name]))
+        return next(other for other, rows in self.rows.items() if identity(rows) == identity(self.rows[name]))
 
     def may_write(self, table: Table) -> bool:
         """Return whether a table may be the pipeline's own output, whose topic it creates."""

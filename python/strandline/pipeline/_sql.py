@@ -35,7 +35,7 @@ def parsed(text: str) -> Sql:
     words = frozenset(word for _, word in _words(duckdb, text))
     with closing(duckdb.connect()) as connection:
         try:
-            statements = [(it.type.name, it.query) for it in connection.extract_statements(text)]
+            statements = [(statement.type.name, statement.query) for statement in connection.extract_statements(text)]
         except duckdb.Error:
             statements = []
         reads_windows = False
@@ -51,7 +51,7 @@ def parsed(text: str) -> Sql:
             if not pairs.isdisjoint({("table", "windows"), ("view", "windows")}):
                 break
         last = _tree(duckdb, connection, statements[-1][1]) if statements else {}
-    is_ordered = any(it["type"] == "ORDER_MODIFIER" for it in last.get("modifiers", ()))
+    is_ordered = any(modifier["type"] == "ORDER_MODIFIER" for modifier in last.get("modifiers", ()))
     kinds = [kind for kind, _ in statements]
     is_plain = kinds == ["SELECT"] and words.isdisjoint({"pivot", "unpivot", "pivot_wider", "pivot_longer"})
     return Sql(words, frozenset(kinds), reads_windows, is_ordered, syntax.columns(last) if is_plain and last else None)

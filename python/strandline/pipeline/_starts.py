@@ -61,10 +61,10 @@ def latest(spec: Spec, client: Connected, missing: list[str]) -> dict[str, Any]:
 def continued(spec: Spec, client: Connected, state: dict[str, Any]) -> dict[str, Any]:
     """Return the part of a saved state that a run goes on with. Before its first call a state binds only its start."""
     if "windows" not in state:
-        return {"origin": {it: state[it] for it in ("start", "starts", "ahead") if it in state}}
+        return {"origin": {key: state[key] for key in ("start", "starts", "ahead") if key in state}}
     if "origin" not in state:
         state = {**state, "origin": _earlier_origin(state)}
-    if (problem := _difference(spec, state)) is not None:
+    if (problem := _changed_setting(spec, state)) is not None:
         if state["origin"] is None:
             raise spec.needs_reset(problem)
         return {"origin": state["origin"]}
@@ -74,9 +74,12 @@ def continued(spec: Spec, client: Connected, state: dict[str, Any]) -> dict[str,
     if state.get("times") == spec.times():
         return state
     # Without a window the time column may change, and its clocks begin again.
-    again = {"clock": NEVER, "newest": NEVER, "moves": []} if spec.window is None else {}
-    lanes = {name: {at: lane | again for at, lane in its.items()} for name, its in state["windows"]["lanes"].items()}
-    return {**state, "ranks": {}, "windows": {**state["windows"], "lanes": lanes}}
+    reset_clocks = {"clock": NEVER, "newest": NEVER, "moves": []} if spec.window is None else {}
+    partitions = {
+        name: {index: saved | reset_clocks for index, saved in saved_partitions.items()}
+        for name, saved_partitions in state["windows"]["lanes"].items()
+    }
+    return {**state, "ranks": {}, "windows": {**state["windows"], "lanes": partitions}}
 
 
 def _earlier_origin(state: dict[str, Any]) -> dict[str, Any] | None:
@@ -87,12 +90,14 @@ def _earlier_origin(state: dict[str, Any]) -> dict[str, Any] | None:
     if (time := max(windows.get("begin", NEVER), windows.get("since", NEVER))) > NEVER:
         return {"start": time}
     starts: dict[str, dict[str, int]] = {}
-    for name, lanes in windows["lanes"].items():
-        starts.setdefault(settings["inputs"][name][0], {}).update({at: lane["oldest"] for at, lane in lanes.items()})
+    for name, partitions in windows["lanes"].items():
+        starts.setdefault(settings["inputs"][name][0], {}).update(
+            {index: saved["oldest"] for index, saved in partitions.items()}
+        )
     return {"starts": starts, "ahead": windows.get("ahead", {})}
 
 
-def _difference(spec: Spec, state: dict[str, Any]) -> str | None:
+def _changed_setting(spec: Spec, state: dict[str, Any]) -> str | None:
     """Name a setting that decides which rows go into which call, and that has changed since a state was saved."""
 
     def described(settings: dict[str, Any], times: dict[str, str]) -> dict[str, Any]:
@@ -104,10 +109,10 @@ def _difference(spec: Spec, state: dict[str, Any]) -> str | None:
             "window (ms)": settings["window"] and settings["window"] + settings.get("overlap", 0),
             "every= interval (ms)": settings["window"],
             "lateness (ms)": settings["lateness"],
-            "input topics": {name: it[0] for name, it in inputs.items()},
+            "input topics": {name: entry[0] for name, entry in inputs.items()},
             "time columns": {name: times.get(name) for name in inputs} if has_window else None,
-            "margins (ms)": {name: it[2:4] for name, it in inputs.items()},
-            "partitions": {name: it[4] or "all" for name, it in inputs.items()},
+            "margins (ms)": {name: entry[2:4] for name, entry in inputs.items()},
+            "partitions": {name: entry[4] or "all" for name, entry in inputs.items()},
         }
 
     old, new = described(state["settings"], state.get("times", spec.times())), described(spec.settings(), spec.times())
@@ -125,7 +130,7 @@ def first_ranges(
         if (
             spec.grid is not None
             and spec.sessions is None
-            and all(it.time_source == "timestamp" for it in spec.rows.values())
+            and all(rows.time_source == "timestamp" for rows in spec.rows.values())
         ):
             begin = spec.grid.floor(saved["start"])
             found = {name: readers[name].bounds(_at(begin - rows.before), end) for name, rows in spec.rows.items()}

@@ -18,7 +18,7 @@ _FIRST, _LAST = -62_135_596_800_000, 253_402_300_799_999
 _NANOS = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
 _PARSED = pa.timestamp("us", "UTC")
 # The lengths of digits that can only be milliseconds, and that of a null. Eight digits may be a date.
-_MILLIS = {*range(9, 16), None}
+_MILLIS_LENGTHS = {*range(9, 16), None}
 
 
 def is_text(kind: pa.DataType) -> bool:
@@ -56,7 +56,7 @@ def as_dates(cells: Any) -> Any:
 def is_time(kind: pa.DataType) -> bool:
     """Return whether `millis_of` takes a column of this type."""
     kinds = (pa.types.is_timestamp, pa.types.is_date, pa.types.is_integer, pa.types.is_floating, pa.types.is_null)
-    return any(of(kind) for of in kinds)
+    return any(is_kind(kind) for is_kind in kinds)
 
 
 def parse_times(texts: Any, unit: str | None = None) -> Any:
@@ -70,7 +70,10 @@ def parse_times(texts: Any, unit: str | None = None) -> Any:
         parsed = pc.if_else(is_valid, micros, None).cast(pa.int64()).cast(_PARSED)
         return pc.if_else(is_number, parsed, parse_times(pa.chunked_array([pc.if_else(is_number, None, texts)])))
     # Arrow casts the usual forms without making Python objects.
-    if pc.all(pc.ascii_is_decimal(texts)).as_py() and {*pc.unique(pc.binary_length(texts)).to_pylist()} <= _MILLIS:
+    if (
+        pc.all(pc.ascii_is_decimal(texts)).as_py()
+        and {*pc.unique(pc.binary_length(texts)).to_pylist()} <= _MILLIS_LENGTHS
+    ):
         return pc.multiply(texts.cast(pa.int64()), integer(1000)).cast(_PARSED)
     for zone in ("UTC", None):
         # One text shows the form, because a cast that fails for all of them is slow.
@@ -97,8 +100,8 @@ def millis_of(times: Any, unit: str | None = None) -> Any:
             times = pc.floor_temporal(times.cast(pa.timestamp(times.type.unit)), unit="millisecond")
         times = times.cast(pa.timestamp("ms"), safe=False).cast(pa.int64())
     if times.type == pa.int64():
-        found = pc.min_max(times).as_py()
-        if found["min"] is None or (found["min"] >= _FIRST and found["max"] <= _LAST):
+        bounds = pc.min_max(times).as_py()
+        if bounds["min"] is None or (bounds["min"] >= _FIRST and bounds["max"] <= _LAST):
             return times
     times = pc.floor(times.cast(pa.float64(), safe=False))
     is_valid = pc.and_(pc.greater_equal(times, integer(_FIRST)), pc.less_equal(times, integer(_LAST)))

@@ -76,7 +76,7 @@ def warn_of_rows_counted_twice(spec: Spec, client: Connected, outputs: set[str],
             message = f"input {name!r} of pipeline {spec.name!r} is its output {table.topic}, which keeps its rows"
             advice = "delete them with reset(clear=True), or use a strandline.state, which every reset clears"
             warnings.warn(f"{message}, so the next run may count rows twice: {advice}", stacklevel=3)
-    for state_topic in (it for it in client.topics() if it.endswith(STATE_SUFFIX) and it != spec.state_topic):
+    for state_topic in (name for name in client.topics() if name.endswith(STATE_SUFFIX) and name != spec.state_topic):
         # The topic may not be a pipeline's, or this client may not read it.
         with suppress(errors.KafkaError, TypeError, ValueError):
             reader = state_topic.removesuffix(STATE_SUFFIX)
@@ -88,7 +88,7 @@ def warn_of_rows_counted_twice(spec: Spec, client: Connected, outputs: set[str],
                 warnings.warn(f"{message}, so it may count rows twice: {advice}", stacklevel=3)
 
 
-def _problem_of_writing(writer: MicroBatchWriter, topic: str, **options: Any) -> str | None:
+def _write_problem(writer: MicroBatchWriter, topic: str, **options: Any) -> str | None:
     """Create a topic unless it exists. Return why the pipeline could not write to it."""
     try:
         writer.create(topic, **options)
@@ -101,32 +101,32 @@ def _problem_of_writing(writer: MicroBatchWriter, topic: str, **options: Any) ->
 
 def try_rejected(writer: MicroBatchWriter) -> None:
     """Warn if the first rejected row would stop the pipeline."""
-    if (problem := _problem_of_writing(writer, writer.spec.rejected_topic)) is not None:
+    if (problem := _write_problem(writer, writer.spec.rejected_topic)) is not None:
         warnings.warn(f"pipeline {writer.spec.name!r} {problem}, so its first rejected row will stop it", stacklevel=1)
 
 
 def open_output(writer: MicroBatchWriter, topic: str, saved: Mark | None) -> Mark | None:
     """Create an output and the topic of its watermarks. Return the mark to publish there, unless that is impossible."""
-    spec, client, marks = writer.spec, writer.client, topic_of(topic)
+    spec, client, watermark_topic = writer.spec, writer.client, topic_of(topic)
     writer.create(topic)
-    problem = _problem_of_writing(writer, topic)
+    problem = _write_problem(writer, topic)
     if problem is None and not spec.keys_of(topic):
         configs = configs_for_check(client, topic, "that a pipeline's output accepts records without keys")
         if "compact" in configs.get("cleanup.policy", ""):
             problem = f"has no key= for topic {topic}, which is compacted"
     if problem is not None:
         warnings.warn(f"pipeline {spec.name!r} {problem}, so its first result will stop it", stacklevel=1)
-    problem = _problem_of_writing(writer, marks, partitions=1, configs=_WATERMARK_CONFIGS)
+    problem = _write_problem(writer, watermark_topic, partitions=1, configs=_WATERMARK_CONFIGS)
     if problem is None:
-        configs = configs_for_check(client, marks, "that retention will not delete a pipeline's watermarks")
+        configs = configs_for_check(client, watermark_topic, "that retention will not delete a pipeline's watermarks")
         if configs.get("cleanup.policy", "compact") != "compact":
-            problem = f"needs cleanup.policy=compact for topic {marks}"
+            problem = f"needs cleanup.policy=compact for topic {watermark_topic}"
     if problem is not None:
         LOG.warning("pipeline %r %s, so pipelines that read %s get no watermarks", spec.name, problem, topic)
         return None
     scan = writer.once_known(lambda: client.topic(topic).scan(columns=["offset"], isolation_level="read_uncommitted"))
     lookup = in_background(lambda: lineage_of(client, scan))
-    began = writer.once_known(lambda: log_ends(client.topic(marks))[0])
+    began = writer.once_known(lambda: log_ends(client.topic(watermark_topic))[0])
     lineage = lookup.result()
     # After a failover, the offsets of the saved mark may have other records.
     if (

@@ -35,7 +35,7 @@ def untyped_parts(inputs: Tables) -> list[Path]:
 def with_type(inputs: Tables, parts: list[Path], kind: pa.DataType) -> Tables:
     """Return the inputs with a type for these parts."""
     return {
-        name: conformed(table, retyped(table.schema, {it[1:] for it in parts if it[0] == name}, kind))
+        name: conformed(table, retyped(table.schema, {path[1:] for path in parts if path[0] == name}, kind))
         for name, table in inputs.items()
     }
 
@@ -68,10 +68,10 @@ def default_types(result: pa.Table, parts: list[Path], has_nan: bool) -> set[str
     """
     untyped = {path[1] for path in parts}
     return {
-        it.name
-        for it in result.schema
-        if (it.name in untyped and it.type == pa.int32())
-        or (has_nan and (pa.types.is_floating(it.type) or pa.types.is_temporal(it.type)))
+        field.name
+        for field in result.schema
+        if (field.name in untyped and field.type == pa.int32())
+        or (has_nan and (pa.types.is_floating(field.type) or pa.types.is_temporal(field.type)))
     }
 
 
@@ -80,21 +80,23 @@ def without_types(result: pa.Table, names: set[str], has_texts: bool, typed: set
 
     The columns that are `typed` in the inputs keep their types.
     """
-    names = names | {it.name for it in result.schema if has_texts and is_text(it.type)}
+    names = names | {field.name for field in result.schema if has_texts and is_text(field.type)}
     empty = {name for name in names - typed if result[name].null_count == len(result)}
-    return conformed(result, pa.schema([it.with_type(pa.null()) if it.name in empty else it for it in result.schema]))
+    return conformed(
+        result, pa.schema([field.with_type(pa.null()) if field.name in empty else field for field in result.schema])
+    )
 
 
 def without_decimals(result: pa.Table, names: set[str]) -> pa.Table:
     """Make doubles of the short decimals in these columns, and integers of the sums. A schema can promote those."""
-    for at, field in enumerate(result.schema):
+    for index, field in enumerate(result.schema):
         if field.name in names and pa.types.is_decimal(field.type) and field.type.precision <= sys.float_info.dig:
             # Only a cast of their text gives the nearest ones.
-            result = result.set_column(at, field.name, result[at].cast(pa.string()).cast(pa.float64()))
+            result = result.set_column(index, field.name, result[index].cast(pa.string()).cast(pa.float64()))
         elif field.name in names and field.type == pa.decimal128(38, 0):
             # A sum beyond 64 bits stays a decimal.
             with suppress(pa.ArrowInvalid):
-                result = result.set_column(at, field.name, result[at].cast(pa.int64()))
+                result = result.set_column(index, field.name, result[index].cast(pa.int64()))
     return result
 
 

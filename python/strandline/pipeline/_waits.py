@@ -31,7 +31,7 @@ def wait_of(
 ) -> Wait | None:
     """Return the wait of the slowest lane. Lanes that are `read` have no committed records left, `drained` none."""
     spec, limits = windows.spec, {key: windows.limit(key[0], lane.latest) for key, lane in windows.lanes.items()}
-    if not windows.waiting or (key := min(limits, key=lambda it: (limits[it], it))) not in read:
+    if not windows.waiting or (key := min(limits, key=lambda partition: (limits[partition], partition))) not in read:
         return None
     topic = spec.rows[key[0]].topic
     if key in fed and (fed[key].has_time or not fed[key].is_quiet):

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from strandline.pipeline._windows import Call
 
 FORMAT = 1
-KEPT = 250_000
+ROWS_PER_KEY = 250_000
 
 
 def topic_of(output: str) -> str:
@@ -79,9 +79,9 @@ class Mark:
             if is_time(cells.type) or (name in units and is_text(cells.type)):
                 spans = (pc.min_max(millis_of(cells, unit)).as_py() for unit in {units.get(name), None})
                 is_within = any(
-                    it["min"] is not None and call.start <= it["min"] <= it["max"] <= call.end for it in spans
+                    span["min"] is not None and call.start <= span["min"] <= span["max"] <= call.end for span in spans
                 )
-                self.columns = [it for it in self.columns if it != name] + [name] * is_within
+                self.columns = [column for column in self.columns if column != name] + [name] * is_within
                 self.others += [] if is_within else [name]
 
     def wrote(self, ends: Mapping[int, int]) -> None:
@@ -92,10 +92,10 @@ class Mark:
     def record(self, pipeline: str) -> tuple[str, str]:
         """Return its key and its value."""
         value = {"format": FORMAT, "pipeline": pipeline, **asdict(self)}
-        return f"{pipeline} {self.rows // KEPT}", json.dumps(value, separators=(",", ":"))
+        return f"{pipeline} {self.rows // ROWS_PER_KEY}", json.dumps(value, separators=(",", ":"))
 
 
-def _fits(record: dict[str, Any], output: Lineage | None) -> bool:
+def _matches_output(record: dict[str, Any], output: Lineage | None) -> bool:
     """Return whether a topic has the records that a watermark describes."""
     if output is None or not output.continues(record["id"]):
         return False
@@ -127,7 +127,7 @@ class Upstream:
         if not isinstance(record, dict) or record.pop("format", None) != FORMAT or "pipeline" not in record:
             return
         name = record.pop("pipeline")
-        if not record or not _fits(record, output):
+        if not record or not _matches_output(record, output):
             self._marks.pop(name, None)
             return
         mark, known = Mark(**record), self._marks.get(name, [])
@@ -187,17 +187,27 @@ class Upstream:
 
         def watermark(offset: int) -> int:
             counts = [(name, marks, passed(marks, offset)) for name, marks in self._marks.items()]
-            times = (it[at - 1].time if at else NEVER for name, it, at in counts if name in writers or at < len(it))
+            times = (
+                history[count - 1].time if count else NEVER
+                for name, history, count in counts
+                if name in writers or count < len(history)
+            )
             return min(times)
 
         offsets = {
-            it.end(partition) for all_ in self._marks.values() for it in all_[passed(all_, start) : passed(all_, end)]
+            mark.end(partition)
+            for history in self._marks.values()
+            for mark in history[passed(history, start) : passed(history, end)]
         }
         firsts = [marks[-1].first[partition : partition + 1] or [0] for marks in self._marks.values()]
-        return Published(min(firsts)[0], self.end(partition), [(it, watermark(it)) for it in sorted({start, *offsets})])
+        return Published(
+            min(firsts)[0], self.end(partition), [(offset, watermark(offset)) for offset in sorted({start, *offsets})]
+        )
 
     def forget(self, positions: Mapping[int, int]) -> None:
         """Drop the watermarks that a later one replaces at these offsets of the partitions."""
         for marks in self._marks.values():
-            count = bisect_right(marks, False, key=lambda it: any(it.end(at) > end for at, end in positions.items()))
+            count = bisect_right(
+                marks, False, key=lambda mark: any(mark.end(partition) > end for partition, end in positions.items())
+            )
             del marks[: max(0, count - 1)]

@@ -95,9 +95,9 @@ class Call:
         for name, tables in self.rows.items():
             if spec.grid is None or spec.sessions is not None:
                 timed = (moments(spec, self, table) for table in tables)
-                parts = (it.filter(is_within(at, start, end)) for it, at in timed)
+                parts = (table.filter(is_within(times, start, end)) for table, times in timed)
             else:
-                parts = (between(it, start - spec.rows[name].before, end + spec.after(name)) for it in tables)
+                parts = (between(table, start - spec.rows[name].before, end + spec.after(name)) for table in tables)
             rows[name] = [part for part in parts if part.num_rows]
         return Call(rows, start, end)
 
@@ -138,7 +138,7 @@ class Windows:
         self.spec = spec
         self.wants_empty = wants_empty
         self.closed: int | None = state["closed"] if state else None
-        self.start = Start(**{it: state[it] for it in ("begin", "since", "ahead") if state and it in state})
+        self.start = Start(**{key: state[key] for key in ("begin", "since", "ahead") if state and key in state})
         self.lanes: dict[Key, Lane] = {
             (name, int(partition)): Lane.restored(lane)
             for name, lanes in (state["lanes"] if state else {}).items()
@@ -149,10 +149,10 @@ class Windows:
 
     def state(self) -> dict[str, Any]:
         """Return the state as plain values."""
-        lanes: dict[str, dict[str, Any]] = {name: {} for name in self.spec.rows}
+        saved: dict[str, dict[str, Any]] = {name: {} for name in self.spec.rows}
         for (name, partition), lane in self.lanes.items():
-            lanes[name][str(partition)] = lane.state(self._first_open)
-        return {"closed": self.closed, **asdict(self.start), "lanes": lanes}
+            saved[name][str(partition)] = lane.state(self._first_open)
+        return {"closed": self.closed, **asdict(self.start), "lanes": saved}
 
     def open(self, name: str, partition: int, offset: int) -> None:
         """Add a partition. Its rows of closed windows are late."""
@@ -210,8 +210,8 @@ class Windows:
     def slowest(self, without: Collection[Key] = ()) -> list[Key]:
         """Return the lanes that keep the next window open. Idle lanes follow the others, so they are left out."""
         limits = {key: self.limit(key[0], lane.latest) for key, lane in self.lanes.items() if key not in without}
-        least = min(limits.values(), default=NEVER)
-        slowest = [key for key, limit in limits.items() if limit == least]
+        min_limit = min(limits.values(), default=NEVER)
+        slowest = [key for key, limit in limits.items() if limit == min_limit]
         for key in slowest:
             self.lanes[key].lead = 0
         return slowest
@@ -244,11 +244,11 @@ class Windows:
         else:
             rows = rows.combine_chunks()
             reasons, clocks = lane.check(rows, self.spec.grid, self.spec.lateness, marks)
-            accepted = rows.drop_columns([it for it in rows.column_names if it.startswith(TEXT)])
+            accepted = rows.drop_columns([column for column in rows.column_names if column.startswith(TEXT)])
             accepted = accepted.append_column(CLOCK, clocks)
         has_rejected = reasons.null_count < len(reasons)
         self._hold(key, accepted.filter(reasons.is_null()) if has_rejected else accepted)
-        return self._reported(key, rows.append_column(REASON, reasons)) if has_rejected else None
+        return self._new_rejections(key, rows.append_column(REASON, reasons)) if has_rejected else None
 
     def _hold(self, key: Key, rows: pa.Table) -> None:
         held = self.lanes[key].held
@@ -260,7 +260,7 @@ class Windows:
         if len(held) > 1 and held[-2].num_rows < 4096:
             held[-2:] = [concat(held[-2:]).combine_chunks()]
 
-    def _reported(self, key: Key, rows: pa.Table) -> pa.Table | None:
+    def _new_rejections(self, key: Key, rows: pa.Table) -> pa.Table | None:
         """Return the rejected rows that neither an earlier run nor another input of the same records reports."""
         is_new = pc.greater_equal(rows[OFFSET], integer(self.lanes[key].checked))
         rows = rows.filter(pc.and_(rows[REASON].is_valid(), is_new))
@@ -291,7 +291,7 @@ class Windows:
         start = self.closed if self.closed is not None else self.span(grid)[0]
         while start < end:
             stop = min(end, grid.floor(start + MAX_WINDOWS * grid.size)) if self.wants_empty else end
-            stop = min(stop, self._affordable(grid, start))
+            stop = min(stop, self._max_call_end(grid, start))
             call = self._held().part(self.spec, start, stop)
             self.closed = start = stop
             self._forget(stop)
@@ -299,15 +299,17 @@ class Windows:
             if count or self.wants_empty or (self.spec.overlap and call.count):
                 yield call
 
-    def _affordable(self, grid: Grid, start: int) -> int:
+    def _max_call_end(self, grid: Grid, start: int) -> int:
         """Return where a call must end, so that the copies of rows for overlapping windows fit into memory."""
-        most = max(self.spec.batch_rows, MAX_COPIES) * grid.size // (self.spec.overlap + grid.size)
-        if not self.spec.overlap or self.waiting <= most:
+        max_rows = max(self.spec.batch_rows, MAX_COPIES) * grid.size // (self.spec.overlap + grid.size)
+        if not self.spec.overlap or self.waiting <= max_rows:
             return ENDLESS
-        times = pa.concat_arrays([it for lane in self.lanes.values() for rows in lane.held for it in rows[TIME].chunks])
-        # The windows before this one have at most `most` rows, and one window has no copies.
-        fitting = grid.floor(times.sort()[most].as_py() - self.spec.overlap)
-        return max(fitting, start + grid.size * max(1, MAX_COPIES // len(times)))
+        times = pa.concat_arrays(
+            [chunk for lane in self.lanes.values() for rows in lane.held for chunk in rows[TIME].chunks]
+        )
+        # The windows before this one have at most `max_rows` rows, and one window has no copies.
+        end = grid.floor(times.sort()[max_rows].as_py() - self.spec.overlap)
+        return max(end, start + grid.size * max(1, MAX_COPIES // len(times)))
 
     def whole(self) -> Call:
         """Return one call with all held rows, also those of open windows."""
@@ -348,9 +350,11 @@ class Windows:
 
     def _times(self) -> tuple[int, int]:
         """Return the least and the greatest time of the held rows."""
-        found = [pc.min_max(table[TIME]).as_py() for lane in self.lanes.values() for table in lane.held]
-        found = [it for it in found if it["min"] is not None]
-        return min((it["min"] for it in found), default=ENDLESS), max((it["max"] for it in found), default=NEVER)
+        spans = [pc.min_max(table[TIME]).as_py() for lane in self.lanes.values() for table in lane.held]
+        spans = [span for span in spans if span["min"] is not None]
+        return min((span["min"] for span in spans), default=ENDLESS), max(
+            (span["max"] for span in spans), default=NEVER
+        )
 
     def _held(self) -> Call:
         rows: dict[str, list[pa.Table]] = {name: [] for name in self.spec.rows}

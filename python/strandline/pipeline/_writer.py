@@ -60,24 +60,24 @@ FORMAT = StateFormat[PipelineState](1)
 def rejections(name: str, topic: str, rows: pa.Table) -> pa.Table:
     """Return the records for the rejected rows of an input."""
     row = visible(rows)
-    for at, column in enumerate(row.column_names):
+    for index, column in enumerate(row.column_names):
         if TEXT + column in rows.column_names:
-            row = row.set_column(at, column, rows[TEXT + column])
+            row = row.set_column(index, column, rows[TEXT + column])
     row = row.drop_columns([column for column in ("partition", "offset") if column in row.column_names])
     columns = {"input": pa.repeat(text(name), rows.num_rows), "topic": pa.repeat(text(topic), rows.num_rows)}
     columns |= {"partition": rows[PARTITION], "offset": rows[OFFSET], "reason": rows[REASON]}
     if row.num_columns:
-        is_large = integers(_large(row)).cast(pa.bool_())
+        is_large = integers(_oversized_mask(row)).cast(pa.bool_())
         parts = [column.combine_chunks() for column in row.columns]
         columns["row"] = pa.StructArray.from_arrays(parts, row.column_names, mask=is_large)
     return pa.table(columns)
 
 
-def _large(rows: pa.Table) -> list[bool]:
+def _oversized_mask(rows: pa.Table) -> list[bool]:
     """Return for each row whether a record may be too small for its JSON."""
     if rows.num_rows <= 1 or rows.nbytes <= LARGE:
         return [rows.nbytes > LARGE] * rows.num_rows
-    return _large(rows[: rows.num_rows // 2]) + _large(rows[rows.num_rows // 2 :])
+    return _oversized_mask(rows[: rows.num_rows // 2]) + _oversized_mask(rows[rows.num_rows // 2 :])
 
 
 class MicroBatchWriter(StateLog[PipelineState]):
@@ -92,9 +92,9 @@ class MicroBatchWriter(StateLog[PipelineState]):
         self._cleared: list[str] = []
         super().__init__(spec.job, client, FORMAT, pause, [rows.topic for rows in spec.rows.values()])
 
-    def once_known(self, ask: Callable[[], _T]) -> _T:
+    def once_known(self, request: Callable[[], _T]) -> _T:
         """Repeat a request about a new topic, of which Apache Kafka's brokers learn after it was created."""
-        return topics.once_known(ask, self.pause)
+        return topics.once_known(request, self.pause)
 
     def create(self, topic: str, partitions: int | None = None, configs: TopicConfigs = DEFAULT_CONFIGS) -> None:
         """Create a topic unless it exists."""

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 __all__ = ["Committed", "Preview", "Progress", "Scan", "committed"]
 
 # The largest number of rows that a preview shows.
-_SHOWN = 1000
+_MAX_PREVIEW_ROWS = 1000
 # About how many offsets a task of another engine reads.
 _SPLIT_OFFSETS = 1_000_000
 
@@ -478,12 +478,12 @@ class Preview(Scan):
     def _repr_html_(self) -> str:
         from strandline.scan import _html
 
-        return _html.records(self._native, _SHOWN)
+        return _html.records(self._native, _MAX_PREVIEW_ROWS)
 
     def __repr__(self) -> str:
         """Show the rows below the names and the types of their columns."""
         try:
-            return preview.cells(self._native, _SHOWN).text()
+            return preview.cells(self._native, _MAX_PREVIEW_ROWS).text()
         except (KafkaError, ImportError, ValueError) as error:
             return f"{super().__repr__()}: {error}"
 

@@ -18,17 +18,21 @@ _WITHOUT_VIEWS = {pa.string_view(): pa.large_string(), pa.binary_view(): pa.larg
 def has(kind: pa.DataType, test: Callable[[pa.DataType], bool]) -> bool:
     """Return whether a type, or one within it, passes the test."""
     parts = (
-        [kind.value_type] if pa.types.is_dictionary(kind) else [kind.field(at).type for at in range(kind.num_fields)]
+        [kind.value_type]
+        if pa.types.is_dictionary(kind)
+        else [kind.field(index).type for index in range(kind.num_fields)]
     )
     return test(kind) or any(has(part, test) for part in parts)
 
 
 def parts_of(structs: pa.StructArray) -> list[pa.Array]:
     """Return the fields of structs as `flatten` does, which aborts the process if one of them is a union."""
-    unions = [pa.types.is_union(it.type) for it in structs.type]
+    unions = [pa.types.is_union(field.type) for field in structs.type]
     if not any(unions):
         return [*structs.flatten()]
-    return [structs.field(at) if is_union else pc.struct_field(structs, [at]) for at, is_union in enumerate(unions)]
+    return [
+        structs.field(index) if is_union else pc.struct_field(structs, [index]) for index, is_union in enumerate(unions)
+    ]
 
 
 def replaced(data: pa.Table, test: Callable[[pa.DataType], bool], change: Callable[[pa.Array], pa.Array]) -> pa.Table:
@@ -42,7 +46,9 @@ def replaced(data: pa.Table, test: Callable[[pa.DataType], bool], change: Callab
             return pa.DictionaryArray.from_arrays(array.indices, within(array.dictionary), ordered=kind.ordered)
         mask = array.is_null()
         if pa.types.is_struct(kind):
-            return pa.StructArray.from_arrays([*map(within, parts_of(array))], [it.name for it in kind], mask=mask)
+            return pa.StructArray.from_arrays(
+                [*map(within, parts_of(array))], [child.name for child in kind], mask=mask
+            )
         if pa.types.is_fixed_size_list(kind):
             return within(array.cast(pa.list_(kind.value_field)))
         # The offsets of a slice cannot be combined with a mask, so they are copied.
@@ -51,20 +57,20 @@ def replaced(data: pa.Table, test: Callable[[pa.DataType], bool], change: Callab
             return pa.MapArray.from_arrays(ends, within(array.keys), within(array.items), mask=mask)
         return type(array).from_arrays(ends, within(array.values), mask=mask)
 
-    for at, field in enumerate(data.schema):
+    for index, field in enumerate(data.schema):
         if has(field.type, test):
-            column = pa.chunked_array([*map(within, data[at].chunks or [pa.nulls(0, field.type)])])
-            data = data.set_column(at, field.with_type(column.type), column)
+            column = pa.chunked_array([*map(within, data[index].chunks or [pa.nulls(0, field.type)])])
+            data = data.set_column(index, field.with_type(column.type), column)
     return data
 
 
 def alike_names(fields: Iterable[pa.Field], path: str = "") -> Iterator[tuple[str, str]]:
     """Yield the paths of each two fields whose names differ only in case, which DuckDB ignores."""
     seen: dict[str, str] = {}
-    for it in fields:
-        if (first := seen.setdefault(it.name.lower(), it.name)) != it.name:
-            yield path + first, path + it.name
-        yield from alike_names(map(it.type.field, range(it.type.num_fields)), f"{path}{it.name}.")
+    for field in fields:
+        if (first := seen.setdefault(field.name.lower(), field.name)) != field.name:
+            yield path + first, path + field.name
+        yield from alike_names(map(field.type.field, range(field.type.num_fields)), f"{path}{field.name}.")
 
 
 def is_view(kind: pa.DataType) -> bool:
@@ -80,7 +86,9 @@ def without_views(table: pa.Table) -> pa.Table:
 def for_parquet(table: pa.Table) -> pa.Table:
     """Return a table without views, and with the text `{}` for structs without fields, which Parquet lacks."""
     return replaced(
-        without_views(table), lambda it: it == pa.struct([]), lambda it: pc.if_else(it.is_valid(), "{}", None)
+        without_views(table),
+        lambda value: value == pa.struct([]),
+        lambda value: pc.if_else(value.is_valid(), "{}", None),
     )
 
 

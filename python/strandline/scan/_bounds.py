@@ -38,11 +38,11 @@ class _Bounds:
 
     def add(self, column: str, operator: str, value: int) -> None:
         if operator in (">", ">=", "=="):
-            least = value + 1 if operator == ">" else value
-            self.least[column] = max(least, self.least.get(column, least))
+            lower = value + 1 if operator == ">" else value
+            self.least[column] = max(lower, self.least.get(column, lower))
         if operator in ("<", "<=", "=="):
-            greatest = value - 1 if operator == "<" else value
-            self.greatest[column] = min(greatest, self.greatest.get(column, greatest))
+            upper = value - 1 if operator == "<" else value
+            self.greatest[column] = min(upper, self.greatest.get(column, upper))
 
 
 def narrow(scan: NativeScan, comparisons: Iterator[Comparison]) -> NativeScan:
@@ -151,14 +151,14 @@ def _unwrapped(text: str) -> str:
 
 def _split(text: str, separator: str, *, stray: bool = False) -> list[str]:
     """Split outside of parentheses; with `stray`, at closing parentheses without an opening one."""
-    parts, depth, start, at = [], 0, 0, 0
-    while at < len(text):
-        if depth == 0 and text.startswith(separator, at):
-            parts.append(text[start:at])
-            at = start = at + len(separator)
+    parts, depth, start, position = [], 0, 0, 0
+    while position < len(text):
+        if depth == 0 and text.startswith(separator, position):
+            parts.append(text[start:position])
+            position = start = position + len(separator)
             continue
-        depth += {"(": 1, ")": -1}.get(text[at], 0) if not (stray and depth == 0 and text[at] == ")") else 0
-        at += 1
+        depth += {"(": 1, ")": -1}.get(text[position], 0) if not (stray and depth == 0 and text[position] == ")") else 0
+        position += 1
     return [*parts, text[start:]]
 
 

@@ -68,8 +68,12 @@ def _to_arrow(frame: pd.DataFrame, **options: Any) -> pa.Table:
 
 
 def _from_arrow(meta: pd.DataFrame, table: pa.Table, **options: Any) -> Any:
-    own = {it.pyarrow_dtype: it for it in meta.dtypes if isinstance(it, pd.ArrowDtype) and _is_unparsable(str(it))}
-    return _FROM_ARROW(meta, table, **({"types_mapper": own.get} if own else {}) | options)
+    dtypes = {
+        dtype.pyarrow_dtype: dtype
+        for dtype in meta.dtypes
+        if isinstance(dtype, pd.ArrowDtype) and _is_unparsable(str(dtype))
+    }
+    return _FROM_ARROW(meta, table, **({"types_mapper": dtypes.get} if dtypes else {}) | options)
 
 
 to_pyarrow_table_dispatch.register(pd.DataFrame, _to_arrow)

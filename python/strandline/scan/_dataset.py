@@ -62,7 +62,7 @@ class ScanDataset(ds.Dataset):  # type: ignore[misc]  # pyarrow brings no types
         **options: Any,
     ) -> ds.Scanner:
         """Read these columns of the rows that match the filter."""
-        scan = self._needed(columns, filter)
+        scan = self._pushed_down(columns, filter)
         if batch_size is not None:
             options["batch_size"] = batch_size
         reader = _Guarded(reading.schema(scan), map(pa.record_batch, reading.complete(scan, False))).to_reader()
@@ -96,7 +96,7 @@ class ScanDataset(ds.Dataset):  # type: ignore[misc]  # pyarrow brings no types
             return self._scan.count()
         return sum(batch.num_rows for batch in self.to_batches([], filter, **options))
 
-    def _needed(self, columns: Columns, filter: pc.Expression | None) -> NativeScan:
+    def _pushed_down(self, columns: Columns, filter: pc.Expression | None) -> NativeScan:
         """Return the scan without the columns and the records that cannot matter."""
         scan = self._scan
         if isinstance(columns, list):
@@ -109,7 +109,7 @@ class ScanDataset(ds.Dataset):  # type: ignore[misc]  # pyarrow brings no types
         self, columns: Columns, filter: pc.Expression | None, options: dict[str, Any]
     ) -> tuple[pa.Schema, Iterator[pa.RecordBatch]]:
         """Return the schema and the batches of the result. A batch is read only when it is taken."""
-        scan = self._needed(columns, filter)
+        scan = self._pushed_down(columns, filter)
         chosen = {name: value for name, value in options.items() if value is not None}
         chosen |= {"columns": columns, "filter": filter, "use_threads": False}
         schema = ds.dataset(reading.schema(scan).empty_table()).scanner(**chosen).projected_schema

@@ -33,13 +33,13 @@ def last(scan: NativeScan, rows: int) -> NativeScan:
     pyarrow = needs("pyarrow", "tail() of several partitions")
     table = reading.table(scan.untracked().within(ranges).records(), False)
     times = table["timestamp"].cast(pyarrow.int64()).fill_null(-1).to_pylist()
-    left: dict[int, list[tuple[int, int]]] = {}
+    remaining: dict[int, list[tuple[int, int]]] = {}
     for partition, time, offset in zip(table["partition"].to_pylist(), times, table["offset"].to_pylist(), strict=True):
-        left.setdefault(partition, []).append((time, offset))
+        remaining.setdefault(partition, []).append((time, offset))
     starts = {}
     for _ in range(min(rows, table.num_rows)):
-        _, newest = max((records[-1][0], partition) for partition, records in left.items() if records)
-        _, starts[newest] = left[newest].pop()
+        _, newest = max((records[-1][0], partition) for partition, records in remaining.items() if records)
+        _, starts[newest] = remaining[newest].pop()
     return scan.within([(partition, starts.get(partition, end), end) for partition, _, end in ranges])
 
 

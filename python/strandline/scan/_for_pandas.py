@@ -30,21 +30,21 @@ def to_frame(table: pa.Table, **options: Any) -> pd.DataFrame:
     """
     has_mapper = bool(options.get("types_mapper"))
     # pandas copies the views at the top into objects of its own, and cannot use any others.
-    if has_mapper or any(not is_view(it) and has(it, is_view) for it in table.schema.types):
+    if has_mapper or any(not is_view(kind) and has(kind, is_view) for kind in table.schema.types):
         table = without_views(table)
-    own = {} if has_mapper else _own_columns(table, "integer_object_nulls" not in options)
-    others = table.drop_columns([*own])
+    converted = {} if has_mapper else _convert_special_columns(table, "integer_object_nulls" not in options)
+    others = table.drop_columns([*converted])
     # A destroyed table crashes the process at its next use, and frees nothing while `table` has the same buffers.
     options = {"split_blocks": True, "integer_object_nulls": True, **options, "self_destruct": False}
     try:
         frame = others.to_pandas(**options)
     except (ValueError, OverflowError):
-        for at, name in enumerate(others.column_names):
-            others = others.set_column(at, name, _convertible(others.select([at]), options)[0])
+        for index, name in enumerate(others.column_names):
+            others = others.set_column(index, name, _convertible(others.select([index]), options)[0])
         frame = others.to_pandas(**options)
-    columns = {name: own[name] if name in own else frame[name] for name in table.column_names}
+    columns = {name: converted[name] if name in converted else frame[name] for name in table.column_names}
     # Arrow's memory is read-only. This is the only copy of a column of numbers; pandas leaves out times with a zone.
-    columns |= {name: it.copy() for name, it in columns.items() if isinstance(it.dtype, pd.DatetimeTZDtype)}
+    columns |= {name: column.copy() for name, column in columns.items() if isinstance(column.dtype, pd.DatetimeTZDtype)}
     for field in others.schema:
         if has(field.type, _is_list_of_numbers) and frame[field.name].dtype == object:
             columns[field.name] = np.fromiter(map(_writable, frame[field.name]), dtype=object, count=len(frame))
@@ -169,24 +169,24 @@ def _is_time(kind: pa.DataType) -> bool:
     return bool(pa.types.is_date(kind) or pa.types.is_time(kind) or pa.types.is_timestamp(kind))
 
 
-def _own_columns(table: pa.Table, exact: bool) -> dict[str, Any]:
+def _convert_special_columns(table: pa.Table, exact: bool) -> dict[str, Any]:
     """Return the columns that pyarrow does not convert; with `exact` also integers beside nulls."""
-    own: dict[str, Any] = {}
+    converted: dict[str, Any] = {}
     for name, column in zip(table.column_names, table.columns, strict=True):
         if exact and pa.types.is_integer(column.type) and column.null_count:
-            own[name] = stable_type(column.type).__from_arrow__(column)
+            converted[name] = stable_type(column.type).__from_arrow__(column)
         elif _is_empty(column):
             nothing = np.empty(0, dtype=object)
             nothing.setflags(write=False)
-            own[name] = np.fromiter(repeat(nothing, table.num_rows), dtype=object, count=table.num_rows)
-        elif pa.types.is_nested(column.type) and has(column.type, _loses_meaning):
+            converted[name] = np.fromiter(repeat(nothing, table.num_rows), dtype=object, count=table.num_rows)
+        elif pa.types.is_nested(column.type) and has(column.type, _is_lossy_when_nested):
             # Python lacks some times, which then become text.
             with suppress(ValueError, OverflowError):
-                own[name] = np.fromiter(column.to_pylist(), dtype=object, count=table.num_rows)
-    return own
+                converted[name] = np.fromiter(column.to_pylist(), dtype=object, count=table.num_rows)
+    return converted
 
 
-def _loses_meaning(kind: pa.DataType) -> bool:
+def _is_lossy_when_nested(kind: pa.DataType) -> bool:
     """Return whether pyarrow drops the zone of this type within a list, or makes an integer of it within a struct."""
     return bool(getattr(kind, "tz", None)) or _is_in_nanos(kind)
 

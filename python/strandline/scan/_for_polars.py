@@ -30,8 +30,8 @@ def scan_polars(scan: NativeScan) -> pl.LazyFrame:
         elif predicate is not None:
             wanted = narrow(wanted, of_polars(predicate))
         if with_columns is not None:
-            looked_at = set(with_columns) | set(predicate.meta.root_names() if predicate is not None else ())
-            wanted = reading.only(wanted, looked_at)
+            needed_columns = set(with_columns) | set(predicate.meta.root_names() if predicate is not None else ())
+            wanted = reading.only(wanted, needed_columns)
         for frame in frames(wanted):
             if predicate is not None:
                 frame = frame.filter(predicate)

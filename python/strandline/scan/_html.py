@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from strandline.types import TimeSpan, TopicDescription
 
 # The number of rows that a topic or a scan shows of itself.
-_FIRST = 5
+_PREVIEW_ROWS = 5
 # The bars of a sparkline by height; an empty interval has none.
 _BARS = "▁▂▃▄▅▆▇█"
 
@@ -27,10 +27,10 @@ def sparkline(spans: Sequence[TimeSpan]) -> str:
     """Draw the number of records over time, as a line of text between the first and the last time."""
     if not spans:
         return ""
-    most = max(span.records for span in spans) or 1
+    peak = max(span.records for span in spans) or 1
     # Even the smallest number of records gets a visible bar.
-    bars = (_BARS[-(-span.records * (len(_BARS) - 1) // most)] if span.records else " " for span in spans)
-    first, last = (f"{moment:%Y-%m-%d %H:%M:%S}" for moment in (spans[0].start, spans[-1].end))
+    bars = (_BARS[-(-span.records * (len(_BARS) - 1) // peak)] if span.records else " " for span in spans)
+    first, last = (f"{time:%Y-%m-%d %H:%M:%S}" for time in (spans[0].start, spans[-1].end))
     return f"{first} |{''.join(bars)}| {last}"
 
 
@@ -58,7 +58,7 @@ def _topics(admin: Admin) -> list[tuple[object, ...]]:
             topic.name,
             len(topic.partitions),
             _total_records(counts.get(topic.name, [])),
-            _total_size(sizes, topic.name, [known.partition for known in topic.partitions]),
+            _total_size(sizes, topic.name, [partition.partition for partition in topic.partitions]),
         )
         for topic in shown
     ]
@@ -78,7 +78,9 @@ def _sizes(admin: Admin, topics: Sequence[TopicDescription]) -> dict[tuple[str, 
         log_dirs = admin.describe_log_dirs()
     except KafkaError:
         return None
-    leaders = {(topic.name, known.partition): known.leader for topic in topics for known in topic.partitions}
+    leaders = {
+        (topic.name, partition.partition): partition.leader for topic in topics for partition in topic.partitions
+    }
     return {
         (replica.topic, replica.partition): replica.size
         for log_dir in log_dirs
@@ -96,7 +98,7 @@ def _total_size(sizes: dict[tuple[str, int], int] | None, topic: str, partitions
 def topic(topic: Topic, admin: Admin) -> str:
     """Show a topic's partitions with offsets, sizes, leaders and in-sync replicas, and its records over time."""
     # The preview starts first, so that it does not queue behind the downloads for the record counts.
-    first_rows = in_background(lambda: preview.cells(topic.scan()._native, _FIRST))
+    first_rows = in_background(lambda: preview.cells(topic.scan()._native, _PREVIEW_ROWS))
     timeline = in_background(lambda: topic.records_over_time(24))
     try:
         rows, rate = in_time(lambda: (_partition_rows(topic, admin), sparkline(timeline.result())))
@@ -118,7 +120,7 @@ def cells(read: Callable[[], preview.Cells]) -> str:
 
 def _partition_rows(topic: Topic, admin: Admin) -> list[tuple[object, ...]]:
     [described] = admin.describe_topics([topic.name])
-    names = [TopicPartition(topic.name, known.partition) for known in described.partitions]
+    names = [TopicPartition(topic.name, partition.partition) for partition in described.partitions]
     admin._preconnect(names)
     sizes = in_background(lambda: _sizes(admin, [described]))
     starts, ends = admin.earliest_offsets(names), admin.latest_offsets(names)
@@ -127,22 +129,22 @@ def _partition_rows(topic: Topic, admin: Admin) -> list[tuple[object, ...]]:
     counts = {name.partition: _total_records([count]) for name, count in counted.items()}
     return [
         (
-            known.partition,
+            partition.partition,
             start,
             end,
-            counts[known.partition],
-            _total_size(sizes.result(), described.name, [known.partition]),
-            known.leader,
-            ", ".join(map(str, known.isr)),
+            counts[partition.partition],
+            _total_size(sizes.result(), described.name, [partition.partition]),
+            partition.leader,
+            ", ".join(map(str, partition.isr)),
         )
-        for known, (start, end) in zip(described.partitions, ranges.values(), strict=True)
+        for partition, (start, end) in zip(described.partitions, ranges.values(), strict=True)
     ]
 
 
 def scan(summary: str, scan: NativeScan) -> str:
     """Show the offsets of a scan in each partition, and its first rows."""
     rows = [(partition, start, end, end - start) for partition, start, end in scan.ranges]
-    return page(summary, ("partition", "from", "to", "offsets"), rows) + records(scan, _FIRST)
+    return page(summary, ("partition", "from", "to", "offsets"), rows) + records(scan, _PREVIEW_ROWS)
 
 
 def records(scan: NativeScan, rows: int) -> str:

@@ -27,9 +27,9 @@ def shaped(topic: Topic | DataDirTopic, records: NativeScan, **options: Any) -> 
 def latest(topic: Topic | DataDirTopic, as_of: int | None, options: dict[str, Any] | None) -> Scan:
     """Return the scan of the last record of each key before a time in milliseconds."""
     options = dict(options or {})
-    of_records = {name: options.pop(name) for name in RECORD_OPTIONS if name in options}
-    records = topic.scan(**of_records)._native
-    is_whole = of_records.get("start") in (None, "earliest")
+    record_options = {name: options.pop(name) for name in RECORD_OPTIONS if name in options}
+    records = topic.scan(**record_options)._native
+    is_whole = record_options.get("start") in (None, "earliest")
     with Display():
         return shaped(topic, select(topic, records, as_of, is_whole=is_whole), **options)
 
@@ -49,14 +49,14 @@ def select(topic: Topic | DataDirTopic, records: NativeScan, as_of: int | None, 
 
 
 def _warn_of_deleted(topic: Topic | DataDirTopic, records: NativeScan) -> None:
-    cut = [(partition, start) for partition, start, _ in records.ranges if start > 0]
-    if cut and isinstance(topic, Topic):
-        on_purpose = cleared.offsets(topic, records)
-        cut = [(partition, start) for partition, start in cut if start > on_purpose.get(partition, 0)]
-    if cut and _may_have_retention(topic):
+    truncated = [(partition, start) for partition, start, _ in records.ranges if start > 0]
+    if truncated and isinstance(topic, Topic):
+        cleared_offsets = cleared.offsets(topic, records)
+        truncated = [(partition, start) for partition, start in truncated if start > cleared_offsets.get(partition, 0)]
+    if truncated and _may_have_retention(topic):
         warnings.warn(
-            f"retention or DeleteRecords has deleted the records of {records.topic}-{cut[0][0]} before offset "
-            f"{cut[0][1]}, so keys may be missing: cleanup.policy=compact keeps the last record of each key",
+            f"retention or DeleteRecords has deleted the records of {records.topic}-{truncated[0][0]} before offset "
+            f"{truncated[0][1]}, so keys may be missing: cleanup.policy=compact keeps the last record of each key",
             stacklevel=4,
         )
 

@@ -31,11 +31,11 @@ _GROUP_BYTES = 64 << 20
 def write(scan: NativeScan, where: Any, progress: Progress, options: dict[str, Any]) -> int:
     """Write a scan to a file, and return the number of rows."""
     filesystem = options.pop("filesystem", None)
-    elsewhere = filesystem is not None or hasattr(where, "write")
-    if not elsewhere:
+    is_remote = filesystem is not None or hasattr(where, "write")
+    if not is_remote:
         where = convert.path("path", where)
-        elsewhere = "://" in where
-    with _copied(where, filesystem) if elsewhere else _when_complete(Path(where)) as file:
+        is_remote = "://" in where
+    with _upload_on_exit(where, filesystem) if is_remote else _replace_on_exit(Path(where)) as file:
         rows = _write(scan, file, progress, options, whole=True)
         if rows is None:
             rows = _write(scan.widened(), file, progress, options, whole=False)
@@ -85,12 +85,12 @@ def _row_groups(batches: Iterable[NativeBatch]) -> Iterator[pyarrow.Table]:
 
 
 @contextmanager
-def _copied(where: Any, filesystem: Any) -> Iterator[Path]:
+def _upload_on_exit(where: Any, filesystem: Any) -> Iterator[Path]:
     """Yield a local file that is copied at the end of the block: to an open file, or to another file system."""
     from pyarrow import fs
 
-    with tempfile.TemporaryDirectory(prefix="strandline-") as folder:
-        part = Path(folder) / "part.parquet"
+    with tempfile.TemporaryDirectory(prefix="strandline-") as directory:
+        part = Path(directory) / "part.parquet"
         yield part
         with part.open("rb") as source:
             if hasattr(where, "write"):
@@ -106,7 +106,7 @@ def _copied(where: Any, filesystem: Any) -> Iterator[Path]:
 
 
 @contextmanager
-def _when_complete(target: Path) -> Iterator[Path]:
+def _replace_on_exit(target: Path) -> Iterator[Path]:
     """Yield a file next to `target` that replaces it at the end of the block, and is deleted if the block fails."""
     if target.exists() and not target.is_file():
         # A device or a pipe: there is no file to replace.
@@ -119,13 +119,13 @@ def _when_complete(target: Path) -> Iterator[Path]:
     part = Path(name)
     try:
         yield part
-        _like(target, part)
+        _copy_permissions(target, part)
         part.replace(target)
     finally:
         part.unlink(missing_ok=True)
 
 
-def _like(target: Path, part: Path) -> None:
+def _copy_permissions(target: Path, part: Path) -> None:
     """Give a new file the permissions of the file that it replaces, or the default permissions."""
     if target.exists():
         part.chmod(target.stat().st_mode & 0o7777)

@@ -44,7 +44,7 @@ def cells(scan: NativeScan, rows: int) -> Cells:
         # If the scan itself cannot be read, this raises the error again.
         return of_table(reading.table(scan, False), f"shown as bytes: {error}")
     formats = zip(("key_format", "value_format"), scan.formats, shown.formats, strict=True)
-    chosen = ", ".join(f'{name}="{new}"' for name, own, new in formats if own != new)
+    chosen = ", ".join(f'{name}="{new}"' for name, old, new in formats if old != new)
     return of_table(table, chosen and f"shown with {chosen}")
 
 

@@ -142,8 +142,8 @@ def table(scan: NativeScan, views: bool, progress: Progress = False) -> pyarrow.
     """Read the whole scan into a table."""
     module = needs("pyarrow", "Scan.to_pyarrow")
     scan, read = whole(scan, views, progress)
-    made: pyarrow.Table = module.Table.from_batches(map(module.record_batch, read), schema(scan, views))
-    return made
+    result: pyarrow.Table = module.Table.from_batches(map(module.record_batch, read), schema(scan, views))
+    return result
 
 
 class Exported:

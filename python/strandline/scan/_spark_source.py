@@ -23,9 +23,9 @@ from strandline.scan._ends import UncheckedEnds
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-_OF_SCAN = ("key_format", "value_format", "errors", "isolation_level")
-_OPTIONS = ("bootstrap_servers", "config", "schema_registry", "topic", "start", "end", "splits", *_OF_SCAN)
-_OF_RECORDS = ("partition", "offset", "timestamp", "key", "headers")
+_SCAN_OPTIONS = ("key_format", "value_format", "errors", "isolation_level")
+_OPTIONS = ("bootstrap_servers", "config", "schema_registry", "topic", "start", "end", "splits", *_SCAN_OPTIONS)
+_METADATA_COLUMNS = ("partition", "offset", "timestamp", "key", "headers")
 
 
 @functools.cache
@@ -37,7 +37,7 @@ class _Request:
     """The checked options."""
 
     def __init__(self, options: Mapping[str, str]) -> None:
-        self.options = {name.lower().replace(".", "_").removeprefix("kafka_"): it for name, it in options.items()}
+        self.options = {name.lower().replace(".", "_").removeprefix("kafka_"): value for name, value in options.items()}
         for alias in {"subscribe", "path"} & self.options.keys():
             self.options["topic"] = self.options.pop(alias)
         for name, other in (("key_format", "key"), ("value_format", "value"), ("isolation_level", "isolation")):
@@ -69,10 +69,14 @@ class _Request:
 
     def scan(self, start: Any, end: Any, schema: pa.Schema | None = None, **more: Any) -> sl.Scan:
         """Return a scan. With Spark's schema, fields of JSON values are not inferred again."""
-        options: dict[str, Any] = {name: self.options[name] for name in _OF_SCAN if name in self.options}
+        options: dict[str, Any] = {name: self.options[name] for name in _SCAN_OPTIONS if name in self.options}
         if schema is not None and options.get("value_format") == "json":
-            own = (*_OF_RECORDS, "error") if options.get("errors") == "column" else _OF_RECORDS
-            fields = [it.with_name(_field_name(it.name, own)) for it in schema if it.name not in own]
+            metadata_columns = (*_METADATA_COLUMNS, "error") if options.get("errors") == "column" else _METADATA_COLUMNS
+            fields = [
+                field.with_name(_field_name(field.name, metadata_columns))
+                for field in schema
+                if field.name not in metadata_columns
+            ]
             options["schema"] = pa.schema(fields)
         return self.topic.scan(start, end, **options, **more)
 
@@ -81,10 +85,10 @@ class _Request:
         return [InputPartition(part) for part in scan._parts(count)]
 
 
-def _field_name(column: str, own: tuple[str, ...]) -> str:
+def _field_name(column: str, metadata_columns: tuple[str, ...]) -> str:
     """Return the name of a column's field. It has a prefix only if a column of the record has that name."""
     short = column.removeprefix("value.")
-    return short if short in own else column
+    return short if short in metadata_columns else column
 
 
 class _Reader:
@@ -97,8 +101,8 @@ class _Reader:
         for batch in part.to_batches():
             known = set(batch.schema.names)
             columns = [
-                batch[it.name].cast(it.type) if it.name in known else pa.nulls(batch.num_rows, it.type)
-                for it in self.schema
+                batch[field.name].cast(field.type) if field.name in known else pa.nulls(batch.num_rows, field.type)
+                for field in self.schema
             ]
             yield pa.RecordBatch.from_arrays(columns, schema=self.schema)
 
@@ -123,10 +127,14 @@ class _StreamReader(_Reader, DataSourceStreamReader):  # type: ignore[misc]
         return self._offsets("latest")
 
     def partitions(self, start: dict[str, Any], end: dict[str, Any]) -> list[Any]:
-        first, last = ({int(key): at for key, at in it.items() if key != "topic_id"} for it in (start, end))
+        first, last = (
+            {int(key): offset for key, offset in offsets.items() if key != "topic_id"} for offsets in (start, end)
+        )
         scan = self.request.scan(first, UncheckedEnds(last), self.schema, partitions=sorted(last), strict=True)
-        is_cut = any(scan._ranges[index][1] < at or at < first.get(index, 0) for index, at in last.items())
-        if is_cut or start["topic_id"] != scan._native.state()["topic_id"]:
+        is_truncated = any(
+            scan._ranges[index][1] < offset or offset < first.get(index, 0) for index, offset in last.items()
+        )
+        if is_truncated or start["topic_id"] != scan._native.state()["topic_id"]:
             raise ValueError(
                 f"topic {scan.topic} does not contain the checkpointed offsets because it was recreated or "
                 "restored: start the query with a new checkpoint"
