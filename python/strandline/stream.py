@@ -190,7 +190,7 @@ class Stream:
         self._native.close()
 
     def __iter__(self) -> Iterator[pyarrow.RecordBatch]:
-        """Begin a loop over the batches."""
+        """Return an iterator over the batches."""
         return self._native.watch(self)
 
     def __next__(self) -> pyarrow.RecordBatch:
@@ -267,9 +267,9 @@ def merge(*streams: Stream) -> Iterator[tuple[Stream, pyarrow.RecordBatch]]:
 
 
 def _next(streams: list[Stream], timeout: float | None) -> tuple[Stream, pyarrow.RecordBatch] | None:
-    """Return the first batch of one of the streams, or `None` after `timeout` or at the end of a stream.
+    """Return the next batch from any of the streams, or `None` on timeout or when a stream reaches its end.
 
-    Rebalances do not end the wait.
+    Rebalances run their callbacks, but do not end the wait.
     """
     started_at, remaining = monotonic(), timeout
     while True:

@@ -283,7 +283,7 @@ def _is_frame(value: object) -> bool:
 
 
 def _named(inputs: Any) -> dict[str, Any]:
-    """Return the inputs by their names."""
+    """Return the inputs as a dict keyed by name, with bare topics wrapped in `rows`."""
     if not isinstance(inputs, Mapping):
         listed = inputs if isinstance(inputs, list | tuple | set) else [inputs]
         if any(isinstance(source, State) or _is_frame(source) for source in listed):
@@ -410,7 +410,7 @@ class Pipeline(BaseJob[PipelineStatus]):
             memory=convert.size("memory", memory),
         )
         self._given_client = client
-        # Each run has its own, because a connection of DuckDB is for one thread.
+        # Each run creates its own `Query`, because a DuckDB connection is not thread-safe.
         self._query: Callable[[], Query] = lambda: Query(self._spec)
         self._kinds = self._query().kinds
 
@@ -586,17 +586,17 @@ class Pipeline(BaseJob[PipelineStatus]):
         state: Any = {} if start is None else fixed(self._spec, self._client, start)
         with closing(MicroBatchWriter(self._spec, self._client)) as writer:
             saved: PipelineState = {}
-            with suppress(PipelineError):  # a state in an unknown format is forgotten too
+            with suppress(PipelineError):  # an unreadable checkpoint is discarded too
                 saved = writer.load() or {}
             outputs = {*self._spec.named_outputs(), *saved.get("outputs", {}), *saved.get("written", ())}
             for output in saved.get("outputs", {}):
                 writer.retire(output)
             if clear:
                 clear_outputs(writer, sorted(outputs))
-            # A later reset can still clear the topics that only the function names.
+            # Save the output topics so that a later reset can clear them, even if only the query function names them.
             state["written"] = sorted(outputs)
             writer.write_micro_batch([], [], state, {}, {})
-            # These records count for nothing after the commit, so it is no failure if they stay.
+            # The commit made the changelog records obsolete, so failing to delete them is harmless.
             for topic in saved.get("changelogs", {}):
                 with suppress(errors.KafkaError):
                     delete_records(writer, topic)

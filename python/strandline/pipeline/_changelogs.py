@@ -1,7 +1,8 @@
-"""Stores `KeyedRows` in compacted topics: `NAME-state-INPUT` for a `state` input, `NAME-sessions` for cut sessions.
+"""Persists `KeyedRows` in compacted changelog topics.
 
-A record's key is the row's identity, and its value is JSON. The pipeline's state has the offset of each topic from
-which its records count. So a reset empties all of them in one commit, whether or not their records are deleted.
+A `state` input uses `NAME-state-INPUT`, and the ends of sessions split by `longest` use `NAME-sessions`. Each record
+has the row's encoded key and a JSON value. The checkpoint stores the first valid offset of each changelog, so a reset
+empties all changelogs in one commit, whether or not their records are deleted.
 """
 
 from __future__ import annotations
@@ -23,16 +24,16 @@ if TYPE_CHECKING:
     from strandline.pipeline._keyed import KeyedRows
     from strandline.pipeline._writer import MicroBatchWriter
 
-# The field with the time from which `ttl` counts.
+# The JSON field that stores the event time at which a row's `ttl` starts.
 _SINCE = "strandline.time"
-# The names of the types whose values JSON keeps exactly.
+# Matches the Arrow types that round-trip through JSON without loss.
 _JSON_SAFE_TYPES = r"bool|u?int\d+|float|double|decimal128|(large_)?(string|binary|list)|date32|timestamp|struct"
-# Retention is off, because a reset allows deletion for a moment.
+# Retention is disabled because a reset briefly adds `delete` to the cleanup policy.
 _CONFIGS = TopicConfigs(COMPACTED, tuning={**STATE_CONFIGS.tuning, "retention.ms": "-1", "retention.bytes": "-1"})
 
 
 def checked_schema(schema: Any) -> pa.Schema:
-    """Return the schema of a state, unless it has a type whose values JSON does not keep exactly."""
+    """Convert a state's schema to Arrow. Raise `TypeError` for types that do not round-trip through JSON."""
 
     def check(name: str, kind: pa.DataType) -> None:
         if not re.match(rf"({_JSON_SAFE_TYPES})\b", str(kind)):
@@ -48,12 +49,12 @@ def checked_schema(schema: Any) -> pa.Schema:
 
 
 class Changelog:
-    """The topic of some rows by key."""
+    """The compacted topic that persists one `KeyedRows`."""
 
     def __init__(
         self, writer: MicroBatchWriter, topic: str, rows: KeyedRows, key: list[Any], saved: dict[str, Any] | None
     ) -> None:
-        """Load the committed rows. `key` describes their identity, and `saved` is from `state()`."""
+        """Load the committed rows. `key` describes the key columns, and `saved` is an earlier result of `state()`."""
         spec, self.topic, self.rows, self.key = writer.spec, writer.client.topic(topic), rows, key
         self.writer = writer
         writer.create(topic, partitions=1, configs=_CONFIGS)
@@ -83,11 +84,11 @@ class Changelog:
             rows.restore(as_table(batch).cast(rows.schema.append(pa.field(TOMBSTONE, pa.bool_()))))
 
     def state(self) -> dict[str, Any]:
-        """Return the state as plain values."""
+        """Return the data to save in the checkpoint."""
         return {"id": self.lineage.saved_id, "first": self.first, "key": self.key, "clock": self.rows.clock}
 
     def changes(self) -> list[tuple[str, pa.Table, dict[str, Any]]]:
-        """Remove the changes since the last commit, and return each with its topic and its options of `send_table`."""
+        """Drain the changes since the last commit, as `(topic, rows, send_table options)` tuples."""
         tables, self.rows.changes = self.rows.changes, []
         if not tables:
             return []

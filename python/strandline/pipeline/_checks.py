@@ -1,4 +1,4 @@
-"""Checks that the result of a query does not depend on how its rows are cut into calls."""
+"""Checks that a query's result does not depend on how its input rows are batched."""
 
 from __future__ import annotations
 
@@ -29,9 +29,9 @@ if TYPE_CHECKING:
     from strandline.pipeline._specs import Spec
 
 Tables = dict[str, pa.Table]
-# A run checks a query until a call of so many rows has passed.
+# A run stops checking its query once a call with this many rows has passed the check.
 CHECKED_ROWS = 1000
-# The largest number of rows of other keys with which a run tries a query.
+# The maximum number of extra state rows that `check_hidden` passes to the query.
 _HIDDEN_ROWS = 100_000
 _ONLY_OWN_KEYS = "when every input has the state's key columns, each call receives only the state rows for its own keys"
 _UNSORTABLE = (
@@ -43,7 +43,7 @@ _UNSORTABLE = (
 
 
 def slices(query: Query, call: Call, count: int) -> list[Call]:
-    """Cut a call into at most `count` calls that together have its rows."""
+    """Split a call into at most `count` smaller calls that cover the same rows."""
     if not call.count:
         return []
     if query.spec.grid is None:
@@ -71,8 +71,11 @@ def slices(query: Query, call: Call, count: int) -> list[Call]:
 
 
 def dependence(spec: Spec, results: Tables, count: int, slice_results: Iterable[Tables]) -> str | None:
-    """Return a sentence if `count` slices of a call give other rows than the whole. Warn of another order."""
-    # A query that reads its own output sees other rows in each call.
+    """Return an error message if running a call in `count` slices changes its results.
+
+    If only the order of a key's rows changes, warn instead.
+    """
+    # A query that reads its own output as a table sees different rows in each call.
     if count < 2 or any(table.topic in results for table in spec.tables.values()):
         return None
     sliced = list(slice_results)
@@ -81,7 +84,7 @@ def dependence(spec: Spec, results: Tables, count: int, slice_results: Iterable[
             [results[topic]] if topic in results else [],
             [result[topic] for result in sliced if topic in result],
         )
-        # An output with a key may have one row of each key in each call, as a state does.
+        # A stateful query may emit one row per key and call to a keyed output, so the row counts can differ.
         if spec.states and (spec.keys_of(topic) or topic == spec.output in spec.states):
             continue
         rows = [sum(table.num_rows for table in tables) for tables in (whole, parts)]
@@ -108,7 +111,7 @@ def dependence(spec: Spec, results: Tables, count: int, slice_results: Iterable[
 
 
 def _without_unions(tables: list[pa.Table]) -> list[pa.Table]:
-    """Make text of the columns that have a union in any table: equal objects have other types in other slices."""
+    """Convert union columns to strings, because equal values can get different union types in different slices."""
     names = {field.name for table in tables for field in table.schema if has(field.type, pa.types.is_union)}
 
     def column(table: pa.Table, name: str) -> Any:
@@ -120,7 +123,7 @@ def _without_unions(tables: list[pa.Table]) -> list[pa.Table]:
 
 
 def _comparable(cell: object) -> str | None:
-    """Return one text for an object and its JSON, whatever its null fields, their order and the types of numbers."""
+    """Return canonical JSON for a value or JSON string, ignoring null fields, field order and numeric types."""
 
     def fields(pairs: list[tuple[str, object]]) -> dict[str, object]:
         return {name: part for name, part in pairs if part is not None}
@@ -135,7 +138,7 @@ def _sortable_fields(table: pa.Table) -> list[pa.Field]:
 
 
 def _differing_column(one: pa.Table, other: pa.Table) -> str | None:
-    """Return a column in which two tables differ, apart from the order of rows."""
+    """Return the name of a column whose values differ between two tables, ignoring row order."""
     if order := [
         (field.name, "ascending")
         for field in sorted(_sortable_fields(one), key=lambda field: pa.types.is_floating(field.type))
@@ -145,7 +148,7 @@ def _differing_column(one: pa.Table, other: pa.Table) -> str | None:
 
 
 def _warn_of_order(spec: Spec, topic: str, one: pa.Table, other: pa.Table) -> None:
-    """Warn if the rows of a key are in another order in two tables that have the same rows."""
+    """Warn if two tables with the same rows order the rows of some key differently."""
     keys = spec.keys_of(topic)
     if not keys or not {*keys} <= {field.name for field in _sortable_fields(one)}:
         return
@@ -157,7 +160,7 @@ def _warn_of_order(spec: Spec, topic: str, one: pa.Table, other: pa.Table) -> No
 
 
 def _differ(left: Any, right: Any) -> bool:
-    """Return whether two columns differ, apart from the rounding of sums and the order of unsortable values."""
+    """Return whether two columns differ, ignoring floating-point rounding and the order of unsortable values."""
     if pa.types.is_floating(left.type):
         tolerance = pc.multiply(pc.add(pc.abs(left), real(1.0)), real(1e-9 if left.type == pa.float64() else 1e-4))
         is_far = pc.any(pc.greater(pc.abs(pc.subtract(left, right)), tolerance)).as_py()
@@ -169,38 +172,41 @@ def _differ(left: Any, right: Any) -> bool:
 
 
 class Trial:
-    """The checks of `preview` for the first calls of a run. They only warn, because the user may want such a query."""
+    """Applies the batching checks of `preview` to the first calls of a run.
+
+    The checks only warn, because a query may depend on batching on purpose.
+    """
 
     def __init__(self, query: Query, saved: list[Any] | None) -> None:
-        """Create it, with the progress that `state()` has returned. A changed query is checked again."""
+        """Resume from `saved`, an earlier result of `state()`. If the query has changed, it is checked again."""
         self.query, given = query, query.spec.query
         code = getattr(given, "__code__", None)
         identity = given if isinstance(given, str | dict) else code and (code.co_code, code.co_names)
         self._digest = hashlib.sha256(repr(identity).encode()).hexdigest()[:16]
-        # The number of rows of the largest call that has passed.
+        # The row count of the largest call that passed `check`.
         self._passed = saved[1] if saved and saved[0] == self._digest else 0
-        # The same for each input, among the calls of this run that were tried with the hidden rows of the states.
+        # The largest row count per input that passed `check_hidden` in this run.
         self._passed_with_hidden = Counter[str]()
         self._has_warned = False
         self._earlier: Call | None = None
-        # A function with a state may count on getting each row once. It is tried only if it joins several inputs.
+        # A stateful function may rely on seeing each row once, so it is rerun only if it joins several inputs.
         is_plain_state = bool(query.spec.states) and query.spec.sql is None and len(query.spec.rows) == 1
         self._may_repeat = not query.has_side_effects and not is_plain_state
 
     def state(self) -> list[Any]:
-        """Return the state as plain values."""
+        """Return the data to save in the checkpoint."""
         return [self._digest, 0 if self._has_warned else self._passed]
 
     def check(self, call: Call, results: Tables, empty: Tables, run: Callable[[Call, Tables], Tables]) -> None:
-        """Check a call if it is much larger than those that have passed. A query without results is not run again.
+        """Rerun a call in two slices and compare the results, if the call is much larger than any checked so far.
 
-        `run` takes a call and the rows of each state.
+        Calls without results are skipped. `run` runs the query, given a call and the rows of each state.
         """
         spec, whole = self.query.spec, call
         if self._has_warned or self._passed >= CHECKED_ROWS or not results or not self._may_repeat:
             return
         if spec.grid is None and spec.sql is not None:
-            # Rows that arrive one by one show an aggregate only together.
+            # Accumulate small calls, because an aggregate cannot be detected in calls of a single row.
             if self._earlier is not None:
                 whole = Call(
                     {name: _joined([*tables, *call.rows[name]]) for name, tables in self._earlier.rows.items()}
@@ -209,7 +215,7 @@ class Trial:
         if whole.count < min(CHECKED_ROWS, max(2, 4 * self._passed)):
             return
         count, whole = whole.count, _sampled(spec, whole)
-        # The order of the inputs' rows matters to a state, so its slices keep that order.
+        # A stateful query depends on the row order across inputs, so its slices must preserve that order.
         pieces = _halves(spec, whole) if spec.states and spec.grid is None else slices(self.query, whole, 2)
         if len(pieces) < 2:
             return
@@ -224,7 +230,7 @@ class Trial:
         self._warn(compared)
 
     def check_hidden(self, call: Call, empty: Tables, memory: Memory, run: Callable[[Call, Tables], Tables]) -> None:
-        """Check that the rows of other keys, which a call does not get from its states, change none of its results."""
+        """Warn if the results change when the query also receives the state rows of keys that are not in the call."""
         spec = self.query.spec
         if self._has_warned or not spec.states or not self._may_repeat:
             return
@@ -238,7 +244,7 @@ class Trial:
             hiding = [name for name in given if len(given[name]) < len(shown[name])]
             if not hiding or not _lacks_rows(spec, run(sample, given), run(sample, shown)):
                 return None
-            # A query with the time or with random numbers never gives the same rows twice.
+            # Ignore nondeterministic queries, such as those that use the current time or random numbers.
             if _lacks_rows(spec, run(sample, given), run(sample, given)):
                 return None
             problem = (
@@ -247,18 +253,18 @@ class Trial:
             )
             return f"the query of pipeline {spec.name!r} {problem}: {_ONLY_OWN_KEYS}, so rename the state's key"
 
-        # An empty state hides nothing yet.
+        # There is nothing to check while every state is empty.
         if any(map(len, memory.rows.values())):
             self._passed_with_hidden |= Counter(counts)
             self._warn(compared)
 
     def _warn(self, compared: Callable[[], str | None]) -> None:
-        """Warn of the problem that a comparison finds, if there is one."""
+        """Run a comparison, and warn if it reports a problem or fails."""
         try:
             message = compared()
         except Warning:
             raise
-        except Exception as error:  # the call itself shows whether the query works
+        except Exception as error:  # only the real call may fail the pipeline
             message = f"the query of pipeline {self.query.spec.name!r} fails on a subset of its rows: {error!r}"
         self._has_warned = message is not None
         if message is not None:
@@ -266,7 +272,7 @@ class Trial:
 
 
 def _halves(spec: Spec, call: Call) -> list[Call]:
-    """Cut a call without a window between two ranks. Return no halves if all its rows have the same rank."""
+    """Split an unwindowed call at its median distinct rank. Return an empty list if all rows share one rank."""
     tables = [table for parts in call.rows.values() for table in parts]
     ranks = pa.concat_arrays([pc.unique(moments(spec, call, table)[1]) for table in tables]).unique().sort()
     if len(ranks) < 2:
@@ -276,7 +282,7 @@ def _halves(spec: Spec, call: Call) -> list[Call]:
 
 
 def _lacks_rows(spec: Spec, results: Tables, others: Tables) -> bool:
-    """Return whether `results` has a row for a topic that `others` lacks. Sums may differ in their last digits."""
+    """Return whether `others` is missing an output row of `results`. Floats are compared to six digits."""
 
     def rows(table: pa.Table | None) -> set[str]:
         found = set()
@@ -293,7 +299,7 @@ def _joined(tables: list[pa.Table]) -> list[pa.Table]:
 
 
 def _sampled(spec: Spec, call: Call) -> Call:
-    """Return a call with about `ENOUGH` rows: the first ones, or some of each window."""
+    """Reduce a call to about `CHECKED_ROWS` rows: a prefix if unwindowed, and every nth row otherwise."""
     if (stride := call.count // CHECKED_ROWS) < 2:
         return call
 

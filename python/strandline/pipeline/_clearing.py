@@ -1,4 +1,4 @@
-"""Removes the rows of a pipeline's topics during a reset."""
+"""Deletes the records in a pipeline's output and changelog topics during a reset."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _POLICY_ATTEMPTS = 100
 
 
 def clear_outputs(writer: MicroBatchWriter, outputs: list[str]) -> None:
-    """Delete the records of these topics. Where a topic policy prevents that, the next commit deletes each key."""
+    """Delete all records in these topics. If a topic policy forbids that, send a tombstone for each key instead."""
     restricted = []
     for topic in outputs:
         if delete_records(writer, topic):
@@ -67,7 +67,7 @@ def delete_records(writer: MicroBatchWriter, topic: str) -> bool:
     except REJECTIONS:
         return False
     try:
-        # The leaders learn of the new policy a moment later.
+        # The new cleanup policy reaches the partition leaders asynchronously, so retry until it applies.
         for _ in range(_POLICY_ATTEMPTS):
             with suppress(errors.PolicyViolationError):
                 admin.delete_records(ends)
@@ -81,7 +81,7 @@ def delete_records(writer: MicroBatchWriter, topic: str) -> bool:
 
 def _send_tombstones(writer: MicroBatchWriter, topic: str) -> None:
     columns = ["partition", "key"]
-    # The markers of the last commit may not be written yet, and a tombstone for an aborted key is harmless.
+    # Read uncommitted, because the last commit's markers may still be pending. Deleting an aborted key is harmless.
     records = writer.client.topic(topic)._job_scan(columns=columns, isolation_level="read_uncommitted").to_pyarrow()
     keys = records.drop_null().group_by(columns).aggregate([])
     if keys.num_rows:

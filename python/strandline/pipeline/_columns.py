@@ -1,4 +1,4 @@
-"""Gives an input its time, its key and its `columns=`, whether its rows come from a topic or from a frame."""
+"""Derives an input's event time and key, and applies its `columns=` option, for topics and DataFrames alike."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ from strandline.pipeline._times import is_text, is_time, millis_of, parse_times
 if TYPE_CHECKING:
     from strandline.pipeline._specs import Spec
 
-# The seconds since 1970 that look like a time, as for `Producer.send`: from 2001 to 2103.
+# Numbers that look like Unix timestamps in seconds (2001 to 2103). `Producer.send` uses the same range.
 _SECONDS = range(1_000_000_001, 4_200_000_000)
 
 
 def _found(table: pa.Table, column: str) -> str | None:
-    """Return the name of a column in a table. `value.NAME` is the field NAME, also if that needs no prefix."""
+    """Return the table's name for a column, or `None`. `value.NAME` also matches the unprefixed field `NAME`."""
     if column in table.column_names:
         return column
     field = column.removeprefix("value.")
@@ -32,7 +32,7 @@ def _found(table: pa.Table, column: str) -> str | None:
 
 
 def _with_paths(table: pa.Table, names: list[str]) -> pa.Table:
-    """Add a column for each of these names that is a path into an object."""
+    """Add a top-level column for each name that is a dotted path to a nested field."""
     for name in (path for path in dict.fromkeys(names) if "." in path and _found(table, path) is None):
         found = (at_path(table, path) for path in (name, name.removeprefix("value."), f"value.{name}"))
         if (cells := next((column for column in found if column is not None), None)) is not None:
@@ -41,10 +41,10 @@ def _with_paths(table: pa.Table, names: list[str]) -> pa.Table:
 
 
 def shaped(spec: Spec, name: str, table: pa.Table, lacks_fields: bool = False) -> pa.Table:
-    """Return the rows of an input as the query gets them, with `TIME` or their identity in `KEY`.
+    """Prepare an input's rows for the query, adding the internal `TIME` and `KEY` columns as needed.
 
-    A table comes with its records' keys in `KEY`, and with `TOMBSTONE`. With `lacks_fields` no value has had a field
-    yet, so a missing column is no mistake.
+    For a `table` input, the rows must already have `TOMBSTONE`, and the record keys in `KEY`. `lacks_fields` means that
+    no record value has had a field yet, so missing columns are not an error.
     """
 
     def needed(column: str, purpose: str) -> str | None:
@@ -84,7 +84,7 @@ def shaped(spec: Spec, name: str, table: pa.Table, lacks_fields: bool = False) -
         if time is not None and (unit is not None or time in path_columns):
             table = table.append_column(EXACT, table[time])
     else:
-        # The time only orders the rows, so the query gets its column as it is, and can do without it.
+        # Without a window, the time only orders rows, so the column is optional and is passed on unconverted.
         time = _found(table, source := spec.rows[name].time_source)
         if time is None or not (is_time(table[time].type) or is_text(table[time].type)):
             time = None
@@ -105,7 +105,7 @@ def shaped(spec: Spec, name: str, table: pa.Table, lacks_fields: bool = False) -
 
 
 def _times(name: str, table: pa.Table, column: str | None, unit: str | None) -> Any:
-    """Return the milliseconds of a time column; nulls if there is none."""
+    """Return a time column as epoch milliseconds, or nulls if `column` is `None`."""
     if column is None:
         return pa.nulls(table.num_rows, pa.int64())
     times = millis_of(table[column], unit)
@@ -119,7 +119,7 @@ def _times(name: str, table: pa.Table, column: str | None, unit: str | None) -> 
 
 
 def _warn_of_hidden_fields(spec: Spec, name: str, columns: list[str]) -> None:
-    """Warn if a name that the pipeline may use means a column of the record, although the values have such a field."""
+    """Warn if a value field is shadowed by a record metadata column, or could be mistaken for `window_end`."""
     chosen = (spec.rows.get(name) or spec.tables[name]).options.get("columns")
     used = spec.sql.words if chosen is None and spec.sql is not None else {*(chosen or {}).values()} or {*columns}
     is_timed = name in spec.rows and spec.window is not None and spec.rows[name].time_source == "timestamp"
@@ -146,7 +146,10 @@ def _warn_of_hidden_fields(spec: Spec, name: str, columns: list[str]) -> None:
 
 
 def _keyed(spec: Spec, name: str, table: pa.Table, column: str) -> tuple[pa.Table, Any]:
-    """Return the rows of a table with its key column, and the identity of each. A missing key is the record's."""
+    """Return a `table` input's rows with the key column filled in, and each row's key as bytes.
+
+    If a value has no key field, the record key is used.
+    """
     keys, table_spec = table[KEY], spec.tables[name]
     is_bytes = pa.types.is_large_binary(keys.type) or pa.types.is_binary(keys.type)
     identity = keys.cast(pa.large_binary()) if is_bytes else as_bytes(keys)
@@ -169,7 +172,7 @@ def _keyed(spec: Spec, name: str, table: pa.Table, column: str) -> tuple[pa.Tabl
             raise PipelineError(
                 f"a value of topic {table_spec.topic} lacks {column!r}, and its key is not a valid {kind}: {advice}"
             )
-        # A key that cannot be decoded is null, as the value is that it should have replaced.
+        # With `errors="null"`, convert the keys one at a time, so that only the invalid keys become null.
         distinct = pc.unique(keys)
         converted = (_key_as(distinct[index : index + 1], kind) or pa.nulls(1, kind) for index in range(len(distinct)))
         values = pa.concat_arrays(list(converted)).take(pc.index_in(keys, distinct))
@@ -177,7 +180,7 @@ def _keyed(spec: Spec, name: str, table: pa.Table, column: str) -> tuple[pa.Tabl
 
 
 def _key_as(keys: Any, kind: pa.DataType) -> Any:
-    """Convert the keys of records; return `None` if one does not fit. Bytes are read as text."""
+    """Cast record keys to `kind`, decoding bytes as UTF-8. Return `None` if any key cannot be converted."""
     with suppress(pa.ArrowInvalid, pa.ArrowNotImplementedError):
         if pa.types.is_large_binary(keys.type) or pa.types.is_binary(keys.type):
             keys = keys.cast(pa.large_string())

@@ -1,4 +1,4 @@
-"""Checks what goes into DuckDB and what comes out of it, at every depth of nested types."""
+"""Validates the tables passed to and returned by DuckDB, including their nested fields."""
 
 from __future__ import annotations
 
@@ -19,15 +19,16 @@ if TYPE_CHECKING:
 
 
 def for_sql(name: str, table: pa.Table, read: frozenset[str] | None) -> pa.Table:
-    """Return an input in which DuckDB confuses no names of the columns that it may `read`; `None` means all.
+    """Return an input table for DuckDB, and raise if two of its names differ only in case.
 
-    A field hides a record's column whose name differs only in case.
+    Nested names are checked only in the columns in `read`, or in all columns if `read` is `None`. A metadata column is
+    dropped if its name differs only in case from a value field.
     """
     names = Counter(column.lower() for column in table.column_names)
     table = table.select(
         [column for column in table.column_names if names[column.lower()] == 1 or column not in OF_RECORDS]
     )
-    # The names of the other columns count too, because DuckDB would rename one, perhaps to a name that is read.
+    # Check the top-level names of unread columns too, because DuckDB could rename a duplicate to a name in `read`.
     fields = [
         field if read is None or field.name.lower() in read else field.with_type(pa.null()) for field in table.schema
     ]
@@ -40,7 +41,7 @@ def for_sql(name: str, table: pa.Table, read: frozenset[str] | None) -> pa.Table
 
 
 def _leaves(cells: pa.Array) -> Iterator[pa.Array]:
-    """Yield the arrays within a nested one."""
+    """Yield the leaf arrays of a nested array."""
     if pa.types.is_map(cells.type):
         cells = cells.cast(pa.list_(cells.type.field(0)))
     if pa.types.is_union(cells.type):
@@ -55,7 +56,7 @@ def _leaves(cells: pa.Array) -> Iterator[pa.Array]:
 
 
 def _is_infinite(cells: pa.Array) -> bool:
-    """Return whether dates or timestamps have DuckDB's infinity, which it exports as the greatest number."""
+    """Return whether a date or timestamp array contains infinity, which DuckDB exports as the largest integer."""
     if not pa.types.is_timestamp(cells.type) and not pa.types.is_date(cells.type):
         return False
     bits = cells.type.bit_width
@@ -64,7 +65,7 @@ def _is_infinite(cells: pa.Array) -> bool:
 
 
 def _has_null_key_type(kind: pa.DataType) -> bool:
-    """Return whether a type is a map with keys of the type null. Some functions of pyarrow abort the process on it."""
+    """Return whether a type is a map with null-typed keys, which makes some pyarrow functions abort the process."""
     return bool(pa.types.is_map(kind) and pa.types.is_null(kind.key_type))
 
 
@@ -74,7 +75,7 @@ def _with_text_keys(maps: pa.Array) -> pa.Array:
 
 
 def narrowed(arrow_type: pa.DataType, duckdb_type: Any) -> pa.DataType:
-    """Return a type with 64 bits in place of each decimal that is a HUGEINT in DuckDB's type `duckdb_type`."""
+    """Return `arrow_type` with int64 in place of each decimal that is a HUGEINT in `duckdb_type`."""
     if not has(arrow_type, pa.types.is_decimal):
         return arrow_type
     if duckdb_type.id == "hugeint":
@@ -95,7 +96,7 @@ def narrowed(arrow_type: pa.DataType, duckdb_type: Any) -> pa.DataType:
 
 
 def durations(column: str, advice: str, cells: Any) -> pa.Array:
-    """Convert intervals, unless one has months."""
+    """Convert intervals to durations. Raise if an interval has a month component."""
     intervals = cells.to_pylist()
     if any(interval and interval.months for interval in intervals):
         raise PipelineError(f"column {column!r} has intervals with months, which {advice}")
@@ -104,7 +105,7 @@ def durations(column: str, advice: str, cells: Any) -> pa.Array:
 
 
 def of_relation(relation: Any, is_protobuf: bool) -> pa.Table:
-    """Return the rows of a relation, unless their export would change them."""
+    """Convert a DuckDB relation to a table. Raise if the Arrow export would change its values."""
     kinds = relation.types
     for column, kind in zip(relation.columns, kinds, strict=True):
         for message in duck.wrong_exports(column, kind):
@@ -116,7 +117,7 @@ def of_relation(relation: Any, is_protobuf: bool) -> pa.Table:
             raise PipelineError(f"{message}: replace it with null, or cast it to VARCHAR")
     if not is_protobuf:
         return table
-    # The sum of integers has 128 bits, which Protobuf lacks.
+    # DuckDB sums integers as 128-bit HUGEINT, which Protobuf does not support.
     fields = [field.with_type(narrowed(field.type, kind)) for field, kind in zip(table.schema, kinds, strict=True)]
     table = table.cast(pa.schema(fields))
     for index, name in enumerate(table.column_names):

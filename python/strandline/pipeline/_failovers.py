@@ -1,4 +1,4 @@
-"""Sets the positions of a saved state back to where a failover happened, because later offsets have other records."""
+"""Rewinds a checkpoint's offsets to the failover point, because later offsets refer to different records."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ if TYPE_CHECKING:
     from strandline._jobs.runner import BaseRunner
     from strandline.pipeline._writer import PipelineState
 
-# The topics of an input, of the state and of `sl.state` may each have been copied up to another step.
+# The input, checkpoint and `sl.state` topics may each have been replicated up to a different micro-batch.
 _WRONG_STATE = (
     ". Its sl.state rows, such as totals, and any results derived from them may be wrong until you call reset()"
 )
 
 
 def rewind(runner: BaseRunner[Any], state: PipelineState, *, has_state_rows: bool) -> None:
-    """Change the lanes of each input that has failed over since the state was saved, and warn of that."""
+    """Rewind the saved partitions of each input that has failed over since the checkpoint, and log a warning."""
     if "windows" not in state:
         return
     for name, saved_partitions in state["windows"]["lanes"].items():
@@ -45,7 +45,7 @@ def _rewind_partition(saved: dict[str, Any], rewound: Callable[[int], int]) -> N
     saved["open"] = min(saved.get("open", saved["oldest"]), end)
     saved["last"] = min(saved.get("last", -1), end - 1)
     saved["span"] = [min(offset, end) for offset in saved.get("span", (0, 0))]
-    # The clocks stay, so a new record of a closed window is late, and no window is written a second time.
+    # Keep the clocks, so that new records for closed windows are late and no window is written twice.
     saved["moves"] = [(min(offset, end), clock) for offset, clock in saved["moves"]]
-    # The open windows have lost rows, so their number cannot be checked.
+    # The open windows lost rows, so disable the row count check on recovery.
     saved["held"] = None

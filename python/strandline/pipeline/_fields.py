@@ -1,4 +1,4 @@
-"""Joins the columns of an input's rows, which were read at different times and so may have different fields."""
+"""Unifies the schemas of an input's batches, which are read at different times and may have different fields."""
 
 from __future__ import annotations
 
@@ -19,15 +19,16 @@ from strandline.scan._arrays import parts_of
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator
 
-# The names of the fields that lead to a value within objects and lists.
+# The field names that lead to a value nested in structs and lists.
 Path = tuple[str, ...]
-# The most fields that are added to those of the first sample, in one column and in all. Maps have names without end.
+# Limits on the fields added after the first sample, per column and in total. A JSON object used as a map would
+# otherwise add fields without bound.
 MAX_ADDED, MAX_ADDED_IN_ALL = 1000, 3000
 _NO_COMMON_TYPE = (pa.ArrowTypeError, pa.ArrowInvalid, pa.ArrowNotImplementedError)
 
 
 def column_names(fields: list[str]) -> list[str]:
-    """Return the names that a scan gives to the columns of these fields."""
+    """Return the column names that a scan uses for these value fields."""
     taken = dict.fromkeys(OF_RECORDS)
     for name in fields:
         column = name
@@ -38,7 +39,7 @@ def column_names(fields: list[str]) -> list[str]:
 
 
 def paths(fields: Iterable[pa.Field], prefix: str = "") -> Iterator[str]:
-    """Yield the names of fields, and of those within them."""
+    """Yield the dotted path of every field, including nested fields."""
     for field in fields:
         yield prefix + field.name
         kind = field.type
@@ -49,9 +50,9 @@ def paths(fields: Iterable[pa.Field], prefix: str = "") -> Iterator[str]:
 
 
 def at_path(table: pa.Table, path: str) -> Any:
-    """Return a column, or the field that a path such as `meta.at` names; `None` if there is none.
+    """Return the column or nested field at a dotted path such as `meta.at`, or `None` if it does not exist.
 
-    At each level the longest name is taken, so a field whose name has a dot comes first.
+    The longest matching name is tried first at each level, so a field with a dot in its name takes precedence.
     """
 
     def within(columns: dict[str, Any], rest: str) -> Any:
@@ -70,7 +71,7 @@ def at_path(table: pa.Table, path: str) -> Any:
 
 
 def moved_branches(kind: pa.DataType, prefix: str = "") -> Iterator[str]:
-    """Yield the branches of each union of Avro whose struct also has the fields of an earlier version's record."""
+    """Yield the branch paths of each Avro union whose struct also holds fields from when it was a plain record."""
     fields = [kind.field(index) for index in range(kind.num_fields)]
     branches = [prefix + field.name for field in fields if _is_branch(field)]
     yield from branches if len(branches) < len(fields) else ()
@@ -79,9 +80,9 @@ def moved_branches(kind: pa.DataType, prefix: str = "") -> Iterator[str]:
 
 
 def joined(known: pa.DataType, found: pa.DataType, fixed: pa.DataType | None = None, grows: bool = True) -> pa.DataType:
-    """Return the type for the values of both types. The parts that have a type in `fixed` stay as they are known.
+    """Return a type that can represent the values of both `known` and `found`.
 
-    Without `grows`, objects get no new fields.
+    Fields that have a non-null type in `fixed` keep their `known` type. If `grows` is false, structs gain no fields.
     """
     if pa.types.is_null(known) or pa.types.is_null(found) or known == found:
         return found if pa.types.is_null(known) else known
@@ -100,7 +101,7 @@ def joined(known: pa.DataType, found: pa.DataType, fixed: pa.DataType | None = N
         return known
     if (both := _join_types(pa.schema({"known": known, "found": found}).serialize().to_pybytes())) is not None:
         return pa.ipc.read_schema(pa.py_buffer(both)).field(0).type
-    # The answer of a pipeline to a conflict. It covers the layouts, such as large_string, that the join does not know.
+    # Fall back to pyarrow for the types that the native join does not support, such as large_string.
     with suppress(*_NO_COMMON_TYPE):
         schemas = [pa.schema({"": kind}) for kind in (known, found)]
         return pa.unify_schemas(schemas, promote_options="permissive").field(0).type
@@ -108,7 +109,7 @@ def joined(known: pa.DataType, found: pa.DataType, fixed: pa.DataType | None = N
 
 
 def grown(known: pa.StructType, found: pa.StructType, fixed: pa.StructType) -> tuple[pa.StructType, list[str]]:
-    """Return the `joined` columns within the limits for new fields, and why any fields are left out."""
+    """Return the `joined` struct, subject to the limits on new fields, and the reasons for omitting any fields."""
     first = {field.name: len([*paths([field])]) for field in fixed}
 
     def added(column: pa.Field) -> int:
@@ -123,7 +124,7 @@ def grown(known: pa.StructType, found: pa.StructType, fixed: pa.StructType) -> t
 
 
 def leaves(cells: Any, path: Path = ()) -> Iterator[tuple[Path, Any]]:
-    """Yield the arrays within objects and lists, each with the names of the fields that lead to it."""
+    """Yield the path and the array of each leaf field in nested structs and lists."""
     if pa.types.is_struct(cells.type):
         for name, part in zip(cells.type.names, parts_of(cells), strict=True):
             yield from leaves(part, (*path, name))
@@ -134,12 +135,15 @@ def leaves(cells: Any, path: Path = ()) -> Iterator[tuple[Path, Any]]:
 
 
 def leaf_types(fields: pa.Schema) -> dict[Path, pa.DataType]:
-    """Return the types within objects and lists, by their paths."""
+    """Return the type of each leaf field, keyed by path."""
     return {path: cells.type for path, cells in leaves(pa.nulls(0, pa.struct(fields)))}
 
 
 def of_several_types(known: pa.Schema | None, found: pa.Schema, both: pa.Schema) -> set[str]:
-    """Return the fields whose join `both` has text for other values: by their types, or by the marks of a scan."""
+    """Return the mixed-type fields that are strings in the joined schema `both`.
+
+    A field has mixed types if it has a non-string type in `known` or `found`, or if the scan marked it as JSON.
+    """
     texts = {path for path, kind in leaf_types(both).items() if is_text(kind)}
     typed = [
         path
@@ -152,13 +156,13 @@ def of_several_types(known: pa.Schema | None, found: pa.Schema, both: pa.Schema)
 
 
 def _has_json(marks: dict[bytes, bytes]) -> bool:
-    """Read the marks that `src/formats/codecs/json_schema/marks.rs` sets."""
+    """Return whether a field's metadata marks it as containing JSON; see `src/formats/codecs/json_schema/marks.rs`."""
     is_untyped = marks.get(b"strandline.json") in (b"untyped", b"inferred")
     return is_untyped or marks.get(b"strandline.json.places", b"null") != b"null"
 
 
 def retyped(fields: pa.Schema, chosen: Collection[Path], leaf: pa.DataType) -> pa.Schema:
-    """Return the fields with the type `leaf` at these paths."""
+    """Return the schema with the leaf fields at the `chosen` paths changed to the type `leaf`."""
 
     def changed(kind: pa.DataType, path: Path) -> pa.DataType:
         if pa.types.is_struct(kind):
@@ -173,7 +177,7 @@ def retyped(fields: pa.Schema, chosen: Collection[Path], leaf: pa.DataType) -> p
 
 
 def as_inferred(shown: pa.Field, inferred: pa.Field) -> pa.Field:
-    """Return a scan's column with the type null for its parts without values, and with the mark of a union's branch."""
+    """Return a scan's field with its inferred null types and Avro union branch metadata restored."""
     kind = inferred.type if pa.types.is_null(inferred.type) else shown.type
     if pa.types.is_struct(kind):
         kind = pa.struct([*map(as_inferred, kind, inferred.type)])
@@ -187,7 +191,7 @@ def _is_branch(field: pa.Field) -> bool:
 
 
 def conformed(table: pa.Table, schema: pa.Schema) -> pa.Table:
-    """Return a table with the types of a schema that has the same columns."""
+    """Cast a table to a schema with the same columns."""
     for index, field in enumerate(schema):
         if field.type != table.field(index).type:
             chunks = [_converted(chunk, field.type) for chunk in table[index].chunks]
@@ -207,7 +211,7 @@ def _converted(cells: Any, kind: pa.DataType) -> Any:
         parts = [_converted(children.get(field.name, pa.nulls(len(cells))), field.type) for field in kind]
         return pa.StructArray.from_arrays(parts, fields=list(kind), mask=cells.is_null())
     if pa.types.is_list(kind) or pa.types.is_large_list(kind):
-        # Arrow cannot combine a mask with the offsets of a slice.
+        # Copy the array, because Arrow cannot combine a null mask with the offsets of a slice.
         cells = pa.concat_arrays([cells])
         items = _converted(cells.values, kind.value_type)
         return type(cells).from_arrays(cells.offsets, items, type=kind, mask=cells.is_null())
@@ -217,7 +221,7 @@ def _converted(cells: Any, kind: pa.DataType) -> Any:
 
 
 def concat(tables: list[pa.Table]) -> pa.Table:
-    """Join tables of one input. Later rows may have more or wider columns; if no type holds all values, text does."""
+    """Concatenate tables of one input, adding and widening columns as needed. Incompatible types become strings."""
     with suppress(pa.ArrowInvalid):
         return pa.concat_tables(tables)
     kinds: dict[str, list[pa.DataType]] = {}
@@ -235,7 +239,7 @@ def concat(tables: list[pa.Table]) -> pa.Table:
 
 
 def _lossless_type(kind: pa.DataType, name: str, tables: list[pa.Table]) -> pa.DataType:
-    """Return the type of a column with text for each part whose type would change one of its values."""
+    """Return `kind` with string in place of each leaf type that cannot represent all of the column's values."""
     column = pa.schema({name: kind})
     kinds, lossy_paths = leaf_types(column), set()
     for table in (candidate for candidate in tables if name in candidate.column_names and candidate[name].type != kind):

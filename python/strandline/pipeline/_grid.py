@@ -1,4 +1,4 @@
-"""The boundaries of tumbling windows: of a fixed length, or the days, weeks and months of a time zone."""
+"""Computes tumbling window boundaries, for fixed lengths and for calendar days, weeks and months in a time zone."""
 
 from __future__ import annotations
 
@@ -8,13 +8,14 @@ from zoneinfo import ZoneInfo
 
 DAY = 86_400_000
 _EPOCH = dt.date(1970, 1, 1).toordinal()
-# The times for which Python has a local date: about the years 2 to 9998. Beyond them, windows have a fixed length.
+# The times that Python can convert to a local date (about the years 2 to 9998). Outside this range, all windows have a
+# fixed length.
 _DATED = range(-62_100_000_000_000, 253_300_000_000_000)
 
 
 @dataclass(frozen=True)
 class Grid:
-    """Tumbling windows. Times are milliseconds since 1970, and `size` counts a month as 31 days."""
+    """Tumbling window boundaries. Times are epoch milliseconds, and `size` counts a month as 31 days."""
 
     size: int
     months: int = 0
@@ -26,19 +27,19 @@ class Grid:
         return not self.months and self.zone is None
 
     def floor(self, time: int) -> int:
-        """Return the start of the window of a time."""
+        """Return the start of the window that contains `time`."""
         if self.is_fixed or time not in _DATED:
             return time // self.size * self.size
         return self._start(self._index(time))
 
     def end(self, time: int) -> int:
-        """Return the end of the window of a time."""
+        """Return the end of the window that contains `time`."""
         if self.is_fixed or time not in _DATED:
             return self.floor(time) + self.size
         return self._start(self._index(time) + 1)
 
     def ceil(self, time: int) -> int:
-        """Return the first boundary that is not before a time."""
+        """Return the first boundary at or after `time`."""
         return self.end(time - 1)
 
     def boundaries(self, start: int, end: int) -> list[int]:
@@ -56,7 +57,7 @@ class Grid:
 
     @property
     def _first_day(self) -> int:
-        """The ordinal of the day on which window 0 starts. Weeks start on a Monday, and 1970 began on a Thursday."""
+        """The ordinal of the first day of window 0. Weeks start on Monday, and 1970-01-01 was a Thursday."""
         return _EPOCH - 3 if self.size % (7 * DAY) == 0 else _EPOCH
 
     def _index(self, time: int) -> int:
@@ -65,7 +66,7 @@ class Grid:
             index = ((day.year - 1970) * 12 + day.month - 1) // self.months
         else:
             index = (day.toordinal() - self._first_day) // (self.size // DAY)
-        # If clocks are set back across midnight, the new day has begun although the date is the old one again.
+        # If daylight saving time ends across midnight, the local date goes back after the next window has started.
         return index + 1 if self._start(index + 1) <= time else index
 
     def _start(self, index: int) -> int:

@@ -1,8 +1,8 @@
-"""Advances the clocks of lanes that get no rows: a state machine without I/O.
+"""Advances the event-time clocks of idle input partitions. This is a state machine without I/O.
 
-A lane is idle if it has got nothing for `idle`. If a pipeline writes its topic, that pipeline says whether rows may
-come, and its wall clock replaces the own one. Only time in which the logs were watched counts, so that a pause of the
-broker or of this process closes no window.
+A partition is idle if it has received no records for the `idle` timeout. If an upstream pipeline writes the topic, that
+pipeline reports whether more rows may arrive, and its wall clock is used instead of the local one. The timeout counts
+only time spent polling the partitions, so pausing the broker or this process does not close any window.
 """
 
 from __future__ import annotations
@@ -18,25 +18,28 @@ if TYPE_CHECKING:
     from strandline.pipeline._watermarks import Upstream
     from strandline.pipeline._windows import Windows
 
-# The time between two observations counts up to this many seconds, or up to a tenth of `idle` if that is more.
+# The gap between two observations is capped at this many seconds, or at a tenth of `idle` if that is larger.
 MAX_GAP = 0.25
 
 
 class Fed(NamedTuple):
-    """What the pipelines that write a lane's topic allow it."""
+    """The status of the upstream pipelines that write an input partition's topic."""
 
-    # Whether its clock is their watermark.
+    # Whether the partition uses the upstream watermark as its clock.
     has_time: bool
-    # Whether they have no rows to work on, and the lane has all that they have written.
+    # Whether the upstream pipelines have no pending rows, and all of their output has been read.
     is_quiet: bool
-    # The greatest clock that it may take.
+    # The highest clock to which idle detection may advance the partition.
     most: int
-    # Whether they have just said that they are quiet, so that it may take the clock of another input.
+    # Whether the upstream pipelines just reported being quiet, so the partition may follow another input's clock.
     may_follow: bool
 
 
 def fed_lanes(windows: Windows, upstreams: Mapping[str, Upstream]) -> dict[Key, Fed]:
-    """Return the lanes that pipelines write. An input counts as any other if another producer has written last."""
+    """Return the upstream status of each partition that a pipeline writes.
+
+    An input is omitted if another producer wrote its latest records.
+    """
     statuses: dict[Key, Fed] = {}
     for name, upstream in upstreams.items():
         lanes = {key: lane for key, lane in windows.lanes.items() if key[0] == name}
@@ -55,25 +58,29 @@ def fed_lanes(windows: Windows, upstreams: Mapping[str, Upstream]) -> dict[Key, 
 
 
 class Idleness:
-    """Which lanes are idle, and since when."""
+    """Tracks which input partitions are idle, and advances their clocks."""
 
     def __init__(self, windows: Windows, idle: int, follows: bool) -> None:
-        """Create it. `idle` is in milliseconds. The wall clock advances clocks only if the run `follows` its inputs."""
+        """Create a tracker with a timeout of `idle` milliseconds.
+
+        Clocks advance with wall-clock time only if `follows` is true, that is, in a run without `until`.
+        """
         self.windows, self.patience, self.follows = windows, idle / 1000, follows
         self._max_gap = max(MAX_GAP, self.patience / 10)
         self.idle: list[Key] = []
-        # The clock of all lanes by the wall clock, if all are idle and the pipelines before this one are quiet.
+        # The event time reached by wall-clock advancement. Set only if all partitions are idle and all upstream
+        # pipelines are quiet.
         self.wall: int | None = None
-        # The seconds in which the logs were watched, and the time of the last observation.
+        # The total seconds spent polling, and the time of the last observation.
         self._watched = 0.0
         self._observed: float | None = None
-        # For each lane without unread records: its offset, and since when that is known.
+        # For each partition without unread records: its next offset, and the value of `_watched` when it got there.
         self._quiet: dict[Key, tuple[int, float]] = {}
-        # The greatest clock when all lanes fell silent, and when that was.
+        # The highest clock when the last partition went quiet, and the value of `_watched` at that point.
         self._silence: tuple[int, float] | None = None
 
     def may_become_idle(self, drained: Collection[Key]) -> bool:
-        """Return whether the next `observe` could find that one of these lanes has been silent for long enough."""
+        """Return whether one of these partitions could reach the idle timeout by the next `observe`."""
         for key in drained:
             offset, since = self._quiet.get(key, (None, 0.0))
             silence = self._watched - since if offset == self.windows.lanes[key].next else 0.0
@@ -84,7 +91,10 @@ class Idleness:
     def observe(
         self, now: float, drained: Collection[Key], fed: Mapping[Key, Fed], immediately_idle: Collection[Key]
     ) -> None:
-        """Move idle lanes. `drained` are read to their high watermarks, and those in `immediately_idle` are idle at once."""
+        """Update the set of idle partitions, and advance their clocks.
+
+        `drained` partitions have been read to their high watermarks. `immediately_idle` partitions skip the timeout.
+        """
         lanes = self.windows.lanes
         gap = 0.0 if self._observed is None else now - self._observed
         self._watched, self._observed = self._watched + min(gap, self._max_gap), now
@@ -116,7 +126,7 @@ class Idleness:
         if self._silence is None or self._silence[1] != quiet_since:
             self._silence = (clocks[-1], quiet_since)
         if not self.follows:
-            # Open windows stay open, so the wall clock plays no part: only the slowest lanes follow the others.
+            # A run with `until` ignores the wall clock, so only the slowest partitions advance, to the next clock.
             local_target = clocks[:2][-1]
         else:
             local_target = (
@@ -126,13 +136,13 @@ class Idleness:
         targets |= {key: max(status.most, clocks[-1] if status.may_follow else NEVER) for key, status in fed.items()}
         if all(status.is_quiet for status in fed.values()):
             self.wall = min(targets.values())
-        # A clock goes no further than the open windows need, because older rows may still come.
+        # Advance only far enough to close the open windows, because older rows may still arrive.
         closing = {name: windows.closing_clock(name) for name in windows.spec.rows}
         for key, target in targets.items():
             windows.move([key], target if windows.wants_empty else min(target, closing[key[0]]))
 
     def behind(self, fed: Mapping[Key, Fed]) -> list[Key]:
-        """Return the lanes without rows in this run that are behind the others, and will follow them once idle."""
+        """Return the lagging partitions that had no rows in this run. They catch up with the others once idle."""
         lanes = self.windows.lanes
         timed = [key for key in lanes if key not in fed or not fed[key].has_time]
         silent = [key for key in timed if lanes[key].latest == NEVER or not lanes[key].has_new_rows]

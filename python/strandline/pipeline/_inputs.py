@@ -1,4 +1,4 @@
-"""Reads the inputs of a pipeline by offsets, with the same columns in each step."""
+"""Reads a pipeline's inputs by offset range, keeping their columns consistent across micro-batches."""
 
 from __future__ import annotations
 
@@ -46,14 +46,14 @@ if TYPE_CHECKING:
     from strandline.scan import Scan
 
 LOG = logging.getLogger("strandline")
-# So many records are all in the sample from which a scan infers its columns.
+# A scan of up to this many records samples all of them to infer its columns.
 _SAMPLE_RECORDS = 500
-# A float64 holds every integer up to this one.
+# A float64 represents every integer up to this value exactly.
 _MAX_EXACT_INTEGER = 2**53
 
 
 def by_partition(table: pa.Table) -> Iterator[tuple[int, pa.Table]]:
-    """Split the rows of a scan, whose partitions follow one another in ascending order."""
+    """Split a scan's rows by partition. The rows must be sorted by partition."""
     while table.num_rows:
         partition = table[PARTITION][0].as_py()
         count = count_before(table[PARTITION], partition + 1)
@@ -62,12 +62,12 @@ def by_partition(table: pa.Table) -> Iterator[tuple[int, pa.Table]]:
 
 
 def _inferred(scan: NativeScan) -> pa.Schema:
-    """Return the fields that a scan has inferred. One without a value has the type null."""
+    """Return the value fields that a scan inferred. Fields that had no value have the null type."""
     return pa.ipc.read_schema(pa.py_buffer(scan.state()["json"]))
 
 
 def _table(scan: NativeScan, batches: Iterable[object] = ()) -> pa.Table:
-    """Return the batches of a scan that has all fields, with the type null for those without values."""
+    """Build a table from the batches of a scan that selects all fields. Fields without values get the null type."""
     table = pa.Table.from_batches(map(pa.record_batch, batches), reading.schema(scan))
     names = [name for name, content in scan.columns if content == "field"]
     inferred = dict(zip(names, _inferred(scan), strict=True)) if names else {}
@@ -78,7 +78,7 @@ def _table(scan: NativeScan, batches: Iterable[object] = ()) -> pa.Table:
 
 
 def _starts_and_ends(ranges: Ranges) -> list[dict[int, int]]:
-    """Return the start and the end of a scan."""
+    """Split offset ranges into the `start` and `end` arguments of a scan."""
     return [{partition: offsets[side] for partition, offsets in ranges.items()} for side in (0, 1)]
 
 
@@ -95,15 +95,15 @@ def _saved(fields: pa.Schema | None) -> str | None:
 
 
 class Reader:
-    """Reads one input.
+    """Reads one pipeline input.
 
-    The fields of JSON continue from step to step. Those that have a value in the first sample keep their types, except
-    that a fraction makes integers float64. Any other field gets the type of its first value, and is widened as in a
-    scan.
+    The inferred JSON schema carries over between micro-batches. Fields that have a value in the first sample keep their
+    types, except that a fractional value widens an integer field to float64. Any other field gets the type of its first
+    value, and is widened by the same rules as in a scan.
     """
 
     def __init__(self, spec: Spec, name: str, client: Connected, saved: dict[str, Any] | None = None) -> None:
-        """Create it, with the topic id and the columns that `state()` has returned."""
+        """Create a reader, restoring the topic ID and schema from `saved`, an earlier result of `state()`."""
         self.spec, self.name, self.client = spec, name, client
         self.input: Rows | Table = spec.rows.get(name) or spec.tables[name]
         self.topic = client.topic(self.input.topic)
@@ -112,14 +112,14 @@ class Reader:
         chosen = self.options.pop("columns", None)
         self.wants_headers = "headers" in (chosen or {}).values()
         saved = saved if saved and saved["topic"] == self.input.topic else {}
-        # A table is read from its beginning at each start, so its topic may be another one.
+        # A `table` input is reread in full at every start, so its topic may have been recreated.
         saved_id = saved.get("id") if name in spec.rows else None
         self.cursor = InputCursor(
             spec.job, client, self.input.topic, self._error_for, partitions=self.partitions, saved_id=saved_id
         )
         given = self.options.pop("schema", None)
         self._is_declared = given is not None
-        # The parts of the records whose format is left to them, and those of them that have not decided yet.
+        # The record parts ("key", "value") whose format is auto-detected, and those not yet detected.
         self._chosen = {part for part in ("key", "value") if self.options[f"{part}_format"] in (None, "auto")}
         self._open: set[str] = set()
         self._restore_formats(saved)
@@ -127,11 +127,11 @@ class Reader:
         if not has_same_format or saved.get("dates", False) != self.options["parse_dates"]:
             saved = {}
         self.fields = _decode_schema(saved.get("fields")) if given is None else pa.schema(given)
-        # The fields of the first sample.
+        # The schema of the first sample. Its non-null types are fixed.
         self._fixed = (_decode_schema(saved.get("fixed")) if given is None else None) or self.fields
         self._empty: pa.Table | None = None
         main = self.input.time_source if isinstance(self.input, Rows) else source_of(self.input.options, self.input.key)
-        # The columns that the input names, and whether it needs no others.
+        # The columns that the input refers to by name. `_wanted` limits the columns to read; `None` means all.
         self._named = {*(chosen or {}).values(), *([main] if isinstance(self.input, Rows) else [])}
         self._named |= {*spec.session_sources(name)}
         outer = {path[:index] for path in self._named for index, char in enumerate(path) if char == "."}
@@ -140,12 +140,13 @@ class Reader:
         self._left_out: set[str] = set()
         self._rounded: set[Path] = set()
         self._mixed: set[str] = set()
-        # A state without "fractions" may have rejected one in an open window, and a restart must reject it again.
+        # A checkpoint without "fractions" may have rejected a fractional value in an open window. Recovery must reject
+        # that value again.
         is_strict = bool(saved.get("fields")) and not saved.get("fractions") and self.options["errors"] != "raise"
         self._takes_fractions = not is_strict
 
     def _restore_formats(self, saved: dict[str, Any]) -> None:
-        """Take the formats that records have decided in an earlier run. Until they do, stand-ins serve."""
+        """Restore the formats detected in an earlier run. Undetected parts use a placeholder format for now."""
         for part in self._chosen:
             found = _saved_format(saved, part)
             is_decided = part in saved.get("decided", ())
@@ -158,7 +159,7 @@ class Reader:
             self.options[f"{part}_format"] = found
 
     def _detect_formats(self, ranges: Ranges | None = None) -> None:
-        """Let the records at these offsets, or a sample of the whole topic, decide the formats that are open."""
+        """Detect any undetected formats from the records in `ranges`, or from a sample of the whole topic."""
         scan = partial(self.topic.scan, partitions=self.partitions)
         if ranges is not None:
             scan = partial(self.topic.scan, *_starts_and_ends(ranges), partitions=sorted(ranges))
@@ -188,7 +189,7 @@ class Reader:
         return self.options["value_format"] == "json" and not self._is_declared
 
     def state(self) -> dict[str, Any]:
-        """Return what stays the same after a restart."""
+        """Return the data to save in the checkpoint."""
         return {
             "topic": self.input.topic,
             "id": self.cursor.id_to_save,
@@ -212,7 +213,7 @@ class Reader:
         end: Any = "latest",
         isolation_level: Literal["read_committed", "read_uncommitted"] = "read_committed",
     ) -> Ranges:
-        """Return the offsets between two positions, by partition."""
+        """Return each partition's offset range between two positions."""
         return self.cursor.log(start, end, isolation_level=isolation_level)._ranges
 
     def _error_for(self, lost: Discontinuity) -> PipelineError:
@@ -226,9 +227,9 @@ class Reader:
         return self.cursor.scan(ranges, allow_expired=is_table, **self.options | options)
 
     def _begin(self) -> None:
-        """Take the first fields from a sample of the whole topic. Search all records for a named one that it lacks."""
+        """Infer the initial schema from a sample. If a referenced column is missing from it, search the whole topic."""
         if not self.has_columns and "value" not in self._open:
-            # If no value gives columns, reading the records applies `errors=` to them.
+            # If the sample yields no columns, `errors=` is applied to the records when they are read.
             with suppress(ValueError):
                 scan = self.topic.scan(partitions=self.partitions, **self.options)
                 if self._infers:
@@ -241,7 +242,7 @@ class Reader:
                 self.search()
 
     def search(self) -> bool:
-        """Add the fields of all records of the topic. Return whether the columns have changed."""
+        """Scan the whole topic for new fields, and add them to the schema. Return whether the schema changed."""
         known = self.fields
         if "value" in self._open:
             return False
@@ -254,7 +255,7 @@ class Reader:
         return self.fields != known
 
     def _widen(self, scan: NativeScan, ranges: Ranges | None = None) -> None:
-        """Continue the fields with those of all records of a scan, which reads these offsets or the whole topic."""
+        """Widen the schema to cover every record of `scan`, which reads `ranges`, or the whole topic if `None`."""
         try:
             found = pa.ipc.read_schema(pa.py_buffer(scan.infer_keeping(self._fixed or pa.schema([]))))
             self._widen_to_floats(found, ranges)
@@ -266,7 +267,7 @@ class Reader:
             self._warn_of_ignored_fields(str(error))
 
     def _warn_of_rounding(self, found: pa.Schema) -> None:
-        """Warn once of each field that stays float64, although a scan needs text for its values."""
+        """Warn once per field that remains float64 even though float64 cannot represent all its values."""
         floats = {path for path, kind in leaf_types(self.fields or found).items() if kind == pa.float64()}
         for path, kind in leaf_types(found).items():
             if kind == pa.string() and path in floats and path not in self._rounded:
@@ -276,15 +277,16 @@ class Reader:
                 LOG.warning("pipeline %r: %s. %s", self.spec.name, problem, advice)
 
     def _widen_to_floats(self, found: pa.Schema, ranges: Ranges | None) -> None:
-        """Change each field of integers to float64 if it has a fraction, unless that would round one of its integers.
+        """Widen integer fields that have a fractional value to float64, unless that would round an integer.
 
-        The values are read, because `found` has text for a field with both a fraction and an undecodable value.
+        The values must be read, because `found` reports a string type for a field that has both a fractional and an
+        undecodable value.
         """
         if self.fields is None or self._fixed is None or not self._takes_fractions:
             return
         wider = {path for path, kind in leaf_types(found).items() if kind in (pa.float64(), pa.string())}
         wider &= {path for path, kind in leaf_types(self._fixed).items() if kind == pa.int64()}
-        # As floats, the keys of results would get other bytes and partitions.
+        # Never widen output keys, because floats are serialized and partitioned differently from integers.
         wider -= {(source_of(self.input.options, key).removeprefix("value."),) for key in self.spec.key_names()}
         chosen = set()
         for path, cells in self._values(retyped(self.fields, wider, pa.float64()), ranges) if wider else ():
@@ -307,7 +309,7 @@ class Reader:
             )
 
     def _values(self, fields: pa.Schema, ranges: Ranges | None) -> Iterator[tuple[Path, Any]]:
-        """Yield the values of fields at these offsets or in the whole topic, with null for those that do not fit."""
+        """Yield the leaf values in `ranges`, or in the whole topic. Values that do not match `fields` are null."""
         options = self.options | {"schema": fields, "errors": "null"}
         scan = (
             self.topic._job_scan(partitions=self.partitions, **options)
@@ -323,12 +325,12 @@ class Reader:
             return
         if (wanted := self._wanted) is not None:
             kept = [field for field in found if field.name in wanted or f"value.{field.name}" in wanted]
-            # The key of a table comes from its records until a value has it.
+            # Reserve a table's key field. It is filled from the record key until a value contains it.
             keys = [] if isinstance(self.input, Rows) else [source_of(self.input.options, self.input.key)]
             kept += [
                 pa.field(key, pa.null()) for key in keys if key not in (*OF_RECORDS, *found.names) and "." not in key
             ]
-            # A text takes any value, and shows that the values have fields.
+            # If no field is wanted, keep one so that the schema is not empty. A string field accepts any value.
             found = pa.schema(kept or [found.field(0).with_type(pa.string())])
         known = self.fields
         if self.fields is None or self._fixed is None:
@@ -337,7 +339,7 @@ class Reader:
             both, reasons = grown(*map(pa.struct, (self.fields, found, self._fixed)))
             for reason in reasons:
                 self._warn_of_ignored_fields(f"{reason}: give the input a schema")
-            # A scan of JSON has no decimals, which are the join of int64 and uint64.
+            # Joining int64 and uint64 yields a decimal, which JSON scans do not support, so use a string.
             wide = {path for path, kind in leaf_types(pa.schema(both)).items() if pa.types.is_decimal(kind)}
             fields = retyped(pa.schema(both), wide, pa.string())
             if changed := [field.name for field in fields if field not in list(self.fields)]:
@@ -361,7 +363,7 @@ class Reader:
         self._left_out.add(reason)
 
     def empty(self) -> pa.Table:
-        """Return the columns of the input, without rows."""
+        """Return an empty table with the input's columns."""
         if self._empty is None:
             self._detect_formats()
             self._begin()
@@ -373,7 +375,7 @@ class Reader:
         return self._empty
 
     def read(self, ranges: Ranges) -> pa.Table:
-        """Return the committed rows at these offsets."""
+        """Return the committed rows in these offset ranges."""
         self._detect_formats()
         self._detect_formats(ranges)
         self._begin()
@@ -396,13 +398,13 @@ class Reader:
         return shaped(self.spec, self.name, table, lacks_fields=not self.has_columns)
 
     def _json(self, ranges: Ranges) -> pa.Table:
-        """Return the table of a scan of JSON that continues from the known fields."""
+        """Read JSON values using the known schema, and widen the schema first if the records require it."""
         scan = self._scan(ranges, schema=self.fields or pa.schema([]))
         if not self._infers:
             return scan.to_pyarrow()
         native = scan._native.continued()
         if self._wanted is not None and self.fields is not None:
-            # A scan of chosen columns ignores other fields.
+            # Selecting the known columns makes the scan ignore all other fields.
             native = native.select(scan.columns)
         reader = native.batches(False, whole=True)
         batches = [pa.record_batch(batch) for batch in reader]
@@ -414,13 +416,13 @@ class Reader:
         return self._scan(ranges, schema=self.fields or pa.schema([])).to_pyarrow()
 
     def _records(self, ranges: Ranges) -> pa.Table:
-        """Return the table of a scan whose values are no JSON."""
+        """Read records whose values are in a format other than JSON."""
         try:
             return _table(*reading.whole(self._scan(ranges)._native, False, False))
         except ValueError as error:
             if not self._has_fields or isinstance(error, errors.KafkaError):
                 raise
-            # A wrong argument fails again here. Otherwise no value of the sample has a schema.
+            # An invalid argument raises again here. Otherwise, no sampled value has a registered schema.
             table = self._scan(ranges, value_format="binary").to_pyarrow()
             if sum(end - start for start, end in ranges.values()) > _SAMPLE_RECORDS:
                 starts = [
@@ -448,7 +450,7 @@ class Reader:
         return PipelineError(f"pipeline {self.spec.name!r} cannot read a record: {error}; {advice}")
 
     def _without_errors(self, table: pa.Table) -> pa.Table:
-        """Return the columns that a scan without the column `error` has."""
+        """Drop the `error` column, and restore the field names that a scan without that column would use."""
         if self.options["errors"] != "column":
             return table
         table = table.drop_columns("error")
@@ -460,7 +462,7 @@ class Reader:
         return table.rename_columns([column if column in OF_RECORDS else next(names) for column in table.column_names])
 
     def _with_known_fields(self, table: pa.Table) -> pa.Table:
-        """Add the columns that other versions of the registry's schema had, and remember new ones."""
+        """Add the columns from other versions of the registered schema, and remember any new columns."""
         metadata_columns, known = (
             [name for name in table.column_names if name in (*OF_RECORDS, TOMBSTONE)],
             self.field_columns(),
@@ -482,31 +484,34 @@ class Reader:
         return table
 
     def field_columns(self) -> pa.Schema:
-        """Return the known fields with the names of their columns."""
+        """Return the known value fields, renamed to their column names."""
         fields = list(self.fields or ())
         return pa.schema(map(pa.Field.with_name, fields, column_names([field.name for field in fields])))
 
 
 def search_all(readers: Iterable[Reader]) -> bool:
-    """Search each input of rows for fields. Return whether any has other columns now. Tables are read whole anyway."""
+    """Search every `rows` input for new fields, and return whether any schema changed.
+
+    `table` inputs are skipped, because they are always read in full.
+    """
     changes = [reader.search() for reader in readers if isinstance(reader.input, Rows)]
     return any(changes)
 
 
 class WatermarkReader:
-    """Reads the watermarks of the pipelines that write an input of rows."""
+    """Reads the watermarks of the upstream pipelines that write a `rows` input."""
 
     def __init__(self, reader: Reader, column: str) -> None:
-        """Create it for the input's time column, as the writers name it."""
+        """Create a reader. `column` is the input's time column, as named by the upstream pipelines."""
         self.reader, self.upstream = reader, Upstream(column)
         self.topic = reader.client.topic(topic_of(reader.input.topic))
         self.exists, self._is_denied = False, False
         self._id: str | None = None
-        # The offset after the watermarks that were read.
+        # The next offset to read in the watermark topic.
         self.next = 0
 
     def read(self) -> bool:
-        """Read the new watermarks. Return whether these include one for each record of the input that is visible."""
+        """Read new watermarks. Return whether they cover every visible record of the input."""
         if self._is_denied:
             return True
         try:
@@ -523,8 +528,8 @@ class WatermarkReader:
         except (errors.UnknownTopicOrPartitionError, errors.InvalidTopicError):
             pass
         except errors.TopicAuthorizationFailedError:
-            # The broker does not say whether the topic exists, unless the client may describe it. Most inputs have
-            # no watermarks, so the warning otherwise comes with the first late row.
+            # Without DESCRIBE permission, the broker does not reveal whether the topic exists. Most inputs have no
+            # watermarks, so in that case the warning is deferred until the first late row.
             level, self._is_denied = logging.WARNING if self.exists else logging.INFO, True
             message = (
                 "pipeline %r is not authorized to read topic %s, so it receives no watermarks from pipelines that "
@@ -538,6 +543,9 @@ class WatermarkReader:
 
 
 def watermark_readers(spec: Spec, readers: dict[str, Reader]) -> dict[str, WatermarkReader]:
-    """Return a reader for each input whose time is a field. The timestamp of a result is the time of its writing."""
+    """Return a watermark reader for each input whose event time is a value field.
+
+    Watermarks do not apply to record timestamps, which only tell when a result was written.
+    """
     times = {name: rows.time_source for name, rows in spec.rows.items() if rows.time_source != "timestamp"}
     return {name: WatermarkReader(readers[name], column.removeprefix("value.")) for name, column in times.items()}

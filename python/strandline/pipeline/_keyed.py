@@ -1,4 +1,4 @@
-"""Keyed state in memory, whose changes each micro-batch commits to a compacted topic. It has no I/O."""
+"""In-memory keyed state, without I/O. Each micro-batch commits its changes to a compacted topic."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _NULL = text("\\N").cast(pa.large_binary())
 
 
 def as_bytes(values: Any) -> Any:
-    """Return the bytes of a column, or those of its text."""
+    """Return a column as bytes. Non-binary values are converted to strings first."""
     if pa.types.is_nested(values.type):
         return pa.array(
             [None if value is None else repr(value).encode() for value in values.to_pylist()], pa.large_binary()
@@ -30,7 +30,7 @@ def as_bytes(values: Any) -> Any:
 
 
 def identities(columns: Iterable[Any]) -> Any:
-    r"""Return bytes that are equal for equal keys: the texts of the columns between commas, and `\N` for null."""
+    r"""Encode each row's key columns as bytes: escaped values joined by commas, with `\N` for null."""
     texts = []
     for column in columns:
         escaped = pc.replace_substring(pc.replace_substring(as_bytes(column), "\\", "\\\\"), ",", "\\,")
@@ -39,13 +39,13 @@ def identities(columns: Iterable[Any]) -> Any:
 
 
 class KeyedRows:
-    """The last row of each key. Beside its fields, a row has `KEY`, and in `TIME` the time from which `ttl` counts."""
+    """The latest row per key. Each row also has `KEY`, and `TIME`, the event time at which its `ttl` starts."""
 
     def __init__(self, fields: pa.Schema, ttl: int | None) -> None:
-        """Create it without rows."""
+        """Create an empty state."""
         self.fields, self.ttl, self.clock = fields, ttl, NEVER
         self.schema = pa.schema([*fields, (KEY, pa.large_binary()), (TIME, pa.int64())])
-        # The rows that were put since the last commit, with the column `TOMBSTONE`.
+        # The upserts and deletes since the last commit, with a `TOMBSTONE` column.
         self.changes: list[pa.Table] = []
         self._table = KeyedTable(self.schema)
         self._swept_at = NEVER
@@ -55,12 +55,12 @@ class KeyedRows:
         return len(self._table.index)
 
     def get(self, keys: Any = None) -> pa.Table:
-        """Return the rows of these keys, or all rows, in the order in which they were put."""
+        """Return the rows for `keys`, or all rows, in the order in which they were written."""
         table = self._table
         return table.store.take(table.live_rows() if keys is None else table.index.key_rows(keys))
 
     def has_others(self, keys: Any, known_keys: Any) -> bool:
-        """Return whether one of `keys` has a row and is not among `known_keys`."""
+        """Return whether the state contains a key that is in `keys` but not in `known_keys`."""
         rows = self._table.index.key_rows(keys)
         if not len(rows):
             return False
@@ -68,11 +68,11 @@ class KeyedRows:
         return not rows.equals(known_rows) and pc.is_in(rows, known_rows).false_count > 0
 
     def some(self, limit: int) -> pa.Table:
-        """Return at most `limit` rows."""
+        """Return up to `limit` rows."""
         return self._table.store.take(self._table.live_rows()[:limit])
 
     def put(self, rows: pa.Table) -> None:
-        """Replace the rows of keys, or delete those with `TOMBSTONE`, and note the change."""
+        """Upsert rows, or delete them where `TOMBSTONE` is true, and record the changes for the next commit."""
         if TOMBSTONE not in rows.column_names:
             rows = rows.append_column(TOMBSTONE, pa.repeat(FALSE, rows.num_rows))
         if rows.num_rows:
@@ -85,14 +85,14 @@ class KeyedRows:
         self._table.upsert(rows.select(self.schema.names).cast(self.schema), rows[KEY], rows[TOMBSTONE])
 
     def is_expired(self, rows: pa.Table, times: Any) -> Any:
-        """Return for each row whether its `ttl` has passed at a time."""
+        """Return a mask of the rows whose `ttl` has expired at `times`."""
         if self.ttl is None:
             return pa.repeat(FALSE, rows.num_rows)
         times = integer(times) if isinstance(times, int) else times
         return pc.less_equal(pc.add(rows[TIME], integer(self.ttl)), times).fill_null(FALSE)
 
     def advance(self, clock: int) -> None:
-        """Move the clock. Expired keys are deleted once for each `ttl`, so each row is looked at twice at most."""
+        """Advance the event-time clock. Expired keys are swept once per `ttl`, so a row is visited at most twice."""
         self.clock = max(self.clock, clock)
         if self.ttl is not None and self.clock >= self._swept_at + self.ttl:
             rows, self._swept_at = self.get(), self.clock

@@ -1,7 +1,8 @@
-"""Gives each call the rows of the pipeline's `state` inputs, and applies its results to them. It has no I/O.
+"""Passes `state` inputs to each query call, and applies the call's results to them. This module does no I/O.
 
-`ttl` counts by the *moment* of a row, which does not depend on the slices: its rank without a window, otherwise the
-start of its window or the end of its session. A call is cut wherever a key expires between two of its rows.
+`ttl` is measured in *ordering time* (see `ordering_times`), which does not depend on batching: a row's rank if there is
+no window, and otherwise the start of its window or the end of its session. A call is split wherever a key expires
+between two of its rows.
 """
 
 from __future__ import annotations
@@ -32,15 +33,15 @@ Tables = dict[str, pa.Table]
 
 
 class Memory:
-    """The `state` inputs of a pipeline."""
+    """The current rows of a pipeline's `state` inputs."""
 
     def __init__(self, spec: Spec) -> None:
-        """Create them without rows."""
+        """Create an empty `KeyedRows` for each `state` input."""
         self.spec = spec
         self.rows = {name: KeyedRows(state.schema, state.ttl) for name, state in spec.states.items()}
 
     def pieces(self, call: Call, empty: Tables) -> list[Call]:
-        """Cut a call so that no key expires within a piece."""
+        """Split a call so that no key expires within a piece."""
         gaps: list[tuple[int, int]] = []
         for name, rows in self.rows.items():
             if rows.ttl is not None and self._is_keyed(name, empty) and call.count:
@@ -58,7 +59,7 @@ class Memory:
         return [call.part(self.spec, start, end) for start, end in pairwise(cuts)]
 
     def call(self, call: Call, empty: Tables, run: Callable[[Tables], Tables]) -> Tables:
-        """Call `run` with the state of a piece, apply its results, and return those for topics."""
+        """Call `run` with the state rows for one piece, apply its state updates, and return its topic outputs."""
         given = {name: self._rows_for_call(name, call, empty) for name in self.rows}
         results = run({name: rows for name, (rows, _) in given.items()})
         for name, (rows, spans) in given.items():
@@ -67,7 +68,7 @@ class Memory:
         return results
 
     def with_hidden_rows(self, call: Call, empty: Tables, limit: int) -> tuple[Tables, Tables]:
-        """Return the rows that a call gets, and the same with up to `limit` rows of other keys in each state."""
+        """Return the state rows that a call receives, without and with up to `limit` rows of other keys per state."""
         given, shown = {}, {}
         for name, state in self.rows.items():
             given[name] = self._rows_for_call(name, call, empty)[0]
@@ -88,7 +89,7 @@ class Memory:
         }
 
     def _is_keyed(self, name: str, empty: Tables) -> bool:
-        """Return whether each input of rows has the columns of a state's key."""
+        """Return whether every `rows` input contains the key columns of the state `name`."""
         return all({*self.spec.states[name].key} <= {*rows.column_names} for rows in empty.values())
 
     def _typed(self, name: str, table: pa.Table, column: str, what: str) -> Any:
@@ -104,7 +105,7 @@ class Memory:
             raise PipelineError(f"{message}: {error}") from error
 
     def _seen(self, name: str, call: Call, has_keys: bool = True) -> pa.Table:
-        """Return the key and the moment of each row of a call. A moment is never before the state's clock."""
+        """Return the state key and ordering time of each row in a call. Times are raised to the state's clock."""
         parts, rows = [empty_table(pa.schema({KEY: pa.large_binary(), TIME: pa.int64()}))], self.rows[name]
         for input_name, table in ((input_name, table) for input_name, tables in call.rows.items() for table in tables):
             if rows.ttl:
@@ -119,10 +120,14 @@ class Memory:
         return pa.concat_tables(parts)
 
     def _rows_for_call(self, name: str, call: Call, empty: Tables) -> tuple[pa.Table, pa.Table]:
-        """Return the rows of a state for a call, and its keys or the key null; with a `ttl`, also their moments."""
+        """Return the state rows that a call receives, and a table of the call's keys.
+
+        The keys are null if the inputs lack the key columns. With a `ttl`, the table also has each key's `first` and
+        `last` ordering time.
+        """
         state, is_keyed = self.rows[name], self._is_keyed(name, empty)
         seen = self._seen(name, call, is_keyed)
-        # Only the moments need distinct keys.
+        # Keys need deduplicating only to compute their first and last times.
         spans = pa.table({KEY: seen[KEY] if state.ttl is None else pc.unique(seen[KEY])})
         rows = state.get(spans[KEY] if is_keyed else None)
         if state.ttl is not None:
@@ -139,7 +144,7 @@ class Memory:
         if changes and is_keyed and call.count:
             self._warn_of_unseen(name, changes[0], spans)
         if state.ttl is not None and is_keyed:
-            # Each row of a key renews it, also if the result leaves it as it is.
+            # Every input row renews its key's `ttl`, even if the result does not update that key.
             changes.insert(0, given.append_column(TOMBSTONE, pa.repeat(FALSE, given.num_rows)))
         if changes:
             rows = pa.concat_tables(changes)
@@ -151,7 +156,7 @@ class Memory:
             state.advance(pc.max(spans["last"]).as_py())
 
     def _changes(self, name: str, result: pa.Table) -> pa.Table:
-        """Return a result with the columns of a state."""
+        """Cast a result to the state's schema, and add the `KEY`, `TIME` and `TOMBSTONE` columns."""
         state, what, count = self.spec.states[name], f"the result for {name}", result.num_rows
         marker = self.spec.tombstones_of(name)
         is_deleted = result[marker].fill_null(FALSE) if marker in result.column_names else pa.repeat(FALSE, count)
@@ -177,7 +182,7 @@ class Memory:
 
 
 def replayed(spec: Spec, calls: Iterable[Call], empty: Tables, run: Callable[[Call, Tables], Tables]) -> Tables:
-    """Return the results of calls that begin with an empty state, and the state after them."""
+    """Run calls starting from an empty state, and return their results together with the final state."""
     memory, parts = Memory(spec), dict[str, list[pa.Table]]()
     for call in calls:
         for piece in memory.pieces(call, empty):
@@ -187,7 +192,7 @@ def replayed(spec: Spec, calls: Iterable[Call], empty: Tables, run: Callable[[Ca
 
 
 def _at(spans: pa.Table, side: str, keys: Any, clock: int) -> Any:
-    """Return the first or the last moment of each key; for a key without rows that of the whole call."""
+    """Return the first or last ordering time of each key. Keys without rows use the time of the whole call."""
     whole = (pc.min if side == "first" else pc.max)(spans[side]).as_py()
     times = spans[side].take(pc.index_in(keys, spans[KEY].combine_chunks()))
     return times.fill_null(integer(clock if whole is None else whole))

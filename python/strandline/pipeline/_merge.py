@@ -1,7 +1,8 @@
-"""Merges the partitions of a pipeline without a window by time. It has no I/O.
+"""Merges the input partitions of an unwindowed pipeline in event time order. This module does no I/O.
 
-A row's *rank* is the greatest time of its partition up to this row. Rows go into calls in the order of rank, partition
-and offset. So each partition keeps its order, and the order of a backfill does not depend on the size of its steps.
+A row's *rank* is the highest event time in its partition up to and including that row. Rows are passed to the query
+ordered by rank, partition and offset. This preserves the order within each partition, and makes the order of a backfill
+independent of the micro-batch size.
 """
 
 from __future__ import annotations
@@ -25,13 +26,13 @@ RANK = OWN + "rank"
 
 
 def ranked(rows: pa.Table, before: int = NEVER) -> pa.Table:
-    """Add the rank to rows of one partition. `before` is the rank of the row before them."""
+    """Add the `RANK` column to rows from one partition. `before` is the rank of the preceding row."""
     times = plausible(rows).fill_null(integer(NEVER))
     return rows.append_column(RANK, pc.cumulative_max(times, start=integer(before)))
 
 
 def merged(tables: list[pa.Table], names: Collection[str] | None) -> pa.Table:
-    """Merge ranked rows, which are given in the order of partition and offset. Only the columns `names` are copied."""
+    """Merge ranked tables, given in partition and offset order. Only the columns in `names` are copied."""
     rows = concat(tables)
     columns = visible(rows).column_names
     wanted = rows.select([column for column in columns if names is None or column.lower() in names] or columns)
@@ -42,9 +43,9 @@ def merged(tables: list[pa.Table], names: Collection[str] | None) -> pa.Table:
 
 @dataclass
 class _Ahead:
-    """The rows of a lane that were read, and must wait for earlier rows of other lanes."""
+    """Rows read from one partition that must wait for earlier rows from other partitions."""
 
-    # The offset after them.
+    # The next offset to read.
     end: int
     # The rank of the last row that was read.
     rank: int
@@ -52,35 +53,38 @@ class _Ahead:
 
 
 class Merge:
-    """The rows that were read ahead. They are no part of the state, so a restart reads them again."""
+    """Buffers read-ahead rows until they can be released in order.
+
+    They are not checkpointed: a restart rereads them.
+    """
 
     def __init__(self, state: dict[str, dict[str, int]]) -> None:
-        """Create it, with the ranks that `state()` has returned."""
+        """Restore the ranks from an earlier result of `state()`."""
         self._lanes: dict[Key, _Ahead] = {}
-        # The rank of the last released row of each lane.
+        # The rank of the last row released from each partition.
         self._ranks = {
             (name, int(partition)): rank for name, ranks in state.items() for partition, rank in ranks.items()
         }
-        # The rank up to which the last step has released rows.
+        # The rank up to which the last micro-batch released rows.
         self.horizon = NEVER
 
     def state(self) -> dict[str, dict[str, int]]:
-        """Return the state as plain values."""
+        """Return the data to save in the checkpoint."""
         ranks: dict[str, dict[str, int]] = {}
         for (name, partition), rank in self._ranks.items():
             ranks.setdefault(name, {})[str(partition)] = rank
         return ranks
 
     def position(self, key: Key, released: int) -> int:
-        """Return the next offset to read of a lane whose rows before `released` have gone into calls."""
+        """Return the next offset to read in a partition, or `released` if nothing has been read from it yet."""
         return self._lanes[key].end if key in self._lanes else released
 
     def waiting(self) -> list[Key]:
-        """Return the lanes whose next row is after the horizon."""
+        """Return the partitions whose next row is beyond the horizon."""
         return [key for key, lane in self._lanes.items() if lane.rows is not None]
 
     def add(self, key: Key, rows: pa.Table | None, end: int) -> None:
-        """Take a lane's rows before the offset `end`."""
+        """Buffer rows from one partition. `end` is the next offset to read."""
         lane = self._lanes.setdefault(key, _Ahead(end, self._ranks.get(key, NEVER)))
         lane.end = end
         if rows is not None and rows.num_rows:
@@ -88,7 +92,10 @@ class Merge:
             lane.rank, lane.rows = rows[RANK][-1].as_py(), rows if lane.rows is None else concat([lane.rows, rows])
 
     def release(self, unfinished: Collection[Key]) -> Iterator[tuple[Key, pa.Table | None, int]]:
-        """Yield each lane's rows that precede all unread rows of the lanes `unfinished`, and the offset after them."""
+        """Release the rows that precede every unread row of the `unfinished` partitions.
+
+        Yield each partition, its released rows, and the offset that follows those rows.
+        """
         ranks = self._ranks | {key: lane.rank for key, lane in self._lanes.items()}
         self.horizon, partition = min(((ranks.get(key, NEVER), key[1]) for key in unfinished), default=(ENDLESS, 0))
         for key, lane in self._lanes.items():

@@ -1,4 +1,4 @@
-"""The micro-batches of a pipeline: each one reads, closes windows, calls the query and commits."""
+"""A pipeline's main loop. Each micro-batch reads the inputs, closes windows, calls the query and commits."""
 
 from __future__ import annotations
 
@@ -48,27 +48,27 @@ if TYPE_CHECKING:
     from strandline.pipeline._writer import MicroBatchWriter, PipelineState
 
 LOG = logging.getLogger("strandline")
-# How often to look for what no record announces, such as the end of an idle time, in seconds.
+# The polling interval, in seconds, for events that produce no record, such as an idle timeout.
 POLL = 0.02
-# How often to do what needs no new rows, in seconds. Tables are read, because compaction removes tombstones.
+# The interval, in seconds, for periodic work such as reading `table` inputs before compaction removes their tombstones.
 CHORES = 1.0
-# After how many seconds the log names what keeps windows open.
+# The number of seconds without progress after which the cause of a stall is logged.
 STALL_SECONDS = 5.0
 
 
 class QueryFailed(Exception):
-    """Carries an error of the user's query past the retries."""
+    """Wraps an error from the user's query so that it is not retried."""
 
 
 class MicroBatchLoop:
     """Runs one producer's micro-batches. Discarded after a failure, because it may be ahead of the checkpoint."""
 
     def __init__(self, runner: Runner, writer: MicroBatchWriter, saved: PipelineState | None) -> None:
-        """Check that the saved state can be continued and that the topics are fit, and commit the start."""
+        """Validate the checkpoint and the topics, and commit an initial checkpoint."""
         self.runner, self.writer, self.until = runner, writer, runner.until
         spec = self.spec = runner.spec
         may_have_lost_state = saved is None and not isinstance(spec.start, Committed)
-        # Whether this is a first run that reads existing records, and whether earlier runs have processed any.
+        # A first run that reads existing records may duplicate output that is already in the output topics.
         is_from_latest = isinstance(spec.start, str) and spec.start == "latest"
         self.may_duplicate = saved is None and not is_from_latest and not isinstance(spec.start, Committed)
         saved = saved or {}
@@ -87,28 +87,28 @@ class MicroBatchLoop:
         self.idleness = None if spec.idle is None else Idleness(self.windows, spec.idle, follows=self.until is None)
         self.trial = Trial(runner.query, state.get("checked"))
         self.key_forms: dict[str, str] = state.get("keys", {})
-        # The start, until the first call. A pipeline that has one may begin again with other settings.
+        # The start position, kept until the first query call. Until then, a restart may change the settings.
         self.origin: dict[str, Any] | None = state.get("origin")
         self.fed: dict[Key, Fed] = {}
         self.known_ends: dict[Key, int] = {}
         self.drained: list[Key] = []
         # Whether the last lookup of the high watermarks found records beyond the committed ends.
         self.has_hidden_records = False
-        # The input offsets that the current micro-batch has found unchanged, including uncommitted records.
+        # The offset ranges of the inputs that have no new records in this micro-batch, committed or not.
         self.unchanged: dict[str, Ranges] = {}
-        # What it waits for, its last closed window, and since when both are the same.
+        # The current wait reason, the last closed window, and the time at which either last changed.
         self.stall: tuple[str | None, int, float] = (None, NEVER, 0.0)
         self.has_tried_query = False
         self.committed_at = self.chores_at = self.topic_checked_at = runner.now()
         self.outputs_checked_at: dict[str, float] = {}
         self.published_wall: int | None = None
         self.pace = MicroBatchPace()
-        # Whether the last micro-batch has read all that it could see, in a run that follows its inputs.
+        # Whether the last micro-batch read all available records. Set only in a run without `until`.
         self.has_caught_up = False
         topics.check_inputs(spec, runner.client, self.until)
         self.marks: dict[str, Mark | None] = {}
         self._open_outputs({topic: Mark(**fields) for topic, fields in saved.get("outputs", {}).items()})
-        # A table that is missing fails the start; later it would count as an error that may pass.
+        # Fail at startup if a table's topic is missing. Later, the error would be retried as transient.
         for name in spec.tables:
             self._table_ends(name)
         topics.check_tables(spec, runner.client)
@@ -125,13 +125,13 @@ class MicroBatchLoop:
                 f"{message}: it restarts from the configured start position and may write duplicate results",
                 stacklevel=1,
             )
-        # Saves the id of this run, and its offsets: "latest" or "1h" would mean others at the next start.
+        # Save the run ID and the resolved start offsets, because "latest" or "1h" would differ after a restart.
         self._commit([], [])
 
     def _load_changelogs(self, saved: dict[str, Any]) -> dict[str, Changelog]:
         spec, kept = self.spec, {}
         for name, state in spec.states.items():
-            # Integers of any width have the same identity, and so have texts of any layout.
+            # Normalize the type names, because keys are encoded the same for all integer widths and string layouts.
             kinds = {
                 column: re.sub(r"^large_|^u?(?=int)|(?<=int)\d+", "", str(state.schema.field(column).type))
                 for column in state.key
@@ -148,7 +148,7 @@ class MicroBatchLoop:
         for topic in named:
             self._open_output(topic, saved.get(topic))
         for topic, mark in saved.items():
-            # Only a function may write other topics than the output.
+            # A query function can write to topics that are not declared, so reopen those. Retire any others.
             if topic not in named and spec.sql is None and exists(self.runner.client, topic):
                 self._open_output(topic, mark)
             elif topic not in named:
@@ -178,14 +178,14 @@ class MicroBatchLoop:
 
     def run(self, arrivals: Arrivals) -> None:
         """Run micro-batches until the run is stopped, or has reached its end."""
-        # An idle time is measured to a tenth of its length.
+        # Poll often enough to detect an idle timeout to within a tenth of its length.
         longest_wait = math.inf if self.idleness is None else max(POLL, self.idleness.patience / 10)
         is_dormant = False
         while (seconds := self.take(is_dormant=is_dormant)) is not None:
             is_dormant = False
             self.runner.pause(seconds)
             if self.has_caught_up and not seconds:
-                # The wall clock may close open windows, which no record announces.
+                # Wake up on a timer if wall-clock time can close open windows, since no record signals that.
                 is_timed = self.idleness is not None and self.idleness.idle and self.windows.waiting
                 arrivals.wait(self._seen_ends(), min(longest_wait, POLL_INTERVAL if is_timed else arrivals.look))
                 is_dormant = arrivals.look == MAX_POLL_INTERVAL
@@ -194,14 +194,14 @@ class MicroBatchLoop:
                 self.runner.ownership.check()
 
     def _seen_ends(self) -> dict[tuple[str, int], int]:
-        """Return the ends that the last micro-batch has seen in the inputs of rows and in their watermarks."""
+        """Return the end offsets that the last micro-batch saw in the `rows` inputs and their watermark topics."""
         ends = {(self.spec.rows[name].topic, partition): end for (name, partition), end in self.known_ends.items()}
         return ends | {(reader.topic.name, 0): reader.next for reader in self.watermarks.values() if reader.exists}
 
     def take(self, *, is_dormant: bool = False) -> float | None:
         """Run one micro-batch. Return the minimum seconds until the next one, or `None` at the end of the run.
 
-        `is_dormant` means that many micro-batches were empty, so this one probably only measures idle time.
+        `is_dormant` means that many consecutive micro-batches were empty, so this one probably only tracks idle time.
         """
         runner, lanes = self.runner, self.windows.lanes
         began = runner.now()
@@ -243,7 +243,7 @@ class MicroBatchLoop:
         return POLL
 
     def _wait(self, ends: dict[Key, int]) -> str | None:
-        """Return what keeps the windows open, and log it if it has stalled the pipeline for a while."""
+        """Return the reason why windows remain open, and log it once the pipeline has stalled for a while."""
         windows, upstreams = self.windows, {name: reader.upstream for name, reader in self.watermarks.items()}
         read = [key for key, end in ends.items() if windows.lanes[key].next >= end]
         wait = None if windows.is_recovering else wait_of(windows, self.fed, upstreams, read, self.drained)
@@ -260,11 +260,11 @@ class MicroBatchLoop:
     def _unchanged_inputs(self) -> dict[str, Ranges]:
         """Return the offsets of the inputs whose high watermarks equal their last known committed ends.
 
-        A committed end lies between those two, so one request answers for both isolation levels.
+        The committed end can only lie between those two offsets, so one request covers both isolation levels.
         """
         unchanged = {}
         for name in self.spec.rows:
-            # The high watermarks of such an input must be read after the watermarks of its upstream pipelines.
+            # With an upstream pipeline, the high watermarks must be fetched after its event-time watermarks are read.
             if name in self.watermarks and self.watermarks[name].exists:
                 continue
             bounds = self.readers[name].bounds(isolation_level="read_uncommitted")
@@ -273,7 +273,7 @@ class MicroBatchLoop:
         return unchanged
 
     def _ends(self) -> dict[Key, int]:
-        """Return the committed end of each lane. Open new partitions, and check that no needed record is gone."""
+        """Return each partition's committed end offset. Add new partitions, and check for deleted records."""
         ends = {}
         for name, rows in self.spec.rows.items():
             bounds = self.unchanged.get(name) or self.readers[name].bounds()
@@ -289,7 +289,7 @@ class MicroBatchLoop:
         return ends
 
     def _readable(self, targets: dict[Key, int], ends: dict[Key, int], is_due: bool) -> dict[Key, int]:
-        """Read the watermarks. Return the targets without records whose watermark is not committed yet."""
+        """Read upstream watermarks, and lower `targets` to exclude records whose watermark is not yet committed."""
         for name, reader in self.watermarks.items():
             partitions = [key for key in ends if key[0] == name]
             has_new_records = any(ends[key] != self.known_ends.get(key) for key in partitions)
@@ -299,7 +299,7 @@ class MicroBatchLoop:
         return targets
 
     def _unread(self, targets: dict[Key, int], ends: dict[Key, int]) -> dict[Key, tuple[int, int]]:
-        """Return the offsets to read now. Lanes that are far ahead wait, so that few rows are in memory."""
+        """Return the offset ranges to read next. To limit memory usage, partitions that are far ahead are paused."""
         lanes = self.windows.lanes
         share = max(1, self.spec.batch_rows // len(lanes))
         if self.windows.is_recovering:
@@ -314,7 +314,7 @@ class MicroBatchLoop:
             can_advance = any(lanes[key].next < targets[key] for key in slowest)
             may_idle = self.spec.idle is not None and all(lanes[key].next >= ends[key] for key in slowest)
             may_idle = may_idle and not any(key in self.fed and self.fed[key].has_time for key in slowest)
-            # Waiting until a lane is idle takes long, so it is worth it only to save much memory.
+            # Waiting for a partition to become idle is slow, so do it only if that saves a lot of memory.
             may_idle = may_idle and bool(slowest) and self.windows.held_bytes > self.spec.memory // 8
             waiting = {key for key, lane in lanes.items() if lane.lead >= share and (can_advance or may_idle)}
             unread = {key: (lane.next, targets[key]) for key, lane in lanes.items() if key not in waiting}
@@ -326,7 +326,7 @@ class MicroBatchLoop:
     def _run_micro_batch(
         self, ranges: dict[Key, tuple[int, int]], targets: dict[Key, int], ends: dict[Key, int], *, is_due: bool
     ) -> bool:
-        """Read these offsets, and commit what follows. Return whether a lane has advanced."""
+        """Read these offset ranges, and commit the results. Return whether any partition advanced."""
         spec, windows = self.spec, self.windows
         windows.recover()
         was_recovering, before = windows.is_recovering, self._progress()
@@ -337,7 +337,7 @@ class MicroBatchLoop:
         if not was_recovering:
             self._move_idle(self.drained, has_backlog)
         has_advanced = self._progress() != before
-        # The wall clock advances session frontiers constantly, which is not worth a commit in each micro-batch.
+        # Wall-clock time advances session frontiers continuously, so throttle the commits when there are no new rows.
         if ranges or spec.sessions is None or self.until or self.runner.now() >= self.committed_at + CHORES:
             self._close(rejected, has_advanced and not was_recovering, self._failure_note(ranges))
         if was_recovering:
@@ -352,7 +352,7 @@ class MicroBatchLoop:
         return has_advanced
 
     def _add(self, ranges: dict[Key, tuple[int, int]], targets: dict[Key, int]) -> list[pa.Table]:
-        """Read these offsets, and give each lane its rows and its watermarks. Return the rejected rows."""
+        """Read these offset ranges, and add the rows and watermarks to the partition buffers. Return rejected rows."""
         lanes = self.windows.lanes
         parts: dict[Key, tuple[pa.Table | None, int]] = {}
         for name in self.spec.rows:
@@ -383,10 +383,11 @@ class MicroBatchLoop:
         return rejected
 
     def _drained(self, ends: dict[Key, int], *, has_backlog: bool, is_due: bool) -> list[Key]:
-        """Return the lanes without unread records.
+        """Return the partitions that have no unread records.
 
-        Only a second lookup reveals an open transaction, so it is made before any decision that depends on one. A
-        transaction that has ended in the meantime has moved the committed end, which restarts the lane's idle time.
+        Detecting an open transaction takes a second request, for the high watermarks, which is sent only when a
+        decision depends on it. If a transaction ends between two checks, it moves the committed end, which restarts the
+        partition's idle timer.
         """
         lanes = self.windows.lanes
         read = [key for key, lane in lanes.items() if lane.next >= ends[key]]
@@ -402,16 +403,17 @@ class MicroBatchLoop:
         return drained
 
     def _immediately_idle(self, drained: list[Key], has_backlog: bool) -> list[Key]:
-        """Return the lanes that are idle immediately."""
+        """Return the partitions that count as idle without waiting for the timeout."""
         if self.spec.window is not None:
             return []
-        # Without a window nothing waits for `idle`, and a reader of the output must not hold a whole backfill.
+        # Skip the timeout during a backfill. Otherwise the watermark would stall, and a downstream pipeline would have
+        # to buffer the whole backfill.
         if has_backlog:
             return drained
         return [key for key in drained if self.until is not None and not self.windows.lanes[key].has_new_rows]
 
     def _at_high_watermarks(self, ends: dict[Key, int]) -> list[Key]:
-        """Return the lanes that are read to their high watermarks. Check that no log is shorter than what was read."""
+        """Return the partitions that have been read to their high watermarks. Raise if a log was truncated."""
         lanes = self.windows.lanes
         candidates = [key for key, lane in lanes.items() if lane.next >= ends[key] or lane.next < lane.checked]
         watermarks: dict[Key, int] = {}
@@ -424,7 +426,7 @@ class MicroBatchLoop:
         return [key for key in candidates if watermarks[key] == lanes[key].next]
 
     def _move_idle(self, drained: list[Key], has_backlog: bool) -> None:
-        """Advance the clocks of lanes that have got nothing."""
+        """Advance the clocks of idle partitions, and of partitions whose next row is beyond the merge horizon."""
         windows, upstreams = self.windows, {name: reader.upstream for name, reader in self.watermarks.items()}
         fed = self.fed = fed_lanes(windows, upstreams)
         windows.move(
@@ -436,7 +438,7 @@ class MicroBatchLoop:
             upstream.is_fresh &= has_backlog or self.until is not None
 
     def _close(self, rejected: list[pa.Table], is_unsaved: bool, failure_note: str) -> None:
-        """Commit each call that is due, or else only the rejected rows and the state."""
+        """Run and commit each call that is ready. If none is, commit any rejected rows and unsaved progress."""
         saved = self.windows.closed
         for call in self.windows.calls():
             self._commit(self._results(call, failure_note), rejected)
@@ -466,7 +468,7 @@ class MicroBatchLoop:
 
         def run_checked(state: dict[str, pa.Table]) -> dict[str, pa.Table]:
             found = run(call, state)
-            # The results are not in the state yet.
+            # Check here, before the results are applied to the state.
             self.trial.check_hidden(call, empty, self.memory, run)
             return found
 
@@ -483,7 +485,7 @@ class MicroBatchLoop:
         return [(topic, table) for topic, table in results.items() if table.num_rows]
 
     def _try_query(self) -> None:
-        """Warn of a mistake in the SQL as soon as the inputs have columns, because a first window may take a day."""
+        """Run the SQL on empty inputs to report errors early, because the first window may not close for a day."""
         query = self.runner.query
         if self.has_tried_query or self.spec.sql is None or query.has_side_effects:
             return
@@ -496,7 +498,7 @@ class MicroBatchLoop:
                 query(Call({name: [] for name in self.spec.rows}), empty, tables)
             except errors.KafkaError:
                 raise
-            except Exception as error:  # a later record may have the column that is missing
+            except Exception as error:  # only warn: a later record may add the missing column
                 if isinstance(error, mistakes()) and search_all(self.readers.values()):
                     self.has_tried_query = False
                     self._try_query()
@@ -521,16 +523,17 @@ class MicroBatchLoop:
         return f"Pipeline {self.spec.name!r} wrote no output for this micro-batch{offsets}."
 
     def _upstream_clause(self) -> str:
-        """Name the pipelines whose watermarks keep the windows open."""
+        """Return a message clause that names the upstream pipelines whose watermarks keep windows open, or ""."""
         readers = [reader for reader in self.watermarks.values() if reader.upstream.has_time]
         names = ", ".join(sorted({repr(name) for reader in readers for name in reader.upstream.writers}))
         return f"; the windows wait for the watermarks of pipeline {names}" if names else ""
 
     def _awaits_idle_timeout(self, has_moved: bool) -> bool:
-        """Return whether windows wait only until a partition without new rows counts as idle."""
+        """Return whether open windows are only waiting for a partition without new rows to become idle."""
         if self.idleness is None or not self.windows.waiting or not (silent := self.idleness.behind(self.fed)):
             return False
-        # A partition that has got rows during the run never becomes idle: they are for the next run.
+        # Skip partitions that received rows after the run started. Those are left for the next run, so the partition
+        # never becomes idle.
         silent = [key for key in silent if self.windows.lanes[key].next >= self.known_ends[key]]
         if awaited := [key for key in silent if key not in self.idleness.idle]:
             where, seconds = f"{self.spec.rows[awaited[0][0]].topic}-{awaited[0][1]}", self.idleness.patience
@@ -540,13 +543,13 @@ class MicroBatchLoop:
         return bool(awaited) or has_moved
 
     def _quiet(self) -> int | None:
-        """Return the time that the wall clock has reached, if there are no rows to work on."""
+        """Return the event time reached by wall-clock advancement, or `None` unless the pipeline is fully idle."""
         if self.idleness is None or (wall := self.idleness.wall) is None or self.windows.waiting:
             return None
         return max(self.windows.watermark, min(self.windows.limit(name, wall) for name in self.spec.rows))
 
     def _keep_publishing(self) -> None:
-        """Commit once for each `idle` while there are no rows, so that readers can close their last windows."""
+        """Publish a watermark once per `idle` interval while idle, so downstream pipelines can close their windows."""
         if self.idleness is None or not any(self.marks.values()):
             return
         is_due = self.runner.now() >= self.committed_at + max(CHORES, self.idleness.patience)
@@ -613,7 +616,7 @@ class MicroBatchLoop:
             self._log_rejections(table)
 
     def _log_rejections(self, rows: pa.Table) -> None:
-        """Log the first rejected row of each input and kind."""
+        """Log the first rejected row for each input and reason."""
         kinds = pc.list_element(pc.split_pattern(rows["reason"], ":", max_splits=1), integer(0))
         for kind in pc.unique(kinds).to_pylist():
             index = pc.index(kinds, text(kind).cast(kinds.type)).as_py()

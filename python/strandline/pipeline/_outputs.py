@@ -1,4 +1,4 @@
-"""Prepares a result for the schema of its topic. The types of a result follow its values, so the schema must too."""
+"""Annotates query results with the field metadata used to derive and evolve an output topic's schema."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from strandline.pipeline._fields import paths
 from strandline.scan._arrays import has, parts_of
 
 LOG = logging.getLogger("strandline")
-# `src/formats/codecs/given.rs` reads these marks.
+# Field metadata that `src/formats/codecs/given.rs` reads.
 _RESULT = {"strandline.result": "output_schema"}
 _PLACEHOLDER = {"strandline.placeholder": ""}
 _FRACTIONS = {"strandline.fractions": ""}
 
 
 def for_schema(table: pa.Table, value_format: str) -> pa.Table:
-    """Return a result with the marks for its format."""
+    """Return a result with the field metadata that `value_format` requires."""
     if value_format == "json":
         return table
     fields = [_marked(field, _RESULT) for field in map(_with_fractions, table.schema, table.columns)]
@@ -30,7 +30,7 @@ def for_schema(table: pa.Table, value_format: str) -> pa.Table:
 
 
 def with_placeholders(table: pa.Table) -> pa.Table:
-    """Mark the columns of the type null whose names Protobuf allows, so that they get fields before their values."""
+    """Mark null-typed columns that have valid Protobuf names, so they get a field before their first value."""
     fields = [
         _marked(field, _PLACEHOLDER)
         if pa.types.is_null(field.type) and field.name.isascii() and field.name.isidentifier()
@@ -41,7 +41,7 @@ def with_placeholders(table: pa.Table) -> pa.Table:
 
 
 def warn_of_float_keys(table: pa.Table, keys: list[str]) -> None:
-    """Warn of keys that may have been integers before a fraction widened their column."""
+    """Warn about float key columns that contain whole numbers, which may be integers that were widened."""
     for name in (key for key in keys if key in table.column_names):
         if pa.types.is_float64(table[name].type) and pc.any(pc.equal(pc.floor(table[name]), table[name])).as_py():
             found = (
@@ -52,7 +52,7 @@ def warn_of_float_keys(table: pa.Table, keys: list[str]) -> None:
 
 
 def note_key(forms: dict[str, str], topic: str, table: pa.Table, key: str | list[str] | None) -> None:
-    """Keep in `forms` what the bytes of a topic's keys depend on beside their values, and log each change of it."""
+    """Record a description of a topic's key type in `forms`, and log a warning if the type has changed."""
     if isinstance(key, list):
         form = "the fields " + ", ".join(paths(map(table.field, key)))
     elif key is not None and table[key].null_count < table.num_rows:
@@ -67,13 +67,13 @@ def note_key(forms: dict[str, str], topic: str, table: pa.Table, key: str | list
 
 
 def _as_inferred(field: pa.Field) -> pa.Field:
-    """Mark a nested column like one of dicts, so that later results widen its property in a JSON Schema."""
+    """Mark a nested column as inferred, so that later results can widen its JSON Schema property."""
     is_inferred = pa.types.is_nested(field.type) and not has(field.type, pa.types.is_union)
     return _marked(field, OBJECT_METADATA) if is_inferred else field
 
 
 def _with_fractions(field: pa.Field, cells: Any) -> pa.Field:
-    """Mark a field, and those within it, if its cells have a fraction."""
+    """Mark the field, or its nested fields, if they contain fractional values."""
     kind = field.type
     if (field.metadata or {}).get(b"ARROW:extension:name") == b"arrow.json":
         has_fraction = pc.any(pc.match_substring_regex(cells, r"^-?\d+(\.|[eE]-)")).as_py()

@@ -1,10 +1,11 @@
-"""One partition of one input: its clock, the rows that it holds, and which of its rows are late. It has no I/O.
+"""Tracks one input partition's event-time clock, buffers its rows, and detects late rows. This module does no I/O.
 
-Times are milliseconds since 1970. A lane's *clock* is the greatest time of its rows so far, or the watermark of the
-pipeline that has written them. Its *frontier* is the start of the window of `clock - lateness`. A row before the
-frontier is late.
+Times are epoch milliseconds. A partition's *clock* is the highest event time seen so far, or the watermark of the
+upstream pipeline that writes the partition. Its *frontier* is the start of the window that contains `clock - lateness`.
+A row before the frontier is late.
 
-The state is offsets and clocks. A restart adds the rows from `oldest` on again, and rejects the same ones.
+The checkpoint stores only offsets and clocks. A restart rereads the rows starting at `oldest`, and rejects the same
+rows as before.
 """
 
 from __future__ import annotations
@@ -23,23 +24,24 @@ from strandline.pipeline._grid import DAY
 if TYPE_CHECKING:
     from strandline.pipeline._grid import Grid
 
-# An input's name and a partition.
+# Identifies an input partition: the input's name and the partition number.
 Key = tuple[str, int]
-# The prefix of the columns that only the pipeline uses. Fields may begin with underscores, so it is a control code.
+# The prefix of internal columns. It uses control characters, because user fields may start with underscores.
 OWN = "\x1f\x1f"
-# The columns that the reader adds to each row. `ERROR` is the reason why a record cannot be decoded.
+# Columns that the reader adds to each row. `ERROR` is the reason why a record could not be decoded.
 PARTITION, OFFSET, STAMP, TIME, ERROR = (OWN + name for name in ("partition", "offset", "timestamp", "time", "error"))
-# The clock of the row's partition before the row, and why the row is rejected.
+# The partition's clock just before the row, and the reason why the row was rejected.
 CLOCK, REASON = OWN + "clock", OWN + "reason"
-# The identity of a row in a table, a state or a session, and whether its record has no value.
+# The encoded key of a table, state or session row, and whether the record is a tombstone.
 KEY, TOMBSTONE = OWN + "key", OWN + "tombstone"
-# The bounds of a row's session, and a time column that the query may not get, with all its precision.
+# The bounds of a row's session, and a full-precision copy of the time column for sorting.
 START, END, EXACT = OWN + "start", OWN + "end", OWN + "exact"
-# The prefix of a time column as it was before it was parsed. Only rejected rows keep it.
+# The prefix for the original strings of a parsed time column. Only rejected rows keep these columns.
 TEXT = OWN + "text of "
-# The clock of a partition without rows, and an offset that no log reaches. Sums with them do not overflow.
+# The clock of a partition without rows, and an upper bound for offsets and times. Both leave room for arithmetic in
+# int64.
 NEVER, ENDLESS = -(2**62), 2**62
-# How far a row's time may be ahead of its record's timestamp.
+# How far a row's event time may be ahead of its record timestamp, in milliseconds.
 AHEAD = 5 * 60_000
 LATE, AFTER_MOVE, AFTER_WATERMARK = "late", "late after an idle move", "late after a watermark"
 NO_TIME, TOO_EARLY = "no time", "more than 5 minutes ahead of the record's timestamp"
@@ -47,17 +49,17 @@ _NULL = null(pa.int64())
 
 
 class Published(NamedTuple):
-    """What the pipelines that write a partition have published about it."""
+    """The watermarks that upstream pipelines have published for one partition."""
 
-    # The offsets of their records.
+    # The offset range of the records that the upstream pipelines wrote.
     first: int
     end: int
-    # Each watermark, with the offset from which it holds.
+    # `(offset, watermark)` pairs. Each watermark applies starting at its offset.
     moves: list[tuple[int, int]]
 
 
 def visible(table: pa.Table) -> pa.Table:
-    """Return a table without the columns that only the pipeline uses."""
+    """Return a table without its internal columns."""
     return table.select([name for name in table.column_names if not name.startswith(OWN)])
 
 
@@ -69,7 +71,7 @@ def floor(times: Any, grid: Grid) -> Any:
         starts = pc.if_else(is_negative, pc.subtract(starts, size), starts)
     if grid.is_fixed:
         return starts
-    # At most two windows begin during a day of UTC, so each time is in one of three windows.
+    # At most two windows start within one UTC day, so each time falls in one of three candidate windows.
     days = pc.unique(starts).drop_null()
     index, bounds = pc.index_in(starts, days), [grid.floor(day) for day in days.to_pylist()]
     starts = integers(bounds).take(index)
@@ -81,7 +83,7 @@ def floor(times: Any, grid: Grid) -> Any:
 
 
 def between(rows: pa.Table, start: int, end: int = ENDLESS) -> pa.Table:
-    """Return the rows whose times are from `start` to before `end`, without a copy if these are all or none."""
+    """Return the rows with `start <= TIME < end`. This is zero-copy if all or none of the rows match."""
     bounds = pc.min_max(rows[TIME]).as_py()
     if bounds["min"] is None or bounds["min"] >= end or bounds["max"] < start:
         return rows.slice(0, 0)
@@ -91,60 +93,60 @@ def between(rows: pa.Table, start: int, end: int = ENDLESS) -> pa.Table:
 
 
 def is_within(numbers: Any, start: int, end: int) -> Any:
-    """Return for each number whether it is from `start` to before `end`."""
+    """Return a mask for `start <= numbers < end`."""
     return pc.and_(pc.greater_equal(numbers, integer(start)), pc.less(numbers, integer(end)))
 
 
 def count_before(column: Any, value: int) -> int:
-    """Return how many numbers of an ascending column are less than a value."""
+    """Return the number of elements less than `value` in a sorted column."""
     return bisect_left(column, value, key=lambda cell: int(cell.as_py()))
 
 
 def plausible(rows: pa.Table) -> Any:
-    """Return the times of rows, with null for each that must not advance a clock."""
+    """Return the rows' event times, with null for rows that are undecodable or too far in the future."""
     is_wrong = pc.or_kleene(pc.greater(rows[TIME], pc.add(rows[STAMP], integer(AHEAD))), rows[ERROR].is_valid())
     return pc.if_else(is_wrong.fill_null(FALSE), _NULL, rows[TIME]) if pc.any(is_wrong).as_py() else rows[TIME]
 
 
 @dataclass
 class Lane:
-    """One partition of one input."""
+    """The read position, event-time clock and buffered rows of one input partition."""
 
     next: int
-    # The greatest time of its rows, without those in `span`.
+    # The highest event time seen, excluding the rows in `span`.
     clock: int = NEVER
-    # Each idle move and watermark: the offset before which it happened, and the clock that it set.
+    # Clock advances from idle detection and upstream watermarks, as `(first offset affected, clock)` pairs.
     moves: list[tuple[int, int]] = field(default_factory=list)
-    # The offsets of the rows whose clock is a watermark.
+    # The offset range of the rows that use upstream watermarks as their clock.
     span: tuple[int, int] = (0, 0)
-    # The offset of its last row.
+    # The offset of the last row read.
     last: int = -1
-    # The accepted rows that a later call needs, in the order of their offsets.
+    # The accepted rows that a future call needs, in offset order.
     held: list[pa.Table] = field(default_factory=list)
-    # The rows before this offset were checked before a restart.
+    # Rows before this offset were already checked for lateness before the restart.
     checked: int = 0
-    # Its state before the restart, until those rows are all read again.
+    # The checkpointed state, kept until recovery has reread all rows before `checked`.
     saved: dict[str, Any] | None = None
-    # How many rows were read since it is ahead of the slowest lane.
+    # The number of rows read since this partition was last the slowest.
     lead: int = 0
 
     @property
     def latest(self) -> int:
-        """Its clock, with idle moves and watermarks."""
+        """The effective clock, including advances from idle detection and upstream watermarks."""
         return max([self.clock, *(clock for offset, clock in self.moves[-1:] if offset <= self.next)])
 
     @property
     def has_new_rows(self) -> bool:
-        """Whether it has got rows that no earlier run has read."""
+        """Whether this run has read any row that no earlier run read."""
         return self.last >= self.checked
 
     @property
     def oldest(self) -> int:
-        """The offset from which a restart reads."""
+        """The offset at which a restart starts rereading."""
         return int(self.held[0][OFFSET][0].as_py()) if self.held else self.next
 
     def state(self, closed: int) -> dict[str, Any]:
-        """Return what a restart needs. Held rows before the time `closed` are margins."""
+        """Return the data to save in the checkpoint. Buffered rows before the time `closed` are only margin rows."""
         if self.saved is not None:
             return self.saved
         oldest = self.oldest
@@ -164,33 +166,33 @@ class Lane:
 
     @classmethod
     def restored(cls, state: dict[str, Any]) -> Lane:
-        """Return the lane at its oldest needed row."""
+        """Restore a buffer from a checkpoint, positioned at the oldest row that must be reread."""
         moves, span = [(offset, clock) for offset, clock in state["moves"]], tuple(state.get("span", (0, 0)))
         last = state.get("last", -1)
         return cls(state["oldest"], state["clock"], moves, span, last, checked=state["next"], saved=state)
 
     def skip_margin(self, first: int) -> bool:
-        """Continue at the offset `first`, if only rows of margins are before it. Return whether that is so."""
+        """Skip ahead to the offset `first` if that loses only margin rows. Return whether the skip was possible."""
         if self.saved is None or first > self.saved.get("open", self.saved["oldest"]):
             return False
         self.next, self.saved = first, {**self.saved, "oldest": first, "held": None}
         return True
 
     def recovered(self) -> None:
-        """End a restart. If rows are gone, the clock that they have made stays."""
+        """Finish recovery. Restore the checkpointed clock if the rows that advanced it have been deleted."""
         if self.saved is not None and (newest := self.saved.get("newest", NEVER)) > self.clock:
             self.move(max(newest, self.latest))
             self.clock = newest
         self.saved = None
 
     def move(self, clock: int) -> None:
-        """Set the clock for the rows from the next offset on."""
+        """Set the clock for all rows starting at the next offset."""
         self.moves = [*(move for move in self.moves if move[0] < self.next), (self.next, clock)]
 
     def follow(self, published: Published | None, last: int) -> None:
-        """Extend `span` to the new rows up to the offset `last`, as far as a pipeline has written them."""
+        """Extend `span` over the new rows, up to the offset `last`, that an upstream pipeline wrote."""
         start, end = self.span
-        # A restart needs the span of each held row, and only one span is saved.
+        # Only one span is checkpointed, so a new span can start only once no buffered row is in the old one.
         if end != ENDLESS and end <= self.oldest and published is not None and self.next < published.end:
             start, end = max(self.next, published.first), ENDLESS
         if end == ENDLESS and (published is None or last >= published.end):
@@ -198,7 +200,7 @@ class Lane:
         self.span = (start, end)
 
     def own(self, rows: pa.Table, times: Any) -> Any:
-        """Return the times of rows, with null for those whose clock is a watermark."""
+        """Return `times` with null for the rows in `span`, which must not advance the partition's own clock."""
         if self.span[1] <= rows[OFFSET][0].as_py():
             return times
         return pc.if_else(self._is_in_span(rows), _NULL, times)
@@ -207,9 +209,9 @@ class Lane:
         return is_within(rows[OFFSET].combine_chunks(), *self.span)
 
     def check(self, rows: pa.Table, grid: Grid, lateness: int, marks: list[tuple[int, int]]) -> tuple[Any, Any]:
-        """Advance the clock. Return why each row is rejected, and the clock before it.
+        """Advance the clock. Return each row's rejection reason (null if accepted), and the clock before each row.
 
-        The rows are in one chunk. `marks` are new watermarks, in ascending order.
+        `rows` must be a single chunk. `marks` are the new upstream watermarks, in ascending order.
         """
 
         def reject(condition: Any, reason: Any) -> Any:
@@ -225,7 +227,7 @@ class Lane:
         )
         clocks = pc.cumulative_max(pa.concat_arrays([integers([self.clock]), counted.fill_null(integer(NEVER))]))
         self.clock, before = clocks[-1].as_py(), clocks[:-1]
-        # Most steps have no row that is out of order by more than `lateness`.
+        # Skip the exact check in the common case that no row is out of order by more than `lateness`.
         if pc.any(pc.less(times, earliest := pc.subtract(before, integer(lateness)))).as_py():
             reasons = reject(pc.less(times, floor(earliest, grid)), text(LATE))
         if moves := self.moves + marks:
@@ -235,7 +237,7 @@ class Lane:
             runs = [pa.repeat(frontier, length) for frontier, length in zip(integers(frontiers), lengths, strict=True)]
             is_late = pc.less(times, moved := pa.concat_arrays(runs))
             reasons = reject(is_late, pc.if_else(self._is_in_span(rows), text(AFTER_WATERMARK), text(AFTER_MOVE)))
-            # A restart needs only the watermarks that have made a row late, and a backfill has thousands.
+            # A backfill has thousands of watermarks, so keep only the last one and those that made a row late.
             needed = {*pc.unique(moved.filter(is_late)).to_pylist(), frontiers[-1]}
             self.moves = self.moves + [move for move in marks if grid.floor(move[1] - lateness) in needed]
         return reasons, before

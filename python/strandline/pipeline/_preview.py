@@ -1,4 +1,4 @@
-"""Runs a pipeline's query without writing, on the rows that a run would give it."""
+"""Runs a pipeline's query on the rows that a real run would pass to it, without writing any output."""
 
 from __future__ import annotations
 
@@ -47,12 +47,12 @@ if TYPE_CHECKING:
     from strandline.pipeline._watermarks import Upstream
     from strandline.typing import KeyReading
 
-# Into how many slices the rows are cut for the check.
+# The number of slices that the batching check splits the rows into.
 CHECK_SLICES = 5
 
 
 class Inputs(NamedTuple):
-    """All that a preview has read."""
+    """The input data for a preview."""
 
     rows: Tables
     tables: Tables
@@ -62,9 +62,9 @@ class Inputs(NamedTuple):
 
 
 def of_topics(spec: Spec, client: Connected, start: Any, end: Any) -> Inputs:
-    """Return the rows between two positions and the tables, with the columns that the next run would have."""
+    """Read the `rows` inputs between two positions, and all tables, using the schemas that the next run would use."""
     saved = {}
-    # A state that cannot be continued needs a reset, which forgets the columns.
+    # Ignore a checkpoint that cannot be resumed, because the reset that it requires discards the saved schemas.
     with suppress(UnknownTopicOrPartitionError, TopicAuthorizationFailedError, PipelineError):
         found = continued(spec, client, {**(FORMAT.last(spec.job, client) or {})}).get("inputs", {})
         saved = {name: {**saved_input, "id": None} for name, saved_input in found.items()}
@@ -84,13 +84,13 @@ def of_topics(spec: Spec, client: Connected, start: Any, end: Any) -> Inputs:
 
 
 def _table(reader: Reader) -> pa.Table:
-    """Return a table. The pipeline's own output is empty before its first run, which creates the topic."""
+    """Read a `table` input. If it is the pipeline's own output and does not exist yet, return an empty table."""
     try:
         return KeptTable(reader).update(reader.bounds())
     except UnknownTopicOrPartitionError:
         if reader.fields is None or reader.spec.output not in (None, reader.input.topic):
             raise
-    # Any topic has the columns of records.
+    # All topics have the same record metadata columns, so take them from another input.
     other = reader.client.topic(next(iter(reader.spec.rows.values())).topic)
     key: KeyReading = reader.options["key_format"] if reader.options["key_format"] != "schema" else "binary"
     records = (
@@ -103,7 +103,7 @@ def _table(reader: Reader) -> pa.Table:
 
 
 def of_frames(spec: Spec, frames: Mapping[str, Any]) -> Inputs:
-    """Return frames as rows of one partition, and as tables."""
+    """Convert DataFrames to preview inputs. Each `rows` input is treated as a single partition."""
     if set(frames) != {*spec.rows, *spec.tables}:
         message = f"got DataFrames for {list(frames)}, but pipeline {spec.name!r} needs {[*spec.rows, *spec.tables]}"
         raise TypeError(message)
@@ -113,7 +113,7 @@ def of_frames(spec: Spec, frames: Mapping[str, Any]) -> Inputs:
 
 
 def _as_read(spec: Spec, name: str, table: pa.Table) -> pa.Table:
-    """Return a frame with the columns that a reader would have for its records."""
+    """Give a DataFrame's rows the columns that `Reader` would produce for the equivalent records."""
     options, count = (spec.rows.get(name) or spec.tables[name]).options, table.num_rows
     main = source_of(options, spec.rows[name].time if name in spec.rows else spec.tables[name].key)
     named = {main, *(options.get("columns") or {}).values()}
@@ -127,7 +127,7 @@ def _as_read(spec: Spec, name: str, table: pa.Table) -> pa.Table:
                 table = table.set_column(index, column, dates)
     wanted = named | {*column_names(fields.names if fields else [])}
     for column in OF_RECORDS:
-        # The frame's column is a field, if the input names that.
+        # If the input refers to `value.NAME`, treat the DataFrame's column `NAME` as that value field.
         if f"value.{column}" in wanted - {*table.column_names} and column in table.column_names:
             table = table.append_column(f"value.{column}", table[column])
             table = table if column in named else table.drop_columns(column)
@@ -153,7 +153,7 @@ def _as_read(spec: Spec, name: str, table: pa.Table) -> pa.Table:
 
 
 def _with_schema(name: str, table: pa.Table, fields: pa.Schema, kept: list[str]) -> pa.Table:
-    """Return the columns `kept`, and the fields of a schema with their types."""
+    """Return the columns in `kept`, followed by the columns in `fields` cast to their declared types."""
     columns = dict(zip(column_names(fields.names), fields.types, strict=True))
     typed = table.select([column for column in table.column_names if column in kept and column not in columns])
     for column, kind in columns.items():
@@ -169,7 +169,7 @@ def _with_schema(name: str, table: pa.Table, fields: pa.Schema, kept: list[str])
 
 
 def preview(spec: Spec, query: Query, inputs: Inputs, check: bool) -> Tables:
-    """Return the results by topic, with the windows that are still open."""
+    """Return the query's results by topic, including windows that are still open."""
     windows, reasons = windows_of(spec, query.wants_windows), Counter[str]()
     windows.start = inputs.start
     for name, table in inputs.rows.items():
@@ -201,7 +201,7 @@ def preview(spec: Spec, query: Query, inputs: Inputs, check: bool) -> Tables:
         empty = {name: inputs.readers[name].empty() for name in spec.rows}
         results = run(whole)
     pieces = slices(query, whole, CHECK_SLICES) if check else []
-    # The slices of a query with a state are no independent calls.
+    # A stateful query must run all slices in sequence, on the same state.
     sliced = starmap(run, [pieces]) if spec.states else map(run, pieces)
     if (problem := dependence(spec, results, len(pieces), sliced)) is not None:
         raise PipelineError(f"{problem}. check=False skips this")
@@ -209,7 +209,7 @@ def preview(spec: Spec, query: Query, inputs: Inputs, check: bool) -> Tables:
 
 
 def _as_written(spec: Spec, query: Query, topic: str, table: pa.Table) -> pa.Table:
-    """Return a result with the types that its topic gets: those of its declared schema, and integers for their sums."""
+    """Cast a result to the types that would be written: its declared schema, and int64 for integer sums."""
     sql_types = {} if topic in spec.states else query.sql_types.get(topic, {})
     kinds = {
         field.name: narrowed(field.type, sql_types[field.name]) for field in table.schema if field.name in sql_types
@@ -223,11 +223,11 @@ def _as_written(spec: Spec, query: Query, topic: str, table: pa.Table) -> pa.Tab
             raise PipelineError(f"{message}: {mismatch[1]}")
         kinds |= {field.name: field.type for field in to_arrow(schema)} if has_columns(schema) else {}
     for index, field in enumerate(table.schema):
-        # A column that Arrow cannot cast keeps its type, such as a sum beyond 64 bits.
+        # A column keeps its type if the cast fails, as for a sum that overflows int64.
         with suppress(pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowTypeError):
             cells, kind = table[index], kinds.get(field.name, field.type)
             if pa.types.is_decimal(field.type) and pa.types.is_floating(kind):
-                # Only a cast of their text gives the nearest floats.
+                # Cast through strings, because a direct decimal cast does not always yield the nearest float.
                 cells = cells.cast(pa.string())
             table = table.set_column(index, field.with_type(kind), cells.cast(kind))
     return table

@@ -1,4 +1,4 @@
-"""Calls the SQL or the function of a pipeline with its inputs, and returns the result as pyarrow tables."""
+"""Runs a pipeline's SQL or Python function on its inputs, and returns the results as pyarrow tables."""
 
 from __future__ import annotations
 
@@ -45,14 +45,14 @@ if TYPE_CHECKING:
 
 LOG = logging.getLogger("strandline")
 _PREFIXES = {"pl": "polars", "polars": "polars", "pd": "pandas", "pandas": "pandas"}
-# Marks a column of text that is written as the JSON that it is.
+# Field metadata for a string column that contains JSON, and is written without quoting.
 _JSON = {"ARROW:extension:name": "arrow.json"}
-# The topic of the result of a pipeline without an output, which can only be previewed.
+# The placeholder topic name for the result of a pipeline that has no output, and so can only be previewed.
 NO_TOPIC = ""
 
 
 def to_frame(table: pa.Table, kind: str) -> Any:
-    """Convert a table to a frame of pyarrow, pandas, polars, or a lazy one of polars."""
+    """Convert a table to the DataFrame type `kind`: "pyarrow", "pandas", "polars", or "lazy" for a LazyFrame."""
     if kind == "pyarrow":
         return table
     for index, field in enumerate(table.schema):
@@ -62,7 +62,7 @@ def to_frame(table: pa.Table, kind: str) -> Any:
         needs("pandas", "a pandas pipeline")
         from strandline.scan import _for_pandas as for_pandas
 
-        # Otherwise one null would change the type of a column, in some calls only.
+        # Use nullable dtypes, so that a column's type does not depend on whether this call contains a null.
         return for_pandas.with_exact_cells(for_pandas.to_frame(table, types_mapper=for_pandas.stable_type))
     for index, field in enumerate(table.schema):
         if pa.types.is_interval(field.type):
@@ -74,7 +74,7 @@ def to_frame(table: pa.Table, kind: str) -> Any:
 
 
 def _with_one_type(cells: list[Any]) -> pa.Array:
-    """Convert the cells of a column with unions, which pandas and polars lack; if need be, to their JSON."""
+    """Convert union values, which pandas and polars do not support, to a single type. Fall back to JSON strings."""
     with suppress(pa.ArrowException, TypeError, ValueError, OverflowError):
         if groups_of(cells) == {Decimal, int}:
             cells = [cell if cell is None else Decimal(cell) for cell in cells]
@@ -88,9 +88,10 @@ def _with_one_type(cells: list[Any]) -> pa.Array:
 def to_table(
     frame: Any, what: str, keys: Sequence[str] = (), value_format: str | None = None, is_exact: bool = False
 ) -> pa.Table:
-    """Convert a frame of any library to a table, as `send_table` does. `keys` are the columns of its records' key.
+    """Convert any supported DataFrame to a table, as `send_table` does.
 
-    A frame without rows may lack them, unless its columns are `is_exact`. An input has no `value_format`.
+    `keys` are the record key columns. An empty DataFrame may omit them unless `is_exact` is true. `value_format` is
+    `None` when converting an input.
     """
     polars, pandas = imported("polars"), imported("pandas")
     duckdb, is_json = imported("duckdb"), value_format in (None, "json", "json-schema")
@@ -99,10 +100,10 @@ def to_table(
     elif polars is not None and isinstance(frame, polars.LazyFrame | polars.DataFrame):
         frame = frame.lazy().collect()
     elif pandas is not None and isinstance(frame, pandas.DataFrame | pandas.Series):
-        # The keys of `groupby` are in the index.
+        # pandas `groupby` puts its keys in the index.
         frame = pandas.DataFrame(frame)
         levels = {*frame.index.names} - {None}
-        # `exported` adds the index where `reset_index` fails, or would give a key a name of several levels.
+        # Leave the index to `exported` if `reset_index` would fail or would give a key a multi-level name.
         if levels and levels.isdisjoint(frame.columns if frame.columns.nlevels == 1 else keys):
             frame = frame.reset_index()
     elif not hasattr(frame, "__arrow_c_stream__") and not hasattr(frame, "__arrow_c_array__"):
@@ -128,9 +129,9 @@ def to_table(
 
 
 def _kinds(function: Callable[..., Any]) -> dict[str, str]:
-    """Return the kind of frame for each parameter, by its annotation."""
+    """Return the DataFrame type that each parameter expects, based on its annotation."""
     hints: dict[str, Any] = {}
-    # A name in an annotation may be unknown at run time. Then its text decides.
+    # If an annotation cannot be resolved at run time, fall back to its source text.
     with suppress(NameError, TypeError):
         hints = get_type_hints(function)
     kinds = {}
@@ -142,25 +143,25 @@ def _kinds(function: Callable[..., Any]) -> dict[str, str]:
 
 
 class Query:
-    """The query of a pipeline."""
+    """Runs a pipeline's SQL or function, and converts its inputs and results."""
 
     def __init__(self, spec: Spec) -> None:
         """Check that the query has a parameter for each input."""
         self.spec = spec
         self._connection: Any = None
         self._has_ends = False
-        # The parts without a type that the query has needed as text.
+        # The null-typed fields that had to be cast to strings for the query to succeed.
         self._texts: list[Path] = []
-        # The last result of `_later_doubles`, with the columns of the inputs for which it holds.
+        # The cached result of `_later_doubles`, with the input schemas that it was computed for.
         self._doubles: tuple[list[pa.Schema], set[str]] = [], set()
         self._logged: set[Path] = set()
-        # The columns that each statement compares with a text, until an input shows whether they have times.
+        # For each statement, the columns that it compares with a string and that are yet to be checked for dates.
         self._compared: dict[str, set[Path]] = {}
-        # The types that DuckDB gave the columns of each result of the SQL, by topic and column.
+        # The DuckDB type of each SQL result column, by topic and column name.
         self.sql_types: dict[str, dict[str, Any]] = {}
         for schema in spec.output_schema.values() if is_by_topic(spec.output_schema) else [spec.output_schema]:
             if schema is not None:
-                # It raises if the schema is wrong.
+                # Validate the schema: this raises if it is invalid.
                 _first_misfit(pa.table({}), schema, spec.value_format)
         names = [*spec.rows, *spec.tables, *spec.states, *spec.frames]
         self._positional_input: str | None = None
@@ -210,15 +211,16 @@ class Query:
 
     @property
     def has_side_effects(self) -> bool:
-        """Whether it is SQL that writes files or commits, so that it must get no rows but those of its calls."""
+        """Whether the query is SQL that writes files or commits, and so must not be rerun for checks."""
         return self.spec.sql is not None and not self.spec.sql.kinds.isdisjoint({"COPY", "EXPORT", "TRANSACTION"})
 
     def __call__(
         self, call: Call, empty: Mapping[str, pa.Table], tables: Mapping[str, pa.Table]
     ) -> dict[str, pa.Table]:
-        """Return the results by topic. `empty` has the columns of each input of rows.
+        """Run the query on one call, and return the results by topic.
 
-        The inputs get the column `window_end` only if the query fails without it, so that `SELECT *` does not write it.
+        `empty` maps each `rows` input to an empty table with its columns. `window_end` is added to the inputs only if
+        the query fails without it, so that `SELECT *` does not write that column.
         """
         spec, grid = self.spec, self.spec.grid
         inputs = {name: self._input(name, [empty[name], *parts], call) for name, parts in call.rows.items()}
@@ -239,7 +241,7 @@ class Query:
         if results is None:
             results = self._results(inputs | {name: _with_ends(inputs[name], grid, spec.overlap) for name in spec.rows})
             self._has_ends = True
-        # The last row of a key replaces its state, so such a result keeps its order.
+        # Do not sort state results, because the last row for each key wins.
         return {
             topic: table if topic in spec.states else self._sorted(topic, table, call, grid)
             for topic, table in results.items()
@@ -255,7 +257,8 @@ class Query:
                 for part in parts
             ]
         )
-        # The time column may be finer than milliseconds. The sort is stable, so partition and offset come next.
+        # Break ties with the sub-millisecond time. The sort is stable, so remaining ties keep partition and offset
+        # order.
         exact = [column for column in self.spec.rows[name].time_names if column in table.column_names][:1]
         finer = [column for column in exact if table[column].type not in (pa.int64(), pa.timestamp("ms", "UTC"))]
         finer = [EXACT] if EXACT in table.column_names and not pa.types.is_null(table[EXACT].type) else finer
@@ -277,7 +280,7 @@ class Query:
         return table
 
     def _results(self, inputs: dict[str, pa.Table]) -> dict[str, pa.Table]:
-        """Run the query. A column that has had no value has the type null, or is text if the query fails on null."""
+        """Run the query. Fields that have had no value are null-typed, and are retried as strings if it fails."""
         if not (parts := untyped.untyped_parts(inputs)):
             return self._converted(self._run(inputs))
         self._log_untyped_columns(inputs, parts)
@@ -307,9 +310,10 @@ class Query:
     def _later_doubles(
         self, inputs: untyped.Tables, parts: list[Path], texts: list[Path], words: Container[str]
     ) -> set[str]:
-        """Return the columns of an SQL result that are doubles once an untyped part has fractions, or lists of them.
+        """Return the SQL result columns that become doubles once a null-typed field gets fractional values.
 
-        Until then, `sum(part)` and `coalesce(part, 0.0)` are decimals, which no version of a schema can widen.
+        While the field is null-typed, `sum(field)` and `coalesce(field, 0.0)` are decimals, which schema evolution
+        cannot promote to doubles. Each field is tested both as a double and as a list of doubles.
         """
         schemas = [table.schema for table in inputs.values()]
         if schemas != self._doubles[0]:
@@ -317,7 +321,7 @@ class Query:
             empty = untyped.with_type(empty, [*{*texts} & {*parts}], pa.string())
             named = [path for path in parts if path[-1].lower() in words]
             for part, kind in product(named, (pa.float64(), pa.list_(pa.float64()))):
-                # The query need not work on numbers, nor without rows.
+                # Ignore failures, since the query may not accept numbers or empty inputs.
                 with suppress(sys.modules["duckdb"].Error, PipelineError, pa.ArrowException, OSError):
                     result = self._run(untyped.with_type(empty, [part], kind))
                     for table in result.values() if isinstance(result, dict) else [result]:
@@ -326,7 +330,7 @@ class Query:
         return self._doubles[1]
 
     def _log_untyped_columns(self, inputs: dict[str, pa.Table], parts: list[Path]) -> None:
-        """Log once for each column that pandas gets as objects: they compare and compute unlike its later type."""
+        """Warn once per null-typed column passed to pandas, where it behaves differently from its eventual type."""
         columns = {
             path for path in parts if self.kinds.get(path[0]) == "pandas" and len(inputs[path[0]])
         } - self._logged
@@ -336,13 +340,13 @@ class Query:
             LOG.warning("pipeline %r: %s. %s", self.spec.name, found, untyped.advice(new))
 
     def _failures(self) -> tuple[type[BaseException], ...]:
-        """Return the errors after which the query is tried with other types. A function may raise any."""
+        """Return the exception types that trigger a retry with other input types. For a function, that is any error."""
         polars = imported("polars")
         function_errors = (Exception, *([polars.exceptions.PanicException] if polars else []))
         return function_errors if self.spec.sql is None else mistakes()
 
     def _with_fewest_texts(self, inputs: dict[str, pa.Table], parts: list[Path]) -> dict[str, pa.Table] | None:
-        """Return the results with text for only those untyped parts that need it; `None` if the query still fails."""
+        """Retry the query, casting as few null-typed fields to strings as possible. Return `None` if it still fails."""
 
         def attempt(texts: list[Path]) -> dict[str, pa.Table] | None:
             typed = untyped.with_type(inputs, texts, pa.string())
@@ -388,11 +392,12 @@ class Query:
             self._connection.execute(f"SET TimeZone = '{zone or 'UTC'}'")
         kinds = self.spec.sql.kinds if self.spec.sql is not None else frozenset()
         is_guarded = "ATTACH" in kinds and "TRANSACTION" not in kinds
-        # What the SQL creates, such as a macro, must not reach the next call.
+        # Use a transaction, so that objects that the SQL creates, such as macros, do not persist into the next call.
         self._connection.begin()
         try:
             if is_guarded:
-                # A transaction of DuckDB writes to one database only, so DuckDB refuses to write to an attached one.
+                # A DuckDB transaction can write to only one database, so this write makes writes to attached databases
+                # fail.
                 self._connection.execute(f'CREATE TABLE memory.main."{OWN}" (unused INTEGER)')
             if isinstance(self.spec.query, dict):
                 return {name: self._select(name, statement, inputs) for name, statement in self.spec.query.items()}
@@ -417,7 +422,7 @@ class Query:
         return of_relation(result, self.spec.inferred_format(topic) == "protobuf")
 
     def _warn_of_times_as_text(self, query: str, inputs: dict[str, pa.Table]) -> None:
-        """Warn once of each inferred field of JSON that has times as text, and that a query compares with a text."""
+        """Warn once per inferred JSON field that holds dates as strings and that the query compares with a string."""
         if query not in self._compared:
             self._compared[query] = hints.compared_with_text(sys.modules["duckdb"], query)
         for name in [*self.spec.rows, *self.spec.tables]:
@@ -433,7 +438,7 @@ class Query:
                         warnings.warn(hints.compared_as_text(".".join(compared), given.topic), stacklevel=1)
 
     def _sorted(self, topic: str, table: pa.Table, call: Call, grid: Grid) -> pa.Table:
-        """Sort a result by its times, so that its order does not depend on how many windows a call has."""
+        """Sort a result by time, so that the row order does not depend on the number of windows per call."""
         unsortable = (pa.types.is_null, pa.types.is_nested, pa.types.is_dictionary, pa.types.is_interval)
         bounds = ["window_start"] if self.spec.sessions is None else ["window_end", "window_start"]
         named = [column for column in (*bounds, *self.spec.time_names()) if column in table.column_names]
@@ -450,7 +455,7 @@ class Query:
 
 
 def _column_at(table: pa.Table, name: Path) -> Any:
-    """Return the field of the values that a name in SQL means, which may begin with that of its table."""
+    """Return the value field that a SQL column reference resolves to. The reference may include a table name."""
     columns = {column.lower(): column for column in table.column_names if column not in OF_RECORDS}
     for first, *inner in filter(None, (name, name[1:])):
         if first in columns:
@@ -459,7 +464,7 @@ def _column_at(table: pa.Table, name: Path) -> Any:
 
 
 def _check_tombstones(spec: Spec, results: dict[str, pa.Table], is_exact: bool) -> None:
-    """Refuse a column of tombstones that cannot work. With `is_exact`, the query always returns these results."""
+    """Validate the `tombstones` column of each result. `is_exact` means that the query always returns these results."""
     filled = {name: table for name, table in results.items() if table.num_rows or spec.sql is not None}
     marked = {
         name: marker for name, table in filled.items() if (marker := spec.tombstones_of(name)) in table.column_names
@@ -480,7 +485,7 @@ def _check_tombstones(spec: Spec, results: dict[str, pa.Table], is_exact: bool) 
 
 
 def _renamed_time(table: pa.Table, stamps: list[str], call: Call, grid: Grid, is_ordered: bool) -> list[str]:
-    """Return the columns by which a result may be sorted that has neither `window_start` nor the time by name."""
+    """Guess the time columns to sort by, for a result that has neither `window_start` nor an input's time column."""
     numbers = [field.name for field in table.schema if field.type == pa.int64()]
     times = {column: millis_of(table[column]) for column in stamps + numbers}
     spans = {column: pc.min_max(cells).as_py() for column, cells in times.items() if cells.null_count < table.num_rows}
@@ -505,7 +510,7 @@ def _instant(grid: Grid) -> pa.DataType:
 
 
 def mistakes() -> tuple[type[Exception], ...]:
-    """Return the errors that the libraries raise for a column that is missing or has the wrong type."""
+    """Return the exception types that the query libraries raise for a missing or mistyped column."""
     polars, duckdb = imported("polars"), imported("duckdb")
     library_errors = [
         *([polars.exceptions.PolarsError] if polars else []),

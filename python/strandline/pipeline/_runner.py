@@ -1,4 +1,4 @@
-"""The run of a pipeline: it waits for its inputs, loads its state, and takes steps."""
+"""Runs a pipeline: waits for its inputs, loads its checkpoint, and starts the micro-batch loop."""
 
 from __future__ import annotations
 
@@ -51,18 +51,18 @@ class Runner(BaseRunner[PipelineStatus]):
         until: str | None = None,
         now: Callable[[], float] = monotonic,
     ) -> None:
-        """Create it; sends no request yet. `now` returns the seconds of the wall clock."""
+        """Create a runner without sending any requests. `now` returns the current time in seconds."""
         if spec.output is None and isinstance(spec.query, str):
             raise spec.needs_output()
         super().__init__(spec.name, client, until, PipelineStatus(), spec.start)
         if callable(spec.query):
             self.watchdog.descriptions["its query"] = "its Python function"
         self.spec, self.query, self.now = spec, query, now
-        # The start, if it was fixed before all inputs existed.
+        # The start position, if it was resolved before all input topics existed.
         self.origin: dict[str, Any] | None = None
         # The offsets at which a run with `until` ends.
         self.targets: dict[Key, int] | None = None
-        # The output topics, including those that only the results of a function name.
+        # The output topics, including those discovered from a query function's results.
         self.outputs = spec.named_outputs()
         self._awaits_inputs = until is None
         advice = f"call reset(start=strandline.committed({spec.name!r})) to resume after the rows already read"
@@ -90,19 +90,22 @@ class Runner(BaseRunner[PipelineStatus]):
         )
 
     def missing_input(self) -> Obstacle | None:
-        """Return an input that its upstream job does not provide, if there is one."""
+        """Return the first input that its upstream job does not provide, if any."""
         names = [tuple(topic.split(".")) for topic in self.describe().inputs]
         # A capture's topics are named CAPTURE.SCHEMA.TABLE.
         return first_missing(self.client, [name for name in names if len(name) > 2 and name[0] != "views"])
 
     def begin(self, writer: MicroBatchWriter) -> MicroBatchLoop:
-        """Load the state with a new producer, and commit the start of its steps."""
+        """Load the checkpoint using a new writer, and create the micro-batch loop, which commits immediately."""
         loop = MicroBatchLoop(self, writer, self.ownership.load(writer))
         self.note_id_saved()
         return loop
 
     def _await_inputs(self) -> None:
-        """Wait until the topics of the inputs exist. All records of a topic that is created later are new."""
+        """Wait until all input topics exist.
+
+        With `start="latest"`, a topic created later is read from the beginning.
+        """
         spec = self.spec
         tables = [table.topic for table in spec.tables.values() if not spec.may_write(table)]
         missing = [
@@ -113,7 +116,7 @@ class Runner(BaseRunner[PipelineStatus]):
         self.await_topics(missing)
 
     def saved_status(self) -> PipelineStatus:
-        """Return the lag and the last closed window of the saved state."""
+        """Return the lag and the last closed window, according to the checkpoint."""
         state = FORMAT.last(self.job, self.client) or {}
         windows: dict[str, Any] = state.get("windows", {"closed": None, "lanes": {}})
         lag = 0
@@ -124,7 +127,7 @@ class Runner(BaseRunner[PipelineStatus]):
             lineage = lineage_of_topic(self.client, rows.topic)
             saved = state.get("inputs", {}).get(name, {})
             saved_id = saved.get("id")
-            # Before its first call, a pipeline still has its origin, and begins again by itself.
+            # If the query has never been called, the checkpoint still has its origin and restarts without a reset.
             if not lineage.continues(saved_id) and saved["topic"] == rows.topic and state.get("origin") is None:
                 waits_for = lineage.remedy(rows.topic)
             saved_partitions = windows["lanes"].get(name, {}) if lineage.continues(saved_id) else {}
@@ -139,11 +142,11 @@ class Runner(BaseRunner[PipelineStatus]):
         return PipelineStatus(lag=lag, closed=closed)._with(waits_for=waits_for)
 
     def prepare(self) -> None:
-        """Ask the brokers for the topic with the state."""
+        """Fetch the metadata of the state topic."""
         exists(self.client, self.spec.state_topic)
 
     def attempt(self) -> None:
-        """Continue from the state with a new producer."""
+        """Resume from the checkpoint with a new producer."""
         if self._awaits_inputs:
             self._await_inputs()
             self._awaits_inputs = False

@@ -1,8 +1,9 @@
-"""Groups rows into sessions, and decides which of them go into which call: a state machine without I/O.
+"""Groups rows into sessions, and assigns closed sessions to query calls. This is a state machine without I/O.
 
-A lane's frontier is `clock - lateness`, and a session closes when every frontier has reached its end. The lanes hold
-only the rows of open sessions. A restart also reads rows of closed sessions, and drops them: their sessions end no
-later than before. That is not so after `longest` has cut a session, so `cuts` keeps the last such end of each key.
+A partition's frontier is `clock - lateness`, and a session closes once every frontier has reached its end. Only the
+rows of open sessions are buffered. A restart also rereads some rows of closed sessions. It can drop them, because their
+recomputed sessions end no later than the originals. That does not hold for a session that was split by `longest`, so
+`cuts` stores each key's last split point.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
 
 
 def _bounds(rule: Sessions, keys: Any, times: Any) -> tuple[Any, Any, Any]:
-    """Return the start and the end of each row's session, and whether `longest` has cut that session."""
+    """Return the start and end of each row's session, and whether `longest` cut that session short."""
     rows = pa.table({"key": keys.dictionary_encode().indices, "time": times})
     order = pc.sort_indices(rows, [("key", "ascending"), ("time", "ascending")])
     keys, times = rows["key"].chunk(0).take(order), times.take(order)
@@ -47,7 +48,7 @@ def _firsts_and_lasts(is_first: Any, times: Any) -> tuple[Any, Any]:
 
 
 def _with_cuts(is_first: Any, times: Any, longest: int) -> Any:
-    """Also mark each row that begins a session because the session before it has lasted for `longest`."""
+    """Extend the `is_first` mask with the rows that start a session because the previous one reached `longest`."""
     starts, lasts = _firsts_and_lasts(is_first, times)
     if not (long := pc.indices_nonzero(pc.greater_equal(pc.subtract(lasts, starts), longest)).to_pylist()):
         return is_first
@@ -60,18 +61,18 @@ def _with_cuts(is_first: Any, times: Any, longest: int) -> Any:
 
 
 class SessionWindows(Windows):
-    """The lanes of a pipeline with sessions. All sessions that end at `closed` or earlier have gone into calls."""
+    """Session windows. All sessions that end at or before `closed` have been passed to the query."""
 
     def __init__(self, spec: Spec, rule: Sessions, state: dict[str, Any] | None = None) -> None:
-        """Create it, or restore it from `state()`. The caller loads and saves `cuts`."""
+        """Start empty, or restore an earlier result of `state()`. The caller loads and saves `cuts`."""
         super().__init__(spec, False, state)
         self.rule = rule
         self._watermark: int = state["watermark"] if state else NEVER
-        # A cut matters until the session after it has closed.
+        # A split point is needed until the session that follows it has closed.
         self.cuts = KeyedRows(pa.schema({"end": pa.int64()}), rule.gap + (rule.longest or 0))
 
     def state(self) -> dict[str, Any]:
-        """Return the state as plain values."""
+        """Return the data to save in the checkpoint."""
         return {**super().state(), "watermark": self._watermark}
 
     @property
@@ -80,7 +81,7 @@ class SessionWindows(Windows):
 
     @property
     def watermark(self) -> int:
-        """The time before which no later call has a row: the start of the oldest open session."""
+        """The start of the oldest open session. No future call contains an earlier row."""
         return self._watermark
 
     def closing_clock(self, name: str) -> int:
@@ -88,7 +89,7 @@ class SessionWindows(Windows):
         return self._times()[1] + self.rule.gap + self.spec.lateness if self.waiting else NEVER
 
     def calls(self) -> Iterator[Call]:
-        """Close what can be closed, and yield the call for it."""
+        """Close the sessions that every frontier has passed, and yield one call with their rows."""
         if self.is_recovering or (end := self._min_frontier()) <= (NEVER if self.closed is None else self.closed):
             return
         call = self._take(end, saves_cuts=True)
@@ -99,11 +100,11 @@ class SessionWindows(Windows):
             yield call
 
     def whole(self) -> Call:
-        """Return one call with all sessions, also the open ones."""
+        """Return one call with all sessions, including open ones."""
         return self._take(self._times()[1] + self.rule.gap)
 
     def recover(self) -> None:
-        """Drop the rows of closed sessions already during a restart, because one long session may span many."""
+        """Drop closed sessions during recovery, because one long open session may span many closed ones."""
         if self.is_recovering and self.closed is not None:
             self._forget(min(self.closed, self._min_frontier()))
         super().recover()
@@ -122,7 +123,7 @@ class SessionWindows(Windows):
         return cuts["end"].take(pc.index_in(keys, cuts[KEY].combine_chunks())).fill_null(NEVER)
 
     def _take(self, end: int, saves_cuts: bool = False) -> Call:
-        """Remove the rows of the sessions that end at `end` or earlier, and return them."""
+        """Remove and return the rows of the sessions that end at or before `end`."""
         call = Call({name: [] for name in self.spec.rows}, self._times()[0], end)
         held = [(key, table) for key, lane in sorted(self.lanes.items()) for table in lane.held]
         if call.start + min(self.rule.gap, self.rule.longest or self.rule.gap) > end:
@@ -148,5 +149,5 @@ class SessionWindows(Windows):
 
 
 def windows_of(spec: Spec, wants_empty: bool, state: dict[str, Any] | None = None) -> Windows:
-    """Return the state machine for the windows of a pipeline."""
+    """Create the `Windows` implementation that a pipeline needs."""
     return Windows(spec, wants_empty, state) if spec.sessions is None else SessionWindows(spec, spec.sessions, state)

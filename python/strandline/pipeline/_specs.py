@@ -1,4 +1,4 @@
-"""The description of a pipeline and its inputs."""
+"""The validated definitions of a pipeline and its inputs."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 def millis(name: str, duration: object, *, is_exact: bool = False) -> int:
-    """Return the milliseconds of a duration. They are rounded unless `is_exact`."""
+    """Convert a duration to milliseconds. Fractions are rounded, or rejected if `is_exact` is true."""
     count = round(convert.duration(name, duration) * 1000, 3)
     if is_exact and count != round(count):
         message = f"{name} is {count:g} ms: it must be a whole number of milliseconds"
@@ -34,7 +34,7 @@ def millis(name: str, duration: object, *, is_exact: bool = False) -> int:
 
 
 def grid_of(window: object, zone: object) -> Grid | None:
-    """Return the windows of these arguments."""
+    """Build the window grid for the `window` and `zone` arguments."""
     name = None if zone is None else str(zone)
     if name is not None:
         try:
@@ -53,7 +53,7 @@ def grid_of(window: object, zone: object) -> Grid | None:
 
 
 def windows_of_arguments(window: object, every: object, zone: object) -> dict[str, Any]:
-    """Return the fields of a `Spec` for these arguments."""
+    """Validate the window arguments, and return the corresponding `Spec` fields."""
     if isinstance(window, Sessions):
         if every is not None or zone is not None:
             message = "window is sessions(...), which cannot be combined with every or zone"
@@ -72,7 +72,7 @@ def windows_of_arguments(window: object, every: object, zone: object) -> dict[st
 
 
 def scan_options(**options: Any) -> dict[str, Any]:
-    """Check the `ReadOptions` of an input, and return them as its scans take them. `None` leaves a format open."""
+    """Validate an input's `ReadOptions`, and normalize them for scans. A format of `None` is auto-detected."""
     errors = options["errors"]
     if errors not in ("raise", "null", "reject", "column"):
         message = f'errors is {errors!r}: it must be "raise", "null" or "reject"'
@@ -94,7 +94,7 @@ def scan_options(**options: Any) -> dict[str, Any]:
 
 
 def source_of(options: Mapping[str, Any], column: str) -> str:
-    """Return the name that a column has before `columns=` renames it."""
+    """Return a column's source name, before `columns=` renames it."""
     return str((options.get("columns") or {}).get(column, column))
 
 
@@ -126,7 +126,7 @@ class Rows:
 
 @dataclass(frozen=True)
 class Table:
-    """An input with the last row of each key; created by `table`."""
+    """An input with the latest row per key; created by `table`."""
 
     topic: str
     key: str
@@ -135,7 +135,7 @@ class Table:
 
 @dataclass(frozen=True)
 class State:
-    """An input with rows by key that the pipeline's own results replace; created by `state`."""
+    """A keyed input that the pipeline's own results update; created by `state`."""
 
     key: list[str]
     schema: pa.Schema
@@ -144,7 +144,7 @@ class State:
 
 @dataclass(frozen=True)
 class Sessions:
-    """Windows that end after a pause in the rows of a key; created by `sessions`."""
+    """Session windows, which end after a period of inactivity for a key; created by `sessions`."""
 
     gap: int
     by: list[str]
@@ -153,7 +153,7 @@ class Sessions:
 
 @dataclass(frozen=True)
 class Spec:
-    """A pipeline. Durations are in milliseconds."""
+    """The definition of a pipeline. Durations are in milliseconds."""
 
     name: str
     query: str | dict[str, str] | Callable[..., Any]
@@ -171,16 +171,16 @@ class Spec:
     keep_key: bool = True
     states: dict[str, State] = field(default_factory=dict)
     tombstones: str | Mapping[str, str] | None = None
-    # With sessions, the grid has milliseconds. With overlapping windows it has their starts, and each window is longer
-    # than a step of the grid by `overlap`.
+    # For sessions, `grid` has a size of 1 ms. For hopping windows, `grid` gives the window starts, and each window is
+    # `grid.size + overlap` long.
     sessions: Sessions | None = None
     overlap: int = 0
     output_schema: Any = None
-    # The inputs that are frames, which each call gets whole.
+    # The DataFrame inputs, which are passed in full to every call.
     frames: dict[str, pa.Table] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        """Refuse what cannot work together."""
+        """Reject invalid combinations of options."""
         self.job.check_name()
         has_margins, statements = self.has_margins, self.query.values() if isinstance(self.query, dict) else [""]
         for is_wrong, message in [
@@ -232,12 +232,12 @@ class Spec:
 
     @property
     def job(self) -> JobId:
-        """Its kind and its name."""
+        """The job's kind and name."""
         return JobId("pipeline", self.name)
 
     @property
     def window(self) -> int | None:
-        """The time between the starts of two windows."""
+        """The interval between consecutive window starts."""
         return None if self.grid is None else self.grid.size
 
     @property
@@ -246,7 +246,7 @@ class Spec:
         return any(rows.before or rows.after for rows in self.rows.values())
 
     def after(self, name: str) -> int:
-        """Return for how long after the start of the next window a call needs the rows of an input."""
+        """Return how far past the end of a grid interval a call needs an input's rows."""
         return self.rows[name].after + self.overlap
 
     def session_sources(self, name: str) -> list[str]:
@@ -256,7 +256,7 @@ class Spec:
 
     @cached_property
     def sql(self) -> Sql | None:
-        """The facts about its SQL; `None` for a function."""
+        """The parsed properties of the SQL, or `None` if the query is a function."""
         if isinstance(self.query, str | dict):
             return of_all([self.query] if isinstance(self.query, str) else self.query.values())
         return None
@@ -271,27 +271,27 @@ class Spec:
         return f"{self.state_topic}-{name}"
 
     def named_outputs(self) -> list[str]:
-        """Return the topics that it is known to write before its query has run."""
+        """Return the output topics that are known without running the query."""
         named = [name for name in self.query if name not in self.states] if isinstance(self.query, dict) else []
         return [*dict.fromkeys(named if self.output is None else [self.output, *named])]
 
     def schema_of(self, result: str) -> Any:
-        """Return the schema that is declared for a result, if there is one. A state has its own."""
+        """Return a result's declared `output_schema`, if any. State results use the state's schema instead."""
         if result in self.states and result != self.output:
             return None
         return self.output_schema.get(result) if is_by_topic(self.output_schema) else self.output_schema
 
     def inferred_format(self, result: str) -> str:
-        """Return the format for which a result's types are prepared. Under a declared schema they stay as they are."""
+        """Return the format to adapt a result's types to. With a declared schema, this is "json", which keeps them."""
         return "json" if self.schema_of(result) is not None else self.value_format or "json"
 
     def value_of(self, result: str, columns: list[str]) -> list[str]:
-        """Return those of a result's columns that are in its values."""
+        """Return the result columns that are written to the record value."""
         excluded = [self.tombstones_of(result), *([] if self.keep_key else self.keys_of(result))]
         return [name for name in columns if name not in excluded]
 
     def tombstones_of(self, result: str) -> str | None:
-        """Return the column that marks the deletions in a result, if the result has it."""
+        """Return the name of the tombstone column configured for a result, if any."""
         return (
             self.tombstones
             if self.tombstones is None or isinstance(self.tombstones, str)
@@ -300,16 +300,16 @@ class Spec:
 
     @property
     def state_topic(self) -> str:
-        """The compacted topic with the offsets and clocks."""
+        """The compacted topic that stores the checkpoint."""
         return self.job.state_topic
 
     @property
     def rejected_topic(self) -> str:
-        """The topic of rows that go into no call."""
+        """The topic for rejected rows."""
         return f"{self.name}-rejected"
 
     def settings(self) -> dict[str, Any]:
-        """Return what decides which rows go into which call. It must not change while a state exists."""
+        """Return the settings that determine how rows are assigned to calls. Changing them requires a reset."""
         inputs = {
             name: [rows.topic, rows.time, rows.before, rows.after, sorted(rows.options.get("partitions") or [])]
             for name, rows in self.rows.items()
@@ -324,16 +324,16 @@ class Spec:
         return settings
 
     def times(self) -> dict[str, str]:
-        """Return the time column of each input of rows, before `columns=` renames it, with any unit but ms."""
+        """Return the source time column of each `rows` input, followed by its unit unless that is milliseconds."""
         units = {name: "" if rows.unit in (None, "ms") else f" in {rows.unit}" for name, rows in self.rows.items()}
         return {name: rows.time_source + units[name] for name, rows in self.rows.items()}
 
     def time_names(self) -> dict[str, str | None]:
-        """Return the names under which a result may have the time columns of the inputs, with their units."""
+        """Return the names that the inputs' time columns may have in a result, mapped to their units."""
         return {name: rows.unit for rows in self.rows.values() for name in (rows.time, *rows.time_names)}
 
     def first_like(self, name: str) -> str:
-        """Return the first input that reads the same records as this one, and so rejects the same rows."""
+        """Return the first input that reads the same records as the input `name`, and so rejects the same rows."""
 
         def identity(rows: Rows) -> list[Any]:
             return [rows.topic, rows.time_source, rows.unit, rows.options | {"columns": None}]
@@ -341,33 +341,33 @@ class Spec:
         return next(other for other, rows in self.rows.items() if identity(rows) == identity(self.rows[name]))
 
     def may_write(self, table: Table) -> bool:
-        """Return whether a table may be the pipeline's own output, whose topic it creates."""
+        """Return whether a table may be the pipeline's own output, in which case the pipeline creates the topic."""
         return table.topic == self.output or (self.output is None and "schema" in table.options)
 
     def key_of(self, topic: str) -> str | list[str] | None:
-        """Return the columns that become the key of the records in an output topic."""
+        """Return the column or columns that form the record key in an output topic."""
         if topic in self.states and topic != self.output:
             return None
         return self.key if self.key is None or isinstance(self.key, str | list) else self.key.get(topic)
 
     def keys_of(self, topic: str) -> list[str]:
-        """Return the same columns as a list."""
+        """Return the key columns of an output topic as a list."""
         key = self.key_of(topic)
         return [key] if isinstance(key, str) else key or []
 
     def key_names(self) -> set[str]:
-        """Return the columns of the keys in all output topics."""
+        """Return the key columns of all output topics."""
         topics = [""] if self.key is None or isinstance(self.key, str | list) else self.key
         return {name for topic in topics for name in self.keys_of(topic)}
 
     def needs_output(self) -> PipelineError:
-        """Return the error for results that have no topic."""
+        """Return the error for a result that has no output topic."""
         return PipelineError(
             f"pipeline {self.name!r} has no output: name a topic, or return a dict of topic to DataFrame"
         )
 
     def needs_reset(self, problem: str) -> PipelineError:
-        """Return the error for a state that cannot be continued."""
+        """Return the error for a checkpoint that cannot be resumed."""
         advice = (
             "call reset() to discard its state and restart from the configured start position. reset() keeps the "
             "existing output, so results can be duplicated; reset(clear=True) deletes all records in the output topics"

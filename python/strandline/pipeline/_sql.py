@@ -1,4 +1,4 @@
-"""What DuckDB's parser says about the SQL of a pipeline."""
+"""Analyzes a pipeline's SQL with DuckDB's parser."""
 
 from __future__ import annotations
 
@@ -14,23 +14,23 @@ from strandline._sql import syntax
 
 
 class Sql(NamedTuple):
-    """The facts about SQL that a pipeline needs before it has rows."""
+    """The properties of a SQL query that a pipeline needs before it has any rows."""
 
-    # The names and keywords, in lower case. Comments and texts have none.
+    # All identifiers and keywords, in lower case. Comments and string literals are excluded.
     words: frozenset[str]
-    # The kinds of its statements, such as SELECT and ATTACH.
+    # The statement types, such as SELECT and ATTACH.
     kinds: frozenset[str]
-    # Whether it reads a table `windows` that it does not define.
+    # Whether the SQL reads a table named `windows` without defining it.
     reads_windows: bool
-    # Whether its last statement ends with ORDER BY.
+    # Whether the last statement ends with ORDER BY.
     is_ordered: bool
-    # The only names of columns whose values it can read, in lower case; `None` if it may read any.
+    # The columns that the SQL can read, in lower case, or `None` if it may read any column.
     columns: frozenset[str] | None
 
 
 @lru_cache(maxsize=64)
 def parsed(text: str) -> Sql:
-    """Return the facts about SQL. A mistake in its syntax is left for the first call to report."""
+    """Analyze a SQL query. Syntax errors are ignored here, and reported by the first call."""
     duckdb = needs("duckdb", "a SQL pipeline")
     words = frozenset(word for _, word in _words(duckdb, text))
     with closing(duckdb.connect()) as connection:
@@ -42,7 +42,7 @@ def parsed(text: str) -> Sql:
         for _, statement in statements if "windows" in words else ():
             pairs = {*pairwise(word for _, word in _words(duckdb, statement))}
             if any(first in ("pivot", "unpivot") for first, _ in pairs):
-                # A PIVOT has no tree, because its columns depend on its rows.
+                # DuckDB cannot serialize a PIVOT, whose columns depend on the data, so match tokens instead.
                 is_named = any((word, "windows") in pairs for word in ("from", "join", "pivot", "unpivot"))
                 reads_windows |= is_named and ("with", "windows") not in pairs
             else:
@@ -58,7 +58,7 @@ def parsed(text: str) -> Sql:
 
 
 def of_all(texts: Iterable[str]) -> Sql:
-    """Return the facts about several queries together."""
+    """Analyze several queries, and combine their properties."""
     words, kinds, reads_windows, is_ordered, columns = zip(*map(parsed, texts), strict=True)
     union = frozenset[str]().union
     return Sql(
@@ -67,18 +67,18 @@ def of_all(texts: Iterable[str]) -> Sql:
 
 
 def _words(duckdb: Any, text: str) -> Iterator[tuple[int, str]]:
-    """Yield the position in bytes and the text of each name and keyword."""
+    """Yield the byte position and lowercase text of each identifier and keyword."""
     for token in syntax.tokens(duckdb, text):
         if token.is_word:
             yield token.start, token.text.lower()
 
 
 def _tree(duckdb: Any, connection: Any, statement: str) -> dict[str, Any]:
-    """Return the syntax tree of the query in a statement, such as CREATE TABLE AS. Only queries have one."""
+    """Return the syntax tree of the query in a statement such as CREATE TABLE AS. Only queries have a tree."""
     starts = [start for start, word in _words(duckdb, statement) if word in ("select", "from", "with")]
     for start in [0, *starts]:
         rest = statement.encode()[start:].decode()
-        # A query in parentheses ends before the statement does.
+        # If the query is in parentheses, `rest` has an unmatched closing parenthesis, so also try opening one.
         for query in (rest, f"FROM ({rest}"):
             tree = json.loads(connection.execute("SELECT json_serialize_sql(?::VARCHAR)", [query]).fetchone()[0])
             if tree.get("statements"):

@@ -1,4 +1,4 @@
-"""Whether a saved state is continued, and where a pipeline without one, or a preview, begins to read."""
+"""Decides whether a checkpoint can be resumed, and where a new pipeline or a preview starts reading."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def _at(millis: int) -> dt.datetime:
 
 
 def _offset_in(start: Any, partition: int) -> int:
-    """Return the offset that a position names for a partition, or 0."""
+    """Return the offset that a position specifies for a partition, or 0 if it specifies none."""
     if isinstance(start, Mapping):
         start = start.get(partition)
     elif isinstance(start, list | tuple):
@@ -35,7 +35,7 @@ def _offset_in(start: Any, partition: int) -> int:
 
 
 def fixed(spec: Spec, client: Connected, start: Any) -> dict[str, Any]:
-    """Return a start as it can be saved: a time or offsets, because "latest" and "1h" move with time."""
+    """Resolve a start position to an absolute time or offsets, because "latest" and "1h" change over time."""
     starts: dict[str, dict[str, int]] = {}
     ahead: dict[str, dict[str, int]] = {}
     for topic in dict.fromkeys(rows.topic for rows in spec.rows.values()):
@@ -50,7 +50,7 @@ def fixed(spec: Spec, client: Connected, start: Any) -> dict[str, Any]:
 
 
 def latest(spec: Spec, client: Connected, missing: list[str]) -> dict[str, Any]:
-    """Return the start "latest" as `fixed` does, while the topics `missing` do not exist."""
+    """Resolve the start position "latest" like `resolve_start`, using offset 0 for the `missing` topics."""
     starts = {}
     for topic in (rows.topic for rows in spec.rows.values()):
         ranges = {0: (0, 0)} if topic in missing else client.topic(topic).scan("latest", columns=["offset"]).ranges
@@ -59,7 +59,10 @@ def latest(spec: Spec, client: Connected, missing: list[str]) -> dict[str, Any]:
 
 
 def continued(spec: Spec, client: Connected, state: dict[str, Any]) -> dict[str, Any]:
-    """Return the part of a saved state that a run goes on with. Before its first call a state binds only its start."""
+    """Return the part of a checkpoint that a run can resume from, or raise if a reset is required.
+
+    If the query has never been called, the settings may change, and only the start position is kept.
+    """
     if "windows" not in state:
         return {"origin": {key: state[key] for key in ("start", "starts", "ahead") if key in state}}
     if "origin" not in state:
@@ -73,7 +76,7 @@ def continued(spec: Spec, client: Connected, state: dict[str, Any]) -> dict[str,
             return {}
     if state.get("times") == spec.times():
         return state
-    # Without a window the time column may change, and its clocks begin again.
+    # An unwindowed pipeline may change its time column, which resets the clocks.
     reset_clocks = {"clock": NEVER, "newest": NEVER, "moves": []} if spec.window is None else {}
     partitions = {
         name: {index: saved | reset_clocks for index, saved in saved_partitions.items()}
@@ -83,7 +86,7 @@ def continued(spec: Spec, client: Connected, state: dict[str, Any]) -> dict[str,
 
 
 def _earlier_origin(state: dict[str, Any]) -> dict[str, Any] | None:
-    """Return the start of a state that does not say whether it has had a call, if no window of it has closed."""
+    """Derive the start position of an older checkpoint without "origin". Return `None` if a window has closed."""
     settings, windows = state["settings"], state["windows"]
     if settings["window"] is None or windows["closed"] is not None:
         return None
@@ -98,7 +101,7 @@ def _earlier_origin(state: dict[str, Any]) -> dict[str, Any] | None:
 
 
 def _changed_setting(spec: Spec, state: dict[str, Any]) -> str | None:
-    """Name a setting that decides which rows go into which call, and that has changed since a state was saved."""
+    """Describe the first setting that has changed since the checkpoint and affects how rows are assigned to calls."""
 
     def described(settings: dict[str, Any], times: dict[str, str]) -> dict[str, Any]:
         has_window, inputs = settings["window"] is not None, dict(sorted(settings["inputs"].items()))
@@ -122,9 +125,10 @@ def _changed_setting(spec: Spec, state: dict[str, Any]) -> str | None:
 def first_ranges(
     spec: Spec, client: Connected, readers: Mapping[str, Reader], saved: Mapping[str, Any], end: Any = "latest"
 ) -> tuple[Start, dict[str, Ranges]]:
-    """Return the start, and the offsets to read of each input of rows. `saved` is from `fixed`.
+    """Return the `Start`, and the offset ranges to read for each `rows` input. `saved` comes from `resolve_start`.
 
-    Only the records' timestamps can be looked up. With those as time, the first window and its margin are read whole.
+    Offsets can be looked up only by record timestamp. If that is the event time, the ranges are extended to cover the
+    whole first window and its margin.
     """
     if "start" in saved:
         if (

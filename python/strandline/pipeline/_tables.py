@@ -1,4 +1,4 @@
-"""Keeps the last row of each key for a `table` input."""
+"""Maintains the latest row per key for a `table` input."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class KeptTable:
-    """The last row of each key of a topic, by the rule of `Topic.latest`.
+    """The latest row per key of a topic, with the same semantics as `Topic.latest`.
 
     The table changes only by reading the topic, even if that is the pipeline's own output, so it always equals the
     table that a restart would load.
@@ -44,7 +44,7 @@ class KeptTable:
         }:
             table = self.reader.read(unread)
             if self._records is not None and self._key_type(self._records) != self._key_type(table):
-                # The key field has its first value. Until now the record keys stood in for it.
+                # The key field got its first value, which changes the type of the key column, so reread the topic.
                 self.next = {}
                 self._clear()
                 continue

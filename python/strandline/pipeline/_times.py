@@ -1,4 +1,4 @@
-"""Converts the values of a time column to milliseconds since 1970."""
+"""Converts time columns to epoch milliseconds."""
 
 from __future__ import annotations
 
@@ -13,23 +13,23 @@ import pyarrow.compute as pc
 from strandline._base.arguments import convert
 from strandline._base.arrow import combined, integer, null
 
-# Times beyond the years 1 to 9999 are taken for none.
+# The valid range of times: the years 1 to 9999. Times outside it become null.
 _FIRST, _LAST = -62_135_596_800_000, 253_402_300_799_999
 _NANOS = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
 _PARSED = pa.timestamp("us", "UTC")
-# The lengths of digits that can only be milliseconds, and that of a null. Eight digits may be a date.
+# The lengths at which a digit string must be epoch milliseconds, plus `None` for nulls. Eight digits could be a date.
 _MILLIS_LENGTHS = {*range(9, 16), None}
 
 
 def is_text(kind: pa.DataType) -> bool:
-    """Return whether a type is text, in any layout."""
+    """Return whether a type is a string type, in any Arrow layout."""
     if pa.types.is_dictionary(kind):
         return is_text(kind.value_type)
     return kind in (pa.string(), pa.large_string(), pa.string_view())
 
 
 def cast(cells: Any, kind: pa.DataType) -> Any:
-    """Cast a column. Warn if it has integers that look like times in another unit than that of its new type."""
+    """Cast a column. Warn if integers cast to a timestamp type appear to be in a different unit."""
     if pa.types.is_timestamp(kind) and pa.types.is_integer(cells.type):
         for number in pc.min_max(cells).as_py().values():
             if (likely := convert.likely_unit(number or 0)) and likely[1] * _NANOS[kind.unit] != 10**9:
@@ -39,14 +39,14 @@ def cast(cells: Any, kind: pa.DataType) -> Any:
 
 
 def as_dates(cells: Any) -> Any:
-    """Return a column of texts in ISO 8601 as dates or timestamps, as `parse_dates` does; `None` for any other."""
+    """Parse ISO 8601 strings as dates or timestamps, like `parse_dates`. Return `None` for any other column."""
     if not is_text(cells.type):
         return None
     texts = cells.cast(pa.large_string())
     first = texts.drop_null()[:1]
     stamps = [pa.timestamp(unit, zone) for zone in (None, "UTC") for unit in ("us", "ns")]
     for kind in [pa.date32(), *stamps] if len(first) else ():
-        # One text shows the form, because a cast that fails for all of them is slow.
+        # Try one value first, because a cast that fails for every value is slow.
         with suppress(pa.ArrowInvalid):
             first.cast(kind)
             return texts.cast(kind)
@@ -54,13 +54,13 @@ def as_dates(cells: Any) -> Any:
 
 
 def is_time(kind: pa.DataType) -> bool:
-    """Return whether `millis_of` takes a column of this type."""
+    """Return whether a type is a non-string type that `millis_of` accepts."""
     kinds = (pa.types.is_timestamp, pa.types.is_date, pa.types.is_integer, pa.types.is_floating, pa.types.is_null)
     return any(is_kind(kind) for is_kind in kinds)
 
 
 def parse_times(texts: Any, unit: str | None = None) -> Any:
-    """Parse ISO 8601, or numbers of a unit. A time without a zone is in UTC, and any other text is null."""
+    """Parse ISO 8601 strings, or numeric strings in `unit`. The default zone is UTC. Invalid strings become null."""
     texts = combined(texts.cast(pa.large_string()))
     if unit is not None:
         is_number = pc.match_substring_regex(texts, r"^-?\d{1,20}(\.\d{1,18})?$")
@@ -69,14 +69,14 @@ def parse_times(texts: Any, unit: str | None = None) -> Any:
         is_valid = millis_of(micros.cast(pa.float64()), "us").is_valid()
         parsed = pc.if_else(is_valid, micros, None).cast(pa.int64()).cast(_PARSED)
         return pc.if_else(is_number, parsed, parse_times(pa.chunked_array([pc.if_else(is_number, None, texts)])))
-    # Arrow casts the usual forms without making Python objects.
+    # Fast paths: Arrow casts the common formats without creating Python objects.
     if (
         pc.all(pc.ascii_is_decimal(texts)).as_py()
         and {*pc.unique(pc.binary_length(texts)).to_pylist()} <= _MILLIS_LENGTHS
     ):
         return pc.multiply(texts.cast(pa.int64()), integer(1000)).cast(_PARSED)
     for zone in ("UTC", None):
-        # One text shows the form, because a cast that fails for all of them is slow.
+        # Try one value first, because a cast that fails for every value is slow.
         with suppress(pa.ArrowInvalid):
             texts[:1].cast(pa.timestamp("us", zone))
             return texts.cast(pa.timestamp("us", zone)).cast(_PARSED)
@@ -84,13 +84,13 @@ def parse_times(texts: Any, unit: str | None = None) -> Any:
 
 
 def millis_of(times: Any, unit: str | None = None) -> Any:
-    """Return the milliseconds of timestamps, dates, texts or numbers of a unit, rounded down."""
+    """Convert timestamps, dates, strings or numbers in `unit` to epoch milliseconds, rounding down."""
     if is_text(times.type):
         times = parse_times(times, unit)
     elif unit in ("us", "ns") and pa.types.is_integer(times.type):
         times = times.cast(pa.int64(), safe=False).cast(pa.timestamp(unit))
     elif unit not in (None, "ms") and not pa.types.is_temporal(times.type):
-        # The float of 0.123 s is a little less than that, so it is rounded to the microseconds that it can hold.
+        # As a float, 0.123 s is slightly less than 123 ms, so round to microseconds before flooring.
         times = pc.multiply(times.cast(pa.float64(), safe=False), _NANOS[str(unit)] / 1000)
         times = pc.divide(pc.round(times) if unit == "s" else times, 1000.0)
     if pa.types.is_date(times.type):

@@ -1,4 +1,4 @@
-"""Tries at the start of a run whether its topics have the permissions and the configs that it will need."""
+"""Checks at startup that a pipeline's topics have the permissions and configs that the run needs."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from strandline.pipeline._writer import MicroBatchWriter
 
 LOG = logging.getLogger("strandline")
-# Small segments, because only closed ones are compacted, and a reader of the output reads all watermarks at its start.
+# Use small segments: only closed segments are compacted, and a downstream pipeline reads every watermark at startup.
 _WATERMARK_CONFIGS = TopicConfigs(COMPACTED, tuning={"segment.bytes": str(1 << 20)})
 
 
@@ -38,14 +38,14 @@ def has_records(client: Connected, topic: str) -> bool:
 
 
 def retention_of(client: Connected, topic: str) -> int | None:
-    """Return the milliseconds after which a topic deletes records, if it is known to do so."""
+    """Return a topic's `retention.ms`, or `None` if time-based retention is disabled or unknown."""
     configs = configs_for_check(client, topic, "that retention keeps the records that a pipeline needs")
     retention = int(configs["retention.ms"]) if "delete" in configs.get("cleanup.policy", "") else -1
     return retention if retention >= 0 else None
 
 
 def check_inputs(spec: Spec, client: Connected, until: str | None) -> None:
-    """Refuse an input whose retention would delete the rows of open windows. A run until "end" leaves none open."""
+    """Reject inputs whose retention could delete rows of open windows. `until="end"` leaves no window open."""
     for rows in spec.rows.values():
         # This fails if the topic is missing.
         _ = client.topic(rows.topic).partitions
@@ -58,7 +58,7 @@ def check_inputs(spec: Spec, client: Connected, until: str | None) -> None:
 
 
 def check_tables(spec: Spec, client: Connected) -> None:
-    """Warn of a table that retention empties: the own output at once, any other when it has lost records."""
+    """Warn about tables that have time-based retention, if they are the pipeline's output or have lost records."""
     for name, table in spec.tables.items():
         if (retention := retention_of(client, table.topic)) is None:
             continue
@@ -70,14 +70,14 @@ def check_tables(spec: Spec, client: Connected) -> None:
 
 
 def warn_of_rows_counted_twice(spec: Spec, client: Connected, outputs: set[str], *, is_cleared: bool) -> None:
-    """Warn after a reset of each pipeline that may get the rows of an output from both runs."""
+    """Warn after a reset about each pipeline that could count an output's rows from both the old and the new run."""
     for name, table in spec.tables.items():
         if table.topic in outputs and not is_cleared and has_records(client, table.topic):
             message = f"input {name!r} of pipeline {spec.name!r} is its output {table.topic}, which keeps its rows"
             advice = "delete them with reset(clear=True), or use a strandline.state, which every reset clears"
             warnings.warn(f"{message}, so the next run may count rows twice: {advice}", stacklevel=3)
     for state_topic in (name for name in client.topics() if name.endswith(STATE_SUFFIX) and name != spec.state_topic):
-        # The topic may not be a pipeline's, or this client may not read it.
+        # The topic may not belong to a pipeline, or this client may not be authorized to read it.
         with suppress(errors.KafkaError, TypeError, ValueError):
             reader = state_topic.removesuffix(STATE_SUFFIX)
             read = outputs & {topic for topic, _ in client.admin().list_offsets(reader)}
@@ -89,7 +89,7 @@ def warn_of_rows_counted_twice(spec: Spec, client: Connected, outputs: set[str],
 
 
 def _write_problem(writer: MicroBatchWriter, topic: str, **options: Any) -> str | None:
-    """Create a topic unless it exists. Return why the pipeline could not write to it."""
+    """Create a topic if necessary. Return the reason why the pipeline cannot write to it, or `None`."""
     try:
         writer.create(topic, **options)
     except errors.KafkaError as error:
@@ -106,7 +106,10 @@ def try_rejected(writer: MicroBatchWriter) -> None:
 
 
 def open_output(writer: MicroBatchWriter, topic: str, saved: Mark | None) -> Mark | None:
-    """Create an output and the topic of its watermarks. Return the mark to publish there, unless that is impossible."""
+    """Create an output topic and its watermark topic.
+
+    Return the watermark record to publish, or `None` if the watermark topic is unusable.
+    """
     spec, client, watermark_topic = writer.spec, writer.client, topic_of(topic)
     writer.create(topic)
     problem = _write_problem(writer, topic)
@@ -128,7 +131,7 @@ def open_output(writer: MicroBatchWriter, topic: str, saved: Mark | None) -> Mar
     lookup = in_background(lambda: lineage_of(client, scan))
     began = writer.once_known(lambda: log_ends(client.topic(watermark_topic))[0])
     lineage = lookup.result()
-    # After a failover, the offsets of the saved mark may have other records.
+    # Reuse the saved record unless the topics were recreated or failed over, which invalidates its offsets.
     if (
         saved is not None
         and lineage.continues(saved.id)

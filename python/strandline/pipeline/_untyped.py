@@ -1,6 +1,7 @@
-"""Runs a query whose inputs have parts that have had no value. They have the type null, or are text if it needs that.
+"""Handles input fields that have had no value yet, and whose type is therefore unknown.
 
-Neither type is known to be right, so it must reach no other part, and must not be fixed by the schema of an output.
+Such a field has the null type, or is cast to a string if the query requires it. Either type is only a guess, so it must
+not affect other fields or become part of an output's registered schema.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ Tables = dict[str, pa.Table]
 
 
 def untyped_parts(inputs: Tables) -> list[Path]:
-    """Return the paths of the parts with the type null. Each begins with the name of its input."""
+    """Return the paths of all null-typed fields. Each path starts with the input's name."""
     return [
         (name, *path)
         for name, table in inputs.items()
@@ -33,7 +34,7 @@ def untyped_parts(inputs: Tables) -> list[Path]:
 
 
 def with_type(inputs: Tables, parts: list[Path], kind: pa.DataType) -> Tables:
-    """Return the inputs with a type for these parts."""
+    """Return the inputs with the fields at `parts` cast to `kind`."""
     return {
         name: conformed(table, retyped(table.schema, {path[1:] for path in parts if path[0] == name}, kind))
         for name, table in inputs.items()
@@ -41,7 +42,10 @@ def with_type(inputs: Tables, parts: list[Path], kind: pa.DataType) -> Tables:
 
 
 def fewest_texts(parts: list[Path], attempt: Callable[[list[Path]], Tables | None]) -> tuple[list[Path], Tables] | None:
-    """Return the parts that a query needs as text, and its results; `None` if each attempt fails."""
+    """Find a minimal set of fields that the query needs as strings.
+
+    Return those fields and the query's results, or `None` if every attempt fails.
+    """
     columns: dict[Path, list[Path]] = {}
     for path in parts:
         columns.setdefault(path[:2], []).append(path)
@@ -50,7 +54,7 @@ def fewest_texts(parts: list[Path], attempt: Callable[[list[Path]], Tables | Non
             break
     else:
         return None
-    # An object may have very many such parts, so they are taken away by halves.
+    # A struct may have many null-typed fields, so eliminate them by bisection.
     waiting = [texts]
     while waiting:
         group = waiting.pop()
@@ -62,9 +66,10 @@ def fewest_texts(parts: list[Path], attempt: Callable[[list[Path]], Tables | Non
 
 
 def default_types(result: pa.Table, parts: list[Path], has_nan: bool) -> set[str]:
-    """Return the columns of a result that have a type which its library makes of null.
+    """Return the result columns whose type may only be the query library's default for null.
 
-    polars and DuckDB compute with null as int32. With `has_nan`, pandas' NaN and NaT are missing values of any type.
+    polars and DuckDB treat null as int32. If `has_nan` is true, float and temporal columns are included, because pandas
+    uses NaN and NaT for missing values of any type.
     """
     untyped = {path[1] for path in parts}
     return {
@@ -76,9 +81,10 @@ def default_types(result: pa.Table, parts: list[Path], has_nan: bool) -> set[str
 
 
 def without_types(result: pa.Table, names: set[str], has_texts: bool, typed: set[str]) -> pa.Table:
-    """Give the type null to those of these columns that have no value; if the query `has_texts`, also to such text.
+    """Cast the all-null columns among `names` to the null type.
 
-    The columns that are `typed` in the inputs keep their types.
+    If `has_texts` is true, all-null string columns are cast too. Columns in `typed` have a known type in the inputs,
+    and keep their types.
     """
     names = names | {field.name for field in result.schema if has_texts and is_text(field.type)}
     empty = {name for name in names - typed if result[name].null_count == len(result)}
@@ -88,20 +94,20 @@ def without_types(result: pa.Table, names: set[str], has_texts: bool, typed: set
 
 
 def without_decimals(result: pa.Table, names: set[str]) -> pa.Table:
-    """Make doubles of the short decimals in these columns, and integers of the sums. A schema can promote those."""
+    """Cast short decimals in these columns to float64, and integer sums to int64, so that the schema can evolve."""
     for index, field in enumerate(result.schema):
         if field.name in names and pa.types.is_decimal(field.type) and field.type.precision <= sys.float_info.dig:
-            # Only a cast of their text gives the nearest ones.
+            # Cast through strings, because a direct decimal cast does not always yield the nearest float.
             result = result.set_column(index, field.name, result[index].cast(pa.string()).cast(pa.float64()))
         elif field.name in names and field.type == pa.decimal128(38, 0):
-            # A sum beyond 64 bits stays a decimal.
+            # A sum that overflows int64 remains a decimal.
             with suppress(pa.ArrowInvalid):
                 result = result.set_column(index, field.name, result[index].cast(pa.int64()))
     return result
 
 
 def advice(parts: list[Path]) -> str:
-    """Return the note for the error of a query that had untyped parts."""
+    """Return the note to attach to the error of a query that had null-typed fields."""
     names = ", ".join(map(".".join, parts[:10]))
     return (
         f"These fields have no values yet, so their type is null: {names}. Pass schema= to the input to set their "

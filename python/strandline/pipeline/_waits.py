@@ -1,4 +1,4 @@
-"""Says what keeps the windows of a pipeline open, and which option ends the wait. It has no I/O."""
+"""Explains why a pipeline's windows remain open, and how to resolve the wait. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ if TYPE_CHECKING:
 
 
 class Wait(NamedTuple):
-    """What a pipeline waits for."""
+    """The reason why a pipeline's windows remain open."""
 
-    # The words after "waits for".
+    # The text that follows "waits for" in the status.
     reason: str
-    # Whether the rows that have arrived would close windows without it.
+    # Whether this wait blocks windows that could otherwise close with the rows already received.
     is_obstacle: bool
 
 
@@ -29,7 +29,10 @@ def wait_of(
     read: Collection[Key],
     drained: Collection[Key],
 ) -> Wait | None:
-    """Return the wait of the slowest lane. Lanes that are `read` have no committed records left, `drained` none."""
+    """Return what the slowest partition is waiting for, if anything.
+
+    Partitions in `read` have no unread committed records. Partitions in `drained` have no unread records at all.
+    """
     spec, limits = windows.spec, {key: windows.limit(key[0], lane.latest) for key, lane in windows.lanes.items()}
     if not windows.waiting or (key := min(limits, key=lambda partition: (limits[partition], partition))) not in read:
         return None

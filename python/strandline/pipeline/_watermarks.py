@@ -1,19 +1,21 @@
-"""Hands progress in time from a pipeline to those that read its output. It has no I/O.
+"""Propagates event-time watermarks from a pipeline to the pipelines that read its output. This module does no I/O.
 
-Each step writes one JSON record for each output to the compacted topic `OUTPUT-watermarks`, in its transaction:
+As part of its transaction, each micro-batch writes one JSON record per output to the compacted topic
+`OUTPUT-watermarks`:
 
 | field | meaning |
 |---|---|
-| `format`, `pipeline` | 1, and the writer's name. A record with only these retires the writer |
-| `id` | the id of the output topic, as `Lineage.saved_id` spells it |
-| `began` | the end of `OUTPUT-watermarks` when the writer began |
-| `first`, `ends` | by partition: the end of the output when the writer began, and the offset after its last record |
-| `time` | the watermark: its later records have no earlier time |
-| `columns`, `others` | the columns whose values were always within the times of their call, and the rest |
-| `quiet` | null, or the time that its wall clock has reached while it has no rows to work on |
-| `rows` | the number of its records |
+| `format`, `pipeline` | 1, and the writing pipeline's name. A record with only these fields retires that pipeline |
+| `id` | the output topic's ID, in the format of `Lineage.saved_id` |
+| `began` | the end offset of `OUTPUT-watermarks` when the writer started |
+| `first`, `ends` | per partition: the output's end offset when the writer started, and after its last record |
+| `time` | the watermark: no later record from the writer has an earlier event time |
+| `columns`, `others` | the time columns that have always stayed within their call's time range, and the rest |
+| `quiet` | the event time reached by wall-clock advancement while the writer is idle, or null |
+| `rows` | the number of records that the writer has written to the output |
 
-The key changes every `KEPT` rows, so compaction leaves enough watermarks for a reader's backfill to hold few rows.
+The record key changes every `ROWS_PER_KEY` rows. Compaction therefore keeps intermediate watermarks, which limit the
+number of rows that a downstream backfill must buffer.
 """
 
 from __future__ import annotations
@@ -42,18 +44,18 @@ ROWS_PER_KEY = 250_000
 
 
 def topic_of(output: str) -> str:
-    """Return the name of the topic with the watermarks of an output."""
+    """Return the name of an output's watermark topic."""
     return f"{output}-watermarks"
 
 
 def retirement(pipeline: str) -> tuple[str, str]:
-    """Return the key and the value of the record after which readers do not wait for a pipeline."""
+    """Return the key and value of the record that tells downstream pipelines to stop waiting for `pipeline`."""
     return pipeline, json.dumps({"format": FORMAT, "pipeline": pipeline})
 
 
 @dataclass
 class Mark:
-    """A pipeline's progress in one output; see the module."""
+    """A pipeline's progress in one output topic. The module docstring describes the fields."""
 
     id: str | None
     began: int
@@ -70,7 +72,10 @@ class Mark:
         return self.ends[partition] if partition < len(self.ends) else 0
 
     def note(self, result: pa.Table, call: Call, units: Mapping[str, str | None]) -> None:
-        """Check which columns of a result have the times of its call. Only the columns in `units` are parsed."""
+        """Count a result's rows, and track which columns stay within the call's time range.
+
+        String columns and nested fields are considered only if they are listed in `units`.
+        """
         self.rows += result.num_rows
         named = {name: cells for name in units if (cells := at_path(result, name)) is not None}
         for name, cells in (dict(zip(result.column_names, result.columns, strict=True)) | named).items():
@@ -85,18 +90,18 @@ class Mark:
                 self.others += [] if is_within else [name]
 
     def wrote(self, ends: Mapping[int, int]) -> None:
-        """Note the offsets after the records of a step."""
+        """Record the end offsets of the records that a micro-batch wrote."""
         count = max(len(self.ends), max(ends, default=0) + 1)
         self.ends = [ends.get(partition, self.end(partition)) for partition in range(count)]
 
     def record(self, pipeline: str) -> tuple[str, str]:
-        """Return its key and its value."""
+        """Return the key and value of the Kafka record to publish."""
         value = {"format": FORMAT, "pipeline": pipeline, **asdict(self)}
         return f"{pipeline} {self.rows // ROWS_PER_KEY}", json.dumps(value, separators=(",", ":"))
 
 
 def _matches_output(record: dict[str, Any], output: Lineage | None) -> bool:
-    """Return whether a topic has the records that a watermark describes."""
+    """Return whether the output topic still contains the records that a watermark record describes."""
     if output is None or not output.continues(record["id"]):
         return False
     return all(output.rewound(record["id"], partition, end) == end for partition, end in enumerate(record["ends"]))
@@ -106,22 +111,26 @@ class Upstream:
     """The watermarks of the pipelines that write the topic of one input."""
 
     def __init__(self, column: str, denied_topic: str | None = None) -> None:
-        """Create it for the input's time column. `denied_topic` is the watermark topic, if access to it is denied."""
+        """Start without watermarks for the time column `column`.
+
+        `denied_topic` is the name of the watermark topic if access to it was denied.
+        """
         self.column = column
         self._denied_topic = denied_topic
         self._marks: dict[str, list[Mark]] = {}
-        # The offset of each writer's last record.
+        # The offset of each writer's latest record in the watermark topic.
         self._seen: dict[str, int] = {}
-        # Whether a record has arrived that the reader has not acted on yet.
+        # Whether a watermark has arrived that the micro-batch loop has not acted on yet.
         self.is_fresh = False
 
     def add(self, offset: int, value: bytes | None, output: Lineage | None) -> None:
-        """Take the next record of the topic of watermarks. One for another output retires its writer.
+        """Process the next record from the watermark topic.
 
-        So does one whose records the output has lost in a failover.
+        A record retires its writer if it refers to a different incarnation of the output topic, or to records that were
+        lost in a failover.
         """
         record: Any = None
-        # A topic of this name may be the user's own.
+        # Ignore invalid records, because a user's topic could have the same name.
         with suppress(ValueError):
             record = json.loads(value or b"")
         if not isinstance(record, dict) or record.pop("format", None) != FORMAT or "pipeline" not in record:
@@ -134,14 +143,14 @@ class Upstream:
         if known and known[-1].began != mark.began:
             known = []
         elif known and known[-1].ends == mark.ends:
-            # Of the watermarks at the same offsets only the last one counts.
+            # A watermark replaces the previous one if the output offsets have not changed.
             known.pop()
         known.append(mark)
         self._marks[name], self._seen[name], self.is_fresh = known, offset, True
 
     @property
     def writers(self) -> dict[str, Mark]:
-        """The last mark of each writer, except those that have published nothing since another one began."""
+        """Each writer's latest record, excluding writers that have not published since another writer started."""
         began = max((marks[-1].began for marks in self._marks.values()), default=0)
         return {name: marks[-1] for name, marks in self._marks.items() if self._seen[name] >= began}
 
@@ -152,7 +161,7 @@ class Upstream:
         return bool(verdicts) and all(verdicts)
 
     def cause_of_late_rows(self) -> str:
-        """Return a clause for a message if the watermarks are unavailable or follow another time, otherwise ""."""
+        """Return a message clause if the watermarks are inaccessible or track another time column, or else ""."""
         if self._denied_topic is not None:
             cause = "if another pipeline writes this input, rows can be late because access to its watermarks is denied"
             return f"; {cause}: grant READ on topic {self._denied_topic}"
@@ -167,7 +176,7 @@ class Upstream:
 
     @property
     def quiet(self) -> tuple[int, int] | None:
-        """If no writer has rows to work on: their least watermark, and the least time of their wall clocks."""
+        """The lowest watermark and the lowest `quiet` time across writers, or `None` unless all writers are idle."""
         marks = self.writers.values()
         times = [mark.quiet for mark in marks if mark.quiet is not None]
         return (min(mark.time for mark in marks), min(times)) if times and len(times) == len(marks) else None
@@ -177,7 +186,7 @@ class Upstream:
         return max((marks[-1].end(partition) for marks in self._marks.values()), default=0)
 
     def published(self, partition: int, start: int, end: int) -> Published | None:
-        """Return the watermarks of a partition from the offset `start` to `end`, if they apply to the time column."""
+        """Return a partition's watermarks between two offsets, or `None` if they do not apply to the time column."""
         if not self.has_time:
             return None
         writers = self.writers
@@ -205,7 +214,7 @@ class Upstream:
         )
 
     def forget(self, positions: Mapping[int, int]) -> None:
-        """Drop the watermarks that a later one replaces at these offsets of the partitions."""
+        """Drop the watermarks that are superseded once the partitions have been read up to `positions`."""
         for marks in self._marks.values():
             count = bisect_right(
                 marks, False, key=lambda mark: any(mark.end(partition) > end for partition, end in positions.items())

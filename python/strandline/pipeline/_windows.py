@@ -1,7 +1,7 @@
-"""Decides which rows go into which call of a pipeline's query: a state machine without I/O.
+"""Assigns input rows to query calls. This is a state machine without I/O.
 
-It gets each partition's rows in the order of their offsets, and the moves of their clocks. A window closes when the
-frontier of every lane has passed it. Without a window, a call has the rows that were added since the last one.
+Its inputs are each partition's rows, in offset order, and advances of the partition clocks. A window closes once every
+partition's frontier has passed it. Without a window, each call receives the rows added since the previous call.
 """
 
 from __future__ import annotations
@@ -46,25 +46,25 @@ if TYPE_CHECKING:
     from strandline.pipeline._partition_buffer import Key, Published
     from strandline.pipeline._specs import Spec
 
-# The most windows in a call of a query that also gets the empty ones.
+# The maximum number of windows per call, for a query that also receives empty windows.
 MAX_WINDOWS = 100_000
-# About the most rows in a call with several overlapping windows.
+# The approximate maximum number of rows per call with hopping windows, which copy each row once per window.
 MAX_COPIES = 1_000_000
 
 
 @dataclass(frozen=True)
 class Start:
-    """The part of a pipeline's start that its first offsets cannot express, because those records may not exist yet."""
+    """The parts of a start position that the initial offsets cannot express, because the records may not exist yet."""
 
     # The start of the first window.
     begin: int = NEVER
     # Records with an older timestamp are skipped.
     since: int = NEVER
-    # The first offsets that were beyond the end of the log, by topic and partition.
+    # Requested start offsets that were beyond the end of the log, by topic and partition.
     ahead: dict[str, dict[str, int]] = field(default_factory=dict)
 
     def without_earlier(self, topic: str, partition: int, rows: pa.Table) -> pa.Table:
-        """Return the rows of a partition that are not before this start."""
+        """Drop a partition's rows that precede this start position."""
         if self.since > NEVER:
             rows = rows.filter(pc.greater_equal(rows[STAMP], integer(self.since)))
         if (first := self.ahead.get(topic, {}).get(str(partition))) is not None:
@@ -74,10 +74,10 @@ class Start:
 
 @dataclass
 class Call:
-    """The arguments of one call of the query: the rows by input, and the windows from `start` to `end`.
+    """The input to one query call: the rows of each input, for the windows from `start` to `end`.
 
-    Overlapping windows count by their starts, and sessions by their ends.
-    Without a window, `start` and `end` are the least and the greatest time of the rows.
+    Hopping windows belong to the range by their start time, and sessions by their end time. Without a window, `start`
+    and `end` are the rows' lowest and highest event times.
     """
 
     rows: dict[str, list[pa.Table]]
@@ -86,11 +86,11 @@ class Call:
 
     @property
     def count(self) -> int:
-        """The number of its rows, with margins."""
+        """The number of rows, including margin rows."""
         return sum(table.num_rows for tables in self.rows.values() for table in tables)
 
     def part(self, spec: Spec, start: int, end: int) -> Call:
-        """Return the call for the windows from `start` to `end`."""
+        """Return the part of this call that covers the windows from `start` to `end`."""
         rows = {}
         for name, tables in self.rows.items():
             if spec.grid is None or spec.sessions is not None:
@@ -102,13 +102,13 @@ class Call:
         return Call(rows, start, end)
 
     def in_windows(self) -> int:
-        """Return the number of its rows without margins."""
+        """Return the number of rows, excluding margin rows."""
         tables = (table.select([TIME]) for tables in self.rows.values() for table in tables)
         return sum(between(table, self.start, self.end).num_rows for table in tables)
 
 
 def in_their_windows(spec: Spec, call: Call, rows: pa.Table) -> tuple[pa.Table, Any]:
-    """Return rows, each as often as it is in a window of the call, and the starts of those windows."""
+    """Repeat each row once per window of the call that contains it. Return the rows and their window starts."""
     if spec.grid is None or spec.sessions is not None:
         return rows, rows[START] if rows.num_rows else pa.array([], pa.int64())
     if not spec.overlap:
@@ -124,17 +124,21 @@ def in_their_windows(spec: Spec, call: Call, rows: pa.Table) -> tuple[pa.Table, 
 
 
 def moments(spec: Spec, call: Call, rows: pa.Table) -> tuple[pa.Table, Any]:
-    """Return the rows of a call, and for each the time that decides which call has it."""
+    """Return a call's rows, and the time that determines which call each row belongs to.
+
+    This *ordering time* is the row's rank if there is no window, and otherwise the start of its window or the last
+    millisecond of its session.
+    """
     if spec.grid is None:
         return rows, rows[RANK]
     return in_their_windows(spec, call, rows) if spec.sessions is None else (rows, pc.subtract(rows[END], 1))
 
 
 class Windows:
-    """The lanes of a pipeline. `closed` is the start of its first open window."""
+    """Buffers a pipeline's input partitions and closes its windows. `closed` is the start of the first open window."""
 
     def __init__(self, spec: Spec, wants_empty: bool, state: dict[str, Any] | None = None) -> None:
-        """Create it, or restore it from `state()`. With `wants_empty`, windows without rows get calls too."""
+        """Start empty, or restore an earlier result of `state()`. With `wants_empty`, empty windows get calls too."""
         self.spec = spec
         self.wants_empty = wants_empty
         self.closed: int | None = state["closed"] if state else None
@@ -144,18 +148,18 @@ class Windows:
             for name, lanes in (state["lanes"] if state else {}).items()
             for partition, lane in lanes.items()
         }
-        # How many new rows it has got, and how many rows have gone into calls other than as margins.
+        # Counts since the last commit: new rows read, and rows passed to the query other than as margin rows.
         self.read = self.used = 0
 
     def state(self) -> dict[str, Any]:
-        """Return the state as plain values."""
+        """Return the data to save in the checkpoint."""
         saved: dict[str, dict[str, Any]] = {name: {} for name in self.spec.rows}
         for (name, partition), lane in self.lanes.items():
             saved[name][str(partition)] = lane.state(self._first_open)
         return {"closed": self.closed, **asdict(self.start), "lanes": saved}
 
     def open(self, name: str, partition: int, offset: int) -> None:
-        """Add a partition. Its rows of closed windows are late."""
+        """Add a partition. Any of its rows that belong to closed windows are late."""
         moves = [] if self.closed is None else [(offset, self.closed + self.spec.overlap + self.spec.lateness)]
         self.lanes[name, partition] = Lane(next=offset, moves=moves)
 
@@ -165,12 +169,12 @@ class Windows:
 
     @property
     def is_recovering(self) -> bool:
-        """Whether rows from before a restart are still missing."""
+        """Whether some rows that were read before the restart have yet to be reread."""
         return any(lane.next < lane.checked for lane in self.lanes.values())
 
     @property
     def held_bytes(self) -> int:
-        """The memory of the rows of open windows and margins."""
+        """The memory used by the buffered rows of open windows and margins."""
         return sum(table.get_total_buffer_size() for lane in self.lanes.values() for table in lane.held)
 
     @property
@@ -185,7 +189,7 @@ class Windows:
 
     @property
     def watermark(self) -> int:
-        """The time up to which all rows have gone into calls."""
+        """The event time up to which all rows have been passed to the query."""
         if self.spec.grid is None:
             return min((lane.latest for lane in self.lanes.values()), default=NEVER)
         return NEVER if self.closed is None else self.closed
@@ -196,19 +200,22 @@ class Windows:
         return clock if grid is None or clock == NEVER else grid.floor(clock - self.spec.lateness)
 
     def limit(self, name: str, clock: int) -> int:
-        """Return the end of the last window that a lane of an input lets close at this clock."""
+        """Return the end of the last window that can close when a partition of the input `name` is at `clock`."""
         if (grid := self.spec.grid) is None or clock == NEVER:
             return clock
         return grid.floor(self.frontier(clock) - self.spec.after(name))
 
     def closing_clock(self, name: str) -> int:
-        """Return the least clock at which a lane of an input lets all windows with rows close."""
+        """Return the lowest clock at which a partition of the input `name` allows all non-empty windows to close."""
         if (grid := self.spec.grid) is None:
             return max(lane.latest for lane in self.lanes.values())
         return grid.ceil(self.span(grid)[1] + self.spec.after(name)) + self.spec.lateness if self.waiting else NEVER
 
     def slowest(self, without: Collection[Key] = ()) -> list[Key]:
-        """Return the lanes that keep the next window open. Idle lanes follow the others, so they are left out."""
+        """Return the partitions that keep the next window open, and reset their `lead`.
+
+        The caller passes idle partitions in `without`, because their clocks follow the others.
+        """
         limits = {key: self.limit(key[0], lane.latest) for key, lane in self.lanes.items() if key not in without}
         min_limit = min(limits.values(), default=NEVER)
         slowest = [key for key, limit in limits.items() if limit == min_limit]
@@ -217,12 +224,15 @@ class Windows:
         return slowest
 
     def add(self, key: Key, rows: pa.Table | None, end: int, published: Published | None = None) -> pa.Table | None:
-        """Take a lane's rows before the offset `end`. Return those that are rejected for the first time."""
+        """Add a partition's rows up to the offset `end`.
+
+        Return the rejected rows that have not been reported before.
+        """
         lane, marks = self.lanes[key], list[tuple[int, int]]()
         last = rows[OFFSET][-1].as_py() if rows is not None and rows.num_rows else -1
         if rows is not None:
             rows = self.start.without_earlier(self.spec.rows[key[0]].topic, key[1], rows)
-        # The rows from before a restart have their span and their watermarks already.
+        # During recovery, the span and the watermarks come from the checkpoint.
         if not self.is_recovering:
             lane.follow(published, last)
             for offset, clock in published.moves if published is not None else ():
@@ -256,12 +266,12 @@ class Windows:
             rows = between(rows, begin - self.spec.rows[key[0]].before)
         if rows.num_rows:
             held.append(rows)
-        # Many small tables are slow to slice.
+        # Coalesce small tables, because slicing many of them is slow.
         if len(held) > 1 and held[-2].num_rows < 4096:
             held[-2:] = [concat(held[-2:]).combine_chunks()]
 
     def _new_rejections(self, key: Key, rows: pa.Table) -> pa.Table | None:
-        """Return the rejected rows that neither an earlier run nor another input of the same records reports."""
+        """Return the rejected rows, except those reported by an earlier run or by another input of the same records."""
         is_new = pc.greater_equal(rows[OFFSET], integer(self.lanes[key].checked))
         rows = rows.filter(pc.and_(rows[REASON].is_valid(), is_new))
         if (first := self.spec.first_like(key[0])) != key[0]:
@@ -271,13 +281,13 @@ class Windows:
         return rows if rows.num_rows else None
 
     def move(self, keys: Iterable[Key], clock: int) -> None:
-        """Advance the clocks of lanes, if that moves their frontiers."""
+        """Advance these partitions to `clock`, wherever that moves the frontier."""
         for lane in map(self.lanes.__getitem__, keys):
             if self.frontier(clock) > self.frontier(lane.latest):
                 lane.move(clock)
 
     def calls(self) -> Iterator[Call]:
-        """Close what can be closed, and yield the calls for it."""
+        """Close the windows that every frontier has passed, and yield the calls for them."""
         if self.is_recovering:
             return
         if (grid := self.spec.grid) is None:
@@ -300,19 +310,19 @@ class Windows:
                 yield call
 
     def _max_call_end(self, grid: Grid, start: int) -> int:
-        """Return where a call must end, so that the copies of rows for overlapping windows fit into memory."""
+        """Return the latest end for a call that keeps the row copies for hopping windows within the limit."""
         max_rows = max(self.spec.batch_rows, MAX_COPIES) * grid.size // (self.spec.overlap + grid.size)
         if not self.spec.overlap or self.waiting <= max_rows:
             return ENDLESS
         times = pa.concat_arrays(
             [chunk for lane in self.lanes.values() for rows in lane.held for chunk in rows[TIME].chunks]
         )
-        # The windows before this one have at most `max_rows` rows, and one window has no copies.
+        # The windows before `end` contain at most `max_rows` rows. A single window needs no copies, so it always fits.
         end = grid.floor(times.sort()[max_rows].as_py() - self.spec.overlap)
         return max(end, start + grid.size * max(1, MAX_COPIES // len(times)))
 
     def whole(self) -> Call:
-        """Return one call with all held rows, also those of open windows."""
+        """Return one call with all buffered rows, including those in open windows."""
         held = self._held()
         if (grid := self.spec.grid) is None:
             names = None if self.spec.sql is None or self.spec.states else self.spec.sql.columns
@@ -322,7 +332,10 @@ class Windows:
         return held.part(self.spec, first, last) if first < last else Call({name: [] for name in held.rows})
 
     def recover(self) -> None:
-        """End a restart once its rows are read again. Stop if the open windows have other rows than before."""
+        """Finish recovery once all rows are reread.
+
+        Raise if the number of buffered rows differs from the checkpoint.
+        """
         restored = {key: lane for key, lane in self.lanes.items() if lane.saved is not None}
         if not restored or self.is_recovering:
             return
@@ -338,7 +351,7 @@ class Windows:
             lane.recovered()
 
     def span(self, grid: Grid) -> tuple[int, int]:
-        """Return the start of the first window with a held row, and the end of the last one."""
+        """Return the start of the first window that contains a buffered row, and the end of the last such window."""
         first, last = self._times()
         first, last = max(grid.floor(first - self.spec.overlap), self.start.begin), grid.end(last)
         if self.wants_empty and self.closed is None and (count := (last - first) // grid.size) > 100 * MAX_WINDOWS:
@@ -349,7 +362,7 @@ class Windows:
         return first, last
 
     def _times(self) -> tuple[int, int]:
-        """Return the least and the greatest time of the held rows."""
+        """Return the lowest and highest event times of the buffered rows."""
         spans = [pc.min_max(table[TIME]).as_py() for lane in self.lanes.values() for table in lane.held]
         spans = [span for span in spans if span["min"] is not None]
         return min((span["min"] for span in spans), default=ENDLESS), max(

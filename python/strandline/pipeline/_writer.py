@@ -1,4 +1,4 @@
-"""Writes the results of a step, its rejected rows, its watermarks and the pipeline's state in one transaction."""
+"""Writes a micro-batch's results, rejected rows, watermarks and checkpoint in one transaction."""
 
 from __future__ import annotations
 
@@ -29,25 +29,25 @@ if TYPE_CHECKING:
 
 _T = TypeVar("_T")
 
-# The size in bytes above which a rejected row is only named. As JSON it may be six times as large.
+# Rejected rows above this size in bytes are written without their data, because JSON can be six times larger.
 LARGE = 128 << 10
 
 
 class PipelineState(State, total=False):
-    """The state of a pipeline. Each part is the result of the method `state` of the object that it restores."""
+    """A pipeline's checkpoint. Most entries come from the `state()` method of the object that they restore."""
 
     settings: dict[str, Any]
     times: dict[str, str]
     inputs: dict[str, dict[str, Any]]
     windows: dict[str, Any]
     ranks: dict[str, dict[str, int]]
-    # The start, until the first call of the query.
+    # The start position, kept until the first query call.
     origin: dict[str, Any] | None
     checked: Any
     keys: dict[str, str]
     changelogs: dict[str, dict[str, Any]]
     outputs: dict[str, dict[str, Any]]
-    # Only a reset writes these: the next start, as a time or as offsets, and the topics that the pipeline has written.
+    # Written only by a reset: the next start position (a time or offsets), and the pipeline's past output topics.
     start: int
     starts: dict[str, dict[str, int]]
     ahead: dict[str, dict[str, int]]
@@ -58,7 +58,7 @@ FORMAT = StateFormat[PipelineState](1)
 
 
 def rejections(name: str, topic: str, rows: pa.Table) -> pa.Table:
-    """Return the records for the rejected rows of an input."""
+    """Build the records for the `NAME-rejected` topic from an input's rejected rows."""
     row = visible(rows)
     for index, column in enumerate(row.column_names):
         if TEXT + column in rows.column_names:
@@ -74,42 +74,43 @@ def rejections(name: str, topic: str, rows: pa.Table) -> pa.Table:
 
 
 def _oversized_mask(rows: pa.Table) -> list[bool]:
-    """Return for each row whether a record may be too small for its JSON."""
+    """Return whether each row exceeds `MAX_REJECTED_ROW_BYTES`, so that its JSON might not fit in a record."""
     if rows.num_rows <= 1 or rows.nbytes <= LARGE:
         return [rows.nbytes > LARGE] * rows.num_rows
     return _oversized_mask(rows[: rows.num_rows // 2]) + _oversized_mask(rows[rows.num_rows // 2 :])
 
 
 class MicroBatchWriter(StateLog[PipelineState]):
-    """The log of a pipeline."""
+    """The transactional writer for a pipeline's outputs and checkpoints."""
 
     def __init__(self, spec: Spec, client: Connected, pause: Callable[[float], object] = time.sleep) -> None:
-        """Fence earlier processes. `pause` waits, and may raise to end a wait."""
+        """Fence earlier instances of the pipeline. `pause` sleeps, and may raise to cancel the wait."""
         self.spec = spec
-        # The outputs whose readers must learn from the next commit that they need not wait for this pipeline.
+        # The outputs for which the next commit tells downstream pipelines to stop waiting for this pipeline.
         self._retired: list[str] = []
         # The outputs whose records were deleted since the last commit.
         self._cleared: list[str] = []
         super().__init__(spec.job, client, FORMAT, pause, [rows.topic for rows in spec.rows.values()])
 
     def once_known(self, request: Callable[[], _T]) -> _T:
-        """Repeat a request about a new topic, of which Apache Kafka's brokers learn after it was created."""
+        """Retry a request until a new topic is known, because Apache Kafka propagates metadata asynchronously."""
         return topics.once_known(request, self.pause)
 
     def create(self, topic: str, partitions: int | None = None, configs: TopicConfigs = DEFAULT_CONFIGS) -> None:
         """Create a topic unless it exists."""
         if any(table.topic == topic for table in self.spec.tables.values()):
-            # A table keeps each key for ever, and compaction needs records with keys.
+            # A table must retain its keys indefinitely. Use compaction if there is a key, and otherwise disable
+            # retention.
             configs = TopicConfigs(COMPACTED if self.spec.keys_of(topic) else {"retention.ms": "-1"})
         super().create(topic, partitions, configs)
 
     def retire(self, output: str) -> None:
-        """Publish with the next commit that the pipeline has stopped writing a topic, if it still may."""
+        """Announce in the next commit that the pipeline stopped writing `output`, if permitted."""
         if self._may_publish(output):
             self._retired.append(output)
 
     def note_cleared(self, output: str) -> None:
-        """Publish with the next commit that the records of a topic were deleted on purpose, if it may."""
+        """Announce in the next commit that `output` was cleared on purpose, if its watermark topic is writable."""
         if topics.exists(self.client, output) and self._may_publish(output):
             self._cleared.append(output)
 
@@ -134,7 +135,7 @@ class MicroBatchWriter(StateLog[PipelineState]):
         marks: Mapping[str, Mark],
         changes: Sequence[tuple[str, pa.Table, Mapping[str, Any]]] = (),
     ) -> None:
-        """Write one step. The marks of the outputs get the offsets of its results, and become part of the state."""
+        """Commit one micro-batch. Each entry of `marks` is updated with the offsets written, and is checkpointed."""
         for topic in [topic for topic, _ in results] + [self.spec.rejected_topic] * bool(rejected):
             self.create(topic)
         for topic, table, options in changes:
@@ -163,7 +164,7 @@ class MicroBatchWriter(StateLog[PipelineState]):
             marker = None
         keys = spec.keys_of(topic)
         if marker is not None and pc.all(table[marker].fill_null(FALSE)).as_py():
-            # A result that only deletes may have only keys, which must not become the topic's schema.
+            # A result with only tombstones may have only key columns, so do not derive the topic's schema from it.
             self.send(topic, table.select([*keys, marker]), key=spec.key_of(topic), tombstones=marker)
             return
         warn_of_float_keys(table, keys)

@@ -42,9 +42,9 @@ if TYPE_CHECKING:
 
 __all__ = ["Committed", "Preview", "Progress", "Scan", "committed"]
 
-# The largest number of rows that a preview shows.
+# The maximum number of rows that a preview displays.
 _MAX_PREVIEW_ROWS = 1000
-# About how many offsets a task of another engine reads.
+# The target number of offsets per Dask, Ray or Spark task.
 _SPLIT_OFFSETS = 1_000_000
 
 
@@ -172,7 +172,7 @@ class Scan(ScanConversions):
         return module.read_datasource(ScanDatasource(parts), override_num_blocks=len(parts))
 
     def _parts(self, count: int | None = None) -> list[Scan]:
-        """Split it for another engine."""
+        """Split the scan into tasks for Dask, Ray or Spark."""
         offsets = sum(end - start for start, end in self._ranges.values())
         return self.splits(max(1, len(self._ranges), offsets // _SPLIT_OFFSETS) if count is None else count)
 
@@ -321,12 +321,12 @@ class Scan(ScanConversions):
         return self.positions
 
     def __enter__(self) -> Self:
-        """Return the scan itself, if it can `commit`."""
+        """Check that the scan can be committed, and return it."""
         self._to_commit()
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_details: object) -> None:
-        """Commit the rows that the program has received, unless the block has raised an exception."""
+        """Commit the rows that the application received, unless the block raised an exception."""
         if kind is None:
             commits.commit_received(self._native, has_forked=commits.fork_count() > self._initial_forks)
         else:
@@ -335,7 +335,7 @@ class Scan(ScanConversions):
     if not TYPE_CHECKING:
 
         def __getattr__(self, name: str) -> object:
-            """Say what to write instead of a method of a frame."""
+            """Raise an `AttributeError` that suggests an alternative if `name` is a DataFrame method."""
             raise AttributeError(advice.missing("Scan", name))
 
     def limit(self, rows: int) -> Scan:
@@ -436,7 +436,7 @@ class Scan(ScanConversions):
         ...     [pickle.loads(pickle.dumps(part)).count() for part in parts]
         [3, 3, 3]
         """
-        # Wrong arguments are refused before all records are read.
+        # Validate `count` first, because `reading.fixed` may read every record.
         self._native.untracked().splits(count)
         return [Scan(part) for part in reading.fixed(self._native).splits(count)]
 
@@ -481,7 +481,7 @@ class Preview(Scan):
         return _html.records(self._native, _MAX_PREVIEW_ROWS)
 
     def __repr__(self) -> str:
-        """Show the rows below the names and the types of their columns."""
+        """Show the rows as a table, headed by the column names and types."""
         try:
             return preview.cells(self._native, _MAX_PREVIEW_ROWS).text()
         except (KafkaError, ImportError, ValueError) as error:

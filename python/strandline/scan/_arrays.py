@@ -1,4 +1,4 @@
-"""Replaces the parts of Arrow's columns that a library cannot use, at any depth."""
+"""Helpers to find and replace Arrow types that a library does not support, including in nested columns."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _WITHOUT_VIEWS = {pa.string_view(): pa.large_string(), pa.binary_view(): pa.larg
 
 
 def has(kind: pa.DataType, test: Callable[[pa.DataType], bool]) -> bool:
-    """Return whether a type, or one within it, passes the test."""
+    """Return whether `test` is true for a type or any of its nested types."""
     parts = (
         [kind.value_type]
         if pa.types.is_dictionary(kind)
@@ -26,7 +26,7 @@ def has(kind: pa.DataType, test: Callable[[pa.DataType], bool]) -> bool:
 
 
 def parts_of(structs: pa.StructArray) -> list[pa.Array]:
-    """Return the fields of structs as `flatten` does, which aborts the process if one of them is a union."""
+    """Return the child arrays of a struct array. Unlike `flatten`, this does not abort the process on a union."""
     unions = [pa.types.is_union(field.type) for field in structs.type]
     if not any(unions):
         return [*structs.flatten()]
@@ -36,7 +36,7 @@ def parts_of(structs: pa.StructArray) -> list[pa.Array]:
 
 
 def replaced(data: pa.Table, test: Callable[[pa.DataType], bool], change: Callable[[pa.Array], pa.Array]) -> pa.Table:
-    """Return a table with `change` applied to the arrays whose type passes the test."""
+    """Apply `change` to every array in the table, at any depth, whose type satisfies `test`."""
 
     def within(array: pa.Array) -> pa.Array:
         kind = array.type
@@ -51,7 +51,7 @@ def replaced(data: pa.Table, test: Callable[[pa.DataType], bool], change: Callab
             )
         if pa.types.is_fixed_size_list(kind):
             return within(array.cast(pa.list_(kind.value_field)))
-        # The offsets of a slice cannot be combined with a mask, so they are copied.
+        # Copy the offsets, because Arrow cannot combine a null mask with the offsets of a slice.
         ends = pc.add(array.offsets, pa.scalar(0, array.offsets.type))
         if pa.types.is_map(kind):
             return pa.MapArray.from_arrays(ends, within(array.keys), within(array.items), mask=mask)
@@ -65,7 +65,7 @@ def replaced(data: pa.Table, test: Callable[[pa.DataType], bool], change: Callab
 
 
 def alike_names(fields: Iterable[pa.Field], path: str = "") -> Iterator[tuple[str, str]]:
-    """Yield the paths of each two fields whose names differ only in case, which DuckDB ignores."""
+    """Yield the paths of each pair of fields whose names differ only in case, which DuckDB treats as equal."""
     seen: dict[str, str] = {}
     for field in fields:
         if (first := seen.setdefault(field.name.lower(), field.name)) != field.name:
@@ -74,17 +74,17 @@ def alike_names(fields: Iterable[pa.Field], path: str = "") -> Iterator[tuple[st
 
 
 def is_view(kind: pa.DataType) -> bool:
-    """Return whether a type is a view of texts or bytes."""
+    """Return whether a type is `string_view` or `binary_view`."""
     return kind in _WITHOUT_VIEWS
 
 
 def without_views(table: pa.Table) -> pa.Table:
-    """Return a table without views, for which pyarrow lacks many functions."""
+    """Cast view types to large strings and binaries, because many pyarrow functions do not support views."""
     return replaced(table, is_view, lambda array: array.cast(_WITHOUT_VIEWS[array.type]))
 
 
 def for_parquet(table: pa.Table) -> pa.Table:
-    """Return a table without views, and with the text `{}` for structs without fields, which Parquet lacks."""
+    """Replace the types that Parquet cannot store: views, and empty structs, which become the string `{}`."""
     return replaced(
         without_views(table),
         lambda value: value == pa.struct([]),
@@ -93,5 +93,5 @@ def for_parquet(table: pa.Table) -> pa.Table:
 
 
 def row_numbers(count: int) -> pa.Array:
-    """Return the numbers from 0 to before `count`. pyarrow has `arange` only from version 21 on."""
+    """Return `range(count)` as an array. `pyarrow.arange` requires pyarrow 21."""
     return pc.indices_nonzero(pa.repeat(TRUE, count)).cast(pa.int64())

@@ -1,8 +1,8 @@
-"""Find the offsets that can match a query's filter.
+"""Filter pushdown: finds the offset ranges that can match a query's filter.
 
-This looks for the filter's conditions on offset, partition and timestamp: comparisons with a constant, alone or joined
-to others by *and*. Other conditions are ignored. So the result may contain offsets that do not match, but it never
-lacks one that does. The reader must still apply the whole filter to the rows.
+Only comparisons of the offset, partition or timestamp with a constant are used, alone or in a conjunction. Other
+conditions are ignored. The result is therefore a superset of the matching offsets, and the reader must still apply the
+full filter.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from strandline._strandline import NativeScan
 
-# A comparison: the column's name, the operator, and the constant.
+# A column name, a comparison operator, and a constant.
 Comparison = tuple[str, str, int]
 
 MIRRORED = {"<": ">", "<=": ">=", ">": "<", ">=": "<=", "==": "=="}
@@ -31,7 +31,7 @@ _LAST_TIME = 253_402_300_799_999
 
 @dataclass
 class _Bounds:
-    """The smallest and the largest value that may match, by column; times are in milliseconds since 1970."""
+    """The inclusive lower and upper bounds of each column. Times are epoch milliseconds."""
 
     least: dict[str, int] = field(default_factory=dict)
     greatest: dict[str, int] = field(default_factory=dict)
@@ -46,9 +46,9 @@ class _Bounds:
 
 
 def narrow(scan: NativeScan, comparisons: Iterator[Comparison]) -> NativeScan:
-    """Return the scan without offsets that cannot match."""
+    """Restrict the scan to the offsets that can satisfy the comparisons."""
     if scan.most is not None:
-        # The limit counts the rows before the filter.
+        # The limit applies before the filter, so narrowing the scan would change the result.
         return scan
     shown = dict(scan.columns)
     bounds = _Bounds()
@@ -75,7 +75,7 @@ def of_polars(predicate: pl.Expr) -> Iterator[Comparison]:
     try:
         tree = json.loads(predicate.meta.serialize(format="json"))
     except Exception:
-        # The JSON format is internal to polars. An expression that polars cannot serialize gives no bounds.
+        # The JSON format is internal to polars. If serialization fails, nothing is pushed down.
         return
     yield from _of_tree(tree)
 
@@ -105,7 +105,7 @@ _UNITS = {"Milliseconds": 1, "Microseconds": 1_000, "Nanoseconds": 1_000_000}
 
 
 def _polars_constant(literal: Any) -> int | None:
-    """Read an integer, or a time of whole milliseconds."""
+    """Convert an integer or whole-millisecond datetime literal to an int. Return `None` for other literals."""
     match literal:
         case {"Dyn": {"Int": int(value)}}:
             return value
@@ -119,9 +119,9 @@ def _polars_constant(literal: Any) -> int | None:
 
 
 def of_pyarrow(filter: pc.Expression) -> Iterator[Comparison]:
-    """Find the comparisons in a pyarrow expression, by its string representation."""
+    """Find the comparisons in a pyarrow expression by parsing its string representation."""
     text = str(filter)
-    # Constants of text or bytes could contain anything, so such expressions are ignored.
+    # Skip expressions with string or binary literals, whose contents could confuse the parser.
     if '"' not in text and "'" not in text:
         yield from _of_text(text)
 
@@ -143,14 +143,14 @@ def _of_text(text: str) -> Iterator[Comparison]:
 
 
 def _unwrapped(text: str) -> str:
-    """Remove parentheses that enclose the whole text."""
+    """Remove the parentheses that enclose the whole expression."""
     while text.startswith("(") and len(_split(text[1:-1], ")", stray=True)) == 1 and text.endswith(")"):
         text = text[1:-1].strip()
     return text
 
 
 def _split(text: str, separator: str, *, stray: bool = False) -> list[str]:
-    """Split outside of parentheses; with `stray`, at closing parentheses without an opening one."""
+    """Split at each `separator` outside parentheses. With `stray`, the separator is an unmatched `)`."""
     parts, depth, start, position = [], 0, 0, 0
     while position < len(text):
         if depth == 0 and text.startswith(separator, position):
@@ -163,7 +163,7 @@ def _split(text: str, separator: str, *, stray: bool = False) -> list[str]:
 
 
 def _pyarrow_constant(text: str) -> int | None:
-    """Read an integer, or a time of whole milliseconds in UTC."""
+    """Parse an integer, or a whole-millisecond UTC timestamp as epoch milliseconds. Return `None` otherwise."""
     if re.fullmatch(r"-?\d+", text):
         return int(text)
     found = re.fullmatch(r"(\d{4}-\d\d-\d\d \d\d:\d\d:\d\d)(?:\.(\d{3})0*)?Z", text)

@@ -1,7 +1,7 @@
-"""The record with which a pipeline's `reset` says that it has deleted the records of an output on purpose.
+"""The marker record that `Pipeline.reset` writes when it deliberately deletes an output topic's records.
 
-It is in the compacted topic `OUTPUT-watermarks`, beside the watermarks, whose readers skip it. Its value is a JSON
-object with the `id` of the output, and in `offsets` the first offset of each partition.
+The marker is stored in the compacted topic `OUTPUT-watermarks`, where watermark readers skip it. Its value is a JSON
+object with the output topic's `id`, and the log start `offsets` of its partitions.
 """
 
 from __future__ import annotations
@@ -14,17 +14,17 @@ from strandline.errors import KafkaError
 if TYPE_CHECKING:
     from strandline._strandline import NativeScan, Topic
 
-# No pipeline has this name, which is the key of its watermarks.
+# The marker's record key. This is not a valid pipeline name, so it cannot collide with a watermark's key.
 KEY = "(cleared)"
 
 
 def value(records: NativeScan) -> str:
-    """Return the value of the record for a topic that was just cleared, from a scan of all of it."""
+    """Return the marker's value, given a full scan of the topic that was just cleared."""
     return json.dumps({"id": records.state()["topic_id"], "offsets": [start for _, start, _ in records.ranges]})
 
 
 def offsets(topic: Topic, records: NativeScan) -> dict[int, int]:
-    """Return the offsets before which a reset has deleted the records of a scan's topic; none if that is not known."""
+    """Return the offset in each partition up to which a reset cleared the topic, or an empty dict if unknown."""
     try:
         marks = topic._sibling(f"{topic.name}-watermarks").scan(columns=["key", "value"]).to_pyarrow()
         values = [text for key, text in zip(*marks.to_pydict().values(), strict=True) if key == KEY.encode()]

@@ -1,4 +1,4 @@
-"""Decides what a scan's `with` block commits: only the rows that the program has received."""
+"""Decides which offsets a scan's `with` block commits: only those of rows that the application received."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ if hasattr(os, "register_at_fork"):
 
 
 def fork_count() -> int:
-    """Return how often this process has forked. A fork passes a scan's splits to a worker without pickling them."""
+    """Return how many times this process has forked. A fork can pass splits to a worker without pickling them."""
     return _forks
 
 
 def tracked_batches(scan: NativeScan, reader: NativeBatches, progress: Progress) -> Iterator[NativeBatch]:
-    """Yield the reader's batches, and record each one if it can be committed."""
-    # A limited or narrowed copy has no group, because its rows may leave gaps.
+    """Yield the reader's batches, and mark each as received if the scan has a consumer group."""
+    # Limited and narrowed scans have no group, because they may skip rows.
     has_group = scan.group_id is not None
     for batch in reported(reader, progress, scan.topic):
         if has_group:
@@ -43,7 +43,7 @@ def tracked_batches(scan: NativeScan, reader: NativeBatches, progress: Progress)
 
 
 def commit_received(scan: NativeScan, *, has_forked: bool) -> None:
-    """Commit at the end of a `with` block."""
+    """Commit the offsets of the received rows when a `with` block exits, or warn if that is not possible."""
     if not _has_rows(scan, scan.unreceived(has_forked)):
         scan.commit(scan.positions)
     elif (last_row := scan.last_yielded) is not None:
@@ -63,12 +63,12 @@ def _has_rows(scan: NativeScan, ranges: list[tuple[int, int, int]]) -> bool:
     try:
         return any(records.within([offsets]).limit(1).count() for offsets in ranges)
     except OffsetOutOfRangeError:
-        # The next run reports the deleted records.
+        # Do not commit past deleted records, so that the next run reports them.
         return True
 
 
 def _positions_after(scan: NativeScan, last_partition: int, last_offset: int) -> dict[int, int]:
-    """Return the positions that follow a row. Rows are ordered by partition, then by offset."""
+    """Return the offsets to commit if the given row was the last one received. Rows are ordered by partition."""
     positions = scan.positions
     for partition, start, end in scan.ranges:
         if partition > last_partition and start < end:

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 class ScanConversions:
-    """The base class of `Scan`, with the conversions that read in this process."""
+    """The base class of `Scan`, with the conversions that read records in the current process."""
 
     __slots__ = ("_wrapped",)
 
@@ -44,9 +44,11 @@ class ScanConversions:
         return self._native.schema(True)
 
     def __arrow_c_stream__(self, requested_schema: object | None = None) -> object:
-        """Read the scan as an Arrow stream in a capsule; bytes have view types unless the scan has another layout.
+        """Export the scan as an Arrow stream capsule.
 
-        If `requested_schema` has the same column names, the columns have its types.
+        Strings and bytes use view types unless the scan sets a layout.
+
+        If `requested_schema` has the same column names, the columns are cast to its types.
         """
         return self._native.stream(requested_schema, True)
 

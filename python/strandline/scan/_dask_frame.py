@@ -1,7 +1,8 @@
-"""The splits of a scan as the partitions of a Dask frame.
+"""Exposes a scan as a Dask DataFrame, with one partition per split.
 
-Dask shuffles partitions as Arrow tables, whose metadata has the name of each column's type. pandas cannot parse
-its own names for lists, structs and decimals, so Dask's two conversions are extended for these columns.
+Dask shuffles partitions as Arrow tables, and stores each column's dtype name in the table metadata. pandas cannot parse
+its own dtype names for lists, structs and decimals, so this module overrides Dask's conversions to and from Arrow to
+handle those columns.
 """
 
 from __future__ import annotations
@@ -28,21 +29,21 @@ _FROM_ARROW = from_pyarrow_table_dispatch.dispatch(pd.DataFrame)
 
 
 def of(parts: list[Scan]) -> Any:
-    """Return the frame. Its columns have Arrow's types, because Dask would convert lists, structs and bytes to text."""
+    """Build the Dask DataFrame. It uses Arrow dtypes, because Dask would turn lists, structs and bytes into strings."""
     meta = _frame(pa.Table.from_batches([], parts[0].schema))
     with dask.config.set({"dataframe.convert-string": False}):
         return dask.dataframe.from_map(_read, parts, meta=meta, label=f"strandline-{parts[0].topic}")
 
 
 def _read(part: Scan, columns: list[str]) -> pd.DataFrame:
-    """Read a split. Dask passes the `columns` that it needs; if they had a default, it would not pass an empty list."""
-    # Without a column, a frame would have no rows either.
+    """Read one split. `columns` must not have a default, or Dask would never pass an empty list."""
+    # Read at least one column, to preserve the row count.
     chosen = part if columns == part.columns else part.select(columns or part.columns[:1])
     return _frame(chosen.to_pyarrow())[columns]
 
 
 def _frame(table: pa.Table) -> pd.DataFrame:
-    """Convert a table. Dask cannot sort Arrow's dictionaries, and cannot use its timestamps as an index."""
+    """Convert a table to pandas, avoiding Arrow dictionaries and timestamps, which Dask cannot sort or index by."""
     table = replaced(without_views(table), pa.types.is_dictionary, lambda array: array.dictionary_decode())
     frame = to_frame(table, types_mapper=lambda kind: None if pa.types.is_timestamp(kind) else pd.ArrowDtype(kind))
     return with_exact_cells(frame)

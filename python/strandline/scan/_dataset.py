@@ -1,10 +1,10 @@
-"""A scan as a `pyarrow.dataset.Dataset`, for DuckDB, DataFusion and other readers of datasets.
+"""Exposes a scan as a `pyarrow.dataset.Dataset`, for DuckDB, DataFusion and other dataset consumers.
 
-They pass their filter to the dataset and do not apply it again, so it must be exact: conditions on offsets, timestamps
-and partitions limit what is read, and pyarrow applies the whole filter to the rows.
+These engines push their filter down and do not reapply it, so filtering must be exact. Conditions on the offset,
+timestamp and partition narrow the scan, and pyarrow then applies the full filter to the rows.
 
-A scanner of pyarrow reads ahead on threads of its own, however few rows are taken. So only `ScanDataset.scanner`
-returns one; DuckDB and the dataset's other methods read on the thread that takes the rows.
+A pyarrow `Scanner` reads ahead on background threads, however few rows are consumed. Only `ScanDataset.scanner` returns
+a real `Scanner`. DuckDB and the other dataset methods read on the consumer's thread.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ Columns = list[str] | dict[str, "pc.Expression"] | None
 
 
 class _Guarded:
-    """Batches for the threads of other libraries, which must not call Python once the interpreter exits."""
+    """A batch stream that other libraries' threads can read safely: it stops calling Python at interpreter exit."""
 
     def __init__(self, schema: pa.Schema, batches: Iterator[pa.RecordBatch]) -> None:
         self._reader = pa.RecordBatchReader.from_batches(schema, batches)
@@ -38,12 +38,12 @@ class _Guarded:
         return NativeBatches.guarded(self._reader)
 
     def to_reader(self) -> pa.RecordBatchReader:
-        """Return the reader. DuckDB needs no other method of a scanner."""
+        """Return a batch reader. This is the only `Scanner` method that DuckDB needs."""
         return pa.RecordBatchReader.from_stream(self)
 
 
-class ScanDataset(ds.Dataset):  # type: ignore[misc]  # pyarrow brings no types
-    """The rows of a scan; each scanner reads them again."""
+class ScanDataset(ds.Dataset):  # type: ignore[misc]  # pyarrow has no type stubs
+    """A dataset backed by a scan. Each scanner rereads the records."""
 
     def __init__(self, scan: NativeScan) -> None:
         """Wrap a scan."""
@@ -51,7 +51,7 @@ class ScanDataset(ds.Dataset):  # type: ignore[misc]  # pyarrow brings no types
 
     @property
     def schema(self) -> pa.Schema:
-        """The schema of its rows."""
+        """The scan's schema."""
         return reading.schema(self._scan)
 
     def scanner(
@@ -61,7 +61,7 @@ class ScanDataset(ds.Dataset):  # type: ignore[misc]  # pyarrow brings no types
         batch_size: int | None = None,
         **options: Any,
     ) -> ds.Scanner:
-        """Read these columns of the rows that match the filter."""
+        """Return a scanner over the given columns of the rows that match the filter."""
         scan = self._pushed_down(columns, filter)
         if batch_size is not None:
             options["batch_size"] = batch_size
@@ -71,18 +71,18 @@ class ScanDataset(ds.Dataset):  # type: ignore[misc]  # pyarrow brings no types
     def to_batches(
         self, columns: Columns = None, filter: pc.Expression | None = None, **options: Any
     ) -> Iterator[pa.RecordBatch]:
-        """Read these columns of the rows that match the filter, batch by batch."""
+        """Yield the given columns of the matching rows, one batch at a time."""
         return self._read(columns, filter, options)[1]
 
     def to_table(self, columns: Columns = None, filter: pc.Expression | None = None, **options: Any) -> pa.Table:
-        """Read these columns of the rows that match the filter."""
+        """Read the given columns of the matching rows into a table."""
         schema, batches = self._read(columns, filter, options)
         return pa.Table.from_batches(batches, schema)
 
     def head(
         self, num_rows: int, columns: Columns = None, filter: pc.Expression | None = None, **options: Any
     ) -> pa.Table:
-        """Read these columns of the first rows that match the filter."""
+        """Read the given columns of the first `num_rows` matching rows."""
         schema, batches = self._read(columns, filter, options)
         taken = []
         while num_rows > 0 and (batch := next(batches, None)) is not None:
@@ -91,16 +91,16 @@ class ScanDataset(ds.Dataset):  # type: ignore[misc]  # pyarrow brings no types
         return pa.Table.from_batches(taken, schema)
 
     def count_rows(self, filter: pc.Expression | None = None, **options: Any) -> int:
-        """Count the rows that match the filter; without one, from the headers of their batches."""
+        """Count the rows that match the filter. Without a filter, only batch headers are read."""
         if filter is None:
             return self._scan.count()
         return sum(batch.num_rows for batch in self.to_batches([], filter, **options))
 
     def _pushed_down(self, columns: Columns, filter: pc.Expression | None) -> NativeScan:
-        """Return the scan without the columns and the records that cannot matter."""
+        """Return the scan with the column selection and the filter pushed down."""
         scan = self._scan
         if isinstance(columns, list):
-            # pyarrow cannot list the columns of a filter, so all columns whose names it prints are read as well.
+            # pyarrow cannot list a filter's columns, so also read every column whose name appears in its string form.
             expression = "" if filter is None else str(filter)
             scan = reading.only(scan, [name for name, _ in scan.columns if name in columns or name in expression])
         return scan if filter is None else narrow(scan, of_pyarrow(filter))
@@ -108,7 +108,7 @@ class ScanDataset(ds.Dataset):  # type: ignore[misc]  # pyarrow brings no types
     def _read(
         self, columns: Columns, filter: pc.Expression | None, options: dict[str, Any]
     ) -> tuple[pa.Schema, Iterator[pa.RecordBatch]]:
-        """Return the schema and the batches of the result. A batch is read only when it is taken."""
+        """Return the result's schema, and a lazy iterator over its batches."""
         scan = self._pushed_down(columns, filter)
         chosen = {name: value for name, value in options.items() if value is not None}
         chosen |= {"columns": columns, "filter": filter, "use_threads": False}
@@ -116,14 +116,14 @@ class ScanDataset(ds.Dataset):  # type: ignore[misc]  # pyarrow brings no types
 
         def batches() -> Iterator[pa.RecordBatch]:
             for batch in map(pa.record_batch, reading.complete(scan, False)):
-                # A batch without a match gives an empty one, so that the reader can stop between any two.
+                # Yield an empty batch if no row matches, so that the consumer can stop after any input batch.
                 yield from ds.dataset(batch).to_table(**chosen).to_batches() or [pa.RecordBatch.from_pylist([], schema)]
 
         return schema, batches()
 
 
 class DuckDataset(ScanDataset):
-    """A dataset for DuckDB, whose LIMIT stops the reading."""
+    """A dataset for DuckDB that does not read ahead, so that LIMIT stops the scan early."""
 
     def scanner(
         self,
@@ -132,5 +132,5 @@ class DuckDataset(ScanDataset):
         batch_size: int | None = None,
         **options: Any,
     ) -> _Guarded:
-        """Read these columns of the rows that match the filter."""
+        """Return a stream of the given columns of the rows that match the filter."""
         return _Guarded(*self._read(columns, filter, {"batch_size": batch_size, **options}))

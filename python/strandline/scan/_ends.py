@@ -1,4 +1,4 @@
-"""The first and the last rows of a scan, found by reading few records."""
+"""Helpers for `head`, `tail` and `limit` that read as few records as possible."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ if TYPE_CHECKING:
 
 
 class UncheckedEnds(dict[int, int]):
-    """End offsets for a reader that handles missing records itself, so the scan does not check them as a pin."""
+    """End offsets that a scan does not validate against the log, for callers that handle missing records themselves."""
 
 
 def counted(rows: SupportsIndex) -> int:
-    """Check a number of rows."""
+    """Validate a row count, and return it as an int."""
     number = operator.index(rows)
     if number < 0:
         raise ValueError(f"rows is {number}: it must be at least 0; head() returns the first rows, and tail() the last")
@@ -26,7 +26,7 @@ def counted(rows: SupportsIndex) -> int:
 
 
 def last(scan: NativeScan, rows: int) -> NativeScan:
-    """Return a scan of the newest rows among the last ones of each partition."""
+    """Return a scan of the last `rows` rows, merging the tails of the partitions by timestamp."""
     ranges = scan.tails(min(rows, sys.maxsize)).ranges
     if sum(start < end for _, start, end in ranges) < 2:
         return scan.within(ranges)
@@ -44,5 +44,5 @@ def last(scan: NativeScan, rows: int) -> NativeScan:
 
 
 def pinned(scan: NativeScan) -> NativeScan:
-    """Return the same rows, without the offsets after the limit: a filter then cannot bring in later rows."""
+    """Trim a limited scan to the offsets within its limit, so that a later filter cannot pull in other rows."""
     return scan if scan.most is None else scan.trimmed()

@@ -1,4 +1,4 @@
-"""A scan as one NumPy array."""
+"""Reads a scan's raw record values into a NumPy array."""
 
 from __future__ import annotations
 

@@ -1,8 +1,10 @@
-"""The one conversion of an Arrow table to a `pandas.DataFrame`, which works like a frame that pandas has made itself.
+"""Converts Arrow tables to pandas DataFrames that behave like DataFrames created by pandas itself.
 
-Integers beside nulls would become floating point numbers, which round those of more than 53 bits. They get the nullable
-types of pandas instead, and Python's integers inside lists and structs. And pyarrow creates an array for the headers of
-each row, which takes longer than everything else. If no row has headers, one empty, read-only array serves for all.
+pyarrow converts integer columns with nulls to floats, which rounds values wider than 53 bits. This module uses nullable
+pandas dtypes instead, and Python ints inside lists and structs.
+
+pyarrow also allocates an array for each row's headers, which dominates the conversion time. If no row has headers, all
+rows share one empty, read-only array.
 """
 
 from __future__ import annotations
@@ -24,17 +26,18 @@ if TYPE_CHECKING:
 
 
 def to_frame(table: pa.Table, **options: Any) -> pd.DataFrame:
-    """Convert a table, with the options of `pyarrow.Table.to_pandas`.
+    """Convert a table to pandas. `options` are passed to `pyarrow.Table.to_pandas`.
 
-    Integers are nullable only beside nulls. With `types_mapper=stable_type`, no type depends on the values.
+    Integer columns get a nullable dtype only if they contain nulls. Pass `types_mapper=stable_type` for dtypes that do
+    not depend on the values.
     """
     has_mapper = bool(options.get("types_mapper"))
-    # pandas copies the views at the top into objects of its own, and cannot use any others.
+    # Top-level view columns are copied into pandas objects. Nested views, and views under a mapper, are unusable.
     if has_mapper or any(not is_view(kind) and has(kind, is_view) for kind in table.schema.types):
         table = without_views(table)
     converted = {} if has_mapper else _convert_special_columns(table, "integer_object_nulls" not in options)
     others = table.drop_columns([*converted])
-    # A destroyed table crashes the process at its next use, and frees nothing while `table` has the same buffers.
+    # Disable `self_destruct`: reusing the table would crash the process, and `table` keeps the buffers alive anyway.
     options = {"split_blocks": True, "integer_object_nulls": True, **options, "self_destruct": False}
     try:
         frame = others.to_pandas(**options)
@@ -43,7 +46,8 @@ def to_frame(table: pa.Table, **options: Any) -> pd.DataFrame:
             others = others.set_column(index, name, _convertible(others.select([index]), options)[0])
         frame = others.to_pandas(**options)
     columns = {name: converted[name] if name in converted else frame[name] for name in table.column_names}
-    # Arrow's memory is read-only. This is the only copy of a column of numbers; pandas leaves out times with a zone.
+    # Arrow memory is read-only, so the constructor below copies each column. It skips time zone-aware columns, so copy
+    # those here.
     columns |= {name: column.copy() for name, column in columns.items() if isinstance(column.dtype, pd.DatetimeTZDtype)}
     for field in others.schema:
         if has(field.type, _is_list_of_numbers) and frame[field.name].dtype == object:
@@ -52,12 +56,12 @@ def to_frame(table: pa.Table, **options: Any) -> pd.DataFrame:
 
 
 def restore_dtypes(frame: pd.DataFrame, table: pa.Table, scan: NativeScan) -> pd.DataFrame:
-    """Apply the pandas dtypes that a declared schema records beyond its Arrow types, as `read_parquet` does."""
+    """Restore the pandas dtypes recorded in a declared schema's metadata, as `read_parquet` does."""
     described = json.loads(scan.declared_metadata("pandas") or "{}")
     contents = dict(scan.columns)
     for column in described.get("columns", ()):
         name = column["field_name"]
-        # A field with the name of a metadata column has a prefix.
+        # A value field that is named like a metadata column has the prefix `value.`.
         if contents.get(name) == name and f"value.{name}" in contents:
             name = f"value.{name}"
         if name not in contents:
@@ -71,15 +75,15 @@ def restore_dtypes(frame: pd.DataFrame, table: pa.Table, scan: NativeScan) -> pd
         elif column["numpy_type"].endswith("[pyarrow]"):
             frame[name] = pd.arrays.ArrowExtensionArray(without_views(table.select([name]))[name])
         elif column["numpy_type"].startswith(("Int", "UInt", "Float", "boolean", "string")):
-            # The metadata is stale if the schema was edited, and then the Arrow type counts.
+            # The metadata is stale if the schema was edited, in which case the Arrow type takes precedence.
             dtype = pd.api.types.pandas_dtype(column["numpy_type"])
             if getattr(dtype, "numpy_dtype", None) == frame[name].dtype or frame[name].dtype.kind == "O":
                 frame[name] = frame[name].astype(dtype)
     return frame
 
 
-class _ExactArray(pd.arrays.ArrowExtensionArray):  # type: ignore[misc]  # pandas brings no types
-    """Gives `apply` and `map` the nested values as they are, although `_changes_in_numpy` holds for them."""
+class _ExactArray(pd.arrays.ArrowExtensionArray):  # type: ignore[misc]  # pandas has no type stubs
+    """An Arrow-backed array that passes nested values to `apply` and `map` without pyarrow's lossy conversion."""
 
     def to_numpy(self, *arguments: Any, **options: Any) -> Any:
         cells, column = super().to_numpy(*arguments, **options), self.__arrow_array__()
@@ -93,7 +97,7 @@ class _ExactArray(pd.arrays.ArrowExtensionArray):  # type: ignore[misc]  # panda
 
 
 def _changes_in_numpy(kind: pa.DataType) -> bool:
-    """Return whether pyarrow may make floats of the integers within a type, or integers of its times."""
+    """Return whether conversion to NumPy may turn nested integers into floats, or nested times into integers."""
     return bool(pa.types.is_nested(kind)) and (has(kind, pa.types.is_integer) or _has_nanos_in_objects(kind))
 
 
@@ -106,7 +110,7 @@ def _is_in_nanos(kind: pa.DataType) -> bool:
 
 
 def with_exact_cells(frame: pd.DataFrame) -> pd.DataFrame:
-    """Give the nested columns that have Arrow's types an `_ExactArray`, and return the frame."""
+    """Wrap Arrow-backed columns in `_ExactArray` where NumPy conversion is lossy. Modify and return `frame`."""
     for name, dtype in frame.dtypes.items():
         if isinstance(dtype, pd.ArrowDtype) and _changes_in_numpy(dtype.pyarrow_dtype):
             frame[name] = _ExactArray(pa.array(frame[name].array))
@@ -118,7 +122,7 @@ def _is_list_of_numbers(kind: pa.DataType) -> bool:
 
 
 def _writable(cell: Any) -> Any:
-    """Return a cell with copies of the arrays of numbers in it, which pyarrow leaves in Arrow's memory."""
+    """Return a cell with writable copies of its numeric arrays, which pyarrow leaves in read-only Arrow memory."""
     if isinstance(cell, np.ndarray):
         return np.fromiter(map(_writable, cell), dtype=object, count=len(cell)) if cell.dtype == object else cell.copy()
     if isinstance(cell, dict):
@@ -127,7 +131,7 @@ def _writable(cell: Any) -> Any:
 
 
 def stable_type(kind: pa.DataType) -> Any:
-    """Return a type of pandas that holds all values of a type, also null; `None` if pyarrow's own choice does."""
+    """Return a pandas dtype for all values of `kind`, including null, or `None` to use pyarrow's default."""
     if pa.types.is_integer(kind):
         # `Int64` for int64, `UInt8` for uint8.
         return pd.api.types.pandas_dtype(str(kind).replace("uint", "UInt").replace("int", "Int"))
@@ -137,17 +141,17 @@ def stable_type(kind: pa.DataType) -> Any:
 
 
 def _changes_as_object(kind: pa.DataType) -> bool:
-    """Return whether values of this type lose something within the objects that pandas makes of a nested column."""
+    """Return whether nested values of this type lose information when converted to an object column."""
     return bool(pa.types.is_map(kind) or pa.types.is_temporal(kind) or kind in (pa.float32(), pa.float16()))
 
 
 def _convertible(column: pa.Table, options: dict[str, Any]) -> pa.Table:
-    """Return a table of one column, with text for its dates and times if Python's types cannot hold one of them."""
+    """Return a one-column table with its dates and times as strings if any of them is out of range for Python."""
 
     def text(times: pa.Array) -> pa.Array:
         if pa.types.is_time(times.type):
             return times.cast(pa.string())
-        # Arrow's own text ends with the year 32,767.
+        # Format with NumPy, because Arrow supports years only up to 32,767.
         zone: Any = "UTC" if getattr(times.type, "tz", None) else "naive"
         texts = np.datetime_as_string(times.to_numpy(zero_copy_only=False), timezone=zone)
         return pa.array(texts, pa.string(), mask=times.is_null().to_numpy(zero_copy_only=False))
@@ -170,7 +174,7 @@ def _is_time(kind: pa.DataType) -> bool:
 
 
 def _convert_special_columns(table: pa.Table, exact: bool) -> dict[str, Any]:
-    """Return the columns that pyarrow does not convert; with `exact` also integers beside nulls."""
+    """Convert the columns that pyarrow handles slowly or lossily. `exact` includes integer columns with nulls."""
     converted: dict[str, Any] = {}
     for name, column in zip(table.column_names, table.columns, strict=True):
         if exact and pa.types.is_integer(column.type) and column.null_count:
@@ -180,19 +184,19 @@ def _convert_special_columns(table: pa.Table, exact: bool) -> dict[str, Any]:
             nothing.setflags(write=False)
             converted[name] = np.fromiter(repeat(nothing, table.num_rows), dtype=object, count=table.num_rows)
         elif pa.types.is_nested(column.type) and has(column.type, _is_lossy_when_nested):
-            # Python lacks some times, which then become text.
+            # If a time is out of range for Python, leave the column to `_convertible`, which uses strings.
             with suppress(ValueError, OverflowError):
                 converted[name] = np.fromiter(column.to_pylist(), dtype=object, count=table.num_rows)
     return converted
 
 
 def _is_lossy_when_nested(kind: pa.DataType) -> bool:
-    """Return whether pyarrow drops the zone of this type within a list, or makes an integer of it within a struct."""
+    """Return whether pyarrow drops this type's time zone inside a list, or makes it an integer inside a struct."""
     return bool(getattr(kind, "tz", None)) or _is_in_nanos(kind)
 
 
 def _is_empty(column: pa.ChunkedArray) -> bool:
-    """Return whether the column has lists, and all of them are empty and not null."""
+    """Return whether a column contains only empty, non-null lists."""
     if not pa.types.is_list(column.type) or column.null_count:
         return False
     return all(len(chunk.flatten()) == 0 for chunk in column.chunks)

@@ -1,4 +1,4 @@
-"""A scan as a `polars.LazyFrame`: columns, offsets, partitions, times and the number of rows are pushed down."""
+"""Converts scans to polars. LazyFrames push down column selection, limits, and offset, partition and time filters."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ if TYPE_CHECKING:
 
 
 def scan_polars(scan: NativeScan) -> pl.LazyFrame:
-    """Wrap a scan."""
+    """Expose a scan as a LazyFrame."""
 
     def read(
         with_columns: list[str] | None, predicate: pl.Expr | None, n_rows: int | None, batch_size: int | None
     ) -> Iterator[pl.DataFrame]:
         wanted = scan
-        # polars passes both only if the limit comes before the filter.
+        # polars passes both a limit and a predicate only if the limit applies first.
         if n_rows is not None:
             wanted = wanted.limit(n_rows)
         elif predicate is not None:
@@ -50,11 +50,11 @@ def to_polars(scan: NativeScan, progress: Progress = False) -> pl.DataFrame:
 
 
 def frames(scan: NativeScan) -> Iterator[pl.DataFrame]:
-    """Read batch by batch: polars would read a whole stream, and memory use must stay bounded."""
+    """Yield one DataFrame per batch. This bounds memory usage, since polars would read a stream in full."""
     for batch in reading.complete(scan, True):
         yield pl.DataFrame(batch)
 
 
 def _empty(scan: NativeScan) -> pl.DataFrame:
-    """Return a frame with the scan's schema and without rows."""
+    """Return an empty DataFrame with the scan's schema."""
     return pl.DataFrame(reading.Exported(scan.untracked().limit(0), True))

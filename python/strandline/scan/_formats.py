@@ -1,6 +1,7 @@
-"""Chooses the formats for a job, which must read each of its steps in the same way.
+"""Detects key and value formats for jobs, which must decode every micro-batch the same way.
 
-A function returns `None` as long as no record decides. The job asks again with the records of its next step.
+The detection functions return `None` until a record determines the format. The job then retries with the records of its
+next micro-batch.
 """
 
 from __future__ import annotations
@@ -10,21 +11,21 @@ from collections.abc import Callable
 from strandline._base.optional import needs
 from strandline.scan import Scan
 
-# Takes the options of `Topic.scan`, and returns a scan of the records that decide.
+# A function that accepts `Topic.scan` options, and returns a scan of the records to detect the format from.
 Scanning = Callable[..., Scan]
 
 
 def canonical(name: str) -> str:
-    """Return the name that a scan reports for a format, which may have several."""
+    """Return the name that a scan reports for a format, resolving aliases."""
     if name in ("avro", "protobuf", "json-schema"):
         return "schema"
     return "text" if name == "utf8" else name
 
 
 def of_fields(scan: Scanning, *, reads_all: bool) -> str | None:
-    """Return "json" if a value is a JSON object, and otherwise "schema" if the registry knows the id of one.
+    """Return "json" if a value is a JSON object, or else "schema" if a value has a registered schema ID.
 
-    A sample decides. With `reads_all`, the other records decide if the sample does not.
+    Only a sample is examined. If the sample is inconclusive and `reads_all` is true, all records are examined.
     """
     records = scan()._native
     found = records.format_of_fields(False)
@@ -32,7 +33,7 @@ def of_fields(scan: Scanning, *, reads_all: bool) -> str | None:
 
 
 def of_auto(scan: Scanning, part: str, errors: str = "raise") -> str | None:
-    """Return the format that "auto" chooses for a part of the records, which is "key" or "value"."""
+    """Return the format that "auto" detects for `part`, which is "key" or "value"."""
     chosen = scan(errors=errors, **{f"{part}_format": "auto"})
     found = chosen.key_format if part == "key" else chosen.value_format
     if found != "binary":

@@ -17,18 +17,18 @@ if TYPE_CHECKING:
     from strandline._strandline import Admin, Client, Cluster, NativeScan, Topic
     from strandline.types import TimeSpan, TopicDescription
 
-# The number of rows that a topic or a scan shows of itself.
+# The number of rows in the preview of a topic or scan.
 _PREVIEW_ROWS = 5
-# The bars of a sparkline by height; an empty interval has none.
+# Sparkline bars in order of height. An empty interval is drawn as a space.
 _BARS = "▁▂▃▄▅▆▇█"
 
 
 def sparkline(spans: Sequence[TimeSpan]) -> str:
-    """Draw the number of records over time, as a line of text between the first and the last time."""
+    """Draw record counts over time as a text sparkline, labeled with the start and end times."""
     if not spans:
         return ""
     peak = max(span.records for span in spans) or 1
-    # Even the smallest number of records gets a visible bar.
+    # Round up, so that every non-empty interval gets a visible bar.
     bars = (_BARS[-(-span.records * (len(_BARS) - 1) // peak)] if span.records else " " for span in spans)
     first, last = (f"{time:%Y-%m-%d %H:%M:%S}" for time in (spans[0].start, spans[-1].end))
     return f"{first} |{''.join(bars)}| {last}"
@@ -62,12 +62,12 @@ def _topics(admin: Admin) -> list[tuple[object, ...]]:
         )
         for topic in shown
     ]
-    # The other topics are only counted.
+    # Add a placeholder row for each topic that is not shown, so that `page` can count them.
     return rows + [()] * (len(topics) - len(shown))
 
 
 def _total_records(counts: Sequence[tuple[int, bool]]) -> int | str:
-    """Add up record counts, each paired with whether it is exact, and label an estimate."""
+    """Sum `(count, is_exact)` pairs, and label the total as approximate if any count is an estimate."""
     total = sum(records for records, _ in counts)
     return total if all(is_exact for _, is_exact in counts) else f"about {total:,}"
 
@@ -110,7 +110,7 @@ def topic(topic: Topic, admin: Admin) -> str:
 
 
 def cells(read: Callable[[], preview.Cells]) -> str:
-    """Show rows below the types of their columns, or why they cannot be read."""
+    """Render preview rows as a table, or the error message if they cannot be read."""
     try:
         heads, rows, note = in_time(read)
     except (KafkaError, ImportError, ValueError) as error:

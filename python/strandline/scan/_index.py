@@ -32,14 +32,14 @@ _TYPES = {
 class Commit(NamedTuple):
     """The effect of the records applied since the previous commit."""
 
-    # The positions of the records that have become current. The caller must append their rows in this order.
+    # The locations of the records that became current. The caller must append their rows in this order.
     partitions: pa.Array
     offsets: pa.Array
     removed_rows: pa.Array
 
 
 class RowIndex:
-    """Maps each key to its current row, by the rule of `Topic.latest`, and each group hash to its rows."""
+    """Maps each key to its current row, with the semantics of `Topic.latest`, and each group hash to its rows."""
 
     def __init__(self) -> None:
         """Create an empty index."""
@@ -107,7 +107,7 @@ class RowIndex:
         return _array(self._native.key_rows(_batch(key=keys)))
 
     def assign_groups(self, rows: Column, groups: Column) -> None:
-        """Assign live rows that have no group yet."""
+        """Assign a group to each of these live rows, which must not have a group yet."""
         self._native.assign_groups(_batch(row=rows, group=groups))
 
     def clear_groups(self) -> None:

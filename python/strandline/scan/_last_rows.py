@@ -17,7 +17,8 @@ def last_of_each_key(
 ) -> pa.Table:
     """Return the last row of each non-null key, in the original order. Keys are bytes or strings.
 
-    With `partitions` and `timestamps`, a key that occurs in several partitions follows the rule of `Topic.latest`.
+    If `partitions` and `timestamps` are given, a key that occurs in several partitions is resolved as in
+    `Topic.latest`.
     """
     index = RowIndex()
     index.apply(keys, partitions=partitions, timestamps=timestamps)

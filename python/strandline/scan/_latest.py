@@ -1,4 +1,4 @@
-"""`Topic.latest`: finds the offset of the last record of each key, and returns a scan of those offsets."""
+"""Implements `Topic.latest`: finds the offset of the latest record per key, and returns a scan of those offsets."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ if TYPE_CHECKING:
     from strandline._strandline import DataDirTopic, NativeScan
     from strandline.scan import Scan
 
-# The options of a scan that decide which records are read, and how. The others describe the result's columns.
+# The scan options that control which records are read, and how. All other options control the columns.
 RECORD_OPTIONS = ("start", "end", "partitions", "isolation_level", "isolation", "read_to_end", "strict", "check_crcs")
 
 
 def shaped(topic: Topic | DataDirTopic, records: NativeScan, **options: Any) -> Scan:
-    """Return a scan of records that are fixed already, with the formats and columns of these options."""
+    """Return a scan of an already selected set of records, with the formats and columns given in `options`."""
     start: Any = records
     return topic.scan(start, **options)
 
 
 def latest(topic: Topic | DataDirTopic, as_of: int | None, options: dict[str, Any] | None) -> Scan:
-    """Return the scan of the last record of each key before a time in milliseconds."""
+    """Return a scan of the latest record per key before `as_of`, in epoch milliseconds."""
     options = dict(options or {})
     record_options = {name: options.pop(name) for name in RECORD_OPTIONS if name in options}
     records = topic.scan(**record_options)._native
@@ -35,7 +35,7 @@ def latest(topic: Topic | DataDirTopic, as_of: int | None, options: dict[str, An
 
 
 def select(topic: Topic | DataDirTopic, records: NativeScan, as_of: int | None, *, is_whole: bool) -> NativeScan:
-    """Return the last of these records for each key. With `is_whole`, they are meant to be the whole history."""
+    """Select the latest record per key. If `is_whole`, warn when the topic's oldest records were deleted."""
     selected, may_lack_history = records.last_records(as_of)
     if is_whole:
         _warn_of_deleted(topic, records)
@@ -62,13 +62,13 @@ def _warn_of_deleted(topic: Topic | DataDirTopic, records: NativeScan) -> None:
 
 
 def _may_have_retention(topic: Topic | DataDirTopic) -> bool:
-    """Return whether a topic may lose records by itself. Otherwise they were deleted on purpose."""
+    """Return whether retention may delete a topic's records. If not, any deletion was deliberate."""
     if not isinstance(topic, Topic):
         return True
     try:
         configs = {name: entry.value for name, entry in topic.configs().items()}
     except KafkaError:
-        # A reader needs no permission for the configs.
+        # A reader may not be authorized to describe the topic's configs.
         return True
     is_unlimited = configs.get("retention.ms") == configs.get("retention.bytes") == "-1"
     return "delete" in (configs.get("cleanup.policy") or "delete") and not is_unlimited

@@ -1,7 +1,7 @@
-"""Parquet files: `Scan.write_parquet`.
+"""Implements `Scan.write_parquet`.
 
-A Parquet file is valid as soon as its footer is written, even if rows are missing. So a file gets its name only when
-all rows are in it.
+A Parquet file is valid as soon as its footer is written, even if rows are missing. The data is therefore written to a
+temporary file, which is moved into place only when complete.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ def write(scan: NativeScan, where: Any, progress: Progress, options: dict[str, A
 
 
 def _write(scan: NativeScan, file: Path, progress: Progress, options: dict[str, Any], *, whole: bool) -> int | None:
-    """Write a scan's batches; return `None` if its columns do not fit all values."""
+    """Write a scan's batches. Return the row count, or `None` if the inferred schema must be widened."""
     import pyarrow as pa
     from pyarrow import parquet
 
@@ -59,7 +59,7 @@ def _write(scan: NativeScan, file: Path, progress: Progress, options: dict[str, 
         for group in _row_groups(reported(batches, progress, scan.topic)):
             writer.write_table(group)
             rows += group.num_rows
-            # Free it before the next group is read.
+            # Free this row group before reading the next.
             del group
     return None if batches.outgrown else rows
 
@@ -86,7 +86,7 @@ def _row_groups(batches: Iterable[NativeBatch]) -> Iterator[pyarrow.Table]:
 
 @contextmanager
 def _upload_on_exit(where: Any, filesystem: Any) -> Iterator[Path]:
-    """Yield a local file that is copied at the end of the block: to an open file, or to another file system."""
+    """Yield a temporary file, and copy it to a file object or another file system when the block exits."""
     from pyarrow import fs
 
     with tempfile.TemporaryDirectory(prefix="strandline-") as directory:
@@ -107,9 +107,9 @@ def _upload_on_exit(where: Any, filesystem: Any) -> Iterator[Path]:
 
 @contextmanager
 def _replace_on_exit(target: Path) -> Iterator[Path]:
-    """Yield a file next to `target` that replaces it at the end of the block, and is deleted if the block fails."""
+    """Yield a temporary file that atomically replaces `target` on success, and is deleted on failure."""
     if target.exists() and not target.is_file():
-        # A device or a pipe: there is no file to replace.
+        # Devices and pipes cannot be replaced, so write to them directly.
         yield target
         return
     # If the target is a symbolic link, replace the file, not the link.

@@ -1,4 +1,4 @@
-"""The rows of a small scan as cells of text, below the names and the types of their columns."""
+"""Formats the rows of a small scan as a text table, headed by the column names and types."""
 
 from __future__ import annotations
 
@@ -13,20 +13,20 @@ if TYPE_CHECKING:
 
     from strandline._strandline import NativeScan
 
-# The largest number of characters in a cell.
+# The maximum number of characters in a cell.
 _WIDTH = 60
 
 
 class Cells(NamedTuple):
-    """The names of the columns, and the rows; the first row has the types."""
+    """A preview table: the column names, and the rows as strings. The first row contains the column types."""
 
     heads: list[str]
     rows: list[list[str]]
-    # A line below the rows.
+    # A footer to display below the rows.
     note: str = ""
 
     def text(self) -> str:
-        """Return a table of aligned lines."""
+        """Render the table as plain text with aligned columns."""
         rows = [[_printable(head) for head in self.heads], *self.rows]
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
         lines = ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
@@ -34,14 +34,14 @@ class Cells(NamedTuple):
 
 
 def cells(scan: NativeScan, rows: int) -> Cells:
-    """Read the first rows of a scan. Keys and values whose format was not named have the format "auto"."""
+    """Read the first rows of a scan. Keys and values use the "auto" format unless one was specified."""
     needs("pyarrow", "showing rows")
     scan = scan.limit(rows)
     try:
         shown = scan.displayed()
         table = reading.table(shown, False)
     except (InvalidRecordError, SchemaRegistryError, ValueError) as error:
-        # If the scan itself cannot be read, this raises the error again.
+        # Fall back to the scan's own formats. If the error was unrelated to "auto", this raises it again.
         return of_table(reading.table(scan, False), f"shown as bytes: {error}")
     formats = zip(("key_format", "value_format"), scan.formats, shown.formats, strict=True)
     chosen = ", ".join(f'{name}="{new}"' for name, old, new in formats if old != new)
@@ -49,7 +49,7 @@ def cells(scan: NativeScan, rows: int) -> Cells:
 
 
 def of_table(table: pyarrow.Table, note: str = "") -> Cells:
-    """Return the cells of a table."""
+    """Format a table's values as preview cells."""
     columns = [[_type(column.type), *map(_cell, column)] for column in table.columns]
     return Cells(table.column_names, [list(row) for row in zip(*columns, strict=True)], note)
 
@@ -59,7 +59,7 @@ def _printable(text: str) -> str:
 
 
 def _type(kind: pyarrow.DataType) -> str:
-    # The layout in memory does not matter here, and nested types are long.
+    # Omit the memory layout, which is irrelevant here, and the nested types, which are too long.
     return str(kind).replace("large_", "").replace("_view", "").partition("<")[0]
 
 
@@ -67,7 +67,7 @@ def _cell(scalar: pyarrow.Scalar) -> str:
     try:
         value = scalar.as_py()
     except (OverflowError, ValueError):
-        # A producer may send any number as a timestamp.
+        # A producer can send any integer as a timestamp, including values that `datetime` cannot represent.
         value = getattr(scalar, "value", "a time out of range")
     if isinstance(value, bytes | str):
         value = value[: _WIDTH + 1]

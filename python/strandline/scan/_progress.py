@@ -1,6 +1,6 @@
-"""Shows the progress of a call that reads topics, including its sampling and its extra passes.
+"""Displays the progress of a call that reads topics, including sampling and any extra passes.
 
-The extension module calls `report` and `report_sampling`, which reach the outermost `Display` of the calling thread.
+The extension module calls `report` and `report_sampling`, which update the calling thread's outermost `Display`.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ class Display:
     """The progress display of one call, as a context manager."""
 
     def __init__(self, progress: Progress | None = None, name: str = "") -> None:
-        """Create it for the call's `progress` argument. `name` labels a progress bar."""
+        """Create a display from the call's `progress` argument. `name` labels the progress bar."""
         self.is_automatic = progress is None
-        # What to pass to the loop over the batches, which reports to a progress bar or a callback.
+        # The `progress` argument for the batch loop. It is set only for an explicit progress bar or callback.
         self.for_batches: Progress = self.update if progress else False
-        # The reads of a background job must not write into the user's prompt or notebook cell.
+        # Background jobs must not write progress into the user's prompt or notebook cell.
         is_background = threading.current_thread() is not threading.main_thread()
         self._progress = False if self.is_automatic and is_background else progress
         self._name = name
@@ -44,11 +44,11 @@ class Display:
         return self.for_batches
 
     def __exit__(self, *_details: object) -> None:
-        """End the display."""
+        """Close the display."""
         self._cleanup.close()
 
     def update(self, done: int, total: int) -> None:
-        """Show the number of offsets read, and their total."""
+        """Show that `done` of `total` offsets have been read."""
         self._report(done, total)
 
 

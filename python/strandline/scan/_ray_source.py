@@ -1,4 +1,4 @@
-"""The splits of a scan as the read tasks of Ray Data."""
+"""Exposes a scan's splits as Ray Data read tasks."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ if TYPE_CHECKING:
 
     from strandline.scan import Scan
 
-# From how many rows the size is estimated.
+# The number of rows sampled to estimate the row size.
 _SAMPLE = 1_000
 
 
 class ScanDatasource(Datasource):  # type: ignore[misc]
-    """A source with one task for each split."""
+    """A Ray data source with one read task per split."""
 
     def __init__(self, parts: list[Scan]) -> None:
-        """Keep the splits, and estimate the size of a row."""
+        """Store the splits, and estimate the average row size."""
         super().__init__()
         self._parts = parts
         sample = parts[0].limit(_SAMPLE).to_pyarrow()
@@ -32,11 +32,11 @@ class ScanDatasource(Datasource):  # type: ignore[misc]
         return round(self._row_bytes * sum(end - start for start, end in part._ranges.values()))
 
     def estimate_inmemory_data_size(self) -> int:
-        """Return about how many bytes all rows take."""
+        """Return the estimated in-memory size of all rows, in bytes."""
         return sum(map(self._size, self._parts))
 
     def get_read_tasks(self, parallelism: int, *_others: Any, **_named: Any) -> list[Any]:
-        """Return the tasks. They have no number of rows, because not each offset has one."""
+        """Return one read task per split. Row counts are unknown, because not every offset holds a row."""
 
         def task(part: Scan) -> Any:
             metadata = BlockMetadata(num_rows=None, size_bytes=self._size(part), input_files=None, exec_stats=None)

@@ -1,4 +1,4 @@
-"""Reads the native part of a scan: as batches, whole, or as objects of pyarrow."""
+"""Reads a native scan, in batches or in full, and converts the result to pyarrow objects."""
 
 from __future__ import annotations
 
@@ -17,19 +17,19 @@ if TYPE_CHECKING:
     from strandline._strandline import NativeBatch, NativeBatches, NativeScan
     from strandline.scan._tracked_table import TrackedTable
 
-# The largest scan that is read once more to fix its types for queries.
+# The maximum size of a scan that gets an extra pass to determine its column types before a query.
 _CHECKED_BYTES = 256 << 20
-# The rows per batch of a table that is only counted.
+# The number of rows per batch in the table from `_placeholder_rows`.
 _COUNT_BLOCK_ROWS = 1 << 20
 
 
 def batches(scan: NativeScan, views: bool, progress: Progress = False) -> Iterator[NativeBatch]:
-    """Read batch by batch; with `views`, bytes have view types unless the scan has another layout."""
+    """Yield the scan's batches. With `views`, strings and bytes use view types unless the scan sets a layout."""
     return reported(scan.batches(views), progress, scan.topic)
 
 
 def whole(scan: NativeScan, views: bool, progress: Progress) -> tuple[NativeScan, list[NativeBatch]]:
-    """Read the whole scan; return the scan with columns that fit every value, and its batches."""
+    """Read all batches, rereading with a wider schema if necessary. Return the final scan and its batches."""
     reader = scan.batches(views, whole=True)
     read = list(reported(reader, progress, scan.topic))
     if not reader.outgrown:
@@ -40,25 +40,25 @@ def whole(scan: NativeScan, views: bool, progress: Progress) -> tuple[NativeScan
 
 
 def fixed(scan: NativeScan) -> NativeScan:
-    """Return the scan with columns that fit every value, so that each part of it has the same ones."""
+    """Return the scan with a schema that covers every value, so that all its splits have the same columns."""
     if not scan.is_inferred:
         return scan
     reader = scan.untracked().batches(True, whole=True)
     try:
         deque(reader, maxlen=0)
     except InvalidRecordError:
-        # The part that has this record reports it.
+        # Defer the error to the split that contains the invalid record.
         return scan.widened()
     return scan.widened() if reader.outgrown else scan
 
 
 def for_queries(scan: NativeScan) -> NativeScan:
-    """Return the scan for a library that needs the types before it reads: they fit every value, unless it is large."""
+    """Return the scan for an engine that needs the schema up front. Only small scans have their schema verified."""
     return fixed(scan) if scan.is_inferred and scan.estimated_size() <= _CHECKED_BYTES else scan
 
 
 def held_for_queries(scan: NativeScan) -> tuple[NativeScan, pyarrow.Table | TrackedTable | None]:
-    """Return the scan of `for_queries`, and also its rows if they were read for that and take little memory."""
+    """Like `for_queries`, but also return the rows if verifying the schema read them and they are small enough."""
     if not scan.columns:
         return scan, _placeholder_rows(scan.count())
     if not scan.is_inferred or scan.estimated_size() > _CHECKED_BYTES:
@@ -105,7 +105,7 @@ def _placeholder_rows(count: int) -> pyarrow.Table:
 
 
 def complete(scan: NativeScan, views: bool) -> Iterator[NativeBatch]:
-    """Read batch by batch for a query, whose result would not show that a valid value has become null."""
+    """Yield batches for a query. Raise if a valid value was replaced by null, which the query result would hide."""
     reader = scan.batches(views)
     for batch in reader:
         if reader.has_lost_values:
@@ -117,16 +117,16 @@ def complete(scan: NativeScan, views: bool) -> Iterator[NativeBatch]:
 
 
 def only(scan: NativeScan, names: Collection[str]) -> NativeScan:
-    """Return the scan with those of its columns that have these names."""
+    """Return the scan with only the columns in `names`."""
     chosen = [name for name, _ in scan.columns if name in names]
-    # A scan of chosen columns does not warn about fields without a column.
+    # Avoid a redundant `select`, which would suppress the warning about fields that are missing from the schema.
     return scan if len(chosen) == len(scan.columns) else scan.select(chosen)
 
 
 def for_names(scan: NativeScan, wanted: Collection[str] | None) -> NativeScan:
-    """Return the scan with the columns that have these names in SQL, in lower case, but at least one. `None` is all."""
+    """Select the columns whose lowercase names are in `wanted`, keeping at least one. `None` selects all."""
     names = [name for name, _ in scan.columns]
-    # DuckDB renames a column whose name differs only in case from another, so all columns are kept then.
+    # Keep all columns if two names differ only in case, because DuckDB renames one of them.
     if wanted is None or len({name.lower() for name in names}) < len(names):
         return scan
     return only(scan, [name for name in names if name.lower() in wanted] or names[:1])
@@ -147,12 +147,12 @@ def table(scan: NativeScan, views: bool, progress: Progress = False) -> pyarrow.
 
 
 class Exported:
-    """A scan for libraries with Arrow's PyCapsule interface."""
+    """Exports a scan through the Arrow PyCapsule interface."""
 
     __slots__ = ("_scan", "_views")
 
     def __init__(self, scan: NativeScan, views: bool) -> None:
-        """Wrap a scan; with `views`, bytes have view types unless the scan has another layout."""
+        """Wrap a scan. With `views`, strings and bytes use view types unless the scan sets a layout."""
         self._scan = scan
         self._views = views
 

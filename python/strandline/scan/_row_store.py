@@ -77,7 +77,7 @@ class RowStore:
         return pa.concat_tables(parts)
 
     def live_chunks(self, index: RowIndex, start: int = 0) -> Iterator[tuple[pa.Array, pa.Table]]:
-        """Yield the live rows from row `start` on, in order and with their numbers."""
+        """Yield `(row numbers, rows)` for the live rows of each chunk, starting at row `start`."""
         for first, chunk in self._chunks():
             skipped = max(0, start - first)
             if skipped < chunk.num_rows:

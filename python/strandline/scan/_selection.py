@@ -1,4 +1,4 @@
-"""Selects single records of a scan by their positions."""
+"""Selects individual records of a scan by partition and offset."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def runs(partitions: pa.ChunkedArray) -> Iterator[tuple[int, int, int]]:
-    """Yield each partition of a sorted column, its first row, and the row after its last."""
+    """Yield `(partition, start row, end row)` for each run in a sorted partition column. The end is exclusive."""
     encoded = pc.run_end_encode(partitions.combine_chunks())
     start = 0
     for partition, end in zip(encoded.values.to_pylist(), encoded.run_ends.to_pylist(), strict=True):
@@ -24,7 +24,7 @@ def runs(partitions: pa.ChunkedArray) -> Iterator[tuple[int, int, int]]:
 
 
 def selected(records: NativeScan, partitions: pa.ChunkedArray, offsets: pa.ChunkedArray) -> NativeScan:
-    """Return only the records at these positions, which are in the order of partitions and offsets."""
+    """Return a scan of only the given records, which must be sorted by partition and offset."""
     numbers = offsets.combine_chunks()
     kept = {}
     ranges = []

@@ -1,7 +1,7 @@
-"""A topic as a Python data source of Spark 4, for `read` and `readStream`.
+"""A Spark 4 Python data source for topics, supporting `read` and `readStream`.
 
-Spark pickles these objects and calls them in several processes, so they keep only the options. Offsets of a stream are
-JSON in Spark's checkpoint: `{"topic_id": ID, "0": OFFSET, ...}`.
+Spark pickles these objects and calls them in several processes, so they store options instead of connections. Stream
+offsets are saved in Spark's checkpoint as JSON: `{"topic_id": ID, "0": OFFSET, ...}`.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ def _client(servers: str | None, config: str | None, registry: str | None) -> sl
 
 
 class _Request:
-    """The checked options."""
+    """The validated options of a Spark read."""
 
     def __init__(self, options: Mapping[str, str]) -> None:
         self.options = {name.lower().replace(".", "_").removeprefix("kafka_"): value for name, value in options.items()}
@@ -63,12 +63,12 @@ class _Request:
         return client.topic(self.options["topic"])
 
     def position(self, name: str, default: str) -> Any:
-        """Return `start` or `end`; offsets are JSON."""
+        """Return the `start` or `end` option as a position. Offsets are parsed as JSON."""
         text = self.options.get(name, default)
         return json.loads(text) if text.isdigit() or text.startswith(("{", "[")) else text
 
     def scan(self, start: Any, end: Any, schema: pa.Schema | None = None, **more: Any) -> sl.Scan:
-        """Return a scan. With Spark's schema, fields of JSON values are not inferred again."""
+        """Return a scan. If Spark's `schema` is given, it is used for JSON values instead of inferring one again."""
         options: dict[str, Any] = {name: self.options[name] for name in _SCAN_OPTIONS if name in self.options}
         if schema is not None and options.get("value_format") == "json":
             metadata_columns = (*_METADATA_COLUMNS, "error") if options.get("errors") == "column" else _METADATA_COLUMNS
@@ -86,7 +86,7 @@ class _Request:
 
 
 def _field_name(column: str, metadata_columns: tuple[str, ...]) -> str:
-    """Return the name of a column's field. It has a prefix only if a column of the record has that name."""
+    """Return a column's value field name, removing the `value.` prefix that avoids a clash with a metadata column."""
     short = column.removeprefix("value.")
     return short if short in metadata_columns else column
 
@@ -96,7 +96,7 @@ class _Reader:
         self.request, self.schema = request, to_arrow_schema(schema, timezone="UTC")
 
     def read(self, partition: Any) -> Iterator[pa.RecordBatch]:
-        """Yield the rows of a split in Spark's types. A field that no schema of these records has is null."""
+        """Yield a split's rows, cast to Spark's schema. Columns that the split does not have are filled with nulls."""
         part: sl.Scan = partition.value
         for batch in part.to_batches():
             known = set(batch.schema.names)
@@ -142,11 +142,11 @@ class _StreamReader(_Reader, DataSourceStreamReader):  # type: ignore[misc]
         return self.request.partitions(scan)
 
     def commit(self, end: dict[str, Any]) -> None:
-        """Do nothing: the checkpoint has the offsets."""
+        """Do nothing, because Spark's checkpoint stores the offsets."""
 
 
 class TopicDataSource(DataSource):  # type: ignore[misc]
-    """The format "strandline"."""
+    """The data source behind `spark.read.format("strandline")`."""
 
     @classmethod
     def name(cls) -> str:
@@ -154,16 +154,16 @@ class TopicDataSource(DataSource):  # type: ignore[misc]
         return "strandline"
 
     def schema(self) -> Any:
-        """Return columns that fit all present records of the topic."""
+        """Return a schema that covers every record currently in the topic."""
         scan = _Request(self.options).scan("earliest", "latest")
         return from_arrow_schema(reading.schema(reading.fixed(scan._native)))
 
     def reader(self, schema: Any) -> Any:
-        """Return the reader of `spark.read`."""
+        """Return the reader for `spark.read`."""
         return _BatchReader(_Request(self.options), schema)
 
     def streamReader(self, schema: Any) -> Any:  # noqa: N802
-        """Return the reader of `spark.readStream`."""
+        """Return the reader for `spark.readStream`."""
         request = _Request(self.options)
         if "end" in request.options:
             raise ValueError("a stream has no end: remove this option, or use spark.read")

@@ -1,4 +1,4 @@
-"""Buffered rows of a group's scan, which count as received only once an engine has read them to the end."""
+"""Buffered rows from a consumer group scan, which count as received only once an engine has read them all."""
 
 from __future__ import annotations
 

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 def _left_out(topic: str, fields: list[tuple[str, int]]) -> None:
-    """Warn about fields that have no column."""
+    """Warn about value fields that are missing from the inferred schema."""
     reported = ", ".join(f"{name} ({count:,} record{'' if count == 1 else 's'})" for name, count in fields[:10])
     more = f" and {len(fields) - 10:,} more" if len(fields) > 10 else ""
     warnings.warn(
