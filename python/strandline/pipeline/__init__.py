@@ -282,7 +282,7 @@ def _is_frame(value: object) -> bool:
     return has_arrow and not isinstance(value, Topic | DataDirTopic)
 
 
-def _named(inputs: Any) -> dict[str, Any]:
+def _inputs_by_name(inputs: Any) -> dict[str, Any]:
     """Return the inputs as a dict keyed by name, with bare topics wrapped in `rows`."""
     if not isinstance(inputs, Mapping):
         listed = inputs if isinstance(inputs, list | tuple | set) else [inputs]
@@ -388,7 +388,7 @@ class Pipeline(BaseJob[PipelineStatus]):
         needs("pyarrow", "a pipeline", refuses_older=True)
         from strandline.pipeline._query import Query, to_table
 
-        sources = _named(inputs)
+        sources = _inputs_by_name(inputs)
         self._spec = Spec(
             name=name,
             query=dict(query) if isinstance(query, Mapping) else query,
@@ -483,7 +483,7 @@ class Pipeline(BaseJob[PipelineStatus]):
         """
         from strandline.pipeline import _preview as preview
 
-        return self._shown(preview.of_topics(self._spec, self._client, start, end), frame, check)
+        return self._preview_frames(preview.inputs_from_topics(self._spec, self._client, start, end), frame, check)
 
     def apply(self, frames: Mapping[str, Any], *, frame: FrameKind | None = None, check: bool = True) -> Any:
         """Compute the results for DataFrames instead of topics. This needs no cluster, so it suits unit tests.
@@ -519,9 +519,9 @@ class Pipeline(BaseJob[PipelineStatus]):
         """
         from strandline.pipeline import _preview as preview
 
-        return self._shown(preview.of_frames(self._spec, frames), frame, check)
+        return self._preview_frames(preview.inputs_from_frames(self._spec, frames), frame, check)
 
-    def _shown(self, inputs: Inputs, frame: str | None, check: bool) -> Any:
+    def _preview_frames(self, inputs: Inputs, frame: str | None, check: bool) -> Any:
         from strandline.pipeline._preview import preview
         from strandline.pipeline._query import NO_TOPIC, to_frame
 
@@ -579,11 +579,11 @@ class Pipeline(BaseJob[PipelineStatus]):
         """
         from strandline.pipeline import _topics as topics
         from strandline.pipeline._clearing import clear_outputs, delete_records
-        from strandline.pipeline._starts import fixed
+        from strandline.pipeline._starts import resolve_start
         from strandline.pipeline._writer import MicroBatchWriter
 
         self._stop_earlier()
-        state: Any = {} if start is None else fixed(self._spec, self._client, start)
+        state: Any = {} if start is None else resolve_start(self._spec, self._client, start)
         with closing(MicroBatchWriter(self._spec, self._client)) as writer:
             saved: PipelineState = {}
             with suppress(PipelineError):  # an unreadable checkpoint is discarded too

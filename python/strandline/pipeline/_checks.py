@@ -18,13 +18,13 @@ from strandline._sending.frames import written
 from strandline.pipeline._fields import concat
 from strandline.pipeline._memory import replayed
 from strandline.pipeline._partition_buffer import NEVER, TIME, between
-from strandline.pipeline._windows import Call, moments
+from strandline.pipeline._windows import Call, ordering_times
 from strandline.scan._arrays import has, row_numbers
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from strandline.pipeline._memory import Memory
+    from strandline.pipeline._memory import StateStore
     from strandline.pipeline._query import Query
     from strandline.pipeline._specs import Spec
 
@@ -59,7 +59,7 @@ def slices(query: Query, call: Call, count: int) -> list[Call]:
     spec, tables = query.spec, [table for parts in call.rows.values() for table in parts]
     if spec.sessions is None:
         tables = [between(table.select([TIME]), call.start, call.end) for table in tables]
-    starts = pa.concat_arrays([pc.unique(moments(spec, call, table)[1]) for table in tables]).unique().sort()
+    starts = pa.concat_arrays([pc.unique(ordering_times(spec, call, table)[1]) for table in tables]).unique().sort()
     inner = (starts[len(starts) * index // count].as_py() for index in range(1, count) if len(starts))
     cuts = sorted({call.start, *inner, call.end})
     found = [call.part(query.spec, start, end) for start, end in itertools.pairwise(cuts)]
@@ -70,7 +70,7 @@ def slices(query: Query, call: Call, count: int) -> list[Call]:
     ]
 
 
-def dependence(spec: Spec, results: Tables, count: int, slice_results: Iterable[Tables]) -> str | None:
+def batching_error(spec: Spec, results: Tables, count: int, slice_results: Iterable[Tables]) -> str | None:
     """Return an error message if running a call in `count` slices changes its results.
 
     If only the order of a key's rows changes, warn instead.
@@ -171,7 +171,7 @@ def _differ(left: Any, right: Any) -> bool:
     return is_flat or sorted(map(repr, left.to_pylist())) != sorted(map(repr, right.to_pylist()))
 
 
-class Trial:
+class BatchingCheck:
     """Applies the batching checks of `preview` to the first calls of a run.
 
     The checks only warn, because a query may depend on batching on purpose.
@@ -222,14 +222,18 @@ class Trial:
 
         def compared() -> str | None:
             if spec.states:
-                return dependence(spec, replayed(spec, [whole], empty, run), 2, [replayed(spec, pieces, empty, run)])
+                return batching_error(
+                    spec, replayed(spec, [whole], empty, run), 2, [replayed(spec, pieces, empty, run)]
+                )
             unsliced = results if whole is call else run(whole, {})
-            return dependence(spec, unsliced, 2, (run(piece, {}) for piece in pieces))
+            return batching_error(spec, unsliced, 2, (run(piece, {}) for piece in pieces))
 
         self._passed = count
         self._warn(compared)
 
-    def check_hidden(self, call: Call, empty: Tables, memory: Memory, run: Callable[[Call, Tables], Tables]) -> None:
+    def check_hidden(
+        self, call: Call, empty: Tables, state_store: StateStore, run: Callable[[Call, Tables], Tables]
+    ) -> None:
         """Warn if the results change when the query also receives the state rows of keys that are not in the call."""
         spec = self.query.spec
         if self._has_warned or not spec.states or not self._may_repeat:
@@ -240,7 +244,7 @@ class Trial:
 
         def compared() -> str | None:
             sample = _sampled(spec, call)
-            given, shown = memory.with_hidden_rows(sample, empty, _HIDDEN_ROWS)
+            given, shown = state_store.with_hidden_rows(sample, empty, _HIDDEN_ROWS)
             hiding = [name for name in given if len(given[name]) < len(shown[name])]
             if not hiding or not _lacks_rows(spec, run(sample, given), run(sample, shown)):
                 return None
@@ -254,7 +258,7 @@ class Trial:
             return f"the query of pipeline {spec.name!r} {problem}: {_ONLY_OWN_KEYS}, so rename the state's key"
 
         # There is nothing to check while every state is empty.
-        if any(map(len, memory.rows.values())):
+        if any(map(len, state_store.rows.values())):
             self._passed_with_hidden |= Counter(counts)
             self._warn(compared)
 
@@ -274,7 +278,7 @@ class Trial:
 def _halves(spec: Spec, call: Call) -> list[Call]:
     """Split an unwindowed call at its median distinct rank. Return an empty list if all rows share one rank."""
     tables = [table for parts in call.rows.values() for table in parts]
-    ranks = pa.concat_arrays([pc.unique(moments(spec, call, table)[1]) for table in tables]).unique().sort()
+    ranks = pa.concat_arrays([pc.unique(ordering_times(spec, call, table)[1]) for table in tables]).unique().sort()
     if len(ranks) < 2:
         return []
     middle = ranks[len(ranks) // 2].as_py()

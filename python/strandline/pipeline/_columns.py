@@ -12,8 +12,8 @@ import pyarrow.compute as pc
 from strandline._sql.hints import MOVED_COLUMNS
 from strandline.pipeline._fields import at_path
 from strandline.pipeline._keyed import as_bytes, identities
-from strandline.pipeline._partition_buffer import EXACT, KEY, OWN, TEXT, TIME, TOMBSTONE, visible
-from strandline.pipeline._specs import OF_RECORDS, PipelineError, source_of
+from strandline.pipeline._partition_buffer import EXACT, INTERNAL_PREFIX, KEY, TEXT, TIME, TOMBSTONE, visible
+from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError, source_of
 from strandline.pipeline._times import is_text, is_time, millis_of, parse_times
 
 if TYPE_CHECKING:
@@ -23,24 +23,24 @@ if TYPE_CHECKING:
 _SECONDS = range(1_000_000_001, 4_200_000_000)
 
 
-def _found(table: pa.Table, column: str) -> str | None:
+def _resolve_column(table: pa.Table, column: str) -> str | None:
     """Return the table's name for a column, or `None`. `value.NAME` also matches the unprefixed field `NAME`."""
     if column in table.column_names:
         return column
     field = column.removeprefix("value.")
-    return field if field in table.column_names and field not in OF_RECORDS else None
+    return field if field in table.column_names and field not in RECORD_COLUMNS else None
 
 
 def _with_paths(table: pa.Table, names: list[str]) -> pa.Table:
     """Add a top-level column for each name that is a dotted path to a nested field."""
-    for name in (path for path in dict.fromkeys(names) if "." in path and _found(table, path) is None):
+    for name in (path for path in dict.fromkeys(names) if "." in path and _resolve_column(table, path) is None):
         found = (at_path(table, path) for path in (name, name.removeprefix("value."), f"value.{name}"))
         if (cells := next((column for column in found if column is not None), None)) is not None:
             table = table.append_column(name, cells)
     return table
 
 
-def shaped(spec: Spec, name: str, table: pa.Table, lacks_fields: bool = False) -> pa.Table:
+def prepare_input(spec: Spec, name: str, table: pa.Table, lacks_fields: bool = False) -> pa.Table:
     """Prepare an input's rows for the query, adding the internal `TIME` and `KEY` columns as needed.
 
     For a `table` input, the rows must already have `TOMBSTONE`, and the record keys in `KEY`. `lacks_fields` means that
@@ -48,7 +48,7 @@ def shaped(spec: Spec, name: str, table: pa.Table, lacks_fields: bool = False) -
     """
 
     def needed(column: str, purpose: str) -> str | None:
-        if (found := _found(table, column)) is None and not lacks_fields:
+        if (found := _resolve_column(table, column)) is None and not lacks_fields:
             known = ", ".join(visible(table).column_names)
             problem = f"input {name!r} has no column {column!r} {purpose}"
             raise PipelineError(f"{problem}: its columns are {known}. {MOVED_COLUMNS}")
@@ -69,7 +69,7 @@ def shaped(spec: Spec, name: str, table: pa.Table, lacks_fields: bool = False) -
         )
     if name in spec.tables:
         key = source_of(source_spec.options, spec.tables[name].key)
-        table, identity = _keyed(spec, name, table, _found(table, key) or key)
+        table, identity = _keyed(spec, name, table, _resolve_column(table, key) or key)
         table = table.drop_columns(KEY).append_column(KEY, identity)
     elif spec.window is not None:
         time = needed(spec.rows[name].time_source, "to use as its event time")
@@ -85,7 +85,7 @@ def shaped(spec: Spec, name: str, table: pa.Table, lacks_fields: bool = False) -
             table = table.append_column(EXACT, table[time])
     else:
         # Without a window, the time only orders rows, so the column is optional and is passed on unconverted.
-        time = _found(table, source := spec.rows[name].time_source)
+        time = _resolve_column(table, source := spec.rows[name].time_source)
         if time is None or not (is_time(table[time].type) or is_text(table[time].type)):
             time = None
             if source != "timestamp" and not lacks_fields:
@@ -95,7 +95,7 @@ def shaped(spec: Spec, name: str, table: pa.Table, lacks_fields: bool = False) -
     sources = {target: target for target in table.column_names if target not in path_columns}
     if (columns := source_spec.options.get("columns")) is not None:
         chosen = {target: found for target, source in columns.items() if (found := needed(source, "for columns="))}
-        sources = chosen | {target: target for target in sources if target.startswith(OWN)}
+        sources = chosen | {target: target for target in sources if target.startswith(INTERNAL_PREFIX)}
     if columns is not None or path_columns:
         table = table.select(list(sources.values())).rename_columns(list(sources))
     for column, source in sources.items():
@@ -134,7 +134,7 @@ def _warn_of_hidden_fields(spec: Spec, name: str, columns: list[str]) -> None:
         if "window_end" in columns and "window_end" in used and not is_meant and not spec.sql.reads_windows:
             message = f"the column window_end of input {name!r} is a field, not the end of its window"
             warnings.warn(f"{message}: omit or rename the field with columns=", stacklevel=1)
-    for column in OF_RECORDS:
+    for column in RECORD_COLUMNS:
         if column not in columns or (field := f"value.{column}") not in columns:
             continue
         if column == "timestamp" and is_timed:

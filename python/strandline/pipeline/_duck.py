@@ -11,7 +11,7 @@ import pyarrow.compute as pc
 
 from strandline._base.arrow import as_table
 from strandline._sending import duck
-from strandline.pipeline._specs import OF_RECORDS, PipelineError
+from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError
 from strandline.scan._arrays import alike_names, has, parts_of, replaced
 
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ def for_sql(name: str, table: pa.Table, read: frozenset[str] | None) -> pa.Table
     """
     names = Counter(column.lower() for column in table.column_names)
     table = table.select(
-        [column for column in table.column_names if names[column.lower()] == 1 or column not in OF_RECORDS]
+        [column for column in table.column_names if names[column.lower()] == 1 or column not in RECORD_COLUMNS]
     )
     # Check the top-level names of unread columns too, because DuckDB could rename a duplicate to a name in `read`.
     fields = [
@@ -104,7 +104,7 @@ def durations(column: str, advice: str, cells: Any) -> pa.Array:
     return pa.array(micros, pa.duration("us"))
 
 
-def of_relation(relation: Any, is_protobuf: bool) -> pa.Table:
+def relation_to_table(relation: Any, is_protobuf: bool) -> pa.Table:
     """Convert a DuckDB relation to a table. Raise if the Arrow export would change its values."""
     kinds = relation.types
     for column, kind in zip(relation.columns, kinds, strict=True):

@@ -12,7 +12,7 @@ import pyarrow.compute as pc
 
 from strandline._sending.frames import written
 from strandline._strandline import _join_types
-from strandline.pipeline._specs import OF_RECORDS
+from strandline.pipeline._specs import RECORD_COLUMNS
 from strandline.pipeline._times import is_text
 from strandline.scan._arrays import parts_of
 
@@ -29,13 +29,13 @@ _NO_COMMON_TYPE = (pa.ArrowTypeError, pa.ArrowInvalid, pa.ArrowNotImplementedErr
 
 def column_names(fields: list[str]) -> list[str]:
     """Return the column names that a scan uses for these value fields."""
-    taken = dict.fromkeys(OF_RECORDS)
+    taken = dict.fromkeys(RECORD_COLUMNS)
     for name in fields:
         column = name
         while column in taken:
             column = f"value.{column}"
         taken[column] = None
-    return list(taken)[len(OF_RECORDS) :]
+    return list(taken)[len(RECORD_COLUMNS) :]
 
 
 def paths(fields: Iterable[pa.Field], prefix: str = "") -> Iterator[str]:
@@ -139,7 +139,7 @@ def leaf_types(fields: pa.Schema) -> dict[Path, pa.DataType]:
     return {path: cells.type for path, cells in leaves(pa.nulls(0, pa.struct(fields)))}
 
 
-def of_several_types(known: pa.Schema | None, found: pa.Schema, both: pa.Schema) -> set[str]:
+def mixed_type_fields(known: pa.Schema | None, found: pa.Schema, both: pa.Schema) -> set[str]:
     """Return the mixed-type fields that are strings in the joined schema `both`.
 
     A field has mixed types if it has a non-string type in `known` or `found`, or if the scan marked it as JSON.

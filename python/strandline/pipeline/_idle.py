@@ -14,7 +14,7 @@ from strandline.pipeline._partition_buffer import NEVER
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
-    from strandline.pipeline._partition_buffer import Key
+    from strandline.pipeline._partition_buffer import PartitionId
     from strandline.pipeline._watermarks import Upstream
     from strandline.pipeline._windows import Windows
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 MAX_GAP = 0.25
 
 
-class Fed(NamedTuple):
+class UpstreamStatus(NamedTuple):
     """The status of the upstream pipelines that write an input partition's topic."""
 
     # Whether the partition uses the upstream watermark as its clock.
@@ -30,34 +30,34 @@ class Fed(NamedTuple):
     # Whether the upstream pipelines have no pending rows, and all of their output has been read.
     is_quiet: bool
     # The highest clock to which idle detection may advance the partition.
-    most: int
+    max_clock: int
     # Whether the upstream pipelines just reported being quiet, so the partition may follow another input's clock.
     may_follow: bool
 
 
-def fed_lanes(windows: Windows, upstreams: Mapping[str, Upstream]) -> dict[Key, Fed]:
+def upstream_statuses(windows: Windows, upstreams: Mapping[str, Upstream]) -> dict[PartitionId, UpstreamStatus]:
     """Return the upstream status of each partition that a pipeline writes.
 
     An input is omitted if another producer wrote its latest records.
     """
-    statuses: dict[Key, Fed] = {}
+    statuses: dict[PartitionId, UpstreamStatus] = {}
     for name, upstream in upstreams.items():
-        lanes = {key: lane for key, lane in windows.lanes.items() if key[0] == name}
-        if not upstream.writers or any(lane.last >= upstream.end(key[1]) for key, lane in lanes.items()):
+        buffers = {key: buffer for key, buffer in windows.buffers.items() if key[0] == name}
+        if not upstream.writers or any(buffer.last >= upstream.end(key[1]) for key, buffer in buffers.items()):
             continue
         has_time, quiet = upstream.has_time, upstream.quiet
-        if any(lane.next < upstream.end(key[1]) for key, lane in lanes.items()):
+        if any(buffer.next < upstream.end(key[1]) for key, buffer in buffers.items()):
             quiet = None
-        max_clock = max(lane.clock for lane in lanes.values())
+        max_clock = max(buffer.clock for buffer in buffers.values())
         if quiet is not None and (has_time or max_clock > NEVER):
             max_clock = quiet[1] if has_time else max_clock + quiet[1] - quiet[0]
         statuses |= dict.fromkeys(
-            lanes, Fed(has_time, quiet is not None, max_clock, quiet is not None and upstream.is_fresh)
+            buffers, UpstreamStatus(has_time, quiet is not None, max_clock, quiet is not None and upstream.is_fresh)
         )
     return statuses
 
 
-class Idleness:
+class IdleTracker:
     """Tracks which input partitions are idle, and advances their clocks."""
 
     def __init__(self, windows: Windows, idle: int, follows: bool) -> None:
@@ -65,9 +65,9 @@ class Idleness:
 
         Clocks advance with wall-clock time only if `follows` is true, that is, in a run without `until`.
         """
-        self.windows, self.patience, self.follows = windows, idle / 1000, follows
-        self._max_gap = max(MAX_GAP, self.patience / 10)
-        self.idle: list[Key] = []
+        self.windows, self.timeout, self.follows = windows, idle / 1000, follows
+        self._max_gap = max(MAX_GAP, self.timeout / 10)
+        self.idle: list[PartitionId] = []
         # The event time reached by wall-clock advancement. Set only if all partitions are idle and all upstream
         # pipelines are quiet.
         self.wall: int | None = None
@@ -75,53 +75,60 @@ class Idleness:
         self._watched = 0.0
         self._observed: float | None = None
         # For each partition without unread records: its next offset, and the value of `_watched` when it got there.
-        self._quiet: dict[Key, tuple[int, float]] = {}
+        self._quiet: dict[PartitionId, tuple[int, float]] = {}
         # The highest clock when the last partition went quiet, and the value of `_watched` at that point.
         self._silence: tuple[int, float] | None = None
 
-    def may_become_idle(self, drained: Collection[Key]) -> bool:
+    def may_become_idle(self, drained: Collection[PartitionId]) -> bool:
         """Return whether one of these partitions could reach the idle timeout by the next `observe`."""
         for key in drained:
             offset, since = self._quiet.get(key, (None, 0.0))
-            silence = self._watched - since if offset == self.windows.lanes[key].next else 0.0
-            if silence + 2 * self._max_gap >= self.patience:
+            silence = self._watched - since if offset == self.windows.buffers[key].next else 0.0
+            if silence + 2 * self._max_gap >= self.timeout:
                 return True
         return False
 
     def observe(
-        self, now: float, drained: Collection[Key], fed: Mapping[Key, Fed], immediately_idle: Collection[Key]
+        self,
+        now: float,
+        drained: Collection[PartitionId],
+        upstream_status: Mapping[PartitionId, UpstreamStatus],
+        immediately_idle: Collection[PartitionId],
     ) -> None:
         """Update the set of idle partitions, and advance their clocks.
 
         `drained` partitions have been read to their high watermarks. `immediately_idle` partitions skip the timeout.
         """
-        lanes = self.windows.lanes
+        buffers = self.windows.buffers
         gap = 0.0 if self._observed is None else now - self._observed
         self._watched, self._observed = self._watched + min(gap, self._max_gap), now
-        upstream_quiet = {key: status.is_quiet for key, status in fed.items() if status.has_time}
+        upstream_quiet = {key: status.is_quiet for key, status in upstream_status.items() if status.has_time}
         self._quiet = {
-            key: known if (known := self._quiet.get(key)) and known[0] == lane.next else (lane.next, self._watched)
-            for key, lane in lanes.items()
+            key: known if (known := self._quiet.get(key)) and known[0] == buffer.next else (buffer.next, self._watched)
+            for key, buffer in buffers.items()
             if upstream_quiet.get(key, key in drained)
         }
         self.idle = [
             key
             for key, (_, since) in self._quiet.items()
-            if key in upstream_quiet or key in immediately_idle or self._watched - since >= self.patience
+            if key in upstream_quiet or key in immediately_idle or self._watched - since >= self.timeout
         ]
         self.wall = None
-        if len(self.idle) < len(lanes):
+        if len(self.idle) < len(buffers):
             self._silence = None
-            slowest_clock = min(lane.latest for key, lane in lanes.items() if key not in self.idle)
+            slowest_clock = min(buffer.latest for key, buffer in buffers.items() if key not in self.idle)
             for key in self.idle:
                 self.windows.move(
-                    [key], slowest_clock if key not in fed or fed[key].may_follow else min(slowest_clock, fed[key].most)
+                    [key],
+                    slowest_clock
+                    if key not in upstream_status or upstream_status[key].may_follow
+                    else min(slowest_clock, upstream_status[key].max_clock),
                 )
         else:
-            self._move_all(fed)
+            self._move_all(upstream_status)
 
-    def _move_all(self, fed: Mapping[Key, Fed]) -> None:
-        windows, clocks = self.windows, sorted({lane.latest for lane in self.windows.lanes.values()})
+    def _move_all(self, upstream_status: Mapping[PartitionId, UpstreamStatus]) -> None:
+        windows, clocks = self.windows, sorted({buffer.latest for buffer in self.windows.buffers.values()})
         quiet_since = max(since for _, since in self._quiet.values())
         if self._silence is None or self._silence[1] != quiet_since:
             self._silence = (clocks[-1], quiet_since)
@@ -132,20 +139,23 @@ class Idleness:
             local_target = (
                 NEVER if clocks[-1] == NEVER else self._silence[0] + round((self._watched - quiet_since) * 1000)
             )
-        targets = dict.fromkeys(windows.lanes, local_target)
-        targets |= {key: max(status.most, clocks[-1] if status.may_follow else NEVER) for key, status in fed.items()}
-        if all(status.is_quiet for status in fed.values()):
+        targets = dict.fromkeys(windows.buffers, local_target)
+        targets |= {
+            key: max(status.max_clock, clocks[-1] if status.may_follow else NEVER)
+            for key, status in upstream_status.items()
+        }
+        if all(status.is_quiet for status in upstream_status.values()):
             self.wall = min(targets.values())
         # Advance only far enough to close the open windows, because older rows may still arrive.
         closing = {name: windows.closing_clock(name) for name in windows.spec.rows}
         for key, target in targets.items():
             windows.move([key], target if windows.wants_empty else min(target, closing[key[0]]))
 
-    def behind(self, fed: Mapping[Key, Fed]) -> list[Key]:
+    def behind(self, upstream_status: Mapping[PartitionId, UpstreamStatus]) -> list[PartitionId]:
         """Return the lagging partitions that had no rows in this run. They catch up with the others once idle."""
-        lanes = self.windows.lanes
-        timed = [key for key in lanes if key not in fed or not fed[key].has_time]
-        silent = [key for key in timed if lanes[key].latest == NEVER or not lanes[key].has_new_rows]
-        frontiers = {key: self.windows.frontier(lane.latest) for key, lane in lanes.items()}
+        buffers = self.windows.buffers
+        timed = [key for key in buffers if key not in upstream_status or not upstream_status[key].has_time]
+        silent = [key for key in timed if buffers[key].latest == NEVER or not buffers[key].has_new_rows]
+        frontiers = {key: self.windows.frontier(buffer.latest) for key, buffer in buffers.items()}
         slowest_frontier = min((frontier for key, frontier in frontiers.items() if key not in silent), default=NEVER)
         return [key for key in silent if frontiers[key] == NEVER or frontiers[key] < slowest_frontier]

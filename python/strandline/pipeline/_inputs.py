@@ -15,7 +15,7 @@ from strandline import errors
 from strandline._base.arrow import empty_table, text
 from strandline._jobs.cursor import InputCursor
 from strandline._jobs.origins import topic_id
-from strandline.pipeline._columns import shaped
+from strandline.pipeline._columns import prepare_input
 from strandline.pipeline._fields import (
     as_inferred,
     column_names,
@@ -24,13 +24,13 @@ from strandline.pipeline._fields import (
     grown,
     leaf_types,
     leaves,
+    mixed_type_fields,
     moved_branches,
-    of_several_types,
     paths,
     retyped,
 )
 from strandline.pipeline._partition_buffer import ERROR, KEY, OFFSET, PARTITION, STAMP, TOMBSTONE, count_before
-from strandline.pipeline._specs import OF_RECORDS, PipelineError, Rows, Table, source_of
+from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError, Rows, Table, source_of
 from strandline.pipeline._watermarks import Upstream, topic_of
 from strandline.scan import _formats as formats, _reading as reading
 
@@ -90,7 +90,7 @@ def _decode_schema(text: str | None) -> pa.Schema | None:
     return pa.ipc.read_schema(pa.py_buffer(base64.b64decode(text))) if text else None
 
 
-def _saved(fields: pa.Schema | None) -> str | None:
+def _encode_schema(fields: pa.Schema | None) -> str | None:
     return base64.b64encode(fields.serialize()).decode() if fields else None
 
 
@@ -197,8 +197,8 @@ class Reader:
             "value": self.options["value_format"],
             "decided": sorted(self._chosen - self._open),
             "dates": self.options["parse_dates"],
-            "fields": _saved(self.fields),
-            "fixed": _saved(self._fixed) if self._infers and self._fixed != self.fields else None,
+            "fields": _encode_schema(self.fields),
+            "fixed": _encode_schema(self._fixed) if self._infers and self._fixed != self.fields else None,
             "fractions": self._takes_fractions,
         }
 
@@ -226,7 +226,7 @@ class Reader:
         options |= {"tombstones": TOMBSTONE if is_table else None, "headers": self.wants_headers}
         return self.cursor.scan(ranges, allow_expired=is_table, **self.options | options)
 
-    def _begin(self) -> None:
+    def _init_fields(self) -> None:
         """Infer the initial schema from a sample. If a referenced column is missing from it, search the whole topic."""
         if not self.has_columns and "value" not in self._open:
             # If the sample yields no columns, `errors=` is applied to the records when they are read.
@@ -238,7 +238,7 @@ class Reader:
                     self._with_known_fields(self._without_errors(_table(scan._native)))
         if self._infers and self.fields is not None and not self._has_searched:
             self._has_searched = True
-            if self._named - {*OF_RECORDS, *paths(self.fields), *paths(self.fields, "value.")}:
+            if self._named - {*RECORD_COLUMNS, *paths(self.fields), *paths(self.fields, "value.")}:
                 self.search()
 
     def search(self) -> bool:
@@ -328,7 +328,9 @@ class Reader:
             # Reserve a table's key field. It is filled from the record key until a value contains it.
             keys = [] if isinstance(self.input, Rows) else [source_of(self.input.options, self.input.key)]
             kept += [
-                pa.field(key, pa.null()) for key in keys if key not in (*OF_RECORDS, *found.names) and "." not in key
+                pa.field(key, pa.null())
+                for key in keys
+                if key not in (*RECORD_COLUMNS, *found.names) and "." not in key
             ]
             # If no field is wanted, keep one so that the schema is not empty. A string field accepts any value.
             found = pa.schema(kept or [found.field(0).with_type(pa.string())])
@@ -345,7 +347,7 @@ class Reader:
             if changed := [field.name for field in fields if field not in list(self.fields)]:
                 LOG.info("pipeline %r found new or wider columns in %s: %s", self.spec.name, self.name, changed[:10])
             self.fields = fields
-        self._warn_of_mixed_types(of_several_types(known, found, self.fields))
+        self._warn_of_mixed_types(mixed_type_fields(known, found, self.fields))
         self._empty = None
 
     def _warn_of_mixed_types(self, names: set[str]) -> None:
@@ -366,7 +368,7 @@ class Reader:
         """Return an empty table with the input's columns."""
         if self._empty is None:
             self._detect_formats()
-            self._begin()
+            self._init_fields()
             if not self.has_columns:
                 message = f"input {self.name!r} has no columns, because no value of {self.input.topic} has a field yet"
                 raise PipelineError(f"{message}: give the input a schema")
@@ -378,7 +380,7 @@ class Reader:
         """Return the committed rows in these offset ranges."""
         self._detect_formats()
         self._detect_formats(ranges)
-        self._begin()
+        self._init_fields()
         try:
             table = self._json(ranges) if self.options["value_format"] == "json" else self._records(ranges)
         except errors.InvalidRecordError as error:
@@ -395,7 +397,7 @@ class Reader:
             internal[KEY] = table["key"]
         for name, column in internal.items():
             table = table.append_column(name, column)
-        return shaped(self.spec, self.name, table, lacks_fields=not self.has_columns)
+        return prepare_input(self.spec, self.name, table, lacks_fields=not self.has_columns)
 
     def _json(self, ranges: Ranges) -> pa.Table:
         """Read JSON values using the known schema, and widen the schema first if the records require it."""
@@ -412,7 +414,7 @@ class Reader:
             return conformed(pa.Table.from_batches(batches, reading.schema(native)), scan.schema)
         del batches
         self._widen(native, ranges)
-        self._begin()
+        self._init_fields()
         return self._scan(ranges, schema=self.fields or pa.schema([])).to_pyarrow()
 
     def _records(self, ranges: Ranges) -> pa.Table:
@@ -459,18 +461,20 @@ class Reader:
                 ["error" if column == "value.error" else column for column in table.column_names]
             )
         names = iter(self.field_columns().names)
-        return table.rename_columns([column if column in OF_RECORDS else next(names) for column in table.column_names])
+        return table.rename_columns(
+            [column if column in RECORD_COLUMNS else next(names) for column in table.column_names]
+        )
 
     def _with_known_fields(self, table: pa.Table) -> pa.Table:
         """Add the columns from other versions of the registered schema, and remember any new columns."""
         metadata_columns, known = (
-            [name for name in table.column_names if name in (*OF_RECORDS, TOMBSTONE)],
+            [name for name in table.column_names if name in (*RECORD_COLUMNS, TOMBSTONE)],
             self.field_columns(),
         )
         scanned = table.schema
         table = concat([table.select(metadata_columns).slice(0, 0), empty_table(known), table])
-        self._warn_of_mixed_types(of_several_types(known, scanned, table.schema))
-        unprefixed = {f"value.{name}": name for name in OF_RECORDS}
+        self._warn_of_mixed_types(mixed_type_fields(known, scanned, table.schema))
+        unprefixed = {f"value.{name}": name for name in RECORD_COLUMNS}
         fields = [
             field.with_name(unprefixed.get(field.name, field.name))
             for field in table.schema

@@ -21,7 +21,7 @@ from strandline.pipeline._keyed import KeyedRows, identities
 from strandline.pipeline._partition_buffer import KEY, NEVER, TIME, TOMBSTONE, visible
 from strandline.pipeline._specs import PipelineError
 from strandline.pipeline._times import cast
-from strandline.pipeline._windows import moments
+from strandline.pipeline._windows import ordering_times
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 Tables = dict[str, pa.Table]
 
 
-class Memory:
+class StateStore:
     """The current rows of a pipeline's `state` inputs."""
 
     def __init__(self, spec: Spec) -> None:
@@ -45,7 +45,7 @@ class Memory:
         gaps: list[tuple[int, int]] = []
         for name, rows in self.rows.items():
             if rows.ttl is not None and self._is_keyed(name, empty) and call.count:
-                seen = self._seen(name, call).sort_by([(KEY, "ascending"), (TIME, "ascending")])
+                seen = self._keys_and_times(name, call).sort_by([(KEY, "ascending"), (TIME, "ascending")])
                 earlier, later = seen[:-1], seen[1:]
                 is_gap = pc.and_(pc.equal(earlier[KEY], later[KEY]), rows.is_expired(earlier, later[TIME]))
                 gaps += zip(*(side[TIME].filter(is_gap).to_pylist() for side in (later, earlier)), strict=True)
@@ -74,7 +74,7 @@ class Memory:
             given[name] = self._rows_for_call(name, call, empty)[0]
             shown[name] = given[name]
             if self._is_keyed(name, empty):
-                seen, others = self._seen(name, call), state.some(limit)
+                seen, others = self._keys_and_times(name, call), state.some(limit)
                 is_own = pc.is_in(others[KEY], seen[KEY].combine_chunks())
                 is_expired = state.is_expired(others, pc.max(seen[TIME]))
                 shown[name] = pa.concat_tables([given[name], others.filter(pc.invert(pc.or_(is_own, is_expired)))])
@@ -104,12 +104,12 @@ class Memory:
             )
             raise PipelineError(f"{message}: {error}") from error
 
-    def _seen(self, name: str, call: Call, has_keys: bool = True) -> pa.Table:
+    def _keys_and_times(self, name: str, call: Call, has_keys: bool = True) -> pa.Table:
         """Return the state key and ordering time of each row in a call. Times are raised to the state's clock."""
         parts, rows = [empty_table(pa.schema({KEY: pa.large_binary(), TIME: pa.int64()}))], self.rows[name]
         for input_name, table in ((input_name, table) for input_name, tables in call.rows.items() for table in tables):
             if rows.ttl:
-                table, times = moments(self.spec, call, table)
+                table, times = ordering_times(self.spec, call, table)
             else:
                 times = pa.repeat(integer(NEVER), table.num_rows)
             columns = (
@@ -126,7 +126,7 @@ class Memory:
         `last` ordering time.
         """
         state, is_keyed = self.rows[name], self._is_keyed(name, empty)
-        seen = self._seen(name, call, is_keyed)
+        seen = self._keys_and_times(name, call, is_keyed)
         # Keys need deduplicating only to compute their first and last times.
         spans = pa.table({KEY: seen[KEY] if state.ttl is None else pc.unique(seen[KEY])})
         rows = state.get(spans[KEY] if is_keyed else None)
@@ -135,7 +135,7 @@ class Memory:
                 ordered = seen.sort_by([(TIME, order)])
                 found = pc.index_in(spans[KEY], ordered[KEY].combine_chunks())
                 spans = spans.append_column(side, ordered[TIME].take(found))
-            rows = rows.filter(pc.invert(state.is_expired(rows, _at(spans, "first", rows[KEY], state.clock))))
+            rows = rows.filter(pc.invert(state.is_expired(rows, _key_times(spans, "first", rows[KEY], state.clock))))
         return rows, spans
 
     def _apply(self, name: str, call: Call, given: pa.Table, spans: pa.Table, result: pa.Table | None) -> None:
@@ -149,7 +149,7 @@ class Memory:
         if changes:
             rows = pa.concat_tables(changes)
             if state.ttl is not None:
-                times = _at(spans, "last", rows[KEY], state.clock)
+                times = _key_times(spans, "last", rows[KEY], state.clock)
                 rows = rows.set_column(rows.column_names.index(TIME), TIME, times)
             state.put(rows)
         if state.ttl is not None and spans.num_rows:
@@ -183,15 +183,15 @@ class Memory:
 
 def replayed(spec: Spec, calls: Iterable[Call], empty: Tables, run: Callable[[Call, Tables], Tables]) -> Tables:
     """Run calls starting from an empty state, and return their results together with the final state."""
-    memory, parts = Memory(spec), dict[str, list[pa.Table]]()
+    store, parts = StateStore(spec), dict[str, list[pa.Table]]()
     for call in calls:
-        for piece in memory.pieces(call, empty):
-            for topic, table in memory.call(piece, empty, partial(run, piece)).items():
+        for piece in store.pieces(call, empty):
+            for topic, table in store.call(piece, empty, partial(run, piece)).items():
                 parts.setdefault(topic, []).append(table)
-    return memory.current() | {topic: concat(tables) for topic, tables in parts.items()}
+    return store.current() | {topic: concat(tables) for topic, tables in parts.items()}
 
 
-def _at(spans: pa.Table, side: str, keys: Any, clock: int) -> Any:
+def _key_times(spans: pa.Table, side: str, keys: Any, clock: int) -> Any:
     """Return the first or last ordering time of each key. Keys without rows use the time of the whole call."""
     whole = (pc.min if side == "first" else pc.max)(spans[side]).as_py()
     times = spans[side].take(pc.index_in(keys, spans[KEY].combine_chunks()))

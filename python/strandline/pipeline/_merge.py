@@ -15,19 +15,27 @@ import pyarrow.compute as pc
 
 from strandline._base.arrow import integer
 from strandline.pipeline._fields import concat
-from strandline.pipeline._partition_buffer import ENDLESS, NEVER, OFFSET, OWN, count_before, plausible, visible
+from strandline.pipeline._partition_buffer import (
+    ENDLESS,
+    INTERNAL_PREFIX,
+    NEVER,
+    OFFSET,
+    count_before,
+    plausible_times,
+    visible,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
 
-    from strandline.pipeline._partition_buffer import Key
+    from strandline.pipeline._partition_buffer import PartitionId
 
-RANK = OWN + "rank"
+RANK = INTERNAL_PREFIX + "rank"
 
 
 def ranked(rows: pa.Table, before: int = NEVER) -> pa.Table:
     """Add the `RANK` column to rows from one partition. `before` is the rank of the preceding row."""
-    times = plausible(rows).fill_null(integer(NEVER))
+    times = plausible_times(rows).fill_null(integer(NEVER))
     return rows.append_column(RANK, pc.cumulative_max(times, start=integer(before)))
 
 
@@ -42,7 +50,7 @@ def merged(tables: list[pa.Table], names: Collection[str] | None) -> pa.Table:
 
 
 @dataclass
-class _Ahead:
+class _ReadAhead:
     """Rows read from one partition that must wait for earlier rows from other partitions."""
 
     # The next offset to read.
@@ -60,7 +68,7 @@ class Merge:
 
     def __init__(self, state: dict[str, dict[str, int]]) -> None:
         """Restore the ranks from an earlier result of `state()`."""
-        self._lanes: dict[Key, _Ahead] = {}
+        self._buffers: dict[PartitionId, _ReadAhead] = {}
         # The rank of the last row released from each partition.
         self._ranks = {
             (name, int(partition)): rank for name, ranks in state.items() for partition, rank in ranks.items()
@@ -75,33 +83,36 @@ class Merge:
             ranks.setdefault(name, {})[str(partition)] = rank
         return ranks
 
-    def position(self, key: Key, released: int) -> int:
+    def position(self, key: PartitionId, released: int) -> int:
         """Return the next offset to read in a partition, or `released` if nothing has been read from it yet."""
-        return self._lanes[key].end if key in self._lanes else released
+        return self._buffers[key].end if key in self._buffers else released
 
-    def waiting(self) -> list[Key]:
+    def waiting(self) -> list[PartitionId]:
         """Return the partitions whose next row is beyond the horizon."""
-        return [key for key, lane in self._lanes.items() if lane.rows is not None]
+        return [key for key, buffer in self._buffers.items() if buffer.rows is not None]
 
-    def add(self, key: Key, rows: pa.Table | None, end: int) -> None:
+    def add(self, key: PartitionId, rows: pa.Table | None, end: int) -> None:
         """Buffer rows from one partition. `end` is the next offset to read."""
-        lane = self._lanes.setdefault(key, _Ahead(end, self._ranks.get(key, NEVER)))
-        lane.end = end
+        buffer = self._buffers.setdefault(key, _ReadAhead(end, self._ranks.get(key, NEVER)))
+        buffer.end = end
         if rows is not None and rows.num_rows:
-            rows = ranked(rows, lane.rank)
-            lane.rank, lane.rows = rows[RANK][-1].as_py(), rows if lane.rows is None else concat([lane.rows, rows])
+            rows = ranked(rows, buffer.rank)
+            buffer.rank, buffer.rows = (
+                rows[RANK][-1].as_py(),
+                rows if buffer.rows is None else concat([buffer.rows, rows]),
+            )
 
-    def release(self, unfinished: Collection[Key]) -> Iterator[tuple[Key, pa.Table | None, int]]:
+    def release(self, unfinished: Collection[PartitionId]) -> Iterator[tuple[PartitionId, pa.Table | None, int]]:
         """Release the rows that precede every unread row of the `unfinished` partitions.
 
         Yield each partition, its released rows, and the offset that follows those rows.
         """
-        ranks = self._ranks | {key: lane.rank for key, lane in self._lanes.items()}
+        ranks = self._ranks | {key: buffer.rank for key, buffer in self._buffers.items()}
         self.horizon, partition = min(((ranks.get(key, NEVER), key[1]) for key in unfinished), default=(ENDLESS, 0))
-        for key, lane in self._lanes.items():
-            if (rows := lane.rows) is None:
-                yield key, None, lane.end
+        for key, buffer in self._buffers.items():
+            if (rows := buffer.rows) is None:
+                yield key, None, buffer.end
             elif count := count_before(rows[RANK], self.horizon + (key[1] <= partition)):
-                lane.rows = rows[count:] if count < rows.num_rows else None
+                buffer.rows = rows[count:] if count < rows.num_rows else None
                 self._ranks[key] = rows[RANK][count - 1].as_py()
-                yield key, rows[:count], lane.end if lane.rows is None else rows[OFFSET][count].as_py()
+                yield key, rows[:count], buffer.end if buffer.rows is None else rows[OFFSET][count].as_py()

@@ -12,27 +12,27 @@ import pyarrow.compute as pc
 
 from strandline import errors
 from strandline._base.arrow import empty_table, integer, text
-from strandline._jobs.arrivals import POLL_INTERVAL, MAX_POLL_INTERVAL
+from strandline._jobs.arrivals import MAX_POLL_INTERVAL, POLL_INTERVAL
 from strandline._jobs.display import newest_rows
 from strandline._jobs.identity import AFTER_RENAME
 from strandline._jobs.pace import MicroBatchPace
 from strandline._jobs.topics import exists
 from strandline.pipeline import _failovers as failovers, _topics as topics
 from strandline.pipeline._changelogs import Changelog
-from strandline.pipeline._checks import Trial
-from strandline.pipeline._idle import Idleness, fed_lanes
+from strandline.pipeline._checks import BatchingCheck
+from strandline.pipeline._idle import IdleTracker, upstream_statuses
 from strandline.pipeline._inputs import Reader, by_partition, search_all, watermark_readers
-from strandline.pipeline._memory import Memory
+from strandline.pipeline._memory import StateStore
 from strandline.pipeline._merge import Merge
 from strandline.pipeline._outputs import note_key
 from strandline.pipeline._partition_buffer import LATE, NEVER
-from strandline.pipeline._query import NO_TOPIC, mistakes
-from strandline.pipeline._sessions import SessionWindows, windows_of
+from strandline.pipeline._query import NO_TOPIC, column_errors
+from strandline.pipeline._sessions import SessionWindows, create_windows
 from strandline.pipeline._specs import PipelineError
-from strandline.pipeline._starts import continued, first_ranges, fixed
+from strandline.pipeline._starts import first_ranges, resolve_start, resumable_state
 from strandline.pipeline._tables import KeptTable
-from strandline.pipeline._waits import wait_of
-from strandline.pipeline._watermarks import Mark
+from strandline.pipeline._waits import describe_wait
+from strandline.pipeline._watermarks import WatermarkRecord
 from strandline.pipeline._windows import Call
 from strandline.pipeline._writer import rejections
 from strandline.scan import Committed
@@ -42,8 +42,8 @@ if TYPE_CHECKING:
 
     from strandline._jobs.arrivals import Arrivals
     from strandline._jobs.topics import Ranges
-    from strandline.pipeline._idle import Fed
-    from strandline.pipeline._partition_buffer import Key
+    from strandline.pipeline._idle import UpstreamStatus
+    from strandline.pipeline._partition_buffer import PartitionId
     from strandline.pipeline._runner import Runner
     from strandline.pipeline._writer import MicroBatchWriter, PipelineState
 
@@ -74,24 +74,26 @@ class MicroBatchLoop:
         saved = saved or {}
         self.is_resumed = "windows" in saved and saved.get("origin") is None
         failovers.rewind(runner, saved, has_state_rows=bool(spec.states))
-        state = continued(spec, runner.client, {**saved})
+        state = resumable_state(spec, runner.client, {**saved})
         inputs = state.get("inputs", {})
         self.readers = {
             name: Reader(spec, name, runner.client, inputs.get(name)) for name in [*spec.rows, *spec.tables]
         }
         self.tables = {name: KeptTable(self.readers[name]) for name in spec.tables}
         self.watermarks = watermark_readers(spec, self.readers)
-        self.windows = windows_of(spec, runner.query.wants_windows, state.get("windows"))
-        self.memory = Memory(spec)
+        self.windows = create_windows(spec, runner.query.wants_windows, state.get("windows"))
+        self.state_store = StateStore(spec)
         self.merge = Merge(state.get("ranks", {}))
-        self.idleness = None if spec.idle is None else Idleness(self.windows, spec.idle, follows=self.until is None)
-        self.trial = Trial(runner.query, state.get("checked"))
+        self.idle_tracker = (
+            None if spec.idle is None else IdleTracker(self.windows, spec.idle, follows=self.until is None)
+        )
+        self.batching_check = BatchingCheck(runner.query, state.get("checked"))
         self.key_forms: dict[str, str] = state.get("keys", {})
         # The start position, kept until the first query call. Until then, a restart may change the settings.
         self.origin: dict[str, Any] | None = state.get("origin")
-        self.fed: dict[Key, Fed] = {}
-        self.known_ends: dict[Key, int] = {}
-        self.drained: list[Key] = []
+        self.upstream_status: dict[PartitionId, UpstreamStatus] = {}
+        self.known_ends: dict[PartitionId, int] = {}
+        self.drained: list[PartitionId] = []
         # Whether the last lookup of the high watermarks found records beyond the committed ends.
         self.has_hidden_records = False
         # The offset ranges of the inputs that have no new records in this micro-batch, committed or not.
@@ -106,15 +108,15 @@ class MicroBatchLoop:
         # Whether the last micro-batch read all available records. Set only in a run without `until`.
         self.has_caught_up = False
         topics.check_inputs(spec, runner.client, self.until)
-        self.marks: dict[str, Mark | None] = {}
-        self._open_outputs({topic: Mark(**fields) for topic, fields in saved.get("outputs", {}).items()})
+        self.marks: dict[str, WatermarkRecord | None] = {}
+        self._open_outputs({topic: WatermarkRecord(**fields) for topic, fields in saved.get("outputs", {}).items()})
         # Fail at startup if a table's topic is missing. Later, the error would be retried as transient.
         for name in spec.tables:
             self._table_ends(name)
         topics.check_tables(spec, runner.client)
         self.changelogs = self._load_changelogs(state.get("changelogs", {}))
         if "windows" not in state:
-            self.origin = self.origin or runner.origin or fixed(spec, runner.client, spec.start)
+            self.origin = self.origin or runner.origin or resolve_start(spec, runner.client, spec.start)
             self.windows.start, found = first_ranges(spec, runner.client, self.readers, self.origin)
             for name, ranges in found.items():
                 for partition, (offset, _) in ranges.items():
@@ -136,14 +138,14 @@ class MicroBatchLoop:
                 column: re.sub(r"^large_|^u?(?=int)|(?<=int)\d+", "", str(state.schema.field(column).type))
                 for column in state.key
             }
-            kept[spec.topic_of_state(name)] = self.memory.rows[name], [*map(" ".join, kinds.items())]
+            kept[spec.topic_of_state(name)] = self.state_store.rows[name], [*map(" ".join, kinds.items())]
         if isinstance(self.windows, SessionWindows) and self.windows.rule.longest is not None:
             kept[f"{spec.name}-sessions"] = self.windows.cuts, self.windows.rule.by
         return {
             topic: Changelog(self.writer, topic, rows, key, saved.get(topic)) for topic, (rows, key) in kept.items()
         }
 
-    def _open_outputs(self, saved: dict[str, Mark]) -> None:
+    def _open_outputs(self, saved: dict[str, WatermarkRecord]) -> None:
         spec, named = self.spec, self.spec.named_outputs()
         for topic in named:
             self._open_output(topic, saved.get(topic))
@@ -156,7 +158,7 @@ class MicroBatchLoop:
         if spec.may_reject:
             topics.try_rejected(self.writer)
 
-    def _open_output(self, topic: str, saved: Mark | None = None) -> Mark | None:
+    def _open_output(self, topic: str, saved: WatermarkRecord | None = None) -> WatermarkRecord | None:
         if topic not in self.marks:
             mark = self.marks[topic] = topics.open_output(self.writer, topic, saved)
             self.runner.outputs = list(self.marks)
@@ -179,14 +181,14 @@ class MicroBatchLoop:
     def run(self, arrivals: Arrivals) -> None:
         """Run micro-batches until the run is stopped, or has reached its end."""
         # Poll often enough to detect an idle timeout to within a tenth of its length.
-        longest_wait = math.inf if self.idleness is None else max(POLL, self.idleness.patience / 10)
+        longest_wait = math.inf if self.idle_tracker is None else max(POLL, self.idle_tracker.timeout / 10)
         is_dormant = False
         while (seconds := self.take(is_dormant=is_dormant)) is not None:
             is_dormant = False
             self.runner.pause(seconds)
             if self.has_caught_up and not seconds:
                 # Wake up on a timer if wall-clock time can close open windows, since no record signals that.
-                is_timed = self.idleness is not None and self.idleness.idle and self.windows.waiting
+                is_timed = self.idle_tracker is not None and self.idle_tracker.idle and self.windows.waiting
                 arrivals.wait(self._seen_ends(), min(longest_wait, POLL_INTERVAL if is_timed else arrivals.look))
                 is_dormant = arrivals.look == MAX_POLL_INTERVAL
             self.writer.heartbeat()
@@ -203,7 +205,7 @@ class MicroBatchLoop:
 
         `is_dormant` means that many consecutive micro-batches were empty, so this one probably only tracks idle time.
         """
-        runner, lanes = self.runner, self.windows.lanes
+        runner, buffers = self.runner, self.windows.buffers
         began = runner.now()
         self.has_caught_up = False
         self.unchanged = self._unchanged_inputs() if is_dormant else {}
@@ -224,13 +226,13 @@ class MicroBatchLoop:
             if is_check_due and self.topic_checked_at <= began:
                 self._check_state_topic()
             self.chores_at = runner.now()
-        lag = sum(max(0, end - max(lanes[key].next, lanes[key].checked)) for key, end in ends.items())
-        runner.report(lag=lag, waits_for=self._wait(ends))
+        lag = sum(max(0, end - max(buffers[key].next, buffers[key].checked)) for key, end in ends.items())
+        runner.report(lag=lag, waits_for=self._wait_reason(ends))
         if not was_recovering:
             runner.note_success()
         if ranges or has_moved:
             self.pace.note_micro_batch(began, runner.now())
-        if any(lanes[key].next < target for key, target in targets.items()) or was_recovering:
+        if any(buffers[key].next < target for key, target in targets.items()) or was_recovering:
             return 0 if ranges or has_moved else POLL
         self._try_query()
         if self.until is None:
@@ -242,11 +244,15 @@ class MicroBatchLoop:
             return None
         return POLL
 
-    def _wait(self, ends: dict[Key, int]) -> str | None:
+    def _wait_reason(self, ends: dict[PartitionId, int]) -> str | None:
         """Return the reason why windows remain open, and log it once the pipeline has stalled for a while."""
         windows, upstreams = self.windows, {name: reader.upstream for name, reader in self.watermarks.items()}
-        read = [key for key, end in ends.items() if windows.lanes[key].next >= end]
-        wait = None if windows.is_recovering else wait_of(windows, self.fed, upstreams, read, self.drained)
+        read = [key for key, end in ends.items() if windows.buffers[key].next >= end]
+        wait = (
+            None
+            if windows.is_recovering
+            else describe_wait(windows, self.upstream_status, upstreams, read, self.drained)
+        )
         if self.stall[:2] != (found := (wait.reason if wait else None, windows.closed or NEVER)):
             self.stall = (*found, self.runner.now())
         elif wait and wait.is_obstacle and self.until is None and self.runner.now() >= self.stall[2] + STALL_SECONDS:
@@ -272,23 +278,25 @@ class MicroBatchLoop:
                 unchanged[name] = bounds
         return unchanged
 
-    def _ends(self) -> dict[Key, int]:
+    def _ends(self) -> dict[PartitionId, int]:
         """Return each partition's committed end offset. Add new partitions, and check for deleted records."""
         ends = {}
         for name, rows in self.spec.rows.items():
             bounds = self.unchanged.get(name) or self.readers[name].bounds()
             for partition, (first, end) in bounds.items():
-                if (name, partition) not in self.windows.lanes:
+                if (name, partition) not in self.windows.buffers:
                     self.windows.open(name, partition, first)
-                if (needed := (lane := self.windows.lanes[name, partition]).next) < first:
+                if (needed := (buffer := self.windows.buffers[name, partition]).next) < first:
                     problem = f"it needs offset {needed} of {rows.topic}-{partition}, whose log starts at {first}"
-                    if not lane.skip_margin(first):
+                    if not buffer.skip_margin(first):
                         raise self.spec.needs_reset(problem)
                     LOG.warning("pipeline %r continues with an incomplete margin: %s", self.spec.name, problem)
                 ends[name, partition] = end
         return ends
 
-    def _readable(self, targets: dict[Key, int], ends: dict[Key, int], is_due: bool) -> dict[Key, int]:
+    def _readable(
+        self, targets: dict[PartitionId, int], ends: dict[PartitionId, int], is_due: bool
+    ) -> dict[PartitionId, int]:
         """Read upstream watermarks, and lower `targets` to exclude records whose watermark is not yet committed."""
         for name, reader in self.watermarks.items():
             partitions = [key for key in ends if key[0] == name]
@@ -298,33 +306,42 @@ class MicroBatchLoop:
         self.known_ends = ends
         return targets
 
-    def _unread(self, targets: dict[Key, int], ends: dict[Key, int]) -> dict[Key, tuple[int, int]]:
+    def _unread(
+        self, targets: dict[PartitionId, int], ends: dict[PartitionId, int]
+    ) -> dict[PartitionId, tuple[int, int]]:
         """Return the offset ranges to read next. To limit memory usage, partitions that are far ahead are paused."""
-        lanes = self.windows.lanes
-        share = max(1, self.spec.batch_rows // len(lanes))
+        buffers = self.windows.buffers
+        share = max(1, self.spec.batch_rows // len(buffers))
         if self.windows.is_recovering:
-            unread = {key: (lane.next, min(lane.checked, ends[key])) for key, lane in lanes.items()}
+            unread = {key: (buffer.next, min(buffer.checked, ends[key])) for key, buffer in buffers.items()}
         elif self.spec.window is None:
             unread = {
-                key: (self.merge.position(key, lane.next), min(targets[key], lane.next + share))
-                for key, lane in lanes.items()
+                key: (self.merge.position(key, buffer.next), min(targets[key], buffer.next + share))
+                for key, buffer in buffers.items()
             }
         else:
-            slowest = self.windows.slowest(without=self.idleness.idle if self.idleness else ())
-            can_advance = any(lanes[key].next < targets[key] for key in slowest)
-            may_idle = self.spec.idle is not None and all(lanes[key].next >= ends[key] for key in slowest)
-            may_idle = may_idle and not any(key in self.fed and self.fed[key].has_time for key in slowest)
+            slowest = self.windows.slowest(without=self.idle_tracker.idle if self.idle_tracker else ())
+            can_advance = any(buffers[key].next < targets[key] for key in slowest)
+            may_idle = self.spec.idle is not None and all(buffers[key].next >= ends[key] for key in slowest)
+            may_idle = may_idle and not any(
+                key in self.upstream_status and self.upstream_status[key].has_time for key in slowest
+            )
             # Waiting for a partition to become idle is slow, so do it only if that saves a lot of memory.
             may_idle = may_idle and bool(slowest) and self.windows.held_bytes > self.spec.memory // 8
-            waiting = {key for key, lane in lanes.items() if lane.lead >= share and (can_advance or may_idle)}
-            unread = {key: (lane.next, targets[key]) for key, lane in lanes.items() if key not in waiting}
+            waiting = {key for key, buffer in buffers.items() if buffer.lead >= share and (can_advance or may_idle)}
+            unread = {key: (buffer.next, targets[key]) for key, buffer in buffers.items() if key not in waiting}
         return {key: (start, min(end, start + share)) for key, (start, end) in unread.items() if start < end}
 
     def _progress(self) -> list[tuple[int, int]]:
-        return [(lane.next, self.windows.frontier(lane.latest)) for lane in self.windows.lanes.values()]
+        return [(buffer.next, self.windows.frontier(buffer.latest)) for buffer in self.windows.buffers.values()]
 
     def _run_micro_batch(
-        self, ranges: dict[Key, tuple[int, int]], targets: dict[Key, int], ends: dict[Key, int], *, is_due: bool
+        self,
+        ranges: dict[PartitionId, tuple[int, int]],
+        targets: dict[PartitionId, int],
+        ends: dict[PartitionId, int],
+        *,
+        is_due: bool,
     ) -> bool:
         """Read these offset ranges, and commit the results. Return whether any partition advanced."""
         spec, windows = self.spec, self.windows
@@ -332,7 +349,7 @@ class MicroBatchLoop:
         was_recovering, before = windows.is_recovering, self._progress()
         rejected = self._add(ranges, targets)
         windows.recover()
-        has_backlog = any(windows.lanes[key].next < end for key, end in targets.items())
+        has_backlog = any(windows.buffers[key].next < end for key, end in targets.items())
         self.drained = self._drained(ends, has_backlog=has_backlog, is_due=is_due)
         if not was_recovering:
             self._move_idle(self.drained, has_backlog)
@@ -351,10 +368,10 @@ class MicroBatchLoop:
             raise PipelineError(f"{message}: {advice}{self._upstream_clause()}")
         return has_advanced
 
-    def _add(self, ranges: dict[Key, tuple[int, int]], targets: dict[Key, int]) -> list[pa.Table]:
+    def _add(self, ranges: dict[PartitionId, tuple[int, int]], targets: dict[PartitionId, int]) -> list[pa.Table]:
         """Read these offset ranges, and add the rows and watermarks to the partition buffers. Return rejected rows."""
-        lanes = self.windows.lanes
-        parts: dict[Key, tuple[pa.Table | None, int]] = {}
+        buffers = self.windows.buffers
+        parts: dict[PartitionId, tuple[pa.Table | None, int]] = {}
         for name in self.spec.rows:
             if input_ranges := {
                 partition: offsets for (input_name, partition), offsets in ranges.items() if input_name == name
@@ -366,34 +383,36 @@ class MicroBatchLoop:
         if self.spec.window is None:
             for key, (rows, end) in parts.items():
                 self.merge.add(key, rows, end)
-            unfinished = [key for key, lane in lanes.items() if self.merge.position(key, lane.next) < targets[key]]
+            unfinished = [
+                key for key, buffer in buffers.items() if self.merge.position(key, buffer.next) < targets[key]
+            ]
             parts = {key: (rows, end) for key, rows, end in self.merge.release(unfinished)}
         if not self.windows.is_recovering:
-            parts = {key: (None, lane.next) for key, lane in lanes.items()} | parts
+            parts = {key: (None, buffer.next) for key, buffer in buffers.items()} | parts
         rejected = []
         for (name, partition), (rows, end) in parts.items():
-            reader, start = self.watermarks.get(name), lanes[name, partition].next
+            reader, start = self.watermarks.get(name), buffers[name, partition].next
             published = None if reader is None else reader.upstream.published(partition, start, end)
             if (table := self.windows.add((name, partition), rows, end, published)) is not None:
                 rejected.append(rejections(name, self.spec.rows[name].topic, table))
         for name, reader in self.watermarks.items():
             reader.upstream.forget(
-                {partition: lane.next for (input_name, partition), lane in lanes.items() if input_name == name}
+                {partition: buffer.next for (input_name, partition), buffer in buffers.items() if input_name == name}
             )
         return rejected
 
-    def _drained(self, ends: dict[Key, int], *, has_backlog: bool, is_due: bool) -> list[Key]:
+    def _drained(self, ends: dict[PartitionId, int], *, has_backlog: bool, is_due: bool) -> list[PartitionId]:
         """Return the partitions that have no unread records.
 
         Detecting an open transaction takes a second request, for the high watermarks, which is sent only when a
         decision depends on it. If a transaction ends between two checks, it moves the committed end, which restarts the
         partition's idle timer.
         """
-        lanes = self.windows.lanes
-        read = [key for key, lane in lanes.items() if lane.next >= ends[key]]
-        may_be_truncated = any(ends[key] < max(lane.next, lane.checked) for key, lane in lanes.items())
-        may_idle = self.idleness is not None and (
-            self._immediately_idle(read, has_backlog) or self.idleness.may_become_idle(read)
+        buffers = self.windows.buffers
+        read = [key for key, buffer in buffers.items() if buffer.next >= ends[key]]
+        may_be_truncated = any(ends[key] < max(buffer.next, buffer.checked) for key, buffer in buffers.items())
+        may_idle = self.idle_tracker is not None and (
+            self._immediately_idle(read, has_backlog) or self.idle_tracker.may_become_idle(read)
         )
         explains_wait = self.spec.window is not None and (is_due or self.until is not None or self.has_hidden_records)
         if not (may_be_truncated or may_idle or explains_wait):
@@ -402,7 +421,7 @@ class MicroBatchLoop:
         self.has_hidden_records = drained != read
         return drained
 
-    def _immediately_idle(self, drained: list[Key], has_backlog: bool) -> list[Key]:
+    def _immediately_idle(self, drained: list[PartitionId], has_backlog: bool) -> list[PartitionId]:
         """Return the partitions that count as idle without waiting for the timeout."""
         if self.spec.window is not None:
             return []
@@ -410,30 +429,35 @@ class MicroBatchLoop:
         # to buffer the whole backfill.
         if has_backlog:
             return drained
-        return [key for key in drained if self.until is not None and not self.windows.lanes[key].has_new_rows]
+        return [key for key in drained if self.until is not None and not self.windows.buffers[key].has_new_rows]
 
-    def _at_high_watermarks(self, ends: dict[Key, int]) -> list[Key]:
+    def _at_high_watermarks(self, ends: dict[PartitionId, int]) -> list[PartitionId]:
         """Return the partitions that have been read to their high watermarks. Raise if a log was truncated."""
-        lanes = self.windows.lanes
-        candidates = [key for key, lane in lanes.items() if lane.next >= ends[key] or lane.next < lane.checked]
-        watermarks: dict[Key, int] = {}
+        buffers = self.windows.buffers
+        candidates = [
+            key for key, buffer in buffers.items() if buffer.next >= ends[key] or buffer.next < buffer.checked
+        ]
+        watermarks: dict[PartitionId, int] = {}
         for name in {name for name, _ in candidates}:
             found = self.unchanged.get(name) or self.readers[name].bounds(isolation_level="read_uncommitted")
             watermarks |= {(name, partition): end for partition, (_, end) in found.items()}
         for key in candidates:
-            if (end := watermarks[key]) < (needed := max(lanes[key].next, lanes[key].checked)):
+            if (end := watermarks[key]) < (needed := max(buffers[key].next, buffers[key].checked)):
                 raise self.readers[key[0]].cursor.truncated(key[1], needed, end)
-        return [key for key in candidates if watermarks[key] == lanes[key].next]
+        return [key for key in candidates if watermarks[key] == buffers[key].next]
 
-    def _move_idle(self, drained: list[Key], has_backlog: bool) -> None:
+    def _move_idle(self, drained: list[PartitionId], has_backlog: bool) -> None:
         """Advance the clocks of idle partitions, and of partitions whose next row is beyond the merge horizon."""
         windows, upstreams = self.windows, {name: reader.upstream for name, reader in self.watermarks.items()}
-        fed = self.fed = fed_lanes(windows, upstreams)
+        upstream_status = self.upstream_status = upstream_statuses(windows, upstreams)
         windows.move(
-            (key for key in self.merge.waiting() if key not in fed or not fed[key].has_time), self.merge.horizon
+            (key for key in self.merge.waiting() if key not in upstream_status or not upstream_status[key].has_time),
+            self.merge.horizon,
         )
-        if self.idleness is not None:
-            self.idleness.observe(self.runner.now(), drained, fed, self._immediately_idle(drained, has_backlog))
+        if self.idle_tracker is not None:
+            self.idle_tracker.observe(
+                self.runner.now(), drained, upstream_status, self._immediately_idle(drained, has_backlog)
+            )
         for upstream in upstreams.values():
             upstream.is_fresh &= has_backlog or self.until is not None
 
@@ -450,7 +474,7 @@ class MicroBatchLoop:
         empty = {name: self.readers[name].empty() for name in self.spec.rows}
         written = [
             result
-            for piece in self.memory.pieces(call, empty)
+            for piece in self.state_store.pieces(call, empty)
             for result in self._results_of_piece(piece, failure_note)
         ]
         for topic, table in written:
@@ -469,18 +493,18 @@ class MicroBatchLoop:
         def run_checked(state: dict[str, pa.Table]) -> dict[str, pa.Table]:
             found = run(call, state)
             # Check here, before the results are applied to the state.
-            self.trial.check_hidden(call, empty, self.memory, run)
+            self.batching_check.check_hidden(call, empty, self.state_store, run)
             return found
 
         try:
-            if NO_TOPIC in (results := self.memory.call(call, empty, run_checked)):
+            if NO_TOPIC in (results := self.state_store.call(call, empty, run_checked)):
                 raise self.spec.needs_output()
         except BaseException as error:
-            if isinstance(error, mistakes()) and search_all(self.readers.values()):
+            if isinstance(error, column_errors()) and search_all(self.readers.values()):
                 return self._results_of_piece(call, failure_note)
             error.__notes__ = [*getattr(error, "__notes__", []), failure_note]  # type: ignore[attr-defined]
             raise QueryFailed(error) from None
-        self.trial.check(call, results, empty, run)
+        self.batching_check.check(call, results, empty, run)
         self.origin, self.has_tried_query = None, True
         return [(topic, table) for topic, table in results.items() if table.num_rows]
 
@@ -499,7 +523,7 @@ class MicroBatchLoop:
             except errors.KafkaError:
                 raise
             except Exception as error:  # only warn: a later record may add the missing column
-                if isinstance(error, mistakes()) and search_all(self.readers.values()):
+                if isinstance(error, column_errors()) and search_all(self.readers.values()):
                     self.has_tried_query = False
                     self._try_query()
                     return
@@ -514,7 +538,7 @@ class MicroBatchLoop:
             self.writer.settle(table.topic)
         return self.readers[name].bounds()
 
-    def _failure_note(self, ranges: dict[Key, tuple[int, int]]) -> str:
+    def _failure_note(self, ranges: dict[PartitionId, tuple[int, int]]) -> str:
         read = [
             f"{self.spec.rows[name].topic}-{index} from {start} to {end}"
             for (name, index), (start, end) in ranges.items()
@@ -530,42 +554,46 @@ class MicroBatchLoop:
 
     def _awaits_idle_timeout(self, has_moved: bool) -> bool:
         """Return whether open windows are only waiting for a partition without new rows to become idle."""
-        if self.idleness is None or not self.windows.waiting or not (silent := self.idleness.behind(self.fed)):
+        if (
+            self.idle_tracker is None
+            or not self.windows.waiting
+            or not (silent := self.idle_tracker.behind(self.upstream_status))
+        ):
             return False
         # Skip partitions that received rows after the run started. Those are left for the next run, so the partition
         # never becomes idle.
-        silent = [key for key in silent if self.windows.lanes[key].next >= self.known_ends[key]]
-        if awaited := [key for key in silent if key not in self.idleness.idle]:
-            where, seconds = f"{self.spec.rows[awaited[0][0]].topic}-{awaited[0][1]}", self.idleness.patience
+        silent = [key for key in silent if self.windows.buffers[key].next >= self.known_ends[key]]
+        if awaited := [key for key in silent if key not in self.idle_tracker.idle]:
+            where, seconds = f"{self.spec.rows[awaited[0][0]].topic}-{awaited[0][1]}", self.idle_tracker.timeout
             self.runner.log_once(
                 "silent", f"is waiting {seconds:g} s (idle=) for rows from {where}, which keeps windows open"
             )
         return bool(awaited) or has_moved
 
-    def _quiet(self) -> int | None:
+    def _quiet_time(self) -> int | None:
         """Return the event time reached by wall-clock advancement, or `None` unless the pipeline is fully idle."""
-        if self.idleness is None or (wall := self.idleness.wall) is None or self.windows.waiting:
+        if self.idle_tracker is None or (wall := self.idle_tracker.wall) is None or self.windows.waiting:
             return None
         return max(self.windows.watermark, min(self.windows.limit(name, wall) for name in self.spec.rows))
 
     def _keep_publishing(self) -> None:
         """Publish a watermark once per `idle` interval while idle, so downstream pipelines can close their windows."""
-        if self.idleness is None or not any(self.marks.values()):
+        if self.idle_tracker is None or not any(self.marks.values()):
             return
-        is_due = self.runner.now() >= self.committed_at + max(CHORES, self.idleness.patience)
-        is_new = self.idleness.wall != self.published_wall or self.idleness.wall == NEVER
-        if is_due and is_new and self._quiet() is not None:
+        is_due = self.runner.now() >= self.committed_at + max(CHORES, self.idle_tracker.timeout)
+        is_new = self.idle_tracker.wall != self.published_wall or self.idle_tracker.wall == NEVER
+        if is_due and is_new and self._quiet_time() is not None:
             self._commit([], [])
 
     def _finish(self) -> None:
         windows = self.windows
         if self.until == "end":
             before, closing = self._progress(), {name: windows.closing_clock(name) for name in self.spec.rows}
-            for key in windows.lanes:
+            for key in windows.buffers:
                 windows.move([key], closing[key[0]])
             self._close([], self._progress() != before, self._failure_note({}))
             self.runner.report(waits_for=None)
-        elif any(mark is not None and mark.quiet != self._quiet() for mark in self.marks.values()):
+        elif any(mark is not None and mark.quiet != self._quiet_time() for mark in self.marks.values()):
             self._commit([], [])
         if waiting := windows.waiting:
             message = (
@@ -584,19 +612,19 @@ class MicroBatchLoop:
             "windows": windows.state(),
             "ranks": self.merge.state(),
             "origin": self.origin,
-            "checked": self.trial.state(),
+            "checked": self.batching_check.state(),
             "keys": self.key_forms,
             "changelogs": {topic: changelog.state() for topic, changelog in self.changelogs.items()},
         }
         offsets: dict[tuple[str, int], int] = {}
-        for (name, partition), lane in windows.lanes.items():
+        for (name, partition), buffer in windows.buffers.items():
             key = (self.spec.rows[name].topic, partition)
-            read_to = max(lane.next, lane.checked)
+            read_to = max(buffer.next, buffer.checked)
             offsets[key] = min(read_to, offsets.get(key, read_to))
-        marks, quiet = {topic: mark for topic, mark in self.marks.items() if mark is not None}, self._quiet()
+        marks, quiet = {topic: mark for topic, mark in self.marks.items() if mark is not None}, self._quiet_time()
         for mark in marks.values():
             mark.time, mark.quiet = windows.watermark, quiet
-        self.committed_at, self.published_wall = runner.now(), self.idleness.wall if self.idleness else None
+        self.committed_at, self.published_wall = runner.now(), self.idle_tracker.wall if self.idle_tracker else None
         self._check_state_topic()
         changes = [change for changelog in self.changelogs.values() for change in changelog.changes()]
         self.writer.write_micro_batch(results, rejected, state, offsets, marks, changes)

@@ -25,30 +25,32 @@ if TYPE_CHECKING:
     from strandline.pipeline._grid import Grid
 
 # Identifies an input partition: the input's name and the partition number.
-Key = tuple[str, int]
+PartitionId = tuple[str, int]
 # The prefix of internal columns. It uses control characters, because user fields may start with underscores.
-OWN = "\x1f\x1f"
+INTERNAL_PREFIX = "\x1f\x1f"
 # Columns that the reader adds to each row. `ERROR` is the reason why a record could not be decoded.
-PARTITION, OFFSET, STAMP, TIME, ERROR = (OWN + name for name in ("partition", "offset", "timestamp", "time", "error"))
+PARTITION, OFFSET, STAMP, TIME, ERROR = (
+    INTERNAL_PREFIX + name for name in ("partition", "offset", "timestamp", "time", "error")
+)
 # The partition's clock just before the row, and the reason why the row was rejected.
-CLOCK, REASON = OWN + "clock", OWN + "reason"
+CLOCK, REASON = INTERNAL_PREFIX + "clock", INTERNAL_PREFIX + "reason"
 # The encoded key of a table, state or session row, and whether the record is a tombstone.
-KEY, TOMBSTONE = OWN + "key", OWN + "tombstone"
+KEY, TOMBSTONE = INTERNAL_PREFIX + "key", INTERNAL_PREFIX + "tombstone"
 # The bounds of a row's session, and a full-precision copy of the time column for sorting.
-START, END, EXACT = OWN + "start", OWN + "end", OWN + "exact"
+START, END, EXACT = INTERNAL_PREFIX + "start", INTERNAL_PREFIX + "end", INTERNAL_PREFIX + "exact"
 # The prefix for the original strings of a parsed time column. Only rejected rows keep these columns.
-TEXT = OWN + "text of "
+TEXT = INTERNAL_PREFIX + "text of "
 # The clock of a partition without rows, and an upper bound for offsets and times. Both leave room for arithmetic in
 # int64.
 NEVER, ENDLESS = -(2**62), 2**62
 # How far a row's event time may be ahead of its record timestamp, in milliseconds.
-AHEAD = 5 * 60_000
+MAX_AHEAD_MS = 5 * 60_000
 LATE, AFTER_MOVE, AFTER_WATERMARK = "late", "late after an idle move", "late after a watermark"
 NO_TIME, TOO_EARLY = "no time", "more than 5 minutes ahead of the record's timestamp"
 _NULL = null(pa.int64())
 
 
-class Published(NamedTuple):
+class PublishedWatermarks(NamedTuple):
     """The watermarks that upstream pipelines have published for one partition."""
 
     # The offset range of the records that the upstream pipelines wrote.
@@ -60,7 +62,7 @@ class Published(NamedTuple):
 
 def visible(table: pa.Table) -> pa.Table:
     """Return a table without its internal columns."""
-    return table.select([name for name in table.column_names if not name.startswith(OWN)])
+    return table.select([name for name in table.column_names if not name.startswith(INTERNAL_PREFIX)])
 
 
 def floor(times: Any, grid: Grid) -> Any:
@@ -102,14 +104,14 @@ def count_before(column: Any, value: int) -> int:
     return bisect_left(column, value, key=lambda cell: int(cell.as_py()))
 
 
-def plausible(rows: pa.Table) -> Any:
+def plausible_times(rows: pa.Table) -> Any:
     """Return the rows' event times, with null for rows that are undecodable or too far in the future."""
-    is_wrong = pc.or_kleene(pc.greater(rows[TIME], pc.add(rows[STAMP], integer(AHEAD))), rows[ERROR].is_valid())
+    is_wrong = pc.or_kleene(pc.greater(rows[TIME], pc.add(rows[STAMP], integer(MAX_AHEAD_MS))), rows[ERROR].is_valid())
     return pc.if_else(is_wrong.fill_null(FALSE), _NULL, rows[TIME]) if pc.any(is_wrong).as_py() else rows[TIME]
 
 
 @dataclass
-class Lane:
+class PartitionBuffer:
     """The read position, event-time clock and buffered rows of one input partition."""
 
     next: int
@@ -165,7 +167,7 @@ class Lane:
         }
 
     @classmethod
-    def restored(cls, state: dict[str, Any]) -> Lane:
+    def restored(cls, state: dict[str, Any]) -> PartitionBuffer:
         """Restore a buffer from a checkpoint, positioned at the oldest row that must be reread."""
         moves, span = [(offset, clock) for offset, clock in state["moves"]], tuple(state.get("span", (0, 0)))
         last = state.get("last", -1)
@@ -189,7 +191,7 @@ class Lane:
         """Set the clock for all rows starting at the next offset."""
         self.moves = [*(move for move in self.moves if move[0] < self.next), (self.next, clock)]
 
-    def follow(self, published: Published | None, last: int) -> None:
+    def follow(self, published: PublishedWatermarks | None, last: int) -> None:
         """Extend `span` over the new rows, up to the offset `last`, that an upstream pipeline wrote."""
         start, end = self.span
         # Only one span is checkpointed, so a new span can start only once no buffered row is in the old one.
@@ -199,7 +201,7 @@ class Lane:
             end = max(self.next, 0 if published is None else published.end)
         self.span = (start, end)
 
-    def own(self, rows: pa.Table, times: Any) -> Any:
+    def times_outside_span(self, rows: pa.Table, times: Any) -> Any:
         """Return `times` with null for the rows in `span`, which must not advance the partition's own clock."""
         if self.span[1] <= rows[OFFSET][0].as_py():
             return times
@@ -221,8 +223,8 @@ class Lane:
 
         times, reasons = rows[TIME].chunk(0), rows[ERROR].chunk(0)
         reasons = reject(times.is_null(), text(NO_TIME))
-        reasons = reject(pc.greater(times, pc.add(rows[STAMP].chunk(0), integer(AHEAD))), text(TOO_EARLY))
-        counted = self.own(
+        reasons = reject(pc.greater(times, pc.add(rows[STAMP].chunk(0), integer(MAX_AHEAD_MS))), text(TOO_EARLY))
+        counted = self.times_outside_span(
             rows, times if reasons.null_count == len(times) else pc.if_else(reasons.is_null(), times, _NULL)
         )
         clocks = pc.cumulative_max(pa.concat_arrays([integers([self.clock]), counted.fill_null(integer(NEVER))]))

@@ -14,8 +14,8 @@ import pyarrow.compute as pc
 from strandline._schemas import has_columns, to_arrow
 from strandline._strandline import _first_misfit
 from strandline.errors import TopicAuthorizationFailedError, UnknownTopicOrPartitionError
-from strandline.pipeline._checks import Tables, dependence, slices
-from strandline.pipeline._columns import shaped
+from strandline.pipeline._checks import Tables, batching_error, slices
+from strandline.pipeline._columns import prepare_input
 from strandline.pipeline._duck import narrowed
 from strandline.pipeline._fields import column_names, concat
 from strandline.pipeline._inputs import (
@@ -27,10 +27,10 @@ from strandline.pipeline._inputs import (
 from strandline.pipeline._memory import replayed
 from strandline.pipeline._merge import ranked
 from strandline.pipeline._partition_buffer import ERROR, KEY, NEVER, OFFSET, PARTITION, REASON, STAMP, TOMBSTONE
-from strandline.pipeline._query import mistakes, to_table
-from strandline.pipeline._sessions import windows_of
-from strandline.pipeline._specs import OF_RECORDS, PipelineError, source_of
-from strandline.pipeline._starts import continued, first_ranges, fixed
+from strandline.pipeline._query import column_errors, to_table
+from strandline.pipeline._sessions import create_windows
+from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError, source_of
+from strandline.pipeline._starts import first_ranges, resolve_start, resumable_state
 from strandline.pipeline._tables import KeptTable
 from strandline.pipeline._times import as_dates, cast, is_text, parse_times
 from strandline.pipeline._windows import Call, Start
@@ -61,15 +61,15 @@ class Inputs(NamedTuple):
     readers: dict[str, Reader]
 
 
-def of_topics(spec: Spec, client: Connected, start: Any, end: Any) -> Inputs:
+def inputs_from_topics(spec: Spec, client: Connected, start: Any, end: Any) -> Inputs:
     """Read the `rows` inputs between two positions, and all tables, using the schemas that the next run would use."""
     saved = {}
     # Ignore a checkpoint that cannot be resumed, because the reset that it requires discards the saved schemas.
     with suppress(UnknownTopicOrPartitionError, TopicAuthorizationFailedError, PipelineError):
-        found = continued(spec, client, {**(FORMAT.last(spec.job, client) or {})}).get("inputs", {})
+        found = resumable_state(spec, client, {**(FORMAT.last(spec.job, client) or {})}).get("inputs", {})
         saved = {name: {**saved_input, "id": None} for name, saved_input in found.items()}
     readers = {name: Reader(spec, name, client, saved.get(name)) for name in [*spec.rows, *spec.tables]}
-    begin, ranges = first_ranges(spec, client, readers, fixed(spec, client, start), end)
+    begin, ranges = first_ranges(spec, client, readers, resolve_start(spec, client, start), end)
     until = readers[next(iter(spec.rows))].topic.scan(end=end, columns=["offset"])._native.state()["times"][1]
     rows = {}
     for name in spec.rows:
@@ -97,17 +97,19 @@ def _table(reader: Reader) -> pa.Table:
         other.scan("latest", key_format=key, headers=reader.wants_headers, limit=0).drop("value").to_pyarrow().schema
     )
     internal = {KEY: records.field("key").type, TOMBSTONE: pa.bool_()}
-    return shaped(
+    return prepare_input(
         reader.spec, reader.name, pa.schema([*records, *reader.field_columns(), *internal.items()]).empty_table()
     )
 
 
-def of_frames(spec: Spec, frames: Mapping[str, Any]) -> Inputs:
+def inputs_from_frames(spec: Spec, frames: Mapping[str, Any]) -> Inputs:
     """Convert DataFrames to preview inputs. Each `rows` input is treated as a single partition."""
     if set(frames) != {*spec.rows, *spec.tables}:
         message = f"got DataFrames for {list(frames)}, but pipeline {spec.name!r} needs {[*spec.rows, *spec.tables]}"
         raise TypeError(message)
-    given = {name: shaped(spec, name, _as_read(spec, name, to_table(frame, name))) for name, frame in frames.items()}
+    given = {
+        name: prepare_input(spec, name, _as_read(spec, name, to_table(frame, name))) for name, frame in frames.items()
+    }
     tables = {name: last_of_each_key(given[name], given[name][KEY]) for name in spec.tables}
     return Inputs({name: given[name] for name in spec.rows}, tables, Start(), {}, {})
 
@@ -123,16 +125,16 @@ def _as_read(spec: Spec, name: str, table: pa.Table) -> pa.Table:
         for index, column in enumerate(table.column_names):
             if isinstance(options["parse_dates"], list) and column not in options["parse_dates"]:
                 continue
-            if column not in OF_RECORDS and (dates := as_dates(table[index])) is not None:
+            if column not in RECORD_COLUMNS and (dates := as_dates(table[index])) is not None:
                 table = table.set_column(index, column, dates)
     wanted = named | {*column_names(fields.names if fields else [])}
-    for column in OF_RECORDS:
+    for column in RECORD_COLUMNS:
         # If the input refers to `value.NAME`, treat the DataFrame's column `NAME` as that value field.
         if f"value.{column}" in wanted - {*table.column_names} and column in table.column_names:
             table = table.append_column(f"value.{column}", table[column])
             table = table if column in named else table.drop_columns(column)
     if fields is not None:
-        table = _with_schema(name, table, fields, [*OF_RECORDS, main] if name in spec.tables else [*OF_RECORDS])
+        table = _with_schema(name, table, fields, [*RECORD_COLUMNS, main] if name in spec.tables else [*RECORD_COLUMNS])
     internal = {PARTITION: pa.repeat(0, count), OFFSET: row_numbers(count), STAMP: pa.repeat(-NEVER, count)}
     internal[ERROR] = pa.nulls(count, pa.string())
     missing = named - {*table.column_names}
@@ -170,7 +172,7 @@ def _with_schema(name: str, table: pa.Table, fields: pa.Schema, kept: list[str])
 
 def preview(spec: Spec, query: Query, inputs: Inputs, check: bool) -> Tables:
     """Return the query's results by topic, including windows that are still open."""
-    windows, reasons = windows_of(spec, query.wants_windows), Counter[str]()
+    windows, reasons = create_windows(spec, query.wants_windows), Counter[str]()
     windows.start = inputs.start
     for name, table in inputs.rows.items():
         for partition, part in by_partition(table):
@@ -195,7 +197,7 @@ def preview(spec: Spec, query: Query, inputs: Inputs, check: bool) -> Tables:
 
     try:
         results = run(whole)
-    except mistakes():
+    except column_errors():
         if not search_all(inputs.readers.values()):
             raise
         empty = {name: inputs.readers[name].empty() for name in spec.rows}
@@ -203,7 +205,7 @@ def preview(spec: Spec, query: Query, inputs: Inputs, check: bool) -> Tables:
     pieces = slices(query, whole, CHECK_SLICES) if check else []
     # A stateful query must run all slices in sequence, on the same state.
     sliced = starmap(run, [pieces]) if spec.states else map(run, pieces)
-    if (problem := dependence(spec, results, len(pieces), sliced)) is not None:
+    if (problem := batching_error(spec, results, len(pieces), sliced)) is not None:
         raise PipelineError(f"{problem}. check=False skips this")
     return {topic: _as_written(spec, query, topic, table) for topic, table in results.items()}
 

@@ -25,11 +25,11 @@ from strandline._sending.objects import groups_of, has_inner_nanos, has_one_type
 from strandline._sql import hints
 from strandline._strandline import _first_misfit
 from strandline.pipeline import _untyped as untyped
-from strandline.pipeline._duck import durations, for_sql, of_relation
+from strandline.pipeline._duck import durations, for_sql, relation_to_table
 from strandline.pipeline._fields import at_path, concat
 from strandline.pipeline._outputs import with_placeholders
-from strandline.pipeline._partition_buffer import END, EXACT, OWN, START, TIME, floor, visible
-from strandline.pipeline._specs import OF_RECORDS, PipelineError
+from strandline.pipeline._partition_buffer import END, EXACT, INTERNAL_PREFIX, START, TIME, floor, visible
+from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError
 from strandline.pipeline._sql import parsed
 from strandline.pipeline._times import as_dates, millis_of
 from strandline.pipeline._windows import in_their_windows
@@ -96,7 +96,7 @@ def to_table(
     polars, pandas = imported("polars"), imported("pandas")
     duckdb, is_json = imported("duckdb"), value_format in (None, "json", "json-schema")
     if duckdb is not None and isinstance(frame, duckdb.DuckDBPyRelation):
-        frame = of_relation(frame, value_format == "protobuf")
+        frame = relation_to_table(frame, value_format == "protobuf")
     elif polars is not None and isinstance(frame, polars.LazyFrame | polars.DataFrame):
         frame = frame.lazy().collect()
     elif pandas is not None and isinstance(frame, pandas.DataFrame | pandas.Series):
@@ -236,7 +236,7 @@ class Query:
             inputs["windows"] = pa.table({"window_start": starts, "window_end": ends})
         results, names_end = None, spec.sql is None or "window_end" in spec.sql.words
         if not self._has_ends and spec.sessions is None:
-            with suppress(*mistakes() if names_end else ()):
+            with suppress(*column_errors() if names_end else ()):
                 results = self._results(inputs)
         if results is None:
             results = self._results(inputs | {name: _with_ends(inputs[name], grid, spec.overlap) for name in spec.rows})
@@ -253,7 +253,7 @@ class Query:
         kept_internal = (TIME, EXACT, START, END)
         table = concat(
             [
-                part.select([c for c in part.column_names if c in kept_internal or not c.startswith(OWN)])
+                part.select([c for c in part.column_names if c in kept_internal or not c.startswith(INTERNAL_PREFIX)])
                 for part in parts
             ]
         )
@@ -289,7 +289,7 @@ class Query:
             results = self._converted(self._run(inputs))
         except self._failures() as error:
             if (found := self._with_fewest_texts(inputs, parts)) is None:
-                if isinstance(error, mistakes()):
+                if isinstance(error, column_errors()):
                     error.__notes__ = [*getattr(error, "__notes__", []), untyped.advice(parts)]  # type: ignore[attr-defined]
                 raise
             results, has_texts = found, True
@@ -343,7 +343,7 @@ class Query:
         """Return the exception types that trigger a retry with other input types. For a function, that is any error."""
         polars = imported("polars")
         function_errors = (Exception, *([polars.exceptions.PanicException] if polars else []))
-        return function_errors if self.spec.sql is None else mistakes()
+        return function_errors if self.spec.sql is None else column_errors()
 
     def _with_fewest_texts(self, inputs: dict[str, pa.Table], parts: list[Path]) -> dict[str, pa.Table] | None:
         """Retry the query, casting as few null-typed fields to strings as possible. Return `None` if it still fails."""
@@ -398,7 +398,7 @@ class Query:
             if is_guarded:
                 # A DuckDB transaction can write to only one database, so this write makes writes to attached databases
                 # fail.
-                self._connection.execute(f'CREATE TABLE memory.main."{OWN}" (unused INTEGER)')
+                self._connection.execute(f'CREATE TABLE memory.main."{INTERNAL_PREFIX}" (unused INTEGER)')
             if isinstance(self.spec.query, dict):
                 return {name: self._select(name, statement, inputs) for name, statement in self.spec.query.items()}
             return self._select(self.spec.output or NO_TOPIC, self.spec.query, inputs)
@@ -419,7 +419,7 @@ class Query:
         if (result := self._connection.sql(query)) is None:
             raise PipelineError(f"the SQL of pipeline {self.spec.name!r} returns no rows: it must end with a SELECT")
         self.sql_types[topic] = dict(zip(result.columns, result.types, strict=True))
-        return of_relation(result, self.spec.inferred_format(topic) == "protobuf")
+        return relation_to_table(result, self.spec.inferred_format(topic) == "protobuf")
 
     def _warn_of_times_as_text(self, query: str, inputs: dict[str, pa.Table]) -> None:
         """Warn once per inferred JSON field that holds dates as strings and that the query compares with a string."""
@@ -456,7 +456,7 @@ class Query:
 
 def _column_at(table: pa.Table, name: Path) -> Any:
     """Return the value field that a SQL column reference resolves to. The reference may include a table name."""
-    columns = {column.lower(): column for column in table.column_names if column not in OF_RECORDS}
+    columns = {column.lower(): column for column in table.column_names if column not in RECORD_COLUMNS}
     for first, *inner in filter(None, (name, name[1:])):
         if first in columns:
             return at_path(table, ".".join([columns[first], *inner])) if inner else table[columns[first]]
@@ -509,7 +509,7 @@ def _instant(grid: Grid) -> pa.DataType:
     return pa.timestamp("ms", grid.zone or "UTC")
 
 
-def mistakes() -> tuple[type[Exception], ...]:
+def column_errors() -> tuple[type[Exception], ...]:
     """Return the exception types that the query libraries raise for a missing or mistyped column."""
     polars, duckdb = imported("polars"), imported("duckdb")
     library_errors = [

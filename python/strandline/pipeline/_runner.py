@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     from strandline._base.clients import Connected
     from strandline._jobs.watchdog import Obstacle
-    from strandline.pipeline._partition_buffer import Key
+    from strandline.pipeline._partition_buffer import PartitionId
     from strandline.pipeline._query import Query
     from strandline.pipeline._specs import Spec
 
@@ -61,7 +61,7 @@ class Runner(BaseRunner[PipelineStatus]):
         # The start position, if it was resolved before all input topics existed.
         self.origin: dict[str, Any] | None = None
         # The offsets at which a run with `until` ends.
-        self.targets: dict[Key, int] | None = None
+        self.targets: dict[PartitionId, int] | None = None
         # The output topics, including those discovered from a query function's results.
         self.outputs = spec.named_outputs()
         self._awaits_inputs = until is None

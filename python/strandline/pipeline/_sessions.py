@@ -110,12 +110,12 @@ class SessionWindows(Windows):
         super().recover()
 
     def _min_frontier(self) -> int:
-        return min((self.frontier(lane.latest) for lane in self.lanes.values()), default=NEVER)
+        return min((self.frontier(buffer.latest) for buffer in self.buffers.values()), default=NEVER)
 
     def _forget(self, closed: int) -> None:
-        for lane in self.lanes.values() if self.cuts else ():
-            kept = (table.filter(pc.greater_equal(table[TIME], self._cuts_of(table[KEY]))) for table in lane.held)
-            lane.held = [table for table in kept if table.num_rows]
+        for buffer in self.buffers.values() if self.cuts else ():
+            kept = (table.filter(pc.greater_equal(table[TIME], self._cuts_of(table[KEY]))) for table in buffer.held)
+            buffer.held = [table for table in kept if table.num_rows]
         self._take(closed)
 
     def _cuts_of(self, keys: Any) -> Any:
@@ -125,7 +125,7 @@ class SessionWindows(Windows):
     def _take(self, end: int, saves_cuts: bool = False) -> Call:
         """Remove and return the rows of the sessions that end at or before `end`."""
         call = Call({name: [] for name in self.spec.rows}, self._times()[0], end)
-        held = [(key, table) for key, lane in sorted(self.lanes.items()) for table in lane.held]
+        held = [(key, table) for key, buffer in sorted(self.buffers.items()) for table in buffer.held]
         if call.start + min(self.rule.gap, self.rule.longest or self.rule.gap) > end:
             return call
         keys, times = (
@@ -133,8 +133,8 @@ class SessionWindows(Windows):
         )
         starts, ends, is_cut = _bounds(self.rule, keys, times)
         is_closed, position = pc.less_equal(ends, end), 0
-        for lane in self.lanes.values():
-            lane.held = []
+        for buffer in self.buffers.values():
+            buffer.held = []
         for key, table in held:
             span, position = slice(position, position + table.num_rows), position + table.num_rows
             if count := is_closed[span].true_count:
@@ -148,6 +148,6 @@ class SessionWindows(Windows):
         return call
 
 
-def windows_of(spec: Spec, wants_empty: bool, state: dict[str, Any] | None = None) -> Windows:
+def create_windows(spec: Spec, wants_empty: bool, state: dict[str, Any] | None = None) -> Windows:
     """Create the `Windows` implementation that a pipeline needs."""
     return Windows(spec, wants_empty, state) if spec.sessions is None else SessionWindows(spec, spec.sessions, state)

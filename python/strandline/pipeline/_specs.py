@@ -11,11 +11,11 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from strandline._base.arguments import convert
 from strandline._jobs.identity import JobId
-from strandline._jobs.topics import RECORD_COLUMNS as OF_RECORDS
+from strandline._jobs.topics import RECORD_COLUMNS as RECORD_COLUMNS
 from strandline._schemas import for_scan, is_by_topic
 from strandline.errors import PipelineError as PipelineError
 from strandline.pipeline._grid import DAY, Grid
-from strandline.pipeline._sql import Sql, of_all
+from strandline.pipeline._sql import Sql, parse_all
 from strandline.scan._formats import canonical
 
 if TYPE_CHECKING:
@@ -258,7 +258,7 @@ class Spec:
     def sql(self) -> Sql | None:
         """The parsed properties of the SQL, or `None` if the query is a function."""
         if isinstance(self.query, str | dict):
-            return of_all([self.query] if isinstance(self.query, str) else self.query.values())
+            return parse_all([self.query] if isinstance(self.query, str) else self.query.values())
         return None
 
     @property

@@ -57,7 +57,7 @@ def parsed(text: str) -> Sql:
     return Sql(words, frozenset(kinds), reads_windows, is_ordered, syntax.columns(last) if is_plain and last else None)
 
 
-def of_all(texts: Iterable[str]) -> Sql:
+def parse_all(texts: Iterable[str]) -> Sql:
     """Analyze several queries, and combine their properties."""
     words, kinds, reads_windows, is_ordered, columns = zip(*map(parsed, texts), strict=True)
     union = frozenset[str]().union

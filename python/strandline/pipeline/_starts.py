@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 _EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.timezone.utc)
 
 
-def _at(millis: int) -> dt.datetime:
+def _to_datetime(millis: int) -> dt.datetime:
     return _EPOCH + dt.timedelta(milliseconds=max(millis, 0))
 
 
@@ -34,7 +34,7 @@ def _offset_in(start: Any, partition: int) -> int:
     return operator.index(start) if hasattr(start, "__index__") else 0
 
 
-def fixed(spec: Spec, client: Connected, start: Any) -> dict[str, Any]:
+def resolve_start(spec: Spec, client: Connected, start: Any) -> dict[str, Any]:
     """Resolve a start position to an absolute time or offsets, because "latest" and "1h" change over time."""
     starts: dict[str, dict[str, int]] = {}
     ahead: dict[str, dict[str, int]] = {}
@@ -58,7 +58,7 @@ def latest(spec: Spec, client: Connected, missing: list[str]) -> dict[str, Any]:
     return {"starts": starts}
 
 
-def continued(spec: Spec, client: Connected, state: dict[str, Any]) -> dict[str, Any]:
+def resumable_state(spec: Spec, client: Connected, state: dict[str, Any]) -> dict[str, Any]:
     """Return the part of a checkpoint that a run can resume from, or raise if a reset is required.
 
     If the query has never been called, the settings may change, and only the start position is kept.
@@ -137,10 +137,12 @@ def first_ranges(
             and all(rows.time_source == "timestamp" for rows in spec.rows.values())
         ):
             begin = spec.grid.floor(saved["start"])
-            found = {name: readers[name].bounds(_at(begin - rows.before), end) for name, rows in spec.rows.items()}
+            found = {
+                name: readers[name].bounds(_to_datetime(begin - rows.before), end) for name, rows in spec.rows.items()
+            }
             return Start(begin=begin), found
         start = Start(since=saved["start"] if saved["start"] > 0 else NEVER)
-        found = {name: readers[name].bounds(_at(saved["start"]), end) for name in spec.rows}
+        found = {name: readers[name].bounds(_to_datetime(saved["start"]), end) for name in spec.rows}
     else:
         start, found = Start(ahead=saved.get("ahead", {})), {}
         for name, rows in spec.rows.items():
@@ -153,7 +155,7 @@ def first_ranges(
 
 
 def _warn_of_skipped(spec: Spec, readers: Mapping[str, Reader], start: Start, found: Mapping[str, Ranges]) -> None:
-    is_ahead = bool(start.ahead) or _at(start.since) > dt.datetime.now(dt.timezone.utc)
+    is_ahead = bool(start.ahead) or _to_datetime(start.since) > dt.datetime.now(dt.timezone.utc)
     for name in found if spec.window is not None else ():
         log = readers[name].bounds()
         if is_ahead or any(index in log and first > log[index][0] for index, (first, _) in found[name].items()):

@@ -16,7 +16,7 @@ from strandline._jobs.origins import lineage_of
 from strandline._jobs.topic_configs import COMPACTED, TopicConfigs, configs_for_check
 from strandline._jobs.topics import ends as log_ends
 from strandline.pipeline._specs import PipelineError
-from strandline.pipeline._watermarks import Mark, topic_of
+from strandline.pipeline._watermarks import WatermarkRecord, topic_of
 
 if TYPE_CHECKING:
     from strandline._base.clients import Connected
@@ -105,7 +105,7 @@ def try_rejected(writer: MicroBatchWriter) -> None:
         warnings.warn(f"pipeline {writer.spec.name!r} {problem}, so its first rejected row will stop it", stacklevel=1)
 
 
-def open_output(writer: MicroBatchWriter, topic: str, saved: Mark | None) -> Mark | None:
+def open_output(writer: MicroBatchWriter, topic: str, saved: WatermarkRecord | None) -> WatermarkRecord | None:
     """Create an output topic and its watermark topic.
 
     Return the watermark record to publish, or `None` if the watermark topic is unusable.
@@ -140,4 +140,4 @@ def open_output(writer: MicroBatchWriter, topic: str, saved: Mark | None) -> Mar
     ):
         return replace(saved, id=lineage.saved_id)
     ends = [end for _, (_, end) in sorted(scan._ranges.items())]
-    return Mark(lineage.saved_id, began, ends, ends)
+    return WatermarkRecord(lineage.saved_id, began, ends, ends)

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
-    from strandline.pipeline._idle import Fed
-    from strandline.pipeline._partition_buffer import Key
+    from strandline.pipeline._idle import UpstreamStatus
+    from strandline.pipeline._partition_buffer import PartitionId
     from strandline.pipeline._watermarks import Upstream
     from strandline.pipeline._windows import Windows
 
@@ -22,25 +22,25 @@ class Wait(NamedTuple):
     is_obstacle: bool
 
 
-def wait_of(
+def describe_wait(
     windows: Windows,
-    fed: Mapping[Key, Fed],
+    upstream_status: Mapping[PartitionId, UpstreamStatus],
     upstreams: Mapping[str, Upstream],
-    read: Collection[Key],
-    drained: Collection[Key],
+    read: Collection[PartitionId],
+    drained: Collection[PartitionId],
 ) -> Wait | None:
     """Return what the slowest partition is waiting for, if anything.
 
     Partitions in `read` have no unread committed records. Partitions in `drained` have no unread records at all.
     """
-    spec, limits = windows.spec, {key: windows.limit(key[0], lane.latest) for key, lane in windows.lanes.items()}
+    spec, limits = windows.spec, {key: windows.limit(key[0], buffer.latest) for key, buffer in windows.buffers.items()}
     if not windows.waiting or (key := min(limits, key=lambda partition: (limits[partition], partition))) not in read:
         return None
     topic = spec.rows[key[0]].topic
-    if key in fed and (fed[key].has_time or not fed[key].is_quiet):
+    if key in upstream_status and (upstream_status[key].has_time or not upstream_status[key].is_quiet):
         names = ", ".join(sorted(map(repr, upstreams[key[0]].writers)))
         remedy = 'run that pipeline (with idle= or until="end" to close its last windows), or reset() it'
-        return Wait(f"pipeline {names}, which writes {topic}: {remedy}", not fed[key].is_quiet)
+        return Wait(f"pipeline {names}, which writes {topic}: {remedy}", not upstream_status[key].is_quiet)
     if key not in drained:
         return Wait(
             f"an open transaction in {topic}-{key[1]}: it is aborted after its producer's transaction_timeout_ms", True

@@ -30,7 +30,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline.pipeline._fields import at_path
-from strandline.pipeline._partition_buffer import NEVER, Published
+from strandline.pipeline._partition_buffer import NEVER, PublishedWatermarks
 from strandline.pipeline._times import is_text, is_time, millis_of
 
 if TYPE_CHECKING:
@@ -54,7 +54,7 @@ def retirement(pipeline: str) -> tuple[str, str]:
 
 
 @dataclass
-class Mark:
+class WatermarkRecord:
     """A pipeline's progress in one output topic. The module docstring describes the fields."""
 
     id: str | None
@@ -117,7 +117,7 @@ class Upstream:
         """
         self.column = column
         self._denied_topic = denied_topic
-        self._marks: dict[str, list[Mark]] = {}
+        self._marks: dict[str, list[WatermarkRecord]] = {}
         # The offset of each writer's latest record in the watermark topic.
         self._seen: dict[str, int] = {}
         # Whether a watermark has arrived that the micro-batch loop has not acted on yet.
@@ -139,7 +139,7 @@ class Upstream:
         if not record or not _matches_output(record, output):
             self._marks.pop(name, None)
             return
-        mark, known = Mark(**record), self._marks.get(name, [])
+        mark, known = WatermarkRecord(**record), self._marks.get(name, [])
         if known and known[-1].began != mark.began:
             known = []
         elif known and known[-1].ends == mark.ends:
@@ -149,7 +149,7 @@ class Upstream:
         self._marks[name], self._seen[name], self.is_fresh = known, offset, True
 
     @property
-    def writers(self) -> dict[str, Mark]:
+    def writers(self) -> dict[str, WatermarkRecord]:
         """Each writer's latest record, excluding writers that have not published since another writer started."""
         began = max((marks[-1].began for marks in self._marks.values()), default=0)
         return {name: marks[-1] for name, marks in self._marks.items() if self._seen[name] >= began}
@@ -185,13 +185,13 @@ class Upstream:
         """Return the offset after the last record of any writer in a partition."""
         return max((marks[-1].end(partition) for marks in self._marks.values()), default=0)
 
-    def published(self, partition: int, start: int, end: int) -> Published | None:
+    def published(self, partition: int, start: int, end: int) -> PublishedWatermarks | None:
         """Return a partition's watermarks between two offsets, or `None` if they do not apply to the time column."""
         if not self.has_time:
             return None
         writers = self.writers
 
-        def passed(marks: list[Mark], offset: int) -> int:
+        def passed(marks: list[WatermarkRecord], offset: int) -> int:
             return bisect_right(marks, offset, key=lambda mark: mark.end(partition))
 
         def watermark(offset: int) -> int:
@@ -209,7 +209,7 @@ class Upstream:
             for mark in history[passed(history, start) : passed(history, end)]
         }
         firsts = [marks[-1].first[partition : partition + 1] or [0] for marks in self._marks.values()]
-        return Published(
+        return PublishedWatermarks(
             min(firsts)[0], self.end(partition), [(offset, watermark(offset)) for offset in sorted({start, *offsets})]
         )
 

@@ -30,11 +30,11 @@ from strandline.pipeline._partition_buffer import (
     TEXT,
     TIME,
     TOO_EARLY,
-    Lane,
+    PartitionBuffer,
     between,
     floor,
     is_within,
-    plausible,
+    plausible_times,
 )
 from strandline.pipeline._specs import PipelineError
 from strandline.scan._arrays import row_numbers
@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator
 
     from strandline.pipeline._grid import Grid
-    from strandline.pipeline._partition_buffer import Key, Published
+    from strandline.pipeline._partition_buffer import PartitionId, PublishedWatermarks
     from strandline.pipeline._specs import Spec
 
 # The maximum number of windows per call, for a query that also receives empty windows.
@@ -94,7 +94,7 @@ class Call:
         rows = {}
         for name, tables in self.rows.items():
             if spec.grid is None or spec.sessions is not None:
-                timed = (moments(spec, self, table) for table in tables)
+                timed = (ordering_times(spec, self, table) for table in tables)
                 parts = (table.filter(is_within(times, start, end)) for table, times in timed)
             else:
                 parts = (between(table, start - spec.rows[name].before, end + spec.after(name)) for table in tables)
@@ -123,7 +123,7 @@ def in_their_windows(spec: Spec, call: Call, rows: pa.Table) -> tuple[pa.Table, 
     return rows.take(row), pc.add(firsts.take(row), pc.multiply(pc.subtract(copies, offsets.take(row)), every))
 
 
-def moments(spec: Spec, call: Call, rows: pa.Table) -> tuple[pa.Table, Any]:
+def ordering_times(spec: Spec, call: Call, rows: pa.Table) -> tuple[pa.Table, Any]:
     """Return a call's rows, and the time that determines which call each row belongs to.
 
     This *ordering time* is the row's rank if there is no window, and otherwise the start of its window or the last
@@ -143,10 +143,10 @@ class Windows:
         self.wants_empty = wants_empty
         self.closed: int | None = state["closed"] if state else None
         self.start = Start(**{key: state[key] for key in ("begin", "since", "ahead") if state and key in state})
-        self.lanes: dict[Key, Lane] = {
-            (name, int(partition)): Lane.restored(lane)
-            for name, lanes in (state["lanes"] if state else {}).items()
-            for partition, lane in lanes.items()
+        self.buffers: dict[PartitionId, PartitionBuffer] = {
+            (name, int(partition)): PartitionBuffer.restored(saved)
+            for name, partitions in (state["lanes"] if state else {}).items()
+            for partition, saved in partitions.items()
         }
         # Counts since the last commit: new rows read, and rows passed to the query other than as margin rows.
         self.read = self.used = 0
@@ -154,14 +154,15 @@ class Windows:
     def state(self) -> dict[str, Any]:
         """Return the data to save in the checkpoint."""
         saved: dict[str, dict[str, Any]] = {name: {} for name in self.spec.rows}
-        for (name, partition), lane in self.lanes.items():
-            saved[name][str(partition)] = lane.state(self._first_open)
+        for (name, partition), buffer in self.buffers.items():
+            saved[name][str(partition)] = buffer.state(self._first_open)
+        # The checkpoint format stores the partition buffers under the key "lanes".
         return {"closed": self.closed, **asdict(self.start), "lanes": saved}
 
     def open(self, name: str, partition: int, offset: int) -> None:
         """Add a partition. Any of its rows that belong to closed windows are late."""
         moves = [] if self.closed is None else [(offset, self.closed + self.spec.overlap + self.spec.lateness)]
-        self.lanes[name, partition] = Lane(next=offset, moves=moves)
+        self.buffers[name, partition] = PartitionBuffer(next=offset, moves=moves)
 
     @property
     def _first_open(self) -> int:
@@ -170,20 +171,20 @@ class Windows:
     @property
     def is_recovering(self) -> bool:
         """Whether some rows that were read before the restart have yet to be reread."""
-        return any(lane.next < lane.checked for lane in self.lanes.values())
+        return any(buffer.next < buffer.checked for buffer in self.buffers.values())
 
     @property
     def held_bytes(self) -> int:
         """The memory used by the buffered rows of open windows and margins."""
-        return sum(table.get_total_buffer_size() for lane in self.lanes.values() for table in lane.held)
+        return sum(table.get_total_buffer_size() for buffer in self.buffers.values() for table in buffer.held)
 
     @property
     def waiting(self) -> int:
         """The number of rows in open windows."""
         return sum(
             between(table.select([TIME]), self._first_open).num_rows if self.spec.rows[name].before else table.num_rows
-            for (name, _), lane in self.lanes.items()
-            for table in lane.held
+            for (name, _), buffer in self.buffers.items()
+            for table in buffer.held
             if self.spec.grid is not None
         )
 
@@ -191,7 +192,7 @@ class Windows:
     def watermark(self) -> int:
         """The event time up to which all rows have been passed to the query."""
         if self.spec.grid is None:
-            return min((lane.latest for lane in self.lanes.values()), default=NEVER)
+            return min((buffer.latest for buffer in self.buffers.values()), default=NEVER)
         return NEVER if self.closed is None else self.closed
 
     def frontier(self, clock: int) -> int:
@@ -208,60 +209,62 @@ class Windows:
     def closing_clock(self, name: str) -> int:
         """Return the lowest clock at which a partition of the input `name` allows all non-empty windows to close."""
         if (grid := self.spec.grid) is None:
-            return max(lane.latest for lane in self.lanes.values())
+            return max(buffer.latest for buffer in self.buffers.values())
         return grid.ceil(self.span(grid)[1] + self.spec.after(name)) + self.spec.lateness if self.waiting else NEVER
 
-    def slowest(self, without: Collection[Key] = ()) -> list[Key]:
+    def slowest(self, without: Collection[PartitionId] = ()) -> list[PartitionId]:
         """Return the partitions that keep the next window open, and reset their `lead`.
 
         The caller passes idle partitions in `without`, because their clocks follow the others.
         """
-        limits = {key: self.limit(key[0], lane.latest) for key, lane in self.lanes.items() if key not in without}
+        limits = {key: self.limit(key[0], buffer.latest) for key, buffer in self.buffers.items() if key not in without}
         min_limit = min(limits.values(), default=NEVER)
         slowest = [key for key, limit in limits.items() if limit == min_limit]
         for key in slowest:
-            self.lanes[key].lead = 0
+            self.buffers[key].lead = 0
         return slowest
 
-    def add(self, key: Key, rows: pa.Table | None, end: int, published: Published | None = None) -> pa.Table | None:
+    def add(
+        self, key: PartitionId, rows: pa.Table | None, end: int, published: PublishedWatermarks | None = None
+    ) -> pa.Table | None:
         """Add a partition's rows up to the offset `end`.
 
         Return the rejected rows that have not been reported before.
         """
-        lane, marks = self.lanes[key], list[tuple[int, int]]()
+        buffer, marks = self.buffers[key], list[tuple[int, int]]()
         last = rows[OFFSET][-1].as_py() if rows is not None and rows.num_rows else -1
         if rows is not None:
             rows = self.start.without_earlier(self.spec.rows[key[0]].topic, key[1], rows)
         # During recovery, the span and the watermarks come from the checkpoint.
         if not self.is_recovering:
-            lane.follow(published, last)
+            buffer.follow(published, last)
             for offset, clock in published.moves if published is not None else ():
-                if self.frontier(clock) > self.frontier(marks[-1][1] if marks else lane.latest):
+                if self.frontier(clock) > self.frontier(marks[-1][1] if marks else buffer.latest):
                     marks.append((offset, clock))
             self.read += 0 if rows is None else rows.num_rows
-        lane.next, lane.last = end, max(lane.last, last)
+        buffer.next, buffer.last = end, max(buffer.last, last)
         if rows is None or not rows.num_rows or self.spec.grid is None:
             for offset, clock in marks[-1:]:
-                lane.moves = [*(move for move in lane.moves if move[0] < offset), (offset, clock)]
+                buffer.moves = [*(move for move in buffer.moves if move[0] < offset), (offset, clock)]
         if rows is None or not rows.num_rows:
             return None
-        lane.lead += rows.num_rows
+        buffer.lead += rows.num_rows
         accepted = rows
         if self.spec.grid is None:
             reasons = rows[ERROR]
-            times = lane.own(rows, plausible(rows)).fill_null(integer(NEVER))
-            lane.clock = max(lane.clock, pc.max(times).as_py())
+            times = buffer.times_outside_span(rows, plausible_times(rows)).fill_null(integer(NEVER))
+            buffer.clock = max(buffer.clock, pc.max(times).as_py())
         else:
             rows = rows.combine_chunks()
-            reasons, clocks = lane.check(rows, self.spec.grid, self.spec.lateness, marks)
+            reasons, clocks = buffer.check(rows, self.spec.grid, self.spec.lateness, marks)
             accepted = rows.drop_columns([column for column in rows.column_names if column.startswith(TEXT)])
             accepted = accepted.append_column(CLOCK, clocks)
         has_rejected = reasons.null_count < len(reasons)
         self._hold(key, accepted.filter(reasons.is_null()) if has_rejected else accepted)
         return self._new_rejections(key, rows.append_column(REASON, reasons)) if has_rejected else None
 
-    def _hold(self, key: Key, rows: pa.Table) -> None:
-        held = self.lanes[key].held
+    def _hold(self, key: PartitionId, rows: pa.Table) -> None:
+        held = self.buffers[key].held
         if (begin := self.start.begin) > NEVER:
             rows = between(rows, begin - self.spec.rows[key[0]].before)
         if rows.num_rows:
@@ -270,9 +273,9 @@ class Windows:
         if len(held) > 1 and held[-2].num_rows < 4096:
             held[-2:] = [concat(held[-2:]).combine_chunks()]
 
-    def _new_rejections(self, key: Key, rows: pa.Table) -> pa.Table | None:
+    def _new_rejections(self, key: PartitionId, rows: pa.Table) -> pa.Table | None:
         """Return the rejected rows, except those reported by an earlier run or by another input of the same records."""
-        is_new = pc.greater_equal(rows[OFFSET], integer(self.lanes[key].checked))
+        is_new = pc.greater_equal(rows[OFFSET], integer(self.buffers[key].checked))
         rows = rows.filter(pc.and_(rows[REASON].is_valid(), is_new))
         if (first := self.spec.first_like(key[0])) != key[0]:
             rows = rows.filter(pc.invert(pc.is_in(rows[REASON], pa.array([LATE, NO_TIME, TOO_EARLY]))))
@@ -280,11 +283,11 @@ class Windows:
                 rows = rows.filter(rows[ERROR].is_null())
         return rows if rows.num_rows else None
 
-    def move(self, keys: Iterable[Key], clock: int) -> None:
+    def move(self, keys: Iterable[PartitionId], clock: int) -> None:
         """Advance these partitions to `clock`, wherever that moves the frontier."""
-        for lane in map(self.lanes.__getitem__, keys):
-            if self.frontier(clock) > self.frontier(lane.latest):
-                lane.move(clock)
+        for buffer in map(self.buffers.__getitem__, keys):
+            if self.frontier(clock) > self.frontier(buffer.latest):
+                buffer.move(clock)
 
     def calls(self) -> Iterator[Call]:
         """Close the windows that every frontier has passed, and yield the calls for them."""
@@ -292,12 +295,12 @@ class Windows:
             return
         if (grid := self.spec.grid) is None:
             if (call := self.whole()).count:
-                for lane in self.lanes.values():
-                    lane.held = []
+                for buffer in self.buffers.values():
+                    buffer.held = []
                 self.used += call.count
                 yield call
             return
-        end = min((self.limit(name, lane.latest) for (name, _), lane in self.lanes.items()), default=NEVER)
+        end = min((self.limit(name, buffer.latest) for (name, _), buffer in self.buffers.items()), default=NEVER)
         start = self.closed if self.closed is not None else self.span(grid)[0]
         while start < end:
             stop = min(end, grid.floor(start + MAX_WINDOWS * grid.size)) if self.wants_empty else end
@@ -315,7 +318,7 @@ class Windows:
         if not self.spec.overlap or self.waiting <= max_rows:
             return ENDLESS
         times = pa.concat_arrays(
-            [chunk for lane in self.lanes.values() for rows in lane.held for chunk in rows[TIME].chunks]
+            [chunk for buffer in self.buffers.values() for rows in buffer.held for chunk in rows[TIME].chunks]
         )
         # The windows before `end` contain at most `max_rows` rows. A single window needs no copies, so it always fits.
         end = grid.floor(times.sort()[max_rows].as_py() - self.spec.overlap)
@@ -336,19 +339,19 @@ class Windows:
 
         Raise if the number of buffered rows differs from the checkpoint.
         """
-        restored = {key: lane for key, lane in self.lanes.items() if lane.saved is not None}
+        restored = {key: buffer for key, buffer in self.buffers.items() if buffer.saved is not None}
         if not restored or self.is_recovering:
             return
         if self.closed is not None:
             self._forget(self.closed)
-        for (name, partition), lane in restored.items():
-            found, expected = sum(table.num_rows for table in lane.held), (lane.saved or {})["held"]
+        for (name, partition), buffer in restored.items():
+            found, expected = sum(table.num_rows for table in buffer.held), (buffer.saved or {})["held"]
             if expected not in (None, found):
                 raise self.spec.needs_reset(
                     f"its open windows had {expected} rows of {self.spec.rows[name].topic}-{partition}, but have "
                     f"{found} after compaction or with this schema (the earlier schema still works)"
                 )
-            lane.recovered()
+            buffer.recovered()
 
     def span(self, grid: Grid) -> tuple[int, int]:
         """Return the start of the first window that contains a buffered row, and the end of the last such window."""
@@ -363,7 +366,7 @@ class Windows:
 
     def _times(self) -> tuple[int, int]:
         """Return the lowest and highest event times of the buffered rows."""
-        spans = [pc.min_max(table[TIME]).as_py() for lane in self.lanes.values() for table in lane.held]
+        spans = [pc.min_max(table[TIME]).as_py() for buffer in self.buffers.values() for table in buffer.held]
         spans = [span for span in spans if span["min"] is not None]
         return min((span["min"] for span in spans), default=ENDLESS), max(
             (span["max"] for span in spans), default=NEVER
@@ -371,11 +374,11 @@ class Windows:
 
     def _held(self) -> Call:
         rows: dict[str, list[pa.Table]] = {name: [] for name in self.spec.rows}
-        for (name, _), lane in sorted(self.lanes.items()):
-            rows[name] += lane.held
+        for (name, _), buffer in sorted(self.buffers.items()):
+            rows[name] += buffer.held
         return Call(rows)
 
     def _forget(self, closed: int) -> None:
-        for (name, _), lane in self.lanes.items():
-            kept = (between(table, closed - self.spec.rows[name].before) for table in lane.held)
-            lane.held = [table for table in kept if table.num_rows]
+        for (name, _), buffer in self.buffers.items():
+            kept = (between(table, closed - self.spec.rows[name].before) for table in buffer.held)
+            buffer.held = [table for table in kept if table.num_rows]

@@ -25,12 +25,12 @@ if TYPE_CHECKING:
 
     from strandline._base.clients import Connected
     from strandline.pipeline._specs import Spec
-    from strandline.pipeline._watermarks import Mark
+    from strandline.pipeline._watermarks import WatermarkRecord
 
 _T = TypeVar("_T")
 
 # Rejected rows above this size in bytes are written without their data, because JSON can be six times larger.
-LARGE = 128 << 10
+MAX_REJECTED_ROW_BYTES = 128 << 10
 
 
 class PipelineState(State, total=False):
@@ -75,8 +75,8 @@ def rejections(name: str, topic: str, rows: pa.Table) -> pa.Table:
 
 def _oversized_mask(rows: pa.Table) -> list[bool]:
     """Return whether each row exceeds `MAX_REJECTED_ROW_BYTES`, so that its JSON might not fit in a record."""
-    if rows.num_rows <= 1 or rows.nbytes <= LARGE:
-        return [rows.nbytes > LARGE] * rows.num_rows
+    if rows.num_rows <= 1 or rows.nbytes <= MAX_REJECTED_ROW_BYTES:
+        return [rows.nbytes > MAX_REJECTED_ROW_BYTES] * rows.num_rows
     return _oversized_mask(rows[: rows.num_rows // 2]) + _oversized_mask(rows[rows.num_rows // 2 :])
 
 
@@ -132,7 +132,7 @@ class MicroBatchWriter(StateLog[PipelineState]):
         rejected: list[pa.Table],
         state: PipelineState,
         offsets: Mapping[tuple[str, int], int],
-        marks: Mapping[str, Mark],
+        marks: Mapping[str, WatermarkRecord],
         changes: Sequence[tuple[str, pa.Table, Mapping[str, Any]]] = (),
     ) -> None:
         """Commit one micro-batch. Each entry of `marks` is updated with the offsets written, and is checkpointed."""
