@@ -1,7 +1,8 @@
-"""Stores `KeyedRows` in compacted topics: `NAME-state-INPUT` for a `state` input, `NAME-sessions` for cut sessions.
+"""Persists `KeyedRows` in compacted changelog topics.
 
-A record's key is the row's identity, and its value is JSON. The pipeline's state has the offset of each topic from
-which its records count. So a reset empties all of them in one commit, whether or not their records are deleted.
+A `state` input uses `NAME-state-INPUT`, and the ends of sessions split by `longest` use `NAME-sessions`. Each record
+has the row's encoded key and a JSON value. The checkpoint stores the first valid offset of each changelog, so a reset
+empties all changelogs in one commit, whether or not their records are deleted.
 """
 
 from __future__ import annotations
@@ -23,37 +24,37 @@ if TYPE_CHECKING:
     from strandline.pipeline._keyed import KeyedRows
     from strandline.pipeline._writer import MicroBatchWriter
 
-# The field with the time from which `ttl` counts.
+# The JSON field that stores the event time at which a row's `ttl` starts.
 _SINCE = "strandline.time"
-# The names of the types whose values JSON keeps exactly.
-_KEPT = r"bool|u?int\d+|float|double|decimal128|(large_)?(string|binary|list)|date32|timestamp|struct"
-# Retention is off, because a reset allows deletion for a moment.
+# Matches the Arrow types that round-trip through JSON without loss.
+_JSON_SAFE_TYPES = r"bool|u?int\d+|float|double|decimal128|(large_)?(string|binary|list)|date32|timestamp|struct"
+# Retention is disabled because a reset briefly adds `delete` to the cleanup policy.
 _CONFIGS = TopicConfigs(COMPACTED, tuning={**STATE_CONFIGS.tuning, "retention.ms": "-1", "retention.bytes": "-1"})
 
 
 def checked_schema(schema: Any) -> pa.Schema:
-    """Return the schema of a state, unless it has a type whose values JSON does not keep exactly."""
+    """Convert a state's schema to Arrow. Raise `TypeError` for types that do not round-trip through JSON."""
 
     def check(name: str, kind: pa.DataType) -> None:
-        if not re.match(rf"({_KEPT})\b", str(kind)):
+        if not re.match(rf"({_JSON_SAFE_TYPES})\b", str(kind)):
             advice = "use booleans, numbers, text, bytes, dates, timestamps, or lists and structs of those"
             raise TypeError(f"state column {name!r} has type {kind}, which cannot be stored: {advice}")
-        for at in range(kind.num_fields):
-            check(name, kind.field(at).type)
+        for index in range(kind.num_fields):
+            check(name, kind.field(index).type)
 
-    fields = pa.schema([(it.name, it.type) for it in to_arrow(schema)])
+    fields = pa.schema([(column.name, column.type) for column in to_arrow(schema)])
     for field in fields:
         check(field.name, field.type)
     return fields
 
 
 class Changelog:
-    """The topic of some rows by key."""
+    """The compacted topic that persists one `KeyedRows`."""
 
     def __init__(
         self, writer: MicroBatchWriter, topic: str, rows: KeyedRows, key: list[Any], saved: dict[str, Any] | None
     ) -> None:
-        """Load the committed rows. `key` describes their identity, and `saved` is from `state()`."""
+        """Load the committed rows. `key` describes the key columns, and `saved` is an earlier result of `state()`."""
         spec, self.topic, self.rows, self.key = writer.spec, writer.client.topic(topic), rows, key
         self.writer = writer
         writer.create(topic, partitions=1, configs=_CONFIGS)
@@ -73,7 +74,7 @@ class Changelog:
         if saved["key"] != key:
             raise spec.needs_reset(f"the key in topic {topic} changed from {saved['key']} to {key}")
         rows.clock = saved["clock"]
-        columns = {it: f"value.{it}" for it in rows.fields.names} | {KEY: "key", TIME: _SINCE}
+        columns = {name: f"value.{name}" for name in rows.fields.names} | {KEY: "key", TIME: _SINCE}
         options = {"value_format": "json", "schema": pa.schema([*rows.fields, (_SINCE, pa.int64())])}
         scan = self.topic._job_scan(
             self.first, UncheckedEnds({0: end}), partitions=[0], columns=columns, tombstones=TOMBSTONE, **options
@@ -83,11 +84,11 @@ class Changelog:
             rows.restore(as_table(batch).cast(rows.schema.append(pa.field(TOMBSTONE, pa.bool_()))))
 
     def state(self) -> dict[str, Any]:
-        """Return the state as plain values."""
+        """Return the data to save in the checkpoint."""
         return {"id": self.lineage.saved_id, "first": self.first, "key": self.key, "clock": self.rows.clock}
 
     def changes(self) -> list[tuple[str, pa.Table, dict[str, Any]]]:
-        """Remove the changes since the last commit, and return each with its topic and its options of `send_table`."""
+        """Drain the changes since the last commit, as `(topic, rows, send_table options)` tuples."""
         tables, self.rows.changes = self.rows.changes, []
         if not tables:
             return []

@@ -1,4 +1,4 @@
-"""Gives an input its time, its key and its `columns=`, whether its rows come from a topic or from a frame."""
+"""Derives an input's event time and key, and applies its `columns=` option, for topics and DataFrames alike."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ import pyarrow.compute as pc
 from strandline._sql.hints import MOVED_COLUMNS
 from strandline.pipeline._fields import at_path
 from strandline.pipeline._keyed import as_bytes, identities
-from strandline.pipeline._partition_buffer import EXACT, KEY, OWN, TEXT, TIME, TOMBSTONE, visible
+from strandline.pipeline._partition_buffer import EXACT, INTERNAL_PREFIX, KEY, TEXT, TIME, TOMBSTONE, visible
 from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError, source_of
 from strandline.pipeline._times import is_text, is_time, millis_of, parse_times
 
 if TYPE_CHECKING:
     from strandline.pipeline._specs import Spec
 
-# The seconds since 1970 that look like a time, as for `Producer.send`: from 2001 to 2103.
+# Numbers that look like Unix timestamps in seconds (2001 to 2103). `Producer.send` uses the same range.
 _SECONDS = range(1_000_000_001, 4_200_000_000)
 
 
-def _found(table: pa.Table, column: str) -> str | None:
-    """Return the name of a column in a table. `value.NAME` is the field NAME, also if that needs no prefix."""
+def _resolve_column(table: pa.Table, column: str) -> str | None:
+    """Return the table's name for a column, or `None`. `value.NAME` also matches the unprefixed field `NAME`."""
     if column in table.column_names:
         return column
     field = column.removeprefix("value.")
@@ -32,42 +32,44 @@ def _found(table: pa.Table, column: str) -> str | None:
 
 
 def _with_paths(table: pa.Table, names: list[str]) -> pa.Table:
-    """Add a column for each of these names that is a path into an object."""
-    for name in (it for it in dict.fromkeys(names) if "." in it and _found(table, it) is None):
-        found = (at_path(table, it) for it in (name, name.removeprefix("value."), f"value.{name}"))
-        if (cells := next((it for it in found if it is not None), None)) is not None:
+    """Add a top-level column for each name that is a dotted path to a nested field."""
+    for name in (path for path in dict.fromkeys(names) if "." in path and _resolve_column(table, path) is None):
+        found = (at_path(table, path) for path in (name, name.removeprefix("value."), f"value.{name}"))
+        if (cells := next((column for column in found if column is not None), None)) is not None:
             table = table.append_column(name, cells)
     return table
 
 
-def shaped(spec: Spec, name: str, table: pa.Table, lacks_fields: bool = False) -> pa.Table:
-    """Return the rows of an input as the query gets them, with `TIME` or their identity in `KEY`.
+def prepare_input(spec: Spec, name: str, table: pa.Table, lacks_fields: bool = False) -> pa.Table:
+    """Prepare an input's rows for the query, adding the internal `TIME` and `KEY` columns as needed.
 
-    A table comes with its records' keys in `KEY`, and with `TOMBSTONE`. With `lacks_fields` no value has had a field
-    yet, so a missing column is no mistake.
+    For a `table` input, the rows must already have `TOMBSTONE`, and the record keys in `KEY`. `lacks_fields` means that
+    no record value has had a field yet, so missing columns are not an error.
     """
 
     def needed(column: str, purpose: str) -> str | None:
-        if (found := _found(table, column)) is None and not lacks_fields:
+        if (found := _resolve_column(table, column)) is None and not lacks_fields:
             known = ", ".join(visible(table).column_names)
             problem = f"input {name!r} has no column {column!r} {purpose}"
             raise PipelineError(f"{problem}: its columns are {known}. {MOVED_COLUMNS}")
         return found
 
-    given = spec.rows.get(name) or spec.tables[name]
+    source_spec = spec.rows.get(name) or spec.tables[name]
     texts = {}
     _warn_of_hidden_fields(spec, name, table.column_names)
     scanned, is_rows = table.column_names, name in spec.rows
     unit, by = spec.rows[name].unit if is_rows else None, spec.session_sources(name)
     named = [spec.rows[name].time_source] if is_rows else []
-    table = _with_paths(table, [*named, *by, *(given.options.get("columns") or {}).values()])
-    of_paths = table.column_names[len(scanned) :]
+    table = _with_paths(table, [*named, *by, *(source_spec.options.get("columns") or {}).values()])
+    path_columns = table.column_names[len(scanned) :]
     if by:
-        found_by = [needed(it, "to group sessions by") for it in by]
-        table = table.append_column(KEY, identities(table[it] if it else pa.nulls(len(table)) for it in found_by))
+        found_by = [needed(column, "to group sessions by") for column in by]
+        table = table.append_column(
+            KEY, identities(table[column] if column else pa.nulls(len(table)) for column in found_by)
+        )
     if name in spec.tables:
-        key = source_of(given.options, spec.tables[name].key)
-        table, identity = _keyed(spec, name, table, _found(table, key) or key)
+        key = source_of(source_spec.options, spec.tables[name].key)
+        table, identity = _keyed(spec, name, table, _resolve_column(table, key) or key)
         table = table.drop_columns(KEY).append_column(KEY, identity)
     elif spec.window is not None:
         time = needed(spec.rows[name].time_source, "to use as its event time")
@@ -79,22 +81,22 @@ def shaped(spec: Spec, name: str, table: pa.Table, lacks_fields: bool = False) -
                 f"column {time!r} of input {name!r} is {kind}: an event time must be a timestamp, text or a number"
             )
         table = table.append_column(TIME, _times(name, table, time, unit))
-        if time is not None and (unit is not None or time in of_paths):
+        if time is not None and (unit is not None or time in path_columns):
             table = table.append_column(EXACT, table[time])
     else:
-        # The time only orders the rows, so the query gets its column as it is, and can do without it.
-        time = _found(table, source := spec.rows[name].time_source)
+        # Without a window, the time only orders rows, so the column is optional and is passed on unconverted.
+        time = _resolve_column(table, source := spec.rows[name].time_source)
         if time is None or not (is_time(table[time].type) or is_text(table[time].type)):
             time = None
             if source != "timestamp" and not lacks_fields:
                 message = f"input {name!r} has no time column {source!r}, so its partitions are not merged by time"
                 warnings.warn(f"{message}: its columns are {', '.join(visible(table).column_names)}", stacklevel=1)
         table = table.append_column(TIME, _times(name, table, time, unit))
-    sources = {it: it for it in table.column_names if it not in of_paths}
-    if (columns := given.options.get("columns")) is not None:
-        chosen = {it: found for it, source in columns.items() if (found := needed(source, "for columns="))}
-        sources = chosen | {it: it for it in sources if it.startswith(OWN)}
-    if columns is not None or of_paths:
+    sources = {target: target for target in table.column_names if target not in path_columns}
+    if (columns := source_spec.options.get("columns")) is not None:
+        chosen = {target: found for target, source in columns.items() if (found := needed(source, "for columns="))}
+        sources = chosen | {target: target for target in sources if target.startswith(INTERNAL_PREFIX)}
+    if columns is not None or path_columns:
         table = table.select(list(sources.values())).rename_columns(list(sources))
     for column, source in sources.items():
         if source in texts:
@@ -103,7 +105,7 @@ def shaped(spec: Spec, name: str, table: pa.Table, lacks_fields: bool = False) -
 
 
 def _times(name: str, table: pa.Table, column: str | None, unit: str | None) -> Any:
-    """Return the milliseconds of a time column; nulls if there is none."""
+    """Return a time column as epoch milliseconds, or nulls if `column` is `None`."""
     if column is None:
         return pa.nulls(table.num_rows, pa.int64())
     times = millis_of(table[column], unit)
@@ -117,7 +119,7 @@ def _times(name: str, table: pa.Table, column: str | None, unit: str | None) -> 
 
 
 def _warn_of_hidden_fields(spec: Spec, name: str, columns: list[str]) -> None:
-    """Warn if a name that the pipeline may use means a column of the record, although the values have such a field."""
+    """Warn if a value field is shadowed by a record metadata column, or could be mistaken for `window_end`."""
     chosen = (spec.rows.get(name) or spec.tables[name]).options.get("columns")
     used = spec.sql.words if chosen is None and spec.sql is not None else {*(chosen or {}).values()} or {*columns}
     is_timed = name in spec.rows and spec.window is not None and spec.rows[name].time_source == "timestamp"
@@ -144,8 +146,11 @@ def _warn_of_hidden_fields(spec: Spec, name: str, columns: list[str]) -> None:
 
 
 def _keyed(spec: Spec, name: str, table: pa.Table, column: str) -> tuple[pa.Table, Any]:
-    """Return the rows of a table with its key column, and the identity of each. A missing key is the record's."""
-    keys, given = table[KEY], spec.tables[name]
+    """Return a `table` input's rows with the key column filled in, and each row's key as bytes.
+
+    If a value has no key field, the record key is used.
+    """
+    keys, table_spec = table[KEY], spec.tables[name]
     is_bytes = pa.types.is_large_binary(keys.type) or pa.types.is_binary(keys.type)
     identity = keys.cast(pa.large_binary()) if is_bytes else as_bytes(keys)
     if column in table.column_names and pa.types.is_null(table[column].type):
@@ -154,28 +159,28 @@ def _keyed(spec: Spec, name: str, table: pa.Table, column: str) -> tuple[pa.Tabl
     if column not in table.column_names:
         if (values := _key_as(keys, pa.large_string() if is_bytes else keys.type)) is None:
             raise PipelineError(
-                f"the keys of topic {given.topic} are not text, and its values lack {column!r}: {advice}"
+                f"the keys of topic {table_spec.topic} are not text, and its values lack {column!r}: {advice}"
             )
         return table.append_column(column, values), identity
     identity = pc.coalesce(identity, as_bytes(table[column])) if identity.null_count else identity
-    is_lacking = pc.and_(table[column].is_null(), pc.and_(keys.is_valid(), pc.invert(table[TOMBSTONE])))
-    if not pc.any(is_lacking).as_py():
+    is_missing = pc.and_(table[column].is_null(), pc.and_(keys.is_valid(), pc.invert(table[TOMBSTONE])))
+    if not pc.any(is_missing).as_py():
         return table, identity
-    keys, kind = pc.if_else(is_lacking, keys, None), table[column].type
+    keys, kind = pc.if_else(is_missing, keys, None), table[column].type
     if (values := _key_as(keys, kind)) is None:
-        if given.options["errors"] != "null":
+        if table_spec.options["errors"] != "null":
             raise PipelineError(
-                f"a value of topic {given.topic} lacks {column!r}, and its key is not a valid {kind}: {advice}"
+                f"a value of topic {table_spec.topic} lacks {column!r}, and its key is not a valid {kind}: {advice}"
             )
-        # A key that cannot be decoded is null, as the value is that it should have replaced.
+        # With `errors="null"`, convert the keys one at a time, so that only the invalid keys become null.
         distinct = pc.unique(keys)
-        each = (_key_as(distinct[at : at + 1], kind) or pa.nulls(1, kind) for at in range(len(distinct)))
-        values = pa.concat_arrays(list(each)).take(pc.index_in(keys, distinct))
+        converted = (_key_as(distinct[index : index + 1], kind) or pa.nulls(1, kind) for index in range(len(distinct)))
+        values = pa.concat_arrays(list(converted)).take(pc.index_in(keys, distinct))
     return table.set_column(table.column_names.index(column), column, pc.coalesce(table[column], values)), identity
 
 
 def _key_as(keys: Any, kind: pa.DataType) -> Any:
-    """Convert the keys of records; return `None` if one does not fit. Bytes are read as text."""
+    """Cast record keys to `kind`, decoding bytes as UTF-8. Return `None` if any key cannot be converted."""
     with suppress(pa.ArrowInvalid, pa.ArrowNotImplementedError):
         if pa.types.is_large_binary(keys.type) or pa.types.is_binary(keys.type):
             keys = keys.cast(pa.large_string())

@@ -1,4 +1,4 @@
-"""Checks what goes into DuckDB and what comes out of it, at every depth of nested types."""
+"""Validates the tables passed to and returned by DuckDB, including their nested fields."""
 
 from __future__ import annotations
 
@@ -19,14 +19,19 @@ if TYPE_CHECKING:
 
 
 def for_sql(name: str, table: pa.Table, read: frozenset[str] | None) -> pa.Table:
-    """Return an input in which DuckDB confuses no names of the columns that it may `read`; `None` means all.
+    """Return an input table for DuckDB, and raise if two of its names differ only in case.
 
-    A field hides a record's column whose name differs only in case.
+    Nested names are checked only in the columns in `read`, or in all columns if `read` is `None`. A metadata column is
+    dropped if its name differs only in case from a value field.
     """
     names = Counter(column.lower() for column in table.column_names)
-    table = table.select([it for it in table.column_names if names[it.lower()] == 1 or it not in RECORD_COLUMNS])
-    # The names of the other columns count too, because DuckDB would rename one, perhaps to a name that is read.
-    fields = [it if read is None or it.name.lower() in read else it.with_type(pa.null()) for it in table.schema]
+    table = table.select(
+        [column for column in table.column_names if names[column.lower()] == 1 or column not in RECORD_COLUMNS]
+    )
+    # Check the top-level names of unread columns too, because DuckDB could rename a duplicate to a name in `read`.
+    fields = [
+        field if read is None or field.name.lower() in read else field.with_type(pa.null()) for field in table.schema
+    ]
     for first, other in alike_names(fields):
         advice = "rename one with columns=" if other in table.column_names else "exclude one with schema="
         raise PipelineError(
@@ -36,11 +41,11 @@ def for_sql(name: str, table: pa.Table, read: frozenset[str] | None) -> pa.Table
 
 
 def _leaves(cells: pa.Array) -> Iterator[pa.Array]:
-    """Yield the arrays within a nested one."""
+    """Yield the leaf arrays of a nested array."""
     if pa.types.is_map(cells.type):
         cells = cells.cast(pa.list_(cells.type.field(0)))
     if pa.types.is_union(cells.type):
-        parts = [cells.field(at) for at in range(cells.type.num_fields)]
+        parts = [cells.field(index) for index in range(cells.type.num_fields)]
     elif pa.types.is_nested(cells.type):
         parts = parts_of(cells) if pa.types.is_struct(cells.type) else [cells.flatten()]
     else:
@@ -51,7 +56,7 @@ def _leaves(cells: pa.Array) -> Iterator[pa.Array]:
 
 
 def _is_infinite(cells: pa.Array) -> bool:
-    """Return whether dates or timestamps have DuckDB's infinity, which it exports as the greatest number."""
+    """Return whether a date or timestamp array contains infinity, which DuckDB exports as the largest integer."""
     if not pa.types.is_timestamp(cells.type) and not pa.types.is_date(cells.type):
         return False
     bits = cells.type.bit_width
@@ -59,8 +64,8 @@ def _is_infinite(cells: pa.Array) -> bool:
     return 2 ** (bits - 1) - 1 in (ends["max"], -(ends["min"] or 0))
 
 
-def _lacks_keys(kind: pa.DataType) -> bool:
-    """Return whether a type is a map with keys of the type null. Some functions of pyarrow abort the process on it."""
+def _has_null_key_type(kind: pa.DataType) -> bool:
+    """Return whether a type is a map with null-typed keys, which makes some pyarrow functions abort the process."""
     return bool(pa.types.is_map(kind) and pa.types.is_null(kind.key_type))
 
 
@@ -69,49 +74,54 @@ def _with_text_keys(maps: pa.Array) -> pa.Array:
     return pa.array(cells, pa.map_(pa.string(), maps.type.item_type))
 
 
-def narrowed(of: pa.DataType, kind: Any) -> pa.DataType:
-    """Return a type with 64 bits in place of each decimal that is a HUGEINT in DuckDB's type `kind`."""
-    if not has(of, pa.types.is_decimal):
-        return of
-    if kind.id == "hugeint":
+def narrowed(arrow_type: pa.DataType, duckdb_type: Any) -> pa.DataType:
+    """Return `arrow_type` with int64 in place of each decimal that is a HUGEINT in `duckdb_type`."""
+    if not has(arrow_type, pa.types.is_decimal):
+        return arrow_type
+    if duckdb_type.id == "hugeint":
         return pa.int64()
-    children = duck.children(kind)
-    if pa.types.is_struct(of):
-        return pa.struct([it.with_type(narrowed(it.type, child)) for it, child in zip(of, children, strict=True)])
-    if pa.types.is_map(of):
-        return pa.map_(narrowed(of.key_type, children[0]), narrowed(of.item_type, children[1]))
-    if kind.id in ("list", "array") and (item := narrowed(of.value_type, children[0])) != of.value_type:
+    children = duck.children(duckdb_type)
+    if pa.types.is_struct(arrow_type):
+        return pa.struct(
+            [field.with_type(narrowed(field.type, child)) for field, child in zip(arrow_type, children, strict=True)]
+        )
+    if pa.types.is_map(arrow_type):
+        return pa.map_(narrowed(arrow_type.key_type, children[0]), narrowed(arrow_type.item_type, children[1]))
+    if (
+        duckdb_type.id in ("list", "array")
+        and (item := narrowed(arrow_type.value_type, children[0])) != arrow_type.value_type
+    ):
         return pa.list_(item)
-    return of
+    return arrow_type
 
 
 def durations(column: str, advice: str, cells: Any) -> pa.Array:
-    """Convert intervals, unless one has months."""
+    """Convert intervals to durations. Raise if an interval has a month component."""
     intervals = cells.to_pylist()
-    if any(it and it.months for it in intervals):
+    if any(interval and interval.months for interval in intervals):
         raise PipelineError(f"column {column!r} has intervals with months, which {advice}")
-    micros = [it and it.days * 86_400_000_000 + it.nanoseconds // 1000 for it in intervals]
+    micros = [interval and interval.days * 86_400_000_000 + interval.nanoseconds // 1000 for interval in intervals]
     return pa.array(micros, pa.duration("us"))
 
 
-def of_relation(relation: Any, is_protobuf: bool) -> pa.Table:
-    """Return the rows of a relation, unless their export would change them."""
+def relation_to_table(relation: Any, is_protobuf: bool) -> pa.Table:
+    """Convert a DuckDB relation to a table. Raise if the Arrow export would change its values."""
     kinds = relation.types
     for column, kind in zip(relation.columns, kinds, strict=True):
         for message in duck.wrong_exports(column, kind):
             raise PipelineError(message)
-    table = replaced(as_table(relation), _lacks_keys, _with_text_keys)
+    table = replaced(as_table(relation), _has_null_key_type, _with_text_keys)
     for column, cells in zip(table.column_names, table.columns, strict=True):
         if any(_is_infinite(leaf) for chunk in cells.chunks for leaf in _leaves(chunk)):
             message = f"column {column!r} has an infinite date or timestamp, which only DuckDB supports"
             raise PipelineError(f"{message}: replace it with null, or cast it to VARCHAR")
     if not is_protobuf:
         return table
-    # The sum of integers has 128 bits, which Protobuf lacks.
-    fields = [it.with_type(narrowed(it.type, kind)) for it, kind in zip(table.schema, kinds, strict=True)]
+    # DuckDB sums integers as 128-bit HUGEINT, which Protobuf does not support.
+    fields = [field.with_type(narrowed(field.type, kind)) for field, kind in zip(table.schema, kinds, strict=True)]
     table = table.cast(pa.schema(fields))
-    for at, name in enumerate(table.column_names):
+    for index, name in enumerate(table.column_names):
         convert = partial(durations, name, "Protobuf does not support: cast it to VARCHAR")
-        column = replaced(table.select([at]), pa.types.is_interval, convert)
-        table = table.set_column(at, column.field(0), column[0])
+        column = replaced(table.select([index]), pa.types.is_interval, convert)
+        table = table.set_column(index, column.field(0), column[0])
     return table

@@ -1,7 +1,8 @@
-"""Gives each call the rows of the pipeline's `state` inputs, and applies its results to them. It has no I/O.
+"""Passes `state` inputs to each query call, and applies the call's results to them. This module does no I/O.
 
-`ttl` counts by the *moment* of a row, which does not depend on the slices: its rank without a window, otherwise the
-start of its window or the end of its session. A call is cut wherever a key expires between two of its rows.
+`ttl` is measured in *ordering time* (see `ordering_times`), which does not depend on batching: a row's rank if there is
+no window, and otherwise the start of its window or the end of its session. A call is split wherever a key expires
+between two of its rows.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from strandline.pipeline._keyed import KeyedRows, identities
 from strandline.pipeline._partition_buffer import KEY, NEVER, TIME, TOMBSTONE, visible
 from strandline.pipeline._specs import PipelineError
 from strandline.pipeline._times import cast
-from strandline.pipeline._windows import moments
+from strandline.pipeline._windows import ordering_times
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -31,23 +32,23 @@ if TYPE_CHECKING:
 Tables = dict[str, pa.Table]
 
 
-class Memory:
-    """The `state` inputs of a pipeline."""
+class StateStore:
+    """The current rows of a pipeline's `state` inputs."""
 
     def __init__(self, spec: Spec) -> None:
-        """Create them without rows."""
+        """Create an empty `KeyedRows` for each `state` input."""
         self.spec = spec
         self.rows = {name: KeyedRows(state.schema, state.ttl) for name, state in spec.states.items()}
 
     def pieces(self, call: Call, empty: Tables) -> list[Call]:
-        """Cut a call so that no key expires within a piece."""
+        """Split a call so that no key expires within a piece."""
         gaps: list[tuple[int, int]] = []
         for name, rows in self.rows.items():
             if rows.ttl is not None and self._is_keyed(name, empty) and call.count:
-                seen = self._seen(name, call).sort_by([(KEY, "ascending"), (TIME, "ascending")])
+                seen = self._keys_and_times(name, call).sort_by([(KEY, "ascending"), (TIME, "ascending")])
                 earlier, later = seen[:-1], seen[1:]
                 is_gap = pc.and_(pc.equal(earlier[KEY], later[KEY]), rows.is_expired(earlier, later[TIME]))
-                gaps += zip(*(it[TIME].filter(is_gap).to_pylist() for it in (later, earlier)), strict=True)
+                gaps += zip(*(side[TIME].filter(is_gap).to_pylist() for side in (later, earlier)), strict=True)
         if not gaps:
             return [call]
         cuts = [NEVER if self.spec.grid is None else call.start]
@@ -58,22 +59,22 @@ class Memory:
         return [call.part(self.spec, start, end) for start, end in pairwise(cuts)]
 
     def call(self, call: Call, empty: Tables, run: Callable[[Tables], Tables]) -> Tables:
-        """Call `run` with the state of a piece, apply its results, and return those for topics."""
-        given = {name: self._given(name, call, empty) for name in self.rows}
+        """Call `run` with the state rows for one piece, apply its state updates, and return its topic outputs."""
+        given = {name: self._rows_for_call(name, call, empty) for name in self.rows}
         results = run({name: rows for name, (rows, _) in given.items()})
         for name, (rows, spans) in given.items():
             result = results.get(name) if name == self.spec.output else results.pop(name, None)
             self._apply(name, call, rows, spans, result)
         return results
 
-    def with_hidden_rows(self, call: Call, empty: Tables, most: int) -> tuple[Tables, Tables]:
-        """Return the rows that a call gets, and the same with up to `most` rows of other keys in each state."""
+    def with_hidden_rows(self, call: Call, empty: Tables, limit: int) -> tuple[Tables, Tables]:
+        """Return the state rows that a call receives, without and with up to `limit` rows of other keys per state."""
         given, shown = {}, {}
         for name, state in self.rows.items():
-            given[name] = self._given(name, call, empty)[0]
+            given[name] = self._rows_for_call(name, call, empty)[0]
             shown[name] = given[name]
             if self._is_keyed(name, empty):
-                seen, others = self._seen(name, call), state.some(most)
+                seen, others = self._keys_and_times(name, call), state.some(limit)
                 is_own = pc.is_in(others[KEY], seen[KEY].combine_chunks())
                 is_expired = state.is_expired(others, pc.max(seen[TIME]))
                 shown[name] = pa.concat_tables([given[name], others.filter(pc.invert(pc.or_(is_own, is_expired)))])
@@ -82,10 +83,13 @@ class Memory:
     def current(self) -> Tables:
         """Return all rows that have not expired."""
         found = {name: (rows, rows.get()) for name, rows in self.rows.items()}
-        return {name: visible(it.filter(pc.invert(of.is_expired(it, of.clock)))) for name, (of, it) in found.items()}
+        return {
+            name: visible(rows.filter(pc.invert(state.is_expired(rows, state.clock))))
+            for name, (state, rows) in found.items()
+        }
 
     def _is_keyed(self, name: str, empty: Tables) -> bool:
-        """Return whether each input of rows has the columns of a state's key."""
+        """Return whether every `rows` input contains the key columns of the state `name`."""
         return all({*self.spec.states[name].key} <= {*rows.column_names} for rows in empty.values())
 
     def _typed(self, name: str, table: pa.Table, column: str, what: str) -> Any:
@@ -100,24 +104,30 @@ class Memory:
             )
             raise PipelineError(f"{message}: {error}") from error
 
-    def _seen(self, name: str, call: Call, has_keys: bool = True) -> pa.Table:
-        """Return the key and the moment of each row of a call. A moment is never before the state's clock."""
+    def _keys_and_times(self, name: str, call: Call, has_keys: bool = True) -> pa.Table:
+        """Return the state key and ordering time of each row in a call. Times are raised to the state's clock."""
         parts, rows = [empty_table(pa.schema({KEY: pa.large_binary(), TIME: pa.int64()}))], self.rows[name]
-        for of, table in ((of, table) for of, tables in call.rows.items() for table in tables):
+        for input_name, table in ((input_name, table) for input_name, tables in call.rows.items() for table in tables):
             if rows.ttl:
-                table, times = moments(self.spec, call, table)
+                table, times = ordering_times(self.spec, call, table)
             else:
                 times = pa.repeat(integer(NEVER), table.num_rows)
-            columns = (self._typed(name, table, it, f"input {of!r}") for it in self.spec.states[name].key)
+            columns = (
+                self._typed(name, table, column, f"input {input_name!r}") for column in self.spec.states[name].key
+            )
             keys = identities(columns) if has_keys else pa.nulls(table.num_rows, pa.large_binary())
             parts.append(pa.table({KEY: keys, TIME: pc.max_element_wise(times, integer(rows.clock))}))
         return pa.concat_tables(parts)
 
-    def _given(self, name: str, call: Call, empty: Tables) -> tuple[pa.Table, pa.Table]:
-        """Return the rows of a state for a call, and its keys or the key null; with a `ttl`, also their moments."""
+    def _rows_for_call(self, name: str, call: Call, empty: Tables) -> tuple[pa.Table, pa.Table]:
+        """Return the state rows that a call receives, and a table of the call's keys.
+
+        The keys are null if the inputs lack the key columns. With a `ttl`, the table also has each key's `first` and
+        `last` ordering time.
+        """
         state, is_keyed = self.rows[name], self._is_keyed(name, empty)
-        seen = self._seen(name, call, is_keyed)
-        # Only the moments need distinct keys.
+        seen = self._keys_and_times(name, call, is_keyed)
+        # Keys need deduplicating only to compute their first and last times.
         spans = pa.table({KEY: seen[KEY] if state.ttl is None else pc.unique(seen[KEY])})
         rows = state.get(spans[KEY] if is_keyed else None)
         if state.ttl is not None:
@@ -125,7 +135,7 @@ class Memory:
                 ordered = seen.sort_by([(TIME, order)])
                 found = pc.index_in(spans[KEY], ordered[KEY].combine_chunks())
                 spans = spans.append_column(side, ordered[TIME].take(found))
-            rows = rows.filter(pc.invert(state.is_expired(rows, _at(spans, "first", rows[KEY], state.clock))))
+            rows = rows.filter(pc.invert(state.is_expired(rows, _key_times(spans, "first", rows[KEY], state.clock))))
         return rows, spans
 
     def _apply(self, name: str, call: Call, given: pa.Table, spans: pa.Table, result: pa.Table | None) -> None:
@@ -134,30 +144,34 @@ class Memory:
         if changes and is_keyed and call.count:
             self._warn_of_unseen(name, changes[0], spans)
         if state.ttl is not None and is_keyed:
-            # Each row of a key renews it, also if the result leaves it as it is.
+            # Every input row renews its key's `ttl`, even if the result does not update that key.
             changes.insert(0, given.append_column(TOMBSTONE, pa.repeat(FALSE, given.num_rows)))
         if changes:
             rows = pa.concat_tables(changes)
             if state.ttl is not None:
-                times = _at(spans, "last", rows[KEY], state.clock)
+                times = _key_times(spans, "last", rows[KEY], state.clock)
                 rows = rows.set_column(rows.column_names.index(TIME), TIME, times)
             state.put(rows)
         if state.ttl is not None and spans.num_rows:
             state.advance(pc.max(spans["last"]).as_py())
 
     def _changes(self, name: str, result: pa.Table) -> pa.Table:
-        """Return a result with the columns of a state."""
+        """Cast a result to the state's schema, and add the `KEY`, `TIME` and `TOMBSTONE` columns."""
         state, what, count = self.spec.states[name], f"the result for {name}", result.num_rows
         marker = self.spec.tombstones_of(name)
         is_deleted = result[marker].fill_null(FALSE) if marker in result.column_names else pa.repeat(FALSE, count)
         needed = state.key if pc.all(is_deleted).as_py() else state.schema.names
-        if missing := [it for it in needed if it not in result.column_names]:
+        if missing := [column for column in needed if column not in result.column_names]:
             raise PipelineError(
                 f"{what} is missing the state column {missing[0]!r}: its columns are {result.column_names}"
             )
-        columns = {it: self._typed(name, result, it, what) for it in state.schema.names}
-        own = {KEY: identities(map(columns.get, state.key)), TIME: pa.nulls(count, pa.int64()), TOMBSTONE: is_deleted}
-        return pa.table(columns | own)
+        columns = {column: self._typed(name, result, column, what) for column in state.schema.names}
+        internal = {
+            KEY: identities(map(columns.get, state.key)),
+            TIME: pa.nulls(count, pa.int64()),
+            TOMBSTONE: is_deleted,
+        }
+        return pa.table(columns | internal)
 
     def _warn_of_unseen(self, name: str, changes: pa.Table, spans: pa.Table) -> None:
         replaced = changes[KEY].filter(pc.invert(changes[TOMBSTONE]))
@@ -168,17 +182,17 @@ class Memory:
 
 
 def replayed(spec: Spec, calls: Iterable[Call], empty: Tables, run: Callable[[Call, Tables], Tables]) -> Tables:
-    """Return the results of calls that begin with an empty state, and the state after them."""
-    memory, parts = Memory(spec), dict[str, list[pa.Table]]()
+    """Run calls starting from an empty state, and return their results together with the final state."""
+    store, parts = StateStore(spec), dict[str, list[pa.Table]]()
     for call in calls:
-        for piece in memory.pieces(call, empty):
-            for topic, table in memory.call(piece, empty, partial(run, piece)).items():
+        for piece in store.pieces(call, empty):
+            for topic, table in store.call(piece, empty, partial(run, piece)).items():
                 parts.setdefault(topic, []).append(table)
-    return memory.current() | {topic: concat(tables) for topic, tables in parts.items()}
+    return store.current() | {topic: concat(tables) for topic, tables in parts.items()}
 
 
-def _at(spans: pa.Table, side: str, keys: Any, clock: int) -> Any:
-    """Return the first or the last moment of each key; for a key without rows that of the whole call."""
+def _key_times(spans: pa.Table, side: str, keys: Any, clock: int) -> Any:
+    """Return the first or last ordering time of each key. Keys without rows use the time of the whole call."""
     whole = (pc.min if side == "first" else pc.max)(spans[side]).as_py()
-    moments_of_keys = spans[side].take(pc.index_in(keys, spans[KEY].combine_chunks()))
-    return moments_of_keys.fill_null(integer(clock if whole is None else whole))
+    times = spans[side].take(pc.index_in(keys, spans[KEY].combine_chunks()))
+    return times.fill_null(integer(clock if whole is None else whole))

@@ -1,4 +1,4 @@
-"""The micro-batches of a pipeline: each one reads, closes windows, calls the query and commits."""
+"""A pipeline's main loop. Each micro-batch reads the inputs, closes windows, calls the query and commits."""
 
 from __future__ import annotations
 
@@ -19,20 +19,20 @@ from strandline._jobs.pace import MicroBatchPace
 from strandline._jobs.topics import exists
 from strandline.pipeline import _failovers as failovers, _topics as topics
 from strandline.pipeline._changelogs import Changelog
-from strandline.pipeline._checks import Trial
-from strandline.pipeline._idle import Idleness, fed_lanes
+from strandline.pipeline._checks import BatchingCheck
+from strandline.pipeline._idle import IdleTracker, upstream_statuses
 from strandline.pipeline._inputs import Reader, by_partition, search_all, watermark_readers
-from strandline.pipeline._memory import Memory
+from strandline.pipeline._memory import StateStore
 from strandline.pipeline._merge import Merge
 from strandline.pipeline._outputs import note_key
 from strandline.pipeline._partition_buffer import LATE, NEVER
-from strandline.pipeline._query import NO_TOPIC, mistakes
-from strandline.pipeline._sessions import SessionWindows, windows_of
+from strandline.pipeline._query import NO_TOPIC, column_errors
+from strandline.pipeline._sessions import SessionWindows, create_windows
 from strandline.pipeline._specs import PipelineError
-from strandline.pipeline._starts import continued, first_ranges, fixed
+from strandline.pipeline._starts import first_ranges, resolve_start, resumable_state
 from strandline.pipeline._tables import KeptTable
-from strandline.pipeline._waits import wait_of
-from strandline.pipeline._watermarks import Mark
+from strandline.pipeline._waits import describe_wait
+from strandline.pipeline._watermarks import WatermarkRecord
 from strandline.pipeline._windows import Call
 from strandline.pipeline._writer import rejections
 from strandline.scan import Committed
@@ -42,79 +42,81 @@ if TYPE_CHECKING:
 
     from strandline._jobs.arrivals import Arrivals
     from strandline._jobs.topics import Ranges
-    from strandline.pipeline._idle import Fed
-    from strandline.pipeline._partition_buffer import Key
+    from strandline.pipeline._idle import UpstreamStatus
+    from strandline.pipeline._partition_buffer import PartitionId
     from strandline.pipeline._runner import Runner
     from strandline.pipeline._writer import MicroBatchWriter, PipelineState
 
 LOG = logging.getLogger("strandline")
-# How often to look for what no record announces, such as the end of an idle time, in seconds.
+# The polling interval, in seconds, for events that produce no record, such as an idle timeout.
 POLL = 0.02
-# How often to do what needs no new rows, in seconds. Tables are read, because compaction removes tombstones.
+# The interval, in seconds, for periodic work such as reading `table` inputs before compaction removes their tombstones.
 CHORES = 1.0
-# After how many seconds the log names what keeps windows open.
-STALLED = 5.0
+# The number of seconds without progress after which the cause of a stall is logged.
+STALL_SECONDS = 5.0
 
 
 class QueryFailed(Exception):
-    """Carries an error of the user's query past the retries."""
+    """Wraps an error from the user's query so that it is not retried."""
 
 
 class MicroBatchLoop:
     """Runs one producer's micro-batches. Discarded after a failure, because it may be ahead of the checkpoint."""
 
     def __init__(self, runner: Runner, writer: MicroBatchWriter, saved: PipelineState | None) -> None:
-        """Check that the saved state can be continued and that the topics are fit, and commit the start."""
+        """Validate the checkpoint and the topics, and commit an initial checkpoint."""
         self.runner, self.writer, self.until = runner, writer, runner.until
         spec = self.spec = runner.spec
         may_have_lost_state = saved is None and not isinstance(spec.start, Committed)
-        # Whether this is a first run that reads existing records, and whether earlier runs have processed any.
+        # A first run that reads existing records may duplicate output that is already in the output topics.
         is_from_latest = isinstance(spec.start, str) and spec.start == "latest"
         self.may_duplicate = saved is None and not is_from_latest and not isinstance(spec.start, Committed)
         saved = saved or {}
         self.is_resumed = "windows" in saved and saved.get("origin") is None
         failovers.rewind(runner, saved, has_state_rows=bool(spec.states))
-        state = continued(spec, runner.client, {**saved})
+        state = resumable_state(spec, runner.client, {**saved})
         inputs = state.get("inputs", {})
         self.readers = {
             name: Reader(spec, name, runner.client, inputs.get(name)) for name in [*spec.rows, *spec.tables]
         }
         self.tables = {name: KeptTable(self.readers[name]) for name in spec.tables}
         self.watermarks = watermark_readers(spec, self.readers)
-        self.windows = windows_of(spec, runner.query.wants_windows, state.get("windows"))
-        self.memory = Memory(spec)
+        self.windows = create_windows(spec, runner.query.wants_windows, state.get("windows"))
+        self.state_store = StateStore(spec)
         self.merge = Merge(state.get("ranks", {}))
-        self.idleness = None if spec.idle is None else Idleness(self.windows, spec.idle, follows=self.until is None)
-        self.trial = Trial(runner.query, state.get("checked"))
+        self.idle_tracker = (
+            None if spec.idle is None else IdleTracker(self.windows, spec.idle, follows=self.until is None)
+        )
+        self.batching_check = BatchingCheck(runner.query, state.get("checked"))
         self.key_forms: dict[str, str] = state.get("keys", {})
-        # The start, until the first call. A pipeline that has one may begin again with other settings.
+        # The start position, kept until the first query call. Until then, a restart may change the settings.
         self.origin: dict[str, Any] | None = state.get("origin")
-        self.fed: dict[Key, Fed] = {}
-        self.known_ends: dict[Key, int] = {}
-        self.drained: list[Key] = []
+        self.upstream_status: dict[PartitionId, UpstreamStatus] = {}
+        self.known_ends: dict[PartitionId, int] = {}
+        self.drained: list[PartitionId] = []
         # Whether the last lookup of the high watermarks found records beyond the committed ends.
         self.has_hidden_records = False
-        # The input offsets that the current micro-batch has found unchanged, including uncommitted records.
+        # The offset ranges of the inputs that have no new records in this micro-batch, committed or not.
         self.unchanged: dict[str, Ranges] = {}
-        # What it waits for, its last closed window, and since when both are the same.
+        # The current wait reason, the last closed window, and the time at which either last changed.
         self.stall: tuple[str | None, int, float] = (None, NEVER, 0.0)
         self.has_tried_query = False
         self.committed_at = self.chores_at = self.topic_checked_at = runner.now()
         self.outputs_checked_at: dict[str, float] = {}
         self.published_wall: int | None = None
         self.pace = MicroBatchPace()
-        # Whether the last micro-batch has read all that it could see, in a run that follows its inputs.
+        # Whether the last micro-batch read all available records. Set only in a run without `until`.
         self.has_caught_up = False
         topics.check_inputs(spec, runner.client, self.until)
-        self.marks: dict[str, Mark | None] = {}
-        self._open_outputs({topic: Mark(**it) for topic, it in saved.get("outputs", {}).items()})
-        # A table that is missing fails the start; later it would count as an error that may pass.
+        self.marks: dict[str, WatermarkRecord | None] = {}
+        self._open_outputs({topic: WatermarkRecord(**fields) for topic, fields in saved.get("outputs", {}).items()})
+        # Fail at startup if a table's topic is missing. Later, the error would be retried as transient.
         for name in spec.tables:
             self._table_ends(name)
         topics.check_tables(spec, runner.client)
         self.changelogs = self._load_changelogs(state.get("changelogs", {}))
         if "windows" not in state:
-            self.origin = self.origin or runner.origin or fixed(spec, runner.client, spec.start)
+            self.origin = self.origin or runner.origin or resolve_start(spec, runner.client, spec.start)
             self.windows.start, found = first_ranges(spec, runner.client, self.readers, self.origin)
             for name, ranges in found.items():
                 for partition, (offset, _) in ranges.items():
@@ -125,29 +127,30 @@ class MicroBatchLoop:
                 f"{message}: it restarts from the configured start position and may write duplicate results",
                 stacklevel=1,
             )
-        # Saves the id of this run, and its offsets: "latest" or "1h" would mean others at the next start.
+        # Save the run ID and the resolved start offsets, because "latest" or "1h" would differ after a restart.
         self._commit([], [])
 
     def _load_changelogs(self, saved: dict[str, Any]) -> dict[str, Changelog]:
         spec, kept = self.spec, {}
         for name, state in spec.states.items():
-            # Integers of any width have the same identity, and so have texts of any layout.
+            # Normalize the type names, because keys are encoded the same for all integer widths and string layouts.
             kinds = {
-                it: re.sub(r"^large_|^u?(?=int)|(?<=int)\d+", "", str(state.schema.field(it).type)) for it in state.key
+                column: re.sub(r"^large_|^u?(?=int)|(?<=int)\d+", "", str(state.schema.field(column).type))
+                for column in state.key
             }
-            kept[spec.topic_of_state(name)] = self.memory.rows[name], [*map(" ".join, kinds.items())]
+            kept[spec.topic_of_state(name)] = self.state_store.rows[name], [*map(" ".join, kinds.items())]
         if isinstance(self.windows, SessionWindows) and self.windows.rule.longest is not None:
             kept[f"{spec.name}-sessions"] = self.windows.cuts, self.windows.rule.by
         return {
             topic: Changelog(self.writer, topic, rows, key, saved.get(topic)) for topic, (rows, key) in kept.items()
         }
 
-    def _open_outputs(self, saved: dict[str, Mark]) -> None:
+    def _open_outputs(self, saved: dict[str, WatermarkRecord]) -> None:
         spec, named = self.spec, self.spec.named_outputs()
         for topic in named:
             self._open_output(topic, saved.get(topic))
         for topic, mark in saved.items():
-            # Only a function may write other topics than the output.
+            # A query function can write to topics that are not declared, so reopen those. Retire any others.
             if topic not in named and spec.sql is None and exists(self.runner.client, topic):
                 self._open_output(topic, mark)
             elif topic not in named:
@@ -155,7 +158,7 @@ class MicroBatchLoop:
         if spec.may_reject:
             topics.try_rejected(self.writer)
 
-    def _open_output(self, topic: str, saved: Mark | None = None) -> Mark | None:
+    def _open_output(self, topic: str, saved: WatermarkRecord | None = None) -> WatermarkRecord | None:
         if topic not in self.marks:
             mark = self.marks[topic] = topics.open_output(self.writer, topic, saved)
             self.runner.outputs = list(self.marks)
@@ -177,15 +180,15 @@ class MicroBatchLoop:
 
     def run(self, arrivals: Arrivals) -> None:
         """Run micro-batches until the run is stopped, or has reached its end."""
-        # An idle time is measured to a tenth of its length.
-        longest_wait = math.inf if self.idleness is None else max(POLL, self.idleness.patience / 10)
+        # Poll often enough to detect an idle timeout to within a tenth of its length.
+        longest_wait = math.inf if self.idle_tracker is None else max(POLL, self.idle_tracker.timeout / 10)
         is_dormant = False
         while (seconds := self.take(is_dormant=is_dormant)) is not None:
             is_dormant = False
             self.runner.pause(seconds)
             if self.has_caught_up and not seconds:
-                # The wall clock may close open windows, which no record announces.
-                is_timed = self.idleness is not None and self.idleness.idle and self.windows.waiting
+                # Wake up on a timer if wall-clock time can close open windows, since no record signals that.
+                is_timed = self.idle_tracker is not None and self.idle_tracker.idle and self.windows.waiting
                 arrivals.wait(self._seen_ends(), min(longest_wait, POLL_INTERVAL if is_timed else arrivals.look))
                 is_dormant = arrivals.look == MAX_POLL_INTERVAL
             self.writer.heartbeat()
@@ -193,16 +196,16 @@ class MicroBatchLoop:
                 self.runner.ownership.check()
 
     def _seen_ends(self) -> dict[tuple[str, int], int]:
-        """Return the ends that the last micro-batch has seen in the inputs of rows and in their watermarks."""
+        """Return the end offsets that the last micro-batch saw in the `rows` inputs and their watermark topics."""
         ends = {(self.spec.rows[name].topic, partition): end for (name, partition), end in self.known_ends.items()}
-        return ends | {(it.topic.name, 0): it.next for it in self.watermarks.values() if it.exists}
+        return ends | {(reader.topic.name, 0): reader.next for reader in self.watermarks.values() if reader.exists}
 
     def take(self, *, is_dormant: bool = False) -> float | None:
         """Run one micro-batch. Return the minimum seconds until the next one, or `None` at the end of the run.
 
-        `is_dormant` means that many micro-batches were empty, so this one probably only measures idle time.
+        `is_dormant` means that many consecutive micro-batches were empty, so this one probably only tracks idle time.
         """
-        runner, lanes = self.runner, self.windows.lanes
+        runner, buffers = self.runner, self.windows.buffers
         began = runner.now()
         self.has_caught_up = False
         self.unchanged = self._unchanged_inputs() if is_dormant else {}
@@ -223,32 +226,36 @@ class MicroBatchLoop:
             if is_check_due and self.topic_checked_at <= began:
                 self._check_state_topic()
             self.chores_at = runner.now()
-        lag = sum(max(0, end - max(lanes[key].next, lanes[key].checked)) for key, end in ends.items())
-        runner.report(lag=lag, waits_for=self._wait(ends))
+        lag = sum(max(0, end - max(buffers[key].next, buffers[key].checked)) for key, end in ends.items())
+        runner.report(lag=lag, waits_for=self._wait_reason(ends))
         if not was_recovering:
             runner.note_success()
         if ranges or has_moved:
             self.pace.note_micro_batch(began, runner.now())
-        if any(lanes[key].next < target for key, target in targets.items()) or was_recovering:
+        if any(buffers[key].next < target for key, target in targets.items()) or was_recovering:
             return 0 if ranges or has_moved else POLL
         self._try_query()
         if self.until is None:
             self._keep_publishing()
             self.has_caught_up = True
             return self.pace.rest(runner.now())
-        if self.until == "end" or not self._awaits_silent_lane(has_moved):
+        if self.until == "end" or not self._awaits_idle_timeout(has_moved):
             self._finish()
             return None
         return POLL
 
-    def _wait(self, ends: dict[Key, int]) -> str | None:
-        """Return what keeps the windows open, and log it if it has stalled the pipeline for a while."""
+    def _wait_reason(self, ends: dict[PartitionId, int]) -> str | None:
+        """Return the reason why windows remain open, and log it once the pipeline has stalled for a while."""
         windows, upstreams = self.windows, {name: reader.upstream for name, reader in self.watermarks.items()}
-        read = [key for key, end in ends.items() if windows.lanes[key].next >= end]
-        wait = None if windows.is_recovering else wait_of(windows, self.fed, upstreams, read, self.drained)
+        read = [key for key, end in ends.items() if windows.buffers[key].next >= end]
+        wait = (
+            None
+            if windows.is_recovering
+            else describe_wait(windows, self.upstream_status, upstreams, read, self.drained)
+        )
         if self.stall[:2] != (found := (wait.reason if wait else None, windows.closed or NEVER)):
             self.stall = (*found, self.runner.now())
-        elif wait and wait.is_obstacle and self.until is None and self.runner.now() >= self.stall[2] + STALLED:
+        elif wait and wait.is_obstacle and self.until is None and self.runner.now() >= self.stall[2] + STALL_SECONDS:
             self.runner.log_once(wait.reason, f"waits for {wait.reason}")
         return wait.reason if wait and (wait.is_obstacle or self.until is None) else None
 
@@ -259,11 +266,11 @@ class MicroBatchLoop:
     def _unchanged_inputs(self) -> dict[str, Ranges]:
         """Return the offsets of the inputs whose high watermarks equal their last known committed ends.
 
-        A committed end lies between those two, so one request answers for both isolation levels.
+        The committed end can only lie between those two offsets, so one request covers both isolation levels.
         """
         unchanged = {}
         for name in self.spec.rows:
-            # The high watermarks of such an input must be read after the watermarks of its upstream pipelines.
+            # With an upstream pipeline, the high watermarks must be fetched after its event-time watermarks are read.
             if name in self.watermarks and self.watermarks[name].exists:
                 continue
             bounds = self.readers[name].bounds(isolation_level="read_uncommitted")
@@ -271,74 +278,85 @@ class MicroBatchLoop:
                 unchanged[name] = bounds
         return unchanged
 
-    def _ends(self) -> dict[Key, int]:
-        """Return the committed end of each lane. Open new partitions, and check that no needed record is gone."""
+    def _ends(self) -> dict[PartitionId, int]:
+        """Return each partition's committed end offset. Add new partitions, and check for deleted records."""
         ends = {}
         for name, rows in self.spec.rows.items():
             bounds = self.unchanged.get(name) or self.readers[name].bounds()
             for partition, (first, end) in bounds.items():
-                if (name, partition) not in self.windows.lanes:
+                if (name, partition) not in self.windows.buffers:
                     self.windows.open(name, partition, first)
-                if (needed := (lane := self.windows.lanes[name, partition]).next) < first:
+                if (needed := (buffer := self.windows.buffers[name, partition]).next) < first:
                     problem = f"it needs offset {needed} of {rows.topic}-{partition}, whose log starts at {first}"
-                    if not lane.skip_margin(first):
+                    if not buffer.skip_margin(first):
                         raise self.spec.needs_reset(problem)
                     LOG.warning("pipeline %r continues with an incomplete margin: %s", self.spec.name, problem)
                 ends[name, partition] = end
         return ends
 
-    def _readable(self, targets: dict[Key, int], ends: dict[Key, int], is_due: bool) -> dict[Key, int]:
-        """Read the watermarks. Return the targets without records whose watermark is not committed yet."""
+    def _readable(
+        self, targets: dict[PartitionId, int], ends: dict[PartitionId, int], is_due: bool
+    ) -> dict[PartitionId, int]:
+        """Read upstream watermarks, and lower `targets` to exclude records whose watermark is not yet committed."""
         for name, reader in self.watermarks.items():
-            own = [key for key in ends if key[0] == name]
-            has_news = any(ends[key] != self.known_ends.get(key) for key in own)
-            if (reader.exists or has_news or is_due) and not reader.read():
-                targets |= {key: min(targets[key], reader.upstream.end(key[1])) for key in own}
+            partitions = [key for key in ends if key[0] == name]
+            has_new_records = any(ends[key] != self.known_ends.get(key) for key in partitions)
+            if (reader.exists or has_new_records or is_due) and not reader.read():
+                targets |= {key: min(targets[key], reader.upstream.end(key[1])) for key in partitions}
         self.known_ends = ends
         return targets
 
-    def _unread(self, targets: dict[Key, int], ends: dict[Key, int]) -> dict[Key, tuple[int, int]]:
-        """Return the offsets to read now. Lanes that are far ahead wait, so that few rows are in memory."""
-        lanes = self.windows.lanes
-        share = max(1, self.spec.batch_rows // len(lanes))
+    def _unread(
+        self, targets: dict[PartitionId, int], ends: dict[PartitionId, int]
+    ) -> dict[PartitionId, tuple[int, int]]:
+        """Return the offset ranges to read next. To limit memory usage, partitions that are far ahead are paused."""
+        buffers = self.windows.buffers
+        share = max(1, self.spec.batch_rows // len(buffers))
         if self.windows.is_recovering:
-            unread = {key: (lane.next, min(lane.checked, ends[key])) for key, lane in lanes.items()}
+            unread = {key: (buffer.next, min(buffer.checked, ends[key])) for key, buffer in buffers.items()}
         elif self.spec.window is None:
             unread = {
-                key: (self.merge.position(key, lane.next), min(targets[key], lane.next + share))
-                for key, lane in lanes.items()
+                key: (self.merge.position(key, buffer.next), min(targets[key], buffer.next + share))
+                for key, buffer in buffers.items()
             }
         else:
-            slowest = self.windows.slowest(without=self.idleness.idle if self.idleness else ())
-            can_advance = any(lanes[key].next < targets[key] for key in slowest)
-            may_idle = self.spec.idle is not None and all(lanes[key].next >= ends[key] for key in slowest)
-            may_idle = may_idle and not any(key in self.fed and self.fed[key].has_time for key in slowest)
-            # Waiting until a lane is idle takes long, so it is worth it only to save much memory.
+            slowest = self.windows.slowest(without=self.idle_tracker.idle if self.idle_tracker else ())
+            can_advance = any(buffers[key].next < targets[key] for key in slowest)
+            may_idle = self.spec.idle is not None and all(buffers[key].next >= ends[key] for key in slowest)
+            may_idle = may_idle and not any(
+                key in self.upstream_status and self.upstream_status[key].has_time for key in slowest
+            )
+            # Waiting for a partition to become idle is slow, so do it only if that saves a lot of memory.
             may_idle = may_idle and bool(slowest) and self.windows.held_bytes > self.spec.memory // 8
-            waiting = {key for key, lane in lanes.items() if lane.lead >= share and (can_advance or may_idle)}
-            unread = {key: (lane.next, targets[key]) for key, lane in lanes.items() if key not in waiting}
+            waiting = {key for key, buffer in buffers.items() if buffer.lead >= share and (can_advance or may_idle)}
+            unread = {key: (buffer.next, targets[key]) for key, buffer in buffers.items() if key not in waiting}
         return {key: (start, min(end, start + share)) for key, (start, end) in unread.items() if start < end}
 
     def _progress(self) -> list[tuple[int, int]]:
-        return [(lane.next, self.windows.frontier(lane.latest)) for lane in self.windows.lanes.values()]
+        return [(buffer.next, self.windows.frontier(buffer.latest)) for buffer in self.windows.buffers.values()]
 
     def _run_micro_batch(
-        self, ranges: dict[Key, tuple[int, int]], targets: dict[Key, int], ends: dict[Key, int], *, is_due: bool
+        self,
+        ranges: dict[PartitionId, tuple[int, int]],
+        targets: dict[PartitionId, int],
+        ends: dict[PartitionId, int],
+        *,
+        is_due: bool,
     ) -> bool:
-        """Read these offsets, and commit what follows. Return whether a lane has advanced."""
+        """Read these offset ranges, and commit the results. Return whether any partition advanced."""
         spec, windows = self.spec, self.windows
         windows.recover()
         was_recovering, before = windows.is_recovering, self._progress()
         rejected = self._add(ranges, targets)
         windows.recover()
-        has_backlog = any(windows.lanes[key].next < end for key, end in targets.items())
+        has_backlog = any(windows.buffers[key].next < end for key, end in targets.items())
         self.drained = self._drained(ends, has_backlog=has_backlog, is_due=is_due)
         if not was_recovering:
             self._move_idle(self.drained, has_backlog)
         has_advanced = self._progress() != before
-        # The wall clock advances session frontiers constantly, which is not worth a commit in each micro-batch.
+        # Wall-clock time advances session frontiers continuously, so throttle the commits when there are no new rows.
         if ranges or spec.sessions is None or self.until or self.runner.now() >= self.committed_at + CHORES:
-            self._close(rejected, has_advanced and not was_recovering, self._whereabouts(ranges))
+            self._close(rejected, has_advanced and not was_recovering, self._failure_note(ranges))
         if was_recovering:
             self.runner.report(waiting=windows.waiting)
         if ranges and (held := windows.held_bytes) > spec.memory:
@@ -347,45 +365,54 @@ class MicroBatchLoop:
                 f"the open windows of pipeline {spec.name!r} use {held:,} bytes, which exceeds the memory limit of "
                 f"{spec.memory:,}"
             )
-            raise PipelineError(f"{message}: {advice}{self._writers()}")
+            raise PipelineError(f"{message}: {advice}{self._upstream_clause()}")
         return has_advanced
 
-    def _add(self, ranges: dict[Key, tuple[int, int]], targets: dict[Key, int]) -> list[pa.Table]:
-        """Read these offsets, and give each lane its rows and its watermarks. Return the rejected rows."""
-        lanes = self.windows.lanes
-        parts: dict[Key, tuple[pa.Table | None, int]] = {}
+    def _add(self, ranges: dict[PartitionId, tuple[int, int]], targets: dict[PartitionId, int]) -> list[pa.Table]:
+        """Read these offset ranges, and add the rows and watermarks to the partition buffers. Return rejected rows."""
+        buffers = self.windows.buffers
+        parts: dict[PartitionId, tuple[pa.Table | None, int]] = {}
         for name in self.spec.rows:
-            if own := {partition: offsets for (of, partition), offsets in ranges.items() if of == name}:
-                found = dict(by_partition(self.readers[name].read(own)))
-                parts |= {(name, partition): (found.get(partition), end) for partition, (_, end) in own.items()}
+            if input_ranges := {
+                partition: offsets for (input_name, partition), offsets in ranges.items() if input_name == name
+            }:
+                found = dict(by_partition(self.readers[name].read(input_ranges)))
+                parts |= {
+                    (name, partition): (found.get(partition), end) for partition, (_, end) in input_ranges.items()
+                }
         if self.spec.window is None:
             for key, (rows, end) in parts.items():
                 self.merge.add(key, rows, end)
-            unfinished = [key for key, lane in lanes.items() if self.merge.position(key, lane.next) < targets[key]]
+            unfinished = [
+                key for key, buffer in buffers.items() if self.merge.position(key, buffer.next) < targets[key]
+            ]
             parts = {key: (rows, end) for key, rows, end in self.merge.release(unfinished)}
         if not self.windows.is_recovering:
-            parts = {key: (None, lane.next) for key, lane in lanes.items()} | parts
+            parts = {key: (None, buffer.next) for key, buffer in buffers.items()} | parts
         rejected = []
         for (name, partition), (rows, end) in parts.items():
-            reader, start = self.watermarks.get(name), lanes[name, partition].next
+            reader, start = self.watermarks.get(name), buffers[name, partition].next
             published = None if reader is None else reader.upstream.published(partition, start, end)
             if (table := self.windows.add((name, partition), rows, end, published)) is not None:
                 rejected.append(rejections(name, self.spec.rows[name].topic, table))
         for name, reader in self.watermarks.items():
-            reader.upstream.forget({partition: lane.next for (of, partition), lane in lanes.items() if of == name})
+            reader.upstream.forget(
+                {partition: buffer.next for (input_name, partition), buffer in buffers.items() if input_name == name}
+            )
         return rejected
 
-    def _drained(self, ends: dict[Key, int], *, has_backlog: bool, is_due: bool) -> list[Key]:
-        """Return the lanes without unread records.
+    def _drained(self, ends: dict[PartitionId, int], *, has_backlog: bool, is_due: bool) -> list[PartitionId]:
+        """Return the partitions that have no unread records.
 
-        Only a second lookup reveals an open transaction, so it is made before any decision that depends on one. A
-        transaction that has ended in the meantime has moved the committed end, which restarts the lane's idle time.
+        Detecting an open transaction takes a second request, for the high watermarks, which is sent only when a
+        decision depends on it. If a transaction ends between two checks, it moves the committed end, which restarts the
+        partition's idle timer.
         """
-        lanes = self.windows.lanes
-        read = [key for key, lane in lanes.items() if lane.next >= ends[key]]
-        may_be_truncated = any(ends[key] < max(lane.next, lane.checked) for key, lane in lanes.items())
-        may_idle = self.idleness is not None and (
-            self._hurried(read, has_backlog) or self.idleness.may_become_idle(read)
+        buffers = self.windows.buffers
+        read = [key for key, buffer in buffers.items() if buffer.next >= ends[key]]
+        may_be_truncated = any(ends[key] < max(buffer.next, buffer.checked) for key, buffer in buffers.items())
+        may_idle = self.idle_tracker is not None and (
+            self._immediately_idle(read, has_backlog) or self.idle_tracker.may_become_idle(read)
         )
         explains_wait = self.spec.window is not None and (is_due or self.until is not None or self.has_hidden_records)
         if not (may_be_truncated or may_idle or explains_wait):
@@ -394,59 +421,69 @@ class MicroBatchLoop:
         self.has_hidden_records = drained != read
         return drained
 
-    def _hurried(self, drained: list[Key], has_backlog: bool) -> list[Key]:
-        """Return the lanes that are idle immediately."""
+    def _immediately_idle(self, drained: list[PartitionId], has_backlog: bool) -> list[PartitionId]:
+        """Return the partitions that count as idle without waiting for the timeout."""
         if self.spec.window is not None:
             return []
-        # Without a window nothing waits for `idle`, and a reader of the output must not hold a whole backfill.
+        # Skip the timeout during a backfill. Otherwise the watermark would stall, and a downstream pipeline would have
+        # to buffer the whole backfill.
         if has_backlog:
             return drained
-        return [key for key in drained if self.until is not None and not self.windows.lanes[key].has_new_rows]
+        return [key for key in drained if self.until is not None and not self.windows.buffers[key].has_new_rows]
 
-    def _at_high_watermarks(self, ends: dict[Key, int]) -> list[Key]:
-        """Return the lanes that are read to their high watermarks. Check that no log is shorter than what was read."""
-        lanes = self.windows.lanes
-        candidates = [key for key, lane in lanes.items() if lane.next >= ends[key] or lane.next < lane.checked]
-        watermarks: dict[Key, int] = {}
+    def _at_high_watermarks(self, ends: dict[PartitionId, int]) -> list[PartitionId]:
+        """Return the partitions that have been read to their high watermarks. Raise if a log was truncated."""
+        buffers = self.windows.buffers
+        candidates = [
+            key for key, buffer in buffers.items() if buffer.next >= ends[key] or buffer.next < buffer.checked
+        ]
+        watermarks: dict[PartitionId, int] = {}
         for name in {name for name, _ in candidates}:
             found = self.unchanged.get(name) or self.readers[name].bounds(isolation_level="read_uncommitted")
             watermarks |= {(name, partition): end for partition, (_, end) in found.items()}
         for key in candidates:
-            if (end := watermarks[key]) < (needed := max(lanes[key].next, lanes[key].checked)):
+            if (end := watermarks[key]) < (needed := max(buffers[key].next, buffers[key].checked)):
                 raise self.readers[key[0]].cursor.truncated(key[1], needed, end)
-        return [key for key in candidates if watermarks[key] == lanes[key].next]
+        return [key for key in candidates if watermarks[key] == buffers[key].next]
 
-    def _move_idle(self, drained: list[Key], has_backlog: bool) -> None:
-        """Advance the clocks of lanes that have got nothing."""
+    def _move_idle(self, drained: list[PartitionId], has_backlog: bool) -> None:
+        """Advance the clocks of idle partitions, and of partitions whose next row is beyond the merge horizon."""
         windows, upstreams = self.windows, {name: reader.upstream for name, reader in self.watermarks.items()}
-        fed = self.fed = fed_lanes(windows, upstreams)
+        upstream_status = self.upstream_status = upstream_statuses(windows, upstreams)
         windows.move(
-            (key for key in self.merge.waiting() if key not in fed or not fed[key].has_time), self.merge.horizon
+            (key for key in self.merge.waiting() if key not in upstream_status or not upstream_status[key].has_time),
+            self.merge.horizon,
         )
-        if self.idleness is not None:
-            self.idleness.observe(self.runner.now(), drained, fed, self._hurried(drained, has_backlog))
+        if self.idle_tracker is not None:
+            self.idle_tracker.observe(
+                self.runner.now(), drained, upstream_status, self._immediately_idle(drained, has_backlog)
+            )
         for upstream in upstreams.values():
             upstream.is_fresh &= has_backlog or self.until is not None
 
-    def _close(self, rejected: list[pa.Table], is_unsaved: bool, whereabouts: str) -> None:
-        """Commit each call that is due, or else only the rejected rows and the state."""
+    def _close(self, rejected: list[pa.Table], is_unsaved: bool, failure_note: str) -> None:
+        """Run and commit each call that is ready. If none is, commit any rejected rows and unsaved progress."""
         saved = self.windows.closed
         for call in self.windows.calls():
-            self._commit(self._results(call, whereabouts), rejected)
+            self._commit(self._results(call, failure_note), rejected)
             rejected, is_unsaved, saved = [], False, self.windows.closed
         if is_unsaved or saved != self.windows.closed:
             self._commit([], rejected)
 
-    def _results(self, call: Call, whereabouts: str) -> list[tuple[str, pa.Table]]:
+    def _results(self, call: Call, failure_note: str) -> list[tuple[str, pa.Table]]:
         empty = {name: self.readers[name].empty() for name in self.spec.rows}
-        written = [it for piece in self.memory.pieces(call, empty) for it in self._results_of_piece(piece, whereabouts)]
+        written = [
+            result
+            for piece in self.state_store.pieces(call, empty)
+            for result in self._results_of_piece(piece, failure_note)
+        ]
         for topic, table in written:
             note_key(self.key_forms, topic, table, self.spec.key_of(topic))
             if (mark := self._open_output(topic)) is not None:
                 mark.note(table, Call({}, call.start, call.end + self.spec.overlap), self.spec.time_names())
         return written
 
-    def _results_of_piece(self, call: Call, whereabouts: str) -> list[tuple[str, pa.Table]]:
+    def _results_of_piece(self, call: Call, failure_note: str) -> list[tuple[str, pa.Table]]:
         empty = {name: self.readers[name].empty() for name in self.spec.rows}
         tables = {name: table.update(self._table_ends(name)) for name, table in self.tables.items()}
 
@@ -455,24 +492,24 @@ class MicroBatchLoop:
 
         def run_checked(state: dict[str, pa.Table]) -> dict[str, pa.Table]:
             found = run(call, state)
-            # The results are not in the state yet.
-            self.trial.check_hidden(call, empty, self.memory, run)
+            # Check here, before the results are applied to the state.
+            self.batching_check.check_hidden(call, empty, self.state_store, run)
             return found
 
         try:
-            if NO_TOPIC in (results := self.memory.call(call, empty, run_checked)):
+            if NO_TOPIC in (results := self.state_store.call(call, empty, run_checked)):
                 raise self.spec.needs_output()
         except BaseException as error:
-            if isinstance(error, mistakes()) and search_all(self.readers.values()):
-                return self._results_of_piece(call, whereabouts)
-            error.__notes__ = [*getattr(error, "__notes__", []), whereabouts]  # type: ignore[attr-defined]
+            if isinstance(error, column_errors()) and search_all(self.readers.values()):
+                return self._results_of_piece(call, failure_note)
+            error.__notes__ = [*getattr(error, "__notes__", []), failure_note]  # type: ignore[attr-defined]
             raise QueryFailed(error) from None
-        self.trial.check(call, results, empty, run)
+        self.batching_check.check(call, results, empty, run)
         self.origin, self.has_tried_query = None, True
         return [(topic, table) for topic, table in results.items() if table.num_rows]
 
     def _try_query(self) -> None:
-        """Warn of a mistake in the SQL as soon as the inputs have columns, because a first window may take a day."""
+        """Run the SQL on empty inputs to report errors early, because the first window may not close for a day."""
         query = self.runner.query
         if self.has_tried_query or self.spec.sql is None or query.has_side_effects:
             return
@@ -485,8 +522,8 @@ class MicroBatchLoop:
                 query(Call({name: [] for name in self.spec.rows}), empty, tables)
             except errors.KafkaError:
                 raise
-            except Exception as error:  # a later record may have the column that is missing
-                if isinstance(error, mistakes()) and search_all(self.readers.values()):
+            except Exception as error:  # only warn: a later record may add the missing column
+                if isinstance(error, column_errors()) and search_all(self.readers.values()):
                     self.has_tried_query = False
                     self._try_query()
                     return
@@ -501,7 +538,7 @@ class MicroBatchLoop:
             self.writer.settle(table.topic)
         return self.readers[name].bounds()
 
-    def _whereabouts(self, ranges: dict[Key, tuple[int, int]]) -> str:
+    def _failure_note(self, ranges: dict[PartitionId, tuple[int, int]]) -> str:
         read = [
             f"{self.spec.rows[name].topic}-{index} from {start} to {end}"
             for (name, index), (start, end) in ranges.items()
@@ -509,52 +546,59 @@ class MicroBatchLoop:
         offsets = f"; it had read offsets of {', '.join(read[:8])}" if read else ""
         return f"Pipeline {self.spec.name!r} wrote no output for this micro-batch{offsets}."
 
-    def _writers(self) -> str:
-        """Name the pipelines whose watermarks keep the windows open."""
+    def _upstream_clause(self) -> str:
+        """Return a message clause that names the upstream pipelines whose watermarks keep windows open, or ""."""
         readers = [reader for reader in self.watermarks.values() if reader.upstream.has_time]
         names = ", ".join(sorted({repr(name) for reader in readers for name in reader.upstream.writers}))
         return f"; the windows wait for the watermarks of pipeline {names}" if names else ""
 
-    def _awaits_silent_lane(self, has_moved: bool) -> bool:
-        """Return whether windows wait only until a partition without new rows counts as idle."""
-        if self.idleness is None or not self.windows.waiting or not (silent := self.idleness.behind(self.fed)):
+    def _awaits_idle_timeout(self, has_moved: bool) -> bool:
+        """Return whether open windows are only waiting for a partition without new rows to become idle."""
+        if (
+            self.idle_tracker is None
+            or not self.windows.waiting
+            or not (silent := self.idle_tracker.behind(self.upstream_status))
+        ):
             return False
-        # A partition that has got rows during the run never becomes idle: they are for the next run.
-        silent = [key for key in silent if self.windows.lanes[key].next >= self.known_ends[key]]
-        if awaited := [key for key in silent if key not in self.idleness.idle]:
-            where, seconds = f"{self.spec.rows[awaited[0][0]].topic}-{awaited[0][1]}", self.idleness.patience
+        # Skip partitions that received rows after the run started. Those are left for the next run, so the partition
+        # never becomes idle.
+        silent = [key for key in silent if self.windows.buffers[key].next >= self.known_ends[key]]
+        if awaited := [key for key in silent if key not in self.idle_tracker.idle]:
+            where, seconds = f"{self.spec.rows[awaited[0][0]].topic}-{awaited[0][1]}", self.idle_tracker.timeout
             self.runner.log_once(
                 "silent", f"is waiting {seconds:g} s (idle=) for rows from {where}, which keeps windows open"
             )
         return bool(awaited) or has_moved
 
-    def _quiet(self) -> int | None:
-        """Return the time that the wall clock has reached, if there are no rows to work on."""
-        if self.idleness is None or (wall := self.idleness.wall) is None or self.windows.waiting:
+    def _quiet_time(self) -> int | None:
+        """Return the event time reached by wall-clock advancement, or `None` unless the pipeline is fully idle."""
+        if self.idle_tracker is None or (wall := self.idle_tracker.wall) is None or self.windows.waiting:
             return None
         return max(self.windows.watermark, min(self.windows.limit(name, wall) for name in self.spec.rows))
 
     def _keep_publishing(self) -> None:
-        """Commit once for each `idle` while there are no rows, so that readers can close their last windows."""
-        if self.idleness is None or not any(self.marks.values()):
+        """Publish a watermark once per `idle` interval while idle, so downstream pipelines can close their windows."""
+        if self.idle_tracker is None or not any(self.marks.values()):
             return
-        is_due = self.runner.now() >= self.committed_at + max(CHORES, self.idleness.patience)
-        is_new = self.idleness.wall != self.published_wall or self.idleness.wall == NEVER
-        if is_due and is_new and self._quiet() is not None:
+        is_due = self.runner.now() >= self.committed_at + max(CHORES, self.idle_tracker.timeout)
+        is_new = self.idle_tracker.wall != self.published_wall or self.idle_tracker.wall == NEVER
+        if is_due and is_new and self._quiet_time() is not None:
             self._commit([], [])
 
     def _finish(self) -> None:
         windows = self.windows
         if self.until == "end":
             before, closing = self._progress(), {name: windows.closing_clock(name) for name in self.spec.rows}
-            for key in windows.lanes:
+            for key in windows.buffers:
                 windows.move([key], closing[key[0]])
-            self._close([], self._progress() != before, self._whereabouts({}))
+            self._close([], self._progress() != before, self._failure_note({}))
             self.runner.report(waits_for=None)
-        elif any(mark is not None and mark.quiet != self._quiet() for mark in self.marks.values()):
+        elif any(mark is not None and mark.quiet != self._quiet_time() for mark in self.marks.values()):
             self._commit([], [])
         if waiting := windows.waiting:
-            message = f'has {waiting:,} rows waiting in open windows{self._writers()}: run(until="end") closes them'
+            message = (
+                f'has {waiting:,} rows waiting in open windows{self._upstream_clause()}: run(until="end") closes them'
+            )
             LOG.log(logging.INFO if self.origin is None else logging.WARNING, "pipeline %r %s", self.spec.name, message)
         self.writer.settle_all()
 
@@ -568,21 +612,21 @@ class MicroBatchLoop:
             "windows": windows.state(),
             "ranks": self.merge.state(),
             "origin": self.origin,
-            "checked": self.trial.state(),
+            "checked": self.batching_check.state(),
             "keys": self.key_forms,
             "changelogs": {topic: changelog.state() for topic, changelog in self.changelogs.items()},
         }
         offsets: dict[tuple[str, int], int] = {}
-        for (name, partition), lane in windows.lanes.items():
+        for (name, partition), buffer in windows.buffers.items():
             key = (self.spec.rows[name].topic, partition)
-            read_to = max(lane.next, lane.checked)
+            read_to = max(buffer.next, buffer.checked)
             offsets[key] = min(read_to, offsets.get(key, read_to))
-        marks, quiet = {topic: mark for topic, mark in self.marks.items() if mark is not None}, self._quiet()
+        marks, quiet = {topic: mark for topic, mark in self.marks.items() if mark is not None}, self._quiet_time()
         for mark in marks.values():
             mark.time, mark.quiet = windows.watermark, quiet
-        self.committed_at, self.published_wall = runner.now(), self.idleness.wall if self.idleness else None
+        self.committed_at, self.published_wall = runner.now(), self.idle_tracker.wall if self.idle_tracker else None
         self._check_state_topic()
-        changes = [it for changelog in self.changelogs.values() for it in changelog.changes()]
+        changes = [change for changelog in self.changelogs.values() for change in changelog.changes()]
         self.writer.write_micro_batch(results, rejected, state, offsets, marks, changes)
         if results:
             runner.newest = newest_rows(results[-1][1])
@@ -600,11 +644,11 @@ class MicroBatchLoop:
             self._log_rejections(table)
 
     def _log_rejections(self, rows: pa.Table) -> None:
-        """Log the first rejected row of each input and kind."""
+        """Log the first rejected row for each input and reason."""
         kinds = pc.list_element(pc.split_pattern(rows["reason"], ":", max_splits=1), integer(0))
         for kind in pc.unique(kinds).to_pylist():
-            at = pc.index(kinds, text(kind).cast(kinds.type)).as_py()
-            name, topic, partition, offset, reason = (column[at].as_py() for column in rows.columns[:5])
+            index = pc.index(kinds, text(kind).cast(kinds.type)).as_py()
+            name, topic, partition, offset, reason = (column[index].as_py() for column in rows.columns[:5])
             message = f"rejected the record at offset {offset} of {topic}-{partition} ({reason})"
             message += f": rejected records are written to {self.spec.rejected_topic}"
             if kind.startswith(LATE) and name in self.watermarks:

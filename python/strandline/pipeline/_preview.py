@@ -1,4 +1,4 @@
-"""Runs a pipeline's query without writing, on the rows that a run would give it."""
+"""Runs a pipeline's query on the rows that a real run would pass to it, without writing any output."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ import pyarrow.compute as pc
 from strandline._schemas import has_columns, to_arrow
 from strandline._strandline import _first_misfit
 from strandline.errors import TopicAuthorizationFailedError, UnknownTopicOrPartitionError
-from strandline.pipeline._checks import Tables, dependence, slices
-from strandline.pipeline._columns import shaped
+from strandline.pipeline._checks import Tables, batching_error, slices
+from strandline.pipeline._columns import prepare_input
 from strandline.pipeline._duck import narrowed
 from strandline.pipeline._fields import column_names, concat
 from strandline.pipeline._inputs import (
@@ -27,10 +27,10 @@ from strandline.pipeline._inputs import (
 from strandline.pipeline._memory import replayed
 from strandline.pipeline._merge import ranked
 from strandline.pipeline._partition_buffer import ERROR, KEY, NEVER, OFFSET, PARTITION, REASON, STAMP, TOMBSTONE
-from strandline.pipeline._query import mistakes, to_table
-from strandline.pipeline._sessions import windows_of
+from strandline.pipeline._query import column_errors, to_table
+from strandline.pipeline._sessions import create_windows
 from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError, source_of
-from strandline.pipeline._starts import continued, first_ranges, fixed
+from strandline.pipeline._starts import first_ranges, resolve_start, resumable_state
 from strandline.pipeline._tables import KeptTable
 from strandline.pipeline._times import as_dates, cast, is_text, parse_times
 from strandline.pipeline._windows import Call, Start
@@ -47,12 +47,12 @@ if TYPE_CHECKING:
     from strandline.pipeline._watermarks import Upstream
     from strandline.typing import KeyReading
 
-# Into how many slices the rows are cut for the check.
-PIECES = 5
+# The number of slices that the batching check splits the rows into.
+CHECK_SLICES = 5
 
 
 class Inputs(NamedTuple):
-    """All that a preview has read."""
+    """The input data for a preview."""
 
     rows: Tables
     tables: Tables
@@ -61,15 +61,15 @@ class Inputs(NamedTuple):
     readers: dict[str, Reader]
 
 
-def of_topics(spec: Spec, client: Connected, start: Any, end: Any) -> Inputs:
-    """Return the rows between two positions and the tables, with the columns that the next run would have."""
+def inputs_from_topics(spec: Spec, client: Connected, start: Any, end: Any) -> Inputs:
+    """Read the `rows` inputs between two positions, and all tables, using the schemas that the next run would use."""
     saved = {}
-    # A state that cannot be continued needs a reset, which forgets the columns.
+    # Ignore a checkpoint that cannot be resumed, because the reset that it requires discards the saved schemas.
     with suppress(UnknownTopicOrPartitionError, TopicAuthorizationFailedError, PipelineError):
-        found = continued(spec, client, {**(FORMAT.last(spec.job, client) or {})}).get("inputs", {})
-        saved = {name: {**it, "id": None} for name, it in found.items()}
+        found = resumable_state(spec, client, {**(FORMAT.last(spec.job, client) or {})}).get("inputs", {})
+        saved = {name: {**saved_input, "id": None} for name, saved_input in found.items()}
     readers = {name: Reader(spec, name, client, saved.get(name)) for name in [*spec.rows, *spec.tables]}
-    begin, ranges = first_ranges(spec, client, readers, fixed(spec, client, start), end)
+    begin, ranges = first_ranges(spec, client, readers, resolve_start(spec, client, start), end)
     until = readers[next(iter(spec.rows))].topic.scan(end=end, columns=["offset"])._native.state()["times"][1]
     rows = {}
     for name in spec.rows:
@@ -84,72 +84,80 @@ def of_topics(spec: Spec, client: Connected, start: Any, end: Any) -> Inputs:
 
 
 def _table(reader: Reader) -> pa.Table:
-    """Return a table. The pipeline's own output is empty before its first run, which creates the topic."""
+    """Read a `table` input. If it is the pipeline's own output and does not exist yet, return an empty table."""
     try:
         return KeptTable(reader).update(reader.bounds())
     except UnknownTopicOrPartitionError:
         if reader.fields is None or reader.spec.output not in (None, reader.input.topic):
             raise
-    # Any topic has the columns of records.
+    # All topics have the same record metadata columns, so take them from another input.
     other = reader.client.topic(next(iter(reader.spec.rows.values())).topic)
     key: KeyReading = reader.options["key_format"] if reader.options["key_format"] != "schema" else "binary"
     records = (
         other.scan("latest", key_format=key, headers=reader.wants_headers, limit=0).drop("value").to_pyarrow().schema
     )
-    own = {KEY: records.field("key").type, TOMBSTONE: pa.bool_()}
-    return shaped(reader.spec, reader.name, pa.schema([*records, *reader.field_columns(), *own.items()]).empty_table())
+    internal = {KEY: records.field("key").type, TOMBSTONE: pa.bool_()}
+    return prepare_input(
+        reader.spec, reader.name, pa.schema([*records, *reader.field_columns(), *internal.items()]).empty_table()
+    )
 
 
-def of_frames(spec: Spec, frames: Mapping[str, Any]) -> Inputs:
-    """Return frames as rows of one partition, and as tables."""
+def inputs_from_frames(spec: Spec, frames: Mapping[str, Any]) -> Inputs:
+    """Convert DataFrames to preview inputs. Each `rows` input is treated as a single partition."""
     if set(frames) != {*spec.rows, *spec.tables}:
         message = f"got DataFrames for {list(frames)}, but pipeline {spec.name!r} needs {[*spec.rows, *spec.tables]}"
         raise TypeError(message)
-    given = {name: shaped(spec, name, _as_read(spec, name, to_table(frame, name))) for name, frame in frames.items()}
+    given = {
+        name: prepare_input(spec, name, _as_read(spec, name, to_table(frame, name))) for name, frame in frames.items()
+    }
     tables = {name: last_of_each_key(given[name], given[name][KEY]) for name in spec.tables}
     return Inputs({name: given[name] for name in spec.rows}, tables, Start(), {}, {})
 
 
 def _as_read(spec: Spec, name: str, table: pa.Table) -> pa.Table:
-    """Return a frame with the columns that a reader would have for its records."""
+    """Give a DataFrame's rows the columns that `Reader` would produce for the equivalent records."""
     options, count = (spec.rows.get(name) or spec.tables[name]).options, table.num_rows
     main = source_of(options, spec.rows[name].time if name in spec.rows else spec.tables[name].key)
     named = {main, *(options.get("columns") or {}).values()}
     is_json = options["value_format"] in (None, "auto", "json")
     fields = pa.schema(options["schema"]) if options["schema"] is not None and is_json else None
     if options["parse_dates"] and is_json and fields is None:
-        for at, column in enumerate(table.column_names):
+        for index, column in enumerate(table.column_names):
             if isinstance(options["parse_dates"], list) and column not in options["parse_dates"]:
                 continue
-            if column not in RECORD_COLUMNS and (dates := as_dates(table[at])) is not None:
-                table = table.set_column(at, column, dates)
+            if column not in RECORD_COLUMNS and (dates := as_dates(table[index])) is not None:
+                table = table.set_column(index, column, dates)
     wanted = named | {*column_names(fields.names if fields else [])}
     for column in RECORD_COLUMNS:
-        # The frame's column is a field, if the input names that.
+        # If the input refers to `value.NAME`, treat the DataFrame's column `NAME` as that value field.
         if f"value.{column}" in wanted - {*table.column_names} and column in table.column_names:
             table = table.append_column(f"value.{column}", table[column])
             table = table if column in named else table.drop_columns(column)
     if fields is not None:
         table = _with_schema(name, table, fields, [*RECORD_COLUMNS, main] if name in spec.tables else [*RECORD_COLUMNS])
-    own = {PARTITION: pa.repeat(0, count), OFFSET: row_numbers(count), STAMP: pa.repeat(-NEVER, count)}
-    own[ERROR] = pa.nulls(count, pa.string())
+    internal = {PARTITION: pa.repeat(0, count), OFFSET: row_numbers(count), STAMP: pa.repeat(-NEVER, count)}
+    internal[ERROR] = pa.nulls(count, pa.string())
     missing = named - {*table.column_names}
-    own |= {it: own[source] for it, source in (("partition", PARTITION), ("offset", OFFSET)) if it in missing}
+    internal |= {
+        column: internal[source]
+        for column, source in (("partition", PARTITION), ("offset", OFFSET))
+        if column in missing
+    }
     if name in spec.tables:
-        keys = [it for it in (main, main.removeprefix("value."), "key") if it in table.column_names]
+        keys = [column for column in (main, main.removeprefix("value."), "key") if column in table.column_names]
         if not keys:
             known = ", ".join(table.column_names)
             raise PipelineError(f"input {name!r} has no key column {main!r}: its columns are {known}")
-        own |= {KEY: table[keys[0]], TOMBSTONE: pa.repeat(False, count)}
-    for column, values in own.items():
+        internal |= {KEY: table[keys[0]], TOMBSTONE: pa.repeat(False, count)}
+    for column, values in internal.items():
         table = table.append_column(column, values)
     return table
 
 
 def _with_schema(name: str, table: pa.Table, fields: pa.Schema, kept: list[str]) -> pa.Table:
-    """Return the columns `kept`, and the fields of a schema with their types."""
+    """Return the columns in `kept`, followed by the columns in `fields` cast to their declared types."""
     columns = dict(zip(column_names(fields.names), fields.types, strict=True))
-    typed = table.select([it for it in table.column_names if it in kept and it not in columns])
+    typed = table.select([column for column in table.column_names if column in kept and column not in columns])
     for column, kind in columns.items():
         cells = table[column] if column in table.column_names else pa.nulls(table.num_rows, kind)
         if pa.types.is_timestamp(kind) and is_text(cells.type):
@@ -163,8 +171,8 @@ def _with_schema(name: str, table: pa.Table, fields: pa.Schema, kept: list[str])
 
 
 def preview(spec: Spec, query: Query, inputs: Inputs, check: bool) -> Tables:
-    """Return the results by topic, with the windows that are still open."""
-    windows, reasons = windows_of(spec, query.wants_windows), Counter[str]()
+    """Return the query's results by topic, including windows that are still open."""
+    windows, reasons = create_windows(spec, query.wants_windows), Counter[str]()
     windows.start = inputs.start
     for name, table in inputs.rows.items():
         for partition, part in by_partition(table):
@@ -180,7 +188,7 @@ def preview(spec: Spec, query: Query, inputs: Inputs, check: bool) -> Tables:
         message = f"pipeline {spec.name!r} rejects {reasons.total():,} of {total:,} rows: {counts}"
         advice = "; send rows in event time order, or increase lateness" if "late" in reasons else ""
         if "late" in reasons:
-            advice += "".join(dict.fromkeys(it.cause_of_late_rows() for it in inputs.upstreams.values()))
+            advice += "".join(dict.fromkeys(upstream.cause_of_late_rows() for upstream in inputs.upstreams.values()))
         warnings.warn(message + advice, stacklevel=4)
     empty, whole = {name: table.slice(0, 0) for name, table in inputs.rows.items()}, windows.whole()
 
@@ -189,37 +197,39 @@ def preview(spec: Spec, query: Query, inputs: Inputs, check: bool) -> Tables:
 
     try:
         results = run(whole)
-    except mistakes():
+    except column_errors():
         if not search_all(inputs.readers.values()):
             raise
         empty = {name: inputs.readers[name].empty() for name in spec.rows}
         results = run(whole)
-    pieces = slices(query, whole, PIECES) if check else []
-    # The slices of a query with a state are no independent calls.
+    pieces = slices(query, whole, CHECK_SLICES) if check else []
+    # A stateful query must run all slices in sequence, on the same state.
     sliced = starmap(run, [pieces]) if spec.states else map(run, pieces)
-    if (problem := dependence(spec, results, len(pieces), sliced)) is not None:
+    if (problem := batching_error(spec, results, len(pieces), sliced)) is not None:
         raise PipelineError(f"{problem}. check=False skips this")
     return {topic: _as_written(spec, query, topic, table) for topic, table in results.items()}
 
 
 def _as_written(spec: Spec, query: Query, topic: str, table: pa.Table) -> pa.Table:
-    """Return a result with the types that its topic gets: those of its declared schema, and integers for their sums."""
+    """Cast a result to the types that would be written: its declared schema, and int64 for integer sums."""
     sql_types = {} if topic in spec.states else query.sql_types.get(topic, {})
-    kinds = {it.name: narrowed(it.type, sql_types[it.name]) for it in table.schema if it.name in sql_types}
+    kinds = {
+        field.name: narrowed(field.type, sql_types[field.name]) for field in table.schema if field.name in sql_types
+    }
     if (schema := spec.schema_of(topic)) is not None:
         marker = spec.tombstones_of(topic)
         values = table.filter(pc.invert(table[marker].fill_null(False))) if marker in table.column_names else table
         values = values.select(spec.value_of(topic, table.column_names))
-        if misfit := _first_misfit(values, schema, spec.value_format):
-            message = f"row {misfit[0]} of the result of pipeline {spec.name!r} does not match its output_schema"
-            raise PipelineError(f"{message}: {misfit[1]}")
-        kinds |= {it.name: it.type for it in to_arrow(schema)} if has_columns(schema) else {}
-    for at, field in enumerate(table.schema):
-        # A column that Arrow cannot cast keeps its type, such as a sum beyond 64 bits.
+        if mismatch := _first_misfit(values, schema, spec.value_format):
+            message = f"row {mismatch[0]} of the result of pipeline {spec.name!r} does not match its output_schema"
+            raise PipelineError(f"{message}: {mismatch[1]}")
+        kinds |= {field.name: field.type for field in to_arrow(schema)} if has_columns(schema) else {}
+    for index, field in enumerate(table.schema):
+        # A column keeps its type if the cast fails, as for a sum that overflows int64.
         with suppress(pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowTypeError):
-            cells, kind = table[at], kinds.get(field.name, field.type)
+            cells, kind = table[index], kinds.get(field.name, field.type)
             if pa.types.is_decimal(field.type) and pa.types.is_floating(kind):
-                # Only a cast of their text gives the nearest floats.
+                # Cast through strings, because a direct decimal cast does not always yield the nearest float.
                 cells = cells.cast(pa.string())
-            table = table.set_column(at, field.with_type(kind), cells.cast(kind))
+            table = table.set_column(index, field.with_type(kind), cells.cast(kind))
     return table

@@ -1,4 +1,4 @@
-"""Whether a saved state is continued, and where a pipeline without one, or a preview, begins to read."""
+"""Decides whether a checkpoint can be resumed, and where a new pipeline or a preview starts reading."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ if TYPE_CHECKING:
 _EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.timezone.utc)
 
 
-def _at(millis: int) -> dt.datetime:
+def _to_datetime(millis: int) -> dt.datetime:
     return _EPOCH + dt.timedelta(milliseconds=max(millis, 0))
 
 
 def _offset_in(start: Any, partition: int) -> int:
-    """Return the offset that a position names for a partition, or 0."""
+    """Return the offset that a position specifies for a partition, or 0 if it specifies none."""
     if isinstance(start, Mapping):
         start = start.get(partition)
     elif isinstance(start, list | tuple):
@@ -34,8 +34,8 @@ def _offset_in(start: Any, partition: int) -> int:
     return operator.index(start) if hasattr(start, "__index__") else 0
 
 
-def fixed(spec: Spec, client: Connected, start: Any) -> dict[str, Any]:
-    """Return a start as it can be saved: a time or offsets, because "latest" and "1h" move with time."""
+def resolve_start(spec: Spec, client: Connected, start: Any) -> dict[str, Any]:
+    """Resolve a start position to an absolute time or offsets, because "latest" and "1h" change over time."""
     starts: dict[str, dict[str, int]] = {}
     ahead: dict[str, dict[str, int]] = {}
     for topic in dict.fromkeys(rows.topic for rows in spec.rows.values()):
@@ -50,7 +50,7 @@ def fixed(spec: Spec, client: Connected, start: Any) -> dict[str, Any]:
 
 
 def latest(spec: Spec, client: Connected, missing: list[str]) -> dict[str, Any]:
-    """Return the start "latest" as `fixed` does, while the topics `missing` do not exist."""
+    """Resolve the start position "latest" like `resolve_start`, using offset 0 for the `missing` topics."""
     starts = {}
     for topic in (rows.topic for rows in spec.rows.values()):
         ranges = {0: (0, 0)} if topic in missing else client.topic(topic).scan("latest", columns=["offset"]).ranges
@@ -58,13 +58,16 @@ def latest(spec: Spec, client: Connected, missing: list[str]) -> dict[str, Any]:
     return {"starts": starts}
 
 
-def continued(spec: Spec, client: Connected, state: dict[str, Any]) -> dict[str, Any]:
-    """Return the part of a saved state that a run goes on with. Before its first call a state binds only its start."""
+def resumable_state(spec: Spec, client: Connected, state: dict[str, Any]) -> dict[str, Any]:
+    """Return the part of a checkpoint that a run can resume from, or raise if a reset is required.
+
+    If the query has never been called, the settings may change, and only the start position is kept.
+    """
     if "windows" not in state:
-        return {"origin": {it: state[it] for it in ("start", "starts", "ahead") if it in state}}
+        return {"origin": {key: state[key] for key in ("start", "starts", "ahead") if key in state}}
     if "origin" not in state:
         state = {**state, "origin": _earlier_origin(state)}
-    if (problem := _difference(spec, state)) is not None:
+    if (problem := _changed_setting(spec, state)) is not None:
         if state["origin"] is None:
             raise spec.needs_reset(problem)
         return {"origin": state["origin"]}
@@ -73,27 +76,32 @@ def continued(spec: Spec, client: Connected, state: dict[str, Any]) -> dict[str,
             return {}
     if state.get("times") == spec.times():
         return state
-    # Without a window the time column may change, and its clocks begin again.
-    again = {"clock": NEVER, "newest": NEVER, "moves": []} if spec.window is None else {}
-    lanes = {name: {at: lane | again for at, lane in its.items()} for name, its in state["windows"]["lanes"].items()}
-    return {**state, "ranks": {}, "windows": {**state["windows"], "lanes": lanes}}
+    # An unwindowed pipeline may change its time column, which resets the clocks.
+    reset_clocks = {"clock": NEVER, "newest": NEVER, "moves": []} if spec.window is None else {}
+    partitions = {
+        name: {index: saved | reset_clocks for index, saved in saved_partitions.items()}
+        for name, saved_partitions in state["windows"]["lanes"].items()
+    }
+    return {**state, "ranks": {}, "windows": {**state["windows"], "lanes": partitions}}
 
 
 def _earlier_origin(state: dict[str, Any]) -> dict[str, Any] | None:
-    """Return the start of a state that does not say whether it has had a call, if no window of it has closed."""
+    """Derive the start position of an older checkpoint without "origin". Return `None` if a window has closed."""
     settings, windows = state["settings"], state["windows"]
     if settings["window"] is None or windows["closed"] is not None:
         return None
     if (time := max(windows.get("begin", NEVER), windows.get("since", NEVER))) > NEVER:
         return {"start": time}
     starts: dict[str, dict[str, int]] = {}
-    for name, lanes in windows["lanes"].items():
-        starts.setdefault(settings["inputs"][name][0], {}).update({at: lane["oldest"] for at, lane in lanes.items()})
+    for name, partitions in windows["lanes"].items():
+        starts.setdefault(settings["inputs"][name][0], {}).update(
+            {index: saved["oldest"] for index, saved in partitions.items()}
+        )
     return {"starts": starts, "ahead": windows.get("ahead", {})}
 
 
-def _difference(spec: Spec, state: dict[str, Any]) -> str | None:
-    """Name a setting that decides which rows go into which call, and that has changed since a state was saved."""
+def _changed_setting(spec: Spec, state: dict[str, Any]) -> str | None:
+    """Describe the first setting that has changed since the checkpoint and affects how rows are assigned to calls."""
 
     def described(settings: dict[str, Any], times: dict[str, str]) -> dict[str, Any]:
         has_window, inputs = settings["window"] is not None, dict(sorted(settings["inputs"].items()))
@@ -104,10 +112,10 @@ def _difference(spec: Spec, state: dict[str, Any]) -> str | None:
             "window (ms)": settings["window"] and settings["window"] + settings.get("overlap", 0),
             "every= interval (ms)": settings["window"],
             "lateness (ms)": settings["lateness"],
-            "input topics": {name: it[0] for name, it in inputs.items()},
+            "input topics": {name: entry[0] for name, entry in inputs.items()},
             "time columns": {name: times.get(name) for name in inputs} if has_window else None,
-            "margins (ms)": {name: it[2:4] for name, it in inputs.items()},
-            "partitions": {name: it[4] or "all" for name, it in inputs.items()},
+            "margins (ms)": {name: entry[2:4] for name, entry in inputs.items()},
+            "partitions": {name: entry[4] or "all" for name, entry in inputs.items()},
         }
 
     old, new = described(state["settings"], state.get("times", spec.times())), described(spec.settings(), spec.times())
@@ -117,21 +125,24 @@ def _difference(spec: Spec, state: dict[str, Any]) -> str | None:
 def first_ranges(
     spec: Spec, client: Connected, readers: Mapping[str, Reader], saved: Mapping[str, Any], end: Any = "latest"
 ) -> tuple[Start, dict[str, Ranges]]:
-    """Return the start, and the offsets to read of each input of rows. `saved` is from `fixed`.
+    """Return the `Start`, and the offset ranges to read for each `rows` input. `saved` comes from `resolve_start`.
 
-    Only the records' timestamps can be looked up. With those as time, the first window and its margin are read whole.
+    Offsets can be looked up only by record timestamp. If that is the event time, the ranges are extended to cover the
+    whole first window and its margin.
     """
     if "start" in saved:
         if (
             spec.grid is not None
             and spec.sessions is None
-            and all(it.time_source == "timestamp" for it in spec.rows.values())
+            and all(rows.time_source == "timestamp" for rows in spec.rows.values())
         ):
             begin = spec.grid.floor(saved["start"])
-            found = {name: readers[name].bounds(_at(begin - rows.before), end) for name, rows in spec.rows.items()}
+            found = {
+                name: readers[name].bounds(_to_datetime(begin - rows.before), end) for name, rows in spec.rows.items()
+            }
             return Start(begin=begin), found
         start = Start(since=saved["start"] if saved["start"] > 0 else NEVER)
-        found = {name: readers[name].bounds(_at(saved["start"]), end) for name in spec.rows}
+        found = {name: readers[name].bounds(_to_datetime(saved["start"]), end) for name in spec.rows}
     else:
         start, found = Start(ahead=saved.get("ahead", {})), {}
         for name, rows in spec.rows.items():
@@ -144,7 +155,7 @@ def first_ranges(
 
 
 def _warn_of_skipped(spec: Spec, readers: Mapping[str, Reader], start: Start, found: Mapping[str, Ranges]) -> None:
-    is_ahead = bool(start.ahead) or _at(start.since) > dt.datetime.now(dt.timezone.utc)
+    is_ahead = bool(start.ahead) or _to_datetime(start.since) > dt.datetime.now(dt.timezone.utc)
     for name in found if spec.window is not None else ():
         log = readers[name].bounds()
         if is_ahead or any(index in log and first > log[index][0] for index, (first, _) in found[name].items()):

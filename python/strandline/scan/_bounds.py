@@ -1,8 +1,8 @@
-"""Find the offsets that can match a query's filter.
+"""Filter pushdown: finds the offset ranges that can match a query's filter.
 
-This looks for the filter's conditions on offset, partition and timestamp: comparisons with a constant, alone or joined
-to others by *and*. Other conditions are ignored. So the result may contain offsets that do not match, but it never
-lacks one that does. The reader must still apply the whole filter to the rows.
+Only comparisons of the offset, partition or timestamp with a constant are used, alone or in a conjunction. Other
+conditions are ignored. The result is therefore a superset of the matching offsets, and the reader must still apply the
+full filter.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from strandline._strandline import NativeScan
 
-# A comparison: the column's name, the operator, and the constant.
+# A column name, a comparison operator, and a constant.
 Comparison = tuple[str, str, int]
 
 MIRRORED = {"<": ">", "<=": ">=", ">": "<", ">=": "<=", "==": "=="}
@@ -31,24 +31,24 @@ _LAST_TIME = 253_402_300_799_999
 
 @dataclass
 class _Bounds:
-    """The smallest and the largest value that may match, by column; times are in milliseconds since 1970."""
+    """The inclusive lower and upper bounds of each column. Times are epoch milliseconds."""
 
     least: dict[str, int] = field(default_factory=dict)
     greatest: dict[str, int] = field(default_factory=dict)
 
     def add(self, column: str, operator: str, value: int) -> None:
         if operator in (">", ">=", "=="):
-            least = value + 1 if operator == ">" else value
-            self.least[column] = max(least, self.least.get(column, least))
+            lower = value + 1 if operator == ">" else value
+            self.least[column] = max(lower, self.least.get(column, lower))
         if operator in ("<", "<=", "=="):
-            greatest = value - 1 if operator == "<" else value
-            self.greatest[column] = min(greatest, self.greatest.get(column, greatest))
+            upper = value - 1 if operator == "<" else value
+            self.greatest[column] = min(upper, self.greatest.get(column, upper))
 
 
 def narrow(scan: NativeScan, comparisons: Iterator[Comparison]) -> NativeScan:
-    """Return the scan without offsets that cannot match."""
+    """Restrict the scan to the offsets that can satisfy the comparisons."""
     if scan.most is not None:
-        # The limit counts the rows before the filter.
+        # The limit applies before the filter, so narrowing the scan would change the result.
         return scan
     shown = dict(scan.columns)
     bounds = _Bounds()
@@ -75,7 +75,7 @@ def of_polars(predicate: pl.Expr) -> Iterator[Comparison]:
     try:
         tree = json.loads(predicate.meta.serialize(format="json"))
     except Exception:
-        # The JSON format is internal to polars. An expression that polars cannot serialize gives no bounds.
+        # The JSON format is internal to polars. If serialization fails, nothing is pushed down.
         return
     yield from _of_tree(tree)
 
@@ -105,7 +105,7 @@ _UNITS = {"Milliseconds": 1, "Microseconds": 1_000, "Nanoseconds": 1_000_000}
 
 
 def _polars_constant(literal: Any) -> int | None:
-    """Read an integer, or a time of whole milliseconds."""
+    """Convert an integer or whole-millisecond datetime literal to an int. Return `None` for other literals."""
     match literal:
         case {"Dyn": {"Int": int(value)}}:
             return value
@@ -119,9 +119,9 @@ def _polars_constant(literal: Any) -> int | None:
 
 
 def of_pyarrow(filter: pc.Expression) -> Iterator[Comparison]:
-    """Find the comparisons in a pyarrow expression, by its string representation."""
+    """Find the comparisons in a pyarrow expression by parsing its string representation."""
     text = str(filter)
-    # Constants of text or bytes could contain anything, so such expressions are ignored.
+    # Skip expressions with string or binary literals, whose contents could confuse the parser.
     if '"' not in text and "'" not in text:
         yield from _of_text(text)
 
@@ -143,27 +143,27 @@ def _of_text(text: str) -> Iterator[Comparison]:
 
 
 def _unwrapped(text: str) -> str:
-    """Remove parentheses that enclose the whole text."""
+    """Remove the parentheses that enclose the whole expression."""
     while text.startswith("(") and len(_split(text[1:-1], ")", stray=True)) == 1 and text.endswith(")"):
         text = text[1:-1].strip()
     return text
 
 
 def _split(text: str, separator: str, *, stray: bool = False) -> list[str]:
-    """Split outside of parentheses; with `stray`, at closing parentheses without an opening one."""
-    parts, depth, start, at = [], 0, 0, 0
-    while at < len(text):
-        if depth == 0 and text.startswith(separator, at):
-            parts.append(text[start:at])
-            at = start = at + len(separator)
+    """Split at each `separator` outside parentheses. With `stray`, the separator is an unmatched `)`."""
+    parts, depth, start, position = [], 0, 0, 0
+    while position < len(text):
+        if depth == 0 and text.startswith(separator, position):
+            parts.append(text[start:position])
+            position = start = position + len(separator)
             continue
-        depth += {"(": 1, ")": -1}.get(text[at], 0) if not (stray and depth == 0 and text[at] == ")") else 0
-        at += 1
+        depth += {"(": 1, ")": -1}.get(text[position], 0) if not (stray and depth == 0 and text[position] == ")") else 0
+        position += 1
     return [*parts, text[start:]]
 
 
 def _pyarrow_constant(text: str) -> int | None:
-    """Read an integer, or a time of whole milliseconds in UTC."""
+    """Parse an integer, or a whole-millisecond UTC timestamp as epoch milliseconds. Return `None` otherwise."""
     if re.fullmatch(r"-?\d+", text):
         return int(text)
     found = re.fullmatch(r"(\d{4}-\d\d-\d\d \d\d:\d\d:\d\d)(?:\.(\d{3})0*)?Z", text)
