@@ -40,7 +40,7 @@ pub(crate) fn with_field_value(mut columns: Vec<(String, String)>) -> Vec<(Strin
 }
 
 /// Returns whether any selected column is neither a built-in record column nor one of `fields`.
-pub(crate) fn lacks(fields: Option<&Schema>, columns: Option<&[(String, String)]>) -> bool {
+pub(crate) fn selects_unknown_column(fields: Option<&Schema>, columns: Option<&[(String, String)]>) -> bool {
     let is_field = |name: &str| fields.is_some_and(|fields| FieldPath::find(fields.fields(), name).is_some());
     columns.unwrap_or_default().iter().any(|(_, name)| {
         let is_known = ScanColumn::ALL.iter().any(|column| column.name() == name) || is_field(name);
@@ -62,7 +62,7 @@ pub(crate) fn imported(capsule: &Bound<'_, PyCapsule>) -> PyResult<Schema> {
 
 /// Returns whether any selected column is not a built-in record column, and so must be a field of the value.
 pub(crate) fn selects_field(columns: Option<&[(String, String)]>) -> bool {
-    lacks(None, columns)
+    selects_unknown_column(None, columns)
 }
 
 /// Returns a warning for each declared field that is missing from the records, provided that the records also contain

@@ -64,7 +64,7 @@ impl NativeSearch {
     /// Returns the search result, fetching consumer group offsets from the cluster.
     pub fn finish_in(&self, py: Python<'_>, source: &ClusterSource) -> PyResult<SearchOutcome> {
         self.finish(|| {
-            runtime::wait(py, GroupOffsetsByTopic::of_cluster(source.admin()?))?.map(Some).map_err(errors::client)
+            runtime::wait(py, GroupOffsetsByTopic::from_cluster(source.admin()?))?.map(Some).map_err(errors::client)
         })
     }
 }

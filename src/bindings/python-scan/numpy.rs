@@ -21,7 +21,7 @@ pub(crate) fn stack<'py>(
     mut row_size: Option<usize>,
     receipt: Option<Receipt>,
 ) -> PyResult<Bound<'py, PyAny>> {
-    let scan_schema = ScanSchema::of(&[ScanColumn::Value, ScanColumn::Partition, ScanColumn::Offset]);
+    let scan_schema = ScanSchema::from_columns(&[ScanColumn::Value, ScanColumn::Partition, ScanColumn::Offset]);
     let mut reader = scan.with_shape(scan_schema).map_err(errors::scan)?.reader();
     let mut batches = Vec::new();
     receipt.iter().for_each(Receipt::begin);

@@ -171,7 +171,7 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<Restore
     }
     let fails_at_gaps = optional(dict, "fails_at_gaps")?.unwrap_or(dict.contains("strict")?);
     let gap_policy = if fails_at_gaps { GapPolicy::Fail } else { GapPolicy::Skip };
-    let scan = TopicScan::of_parts(source, parts).map_err(errors::scan)?.with_gap_policy(gap_policy);
+    let scan = TopicScan::from_parts(source, parts).map_err(errors::scan)?.with_gap_policy(gap_policy);
     Ok(RestoredScan { scan, place, auto: binary == "auto", cluster })
 }
 

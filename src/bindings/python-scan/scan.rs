@@ -25,7 +25,7 @@ use strandline_scan::schema::SchemaOrigin;
 use strandline_scan::{Binary, GapPolicy, LatestByKeySearch, ScanColumn, ScanError, ScanSchema, TopicScan};
 
 pub use self::arguments::ScanArguments;
-pub(crate) use self::arguments::{Fixed, fix, open};
+pub(crate) use self::arguments::{ResolvedScan, resolve_scan, open};
 use crate::batches::{NativeBatches, WarningReader, warn_of_lost};
 use crate::capsules::{SCHEMA, STREAM};
 use crate::columns::{imported, parse_schema};
@@ -45,7 +45,7 @@ pub fn make<'py>(
 ) -> PyResult<Bound<'py, PyAny>> {
     let [is_key_unnamed, is_value_unnamed] = [given.key.is_none(), given.value.is_none()];
     let range_check = RangeCheck::new(origin, given.strict);
-    let Fixed { scan, auto, least, start_group, .. } = fix(py, origin, topic, given)?;
+    let ResolvedScan { scan, auto, least, start_group, .. } = resolve_scan(py, origin, topic, given)?;
     let group = match (origin, start_group) {
         (TopicOrigin::Cluster(source), Some(start)) => Some(GroupRun::new(Arc::clone(source), start)),
         _ => None,
@@ -326,7 +326,7 @@ impl NativeScan {
 
     /// Return the same rows with only their partition, offset and timestamp.
     fn records(&self) -> PyResult<NativeScan> {
-        self.reshaped(ScanSchema::of(&[ScanColumn::Partition, ScanColumn::Offset, ScanColumn::Timestamp]))
+        self.reshaped(ScanSchema::from_columns(&[ScanColumn::Partition, ScanColumn::Offset, ScanColumn::Timestamp]))
     }
 
     /// The largest number of rows, if there is a limit.

@@ -35,7 +35,7 @@ use tokio::sync::{Notify, OwnedMutexGuard, watch};
 use crate::batches::NativeBatch;
 use crate::capsules::SCHEMA;
 use crate::origin::TopicOrigin;
-use crate::scan::{Fixed, ScanArguments};
+use crate::scan::{ResolvedScan, ScanArguments};
 use crate::{batches, scan};
 
 /// Timeout for leaving the consumer group when a stream is closed or dropped.
@@ -235,8 +235,8 @@ pub fn make<'py>(
             PyValueError::new_err(format!("max_wait is {seconds}: it must be a non-negative number of seconds"))
         })?,
     };
-    let Fixed { scan, auto, lacks_fields, columns, least, member_offsets, .. } =
-        scan::fix(py, &TopicOrigin::Cluster(source), topic, given)?;
+    let ResolvedScan { scan, auto, lacks_fields, columns, least, member_offsets, .. } =
+        scan::resolve_scan(py, &TopicOrigin::Cluster(source), topic, given)?;
     let mut parts: TopicScanSpec = scan.parts();
     for range in &mut parts.ranges {
         range.start = least.get(&range.partition).map_or(range.start, |min_position| range.start.max(*min_position));

@@ -267,7 +267,7 @@ impl Csv {
     ///
     /// # Errors
     /// Returns a message with the line number and a suggested fix if the file is not a valid table.
-    pub fn look(source: Box<dyn Read + '_>, options: &CsvOptions) -> Result<Csv, String> {
+    pub fn inspect(source: Box<dyn Read + '_>, options: &CsvOptions) -> Result<Csv, String> {
         let mut rows = Rows::new(source, options.separator)?;
         let mut notices = Vec::new();
         let (header_names, above) = header(&mut rows, options.header, &mut notices)?;

@@ -23,7 +23,7 @@ use strandline_registry::framing::{KEY_HEADER, VALUE_HEADER};
 
 use super::objects::JsonRowWriter;
 use super::plan::{
-    ArrowProducePlan, CellToBytesConversion, KeyOrValueEncodingPlan, NO_VALUE, ResolvedPartitioning, unpacking,
+    ArrowProducePlan, CellToBytesConversion, KeyOrValueEncodingPlan, NO_VALUE, ResolvedPartitioning, cell_conversion,
 };
 use strandline_codecs::declared::{EncodedValues, RowWriter};
 use strandline_codecs::recast;
@@ -253,7 +253,7 @@ impl KeyOrValueRowEncoder<'_> {
 impl BinaryColumnValues {
     fn new(column: &ArrayRef) -> Result<BinaryColumnValues, ArrowError> {
         let flat = unpack(column)?;
-        Ok(match unpacking(flat.data_type()) {
+        Ok(match cell_conversion(flat.data_type()) {
             Some(CellToBytesConversion::Null) => BinaryColumnValues::Null,
             Some(CellToBytesConversion::Bytes(kind)) => {
                 let bytes = recast(&flat, &kind)?;

@@ -160,7 +160,7 @@ impl TopicScan {
         let scan_schema = match schemas.form() {
             ColumnForm::Key => {
                 let key_schemas = Some((schemas.clone(), self.infer_key(schemas, rows)?));
-                ScanSchema { key_schemas, ..ScanSchema::of(&[ScanColumn::Key]) }
+                ScanSchema { key_schemas, ..ScanSchema::from_columns(&[ScanColumn::Key]) }
             }
             ColumnForm::Value | ColumnForm::Debezium => {
                 let json = Some(Arc::new(self.infer_schemas(schemas, rows)?));

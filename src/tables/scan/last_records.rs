@@ -32,7 +32,7 @@ impl LatestByKeySearch {
     /// # Errors
     /// The errors of [`TopicScan::with_shape`].
     pub fn new(scan: &TopicScan, before: Option<Timestamp>) -> Result<LatestByKeySearch, ScanError> {
-        let scan_schema = ScanSchema::of(&[
+        let scan_schema = ScanSchema::from_columns(&[
             ScanColumn::Partition,
             ScanColumn::Offset,
             ScanColumn::Timestamp,

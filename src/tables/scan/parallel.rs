@@ -34,7 +34,7 @@ pub(super) struct ParallelDecodeCapacity {
 }
 
 impl ParallelDecodeCapacity {
-    pub(super) fn is_used(&self) -> bool {
+    pub(super) fn is_exhausted(&self) -> bool {
         self.bytes == 0 || self.rows == 0
     }
 }
@@ -77,14 +77,14 @@ impl PartitionBatchRange {
     ) -> Option<PartitionBatchRange> {
         let mut kept = 0;
         for batch in batches(&self.bytes).map_while(Result::ok) {
-            if room.is_used() && self.aborted.is_none() {
+            if room.is_exhausted() && self.aborted.is_none() {
                 break;
             }
             kept += batch.size_in_bytes();
             room.bytes = room.bytes.saturating_sub(sizes.decompressed_size(&batch));
             room.rows = room.rows.saturating_sub(usize::try_from(batch.record_count()).unwrap_or(0));
         }
-        if !room.is_used() || self.aborted.is_some() || kept == self.bytes.len() {
+        if !room.is_exhausted() || self.aborted.is_some() || kept == self.bytes.len() {
             return None;
         }
         let bytes = self.bytes.split_off(kept);

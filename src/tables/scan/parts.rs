@@ -60,7 +60,7 @@ impl TopicScan {
     ///
     /// # Errors
     /// [`ScanError::Invalid`] if the columns are inconsistent, `batch_rows` is 0, or a range is negative or reversed.
-    pub fn of_parts(source: SharedScanSource, parts: TopicScanSpec) -> Result<TopicScan, ScanError> {
+    pub fn from_parts(source: SharedScanSource, parts: TopicScanSpec) -> Result<TopicScan, ScanError> {
         let TopicScanSpec {
             topic: _,
             topic_id: _,

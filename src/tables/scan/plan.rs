@@ -187,7 +187,7 @@ impl ArrowProducePlan {
     /// # Errors
     /// [`ArrowProduceError::Invalid`] if a column is missing or has an unsupported type.
     pub fn new(schema: &Schema, options: &ArrowProduceOptions) -> Result<ArrowProducePlan, ArrowProduceError> {
-        let columns = ColumnIndexByName::of(schema);
+        let columns = ColumnIndexByName::new(schema);
         let rest = options.rest(schema);
         let make = |what: &str, mapping: &KeyOrValueColumnMapping| match mapping {
             KeyOrValueColumnMapping::Null => Ok(KeyOrValueEncodingPlan::Null),
@@ -358,10 +358,10 @@ fn object(
         names_in_value(&fields).into_iter().zip(&mut fields).for_each(|(name, field)| field.set_name(name));
     }
     let found: Vec<_> = found.iter().map(|(index, _)| *index).zip(&fields).collect();
-    Ok(KeyOrValueEncodingPlan::Object(Box::new(json_recipe(what, &found)?)))
+    Ok(KeyOrValueEncodingPlan::Object(Box::new(json_encoding_plan(what, &found)?)))
 }
 
-pub(super) fn json_recipe(what: &str, columns: &[(usize, &Field)]) -> Result<JsonEncodingPlan, ArrowProduceError> {
+pub(super) fn json_encoding_plan(what: &str, columns: &[(usize, &Field)]) -> Result<JsonEncodingPlan, ArrowProduceError> {
     let style = if what == "key" { Style::Arrow } else { Style::Value };
     JsonEncodingPlan::new(columns, style).map_err(|(field, instead)| invalid_column(what, field, instead))
 }
@@ -374,7 +374,7 @@ struct ColumnIndexByName<'a> {
 }
 
 impl<'a> ColumnIndexByName<'a> {
-    fn of(schema: &'a Schema) -> ColumnIndexByName<'a> {
+    fn new(schema: &'a Schema) -> ColumnIndexByName<'a> {
         let mut by_name = HashMap::with_capacity(schema.fields().len());
         for (index, field) in schema.fields().iter().enumerate() {
             by_name.entry(field.name().as_str()).and_modify(|known| *known = None).or_insert(Some(index));
@@ -410,7 +410,7 @@ fn is_row_numbers(schema: &Schema, field: &Field) -> bool {
 }
 
 /// Returns how to convert cells of type `kind` to bytes, or `None` if the type is not supported.
-pub(super) fn unpacking(kind: &DataType) -> Option<CellToBytesConversion> {
+pub(super) fn cell_conversion(kind: &DataType) -> Option<CellToBytesConversion> {
     use DataType::*;
     Some(match flat(kind) {
         Null => CellToBytesConversion::Null,
@@ -428,7 +428,7 @@ pub(super) fn unpacking(kind: &DataType) -> Option<CellToBytesConversion> {
 }
 
 fn check_bytes(what: &str, field: &Field) -> Result<(), ArrowProduceError> {
-    match unpacking(field.data_type()) {
+    match cell_conversion(field.data_type()) {
         Some(_) => Ok(()),
         None if flat(field.data_type()) == DataType::UInt64 => Err(invalid_column(
             what,
@@ -448,7 +448,7 @@ fn is_headers(kind: &DataType) -> bool {
     let entries = if let DataType::Map(entries, _) = kind { Some(entries) } else { item_of(kind) };
     let Some(pairs) = entries.map(|entries| entries.data_type()) else { return kind.is_null() };
     let is_bytes = |field: &FieldRef| {
-        matches!(unpacking(field.data_type()), Some(CellToBytesConversion::Bytes(_) | CellToBytesConversion::Null))
+        matches!(cell_conversion(field.data_type()), Some(CellToBytesConversion::Bytes(_) | CellToBytesConversion::Null))
     };
     match (pairs, kind) {
         // A column of empty lists.

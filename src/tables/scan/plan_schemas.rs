@@ -14,7 +14,7 @@ use strandline_registry::client::{RegistryClient, RegistryError};
 
 use super::ArrowProduceError;
 use super::plan::{
-    ArrowProduceOptions, ArrowProducePlan, KeyOrValueColumnMapping, KeyOrValueEncodingPlan, json_recipe, names_in_value,
+    ArrowProduceOptions, ArrowProducePlan, KeyOrValueColumnMapping, KeyOrValueEncodingPlan, json_encoding_plan, names_in_value,
 };
 use super::source::SharedScanSource;
 use super::stored::newest_messages;
@@ -161,7 +161,7 @@ impl ArrowProducePlan {
                         KeyOrValueEncodingPlan::Schema(Box::new(avro_rows(registry, topic, &columns, alone).await?))
                     }
                     SchemaType::Json => {
-                        let json = json_recipe("value", &columns)?;
+                        let json = json_encoding_plan("value", &columns)?;
                         let fields: Vec<&Field> = columns.iter().map(|(_, field)| *field).collect();
                         let framing = json_schema::framing(registry, topic, &fields, alone).await?;
                         KeyOrValueEncodingPlan::Object(Box::new(json.with_schema(framing)))

@@ -190,7 +190,7 @@ impl TopicScan {
         }
         let mut count = 0;
         if self.selection.is_some() {
-            let mut reader = self.with_shape(ScanSchema::of(&[]))?.reader();
+            let mut reader = self.with_shape(ScanSchema::from_columns(&[]))?.reader();
             while let Some(batch) = reader.next_batch()? {
                 count += batch.num_rows() as u64;
             }
@@ -490,7 +490,7 @@ impl ScanReader {
     /// Adds the next record batches to a part, until it is full.
     fn fill(&mut self, part: &mut Vec<PartitionBatchRange>, sizes: &mut BatchSizeEstimator) -> Result<(), ScanError> {
         let mut room = ParallelDecodeCapacity { bytes: PART_BYTES, rows: self.batch_rows.max(BATCH_ROWS) };
-        while !room.is_used()
+        while !room.is_exhausted()
             && let Some(mut slice) = self.next_chunk()?
         {
             self.rest = slice.split_off(&mut room, sizes);

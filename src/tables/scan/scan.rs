@@ -214,7 +214,7 @@ impl TopicScan {
         ScanOptions { scan_schema, batch_rows, limit, .. }: ScanOptions,
     ) -> Result<TopicScan, ScanError> {
         let parts = TopicScanSpec { scan_schema, batch_rows, limit, ..self.parts() };
-        Ok(TopicScan::of_parts(self.source.clone(), parts)?.with_gap_policy(self.gap_policy))
+        Ok(TopicScan::from_parts(self.source.clone(), parts)?.with_gap_policy(self.gap_policy))
     }
 
     /// Returns the scan's source.

@@ -247,7 +247,7 @@ impl Default for ScanSchema {
 
 impl ScanSchema {
     /// Returns a schema with only the given record columns, where keys and values are zero-copy bytes.
-    pub fn of(columns: &[ScanColumn]) -> ScanSchema {
+    pub fn from_columns(columns: &[ScanColumn]) -> ScanSchema {
         ScanSchema {
             columns: columns.iter().map(|column| (column.name().to_owned(), *column)).collect(),
             ..ScanSchema::default()

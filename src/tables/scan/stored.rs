@@ -24,7 +24,7 @@ const MAX_PARTITIONS: usize = 8;
 /// # Errors
 /// Fails if scanning the topic fails.
 pub fn stored_schemas(source: SharedScanSource, form: ColumnForm) -> Result<Arc<ValueSchemas>, ScanError> {
-    let scan_schema = ScanSchema::of(&[ScanColumn::Key, ScanColumn::Value]);
+    let scan_schema = ScanSchema::from_columns(&[ScanColumn::Key, ScanColumn::Value]);
     let mut image = RegistryImage::default();
     let mut reader = TopicScan::new(source, ScanOptions { scan_schema, ..ScanOptions::default() })?.reader();
     while let Some(batch) = reader.next_batch()? {

@@ -493,12 +493,12 @@ fn splits_are_balanced_and_round_trip_through_specs() {
     assert_eq!(sizes(&whole.splits(99).unwrap()), [1; 11]);
     assert_eq!(whole.splits(0).unwrap_err().to_string(), "the number of parts is 0: it must be at least 1");
     let second = &whole.splits(3).unwrap()[1];
-    let again = TopicScan::of_parts(source.clone(), second.parts()).unwrap();
+    let again = TopicScan::from_parts(source.clone(), second.parts()).unwrap();
     assert_eq!((again.parts(), rows(&again)), (second.parts(), rows(second)));
     let range = PartitionOffsetRange { partition: 0, start: 2, end: 1 };
     let wrong = TopicScanSpec { ranges: vec![range], ..second.parts() };
     assert_eq!(
-        TopicScan::of_parts(source, wrong).unwrap_err().to_string(),
+        TopicScan::from_parts(source, wrong).unwrap_err().to_string(),
         "the offsets of partition 0 are 2 to 1: they must be non-negative and ascending"
     );
 }

@@ -102,7 +102,7 @@ impl Find {
         let groups = match found.hits.is_empty() {
             true => None,
             false => {
-                connector.runtime.block_on(stop.unless_begun(GroupOffsetsByTopic::of_cluster(admin))).transpose()?
+                connector.runtime.block_on(stop.unless_begun(GroupOffsetsByTopic::from_cluster(admin))).transpose()?
             }
         };
         self.print(&found, groups, searched, &stop)
@@ -143,7 +143,7 @@ impl Find {
         let stop = stop_signal(connector)?;
         let searched = search(&mut finder, &stop);
         let groups = LocalLogSource::in_dir(&dir, OFFSETS_TOPIC)?
-            .map(|(source, _)| GroupOffsetsByTopic::of_log(Arc::new(source)));
+            .map(|(source, _)| GroupOffsetsByTopic::from_log(Arc::new(source)));
         self.print(&finder.finish(), Some(groups.transpose()?.unwrap_or_default()), searched, &stop)
     }
 

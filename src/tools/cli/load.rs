@@ -171,7 +171,7 @@ impl Load {
                     declared: declared.as_ref().map(|schema| schema.text_and_number_fields()).unwrap_or_default(),
                 };
                 let source = ProgressReader { source: self.decode(&mut file)?, file: handle, status };
-                let csv = Csv::look(Box::new(source), &options).map_err(fail)?;
+                let csv = Csv::inspect(Box::new(source), &options).map_err(fail)?;
                 status.clear();
                 csv.notices.iter().for_each(|notice| eprintln!("strandline: {name}: {notice}"));
                 self.send_text(&mut file, Some(&csv), csv.record_count(), declared, status)

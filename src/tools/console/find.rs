@@ -56,7 +56,7 @@ pub(super) async fn get(
     let (found, next) = reading.await.map_err(|_| Problem::failed("the search failed"))??;
     let groups = match found.hits.is_empty() {
         true => GroupOffsetsByTopic::default(),
-        false => console.ask(GroupOffsetsByTopic::of_cluster(console.admin())).await?,
+        false => console.ask(GroupOffsetsByTopic::from_cluster(console.admin())).await?,
     };
     let truncate = |text: &String| text.chars().take(PREVIEW_CHARS).collect::<String>();
     let hits = found.hits.iter().map(|hit| {

@@ -22,7 +22,7 @@ use strandline_scan::{
 };
 
 use super::NativeScan;
-use crate::columns::{columns, lacks, misspelled, parse_schema, selects_field, with_field_value};
+use crate::columns::{columns, selects_unknown_column, misspelled, parse_schema, selects_field, with_field_value};
 use crate::group::GroupOffsets;
 use crate::origin::{TopicOrigin, layout};
 use crate::pins::RangeCheck;
@@ -62,7 +62,7 @@ pub struct ScanArguments<'a, 'py> {
 }
 
 /// A scan with resolved offsets and columns.
-pub(crate) struct Fixed {
+pub(crate) struct ResolvedScan {
     pub(crate) scan: TopicScan,
     /// Whether the scan was created with `binary="auto"`.
     pub(crate) auto: bool,
@@ -79,12 +79,12 @@ pub(crate) struct Fixed {
 }
 
 /// Resolves the offsets and columns of a scan of `topic`.
-pub(crate) fn fix<'py>(
+pub(crate) fn resolve_scan<'py>(
     py: Python<'py>,
     origin: &TopicOrigin<'_>,
     topic: &str,
     given: ScanArguments<'_, 'py>,
-) -> PyResult<Fixed> {
+) -> PyResult<ResolvedScan> {
     let auto = given.binary == "auto";
     let columns = given.columns.map(columns).transpose()?;
     let key = for_reading(given.key.unwrap_or("binary"));
@@ -242,7 +242,7 @@ pub(crate) fn fix<'py>(
         // A requested field may be missing from the sample, or even from the scanned range, so widen the search step by
         // step.
         let lacks_named =
-            |json: &Option<Schema>| inferred != SchemaOrigin::No && lacks(json.as_ref(), columns.as_deref());
+            |json: &Option<Schema>| inferred != SchemaOrigin::No && selects_unknown_column(json.as_ref(), columns.as_deref());
         if lacks_named(&json) && !follows {
             json = Some(fields_of(&scan, None)?);
         }
@@ -295,7 +295,7 @@ pub(crate) fn fix<'py>(
         );
         source::warn(py, &[message])?;
     }
-    Ok(Fixed { scan, auto, lacks_fields, columns, least, start_group, member_offsets })
+    Ok(ResolvedScan { scan, auto, lacks_fields, columns, least, start_group, member_offsets })
 }
 
 /// Parses the name of a primitive format. On failure, the error also lists the non-primitive formats in `others`.

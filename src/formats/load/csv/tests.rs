@@ -8,7 +8,7 @@ use super::*;
 type Read = Result<(Vec<(Option<String>, String)>, Vec<String>), String>;
 
 fn read(text: &str, options: &CsvOptions) -> Read {
-    let csv = Csv::look(Box::new(text.as_bytes()), options)?;
+    let csv = Csv::inspect(Box::new(text.as_bytes()), options)?;
     let mut records = Vec::new();
     for batch in csv.records(Box::new(text.as_bytes()))? {
         let batch = batch.unwrap();

@@ -100,7 +100,7 @@ impl KafkaFetchCursor {
         if !source.is_same() {
             return Err(ScanError::Removed { partition: source.name(range.partition) });
         }
-        let chunk = result.map_err(|error| source.explain(range, error))?;
+        let chunk = result.map_err(|error| source.to_scan_error(range, error))?;
 
         let mut shared = source.shared.lock();
         shared.estimates = self.scheduler.estimates();

@@ -206,7 +206,7 @@ impl KafkaFetchSource {
     }
 
     /// Converts a fetch error for `range` into a scan error, with specific variants for deleted and truncated records.
-    fn explain(&self, range: PartitionOffsetRange, error: ClientError) -> ScanError {
+    fn to_scan_error(&self, range: PartitionOffsetRange, error: ClientError) -> ScanError {
         if error.code() != Some(ErrorCode::OFFSET_OUT_OF_RANGE) {
             return error.into();
         }

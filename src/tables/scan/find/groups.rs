@@ -38,7 +38,7 @@ impl GroupOffsetsByTopic {
     /// # Errors
     /// Fails if a request fails. Groups that were deleted concurrently, or that the client is not authorized to
     /// describe, are skipped.
-    pub fn of_cluster(admin: &Admin) -> BoxFuture<'_, Result<GroupOffsetsByTopic>> {
+    pub fn from_cluster(admin: &Admin) -> BoxFuture<'_, Result<GroupOffsetsByTopic>> {
         Box::pin(async move {
             let mut groups = GroupOffsetsByTopic::default();
             let ids: Vec<String> = admin.list_groups().await?.into_iter().map(|group| group.id).collect();
@@ -60,8 +60,8 @@ impl GroupOffsetsByTopic {
     ///
     /// # Errors
     /// Fails if scanning the topic fails.
-    pub fn of_log(source: SharedScanSource) -> std::result::Result<GroupOffsetsByTopic, ScanError> {
-        let scan_schema = ScanSchema::of(&[ScanColumn::Key, ScanColumn::Value]);
+    pub fn from_log(source: SharedScanSource) -> std::result::Result<GroupOffsetsByTopic, ScanError> {
+        let scan_schema = ScanSchema::from_columns(&[ScanColumn::Key, ScanColumn::Value]);
         let mut reader = TopicScan::new(source, ScanOptions { scan_schema, ..ScanOptions::default() })?.reader();
         let mut last = HashMap::new();
         while let Some(batch) = reader.next_batch()? {
@@ -84,7 +84,7 @@ impl GroupOffsetsByTopic {
     }
 
     /// Splits the groups that read the hit's topic into those that are past the hit and those that are not.
-    pub fn of(&self, hit: &SearchHit) -> [Vec<&str>; 2] {
+    pub fn split_by_progress(&self, hit: &SearchHit) -> [Vec<&str>; 2] {
         let mut past = Vec::new();
         let mut waiting = Vec::new();
         for (id, offsets) in self.by_topic.get(hit.partition.topic.as_str()).into_iter().flatten() {

@@ -203,14 +203,14 @@ impl TopicTailReader {
             loop {
                 self.position_new_partitions().await?;
                 if let Some(start) = self.start {
-                    self.buffer.begin_at(start, &mut self.started);
+                    self.buffer.skip_before(start, &mut self.started);
                 }
                 let has_last_rows = !self.revoked.is_empty() && !self.buffer.batches.is_empty();
                 if self.events.as_ref().is_some_and(|events| !events.is_empty()) && !has_last_rows {
                     return Ok(None);
                 }
                 let now = self.now();
-                let batch_wait = self.buffer.waits(self.limits, now);
+                let batch_wait = self.buffer.time_until_due(self.limits, now);
                 let time_left = deadline.map(|deadline| deadline.saturating_sub(now));
                 let has_fetched_all = self.has_fetched_to_end();
                 if has_fetched_all && batch_wait.is_none() {
@@ -370,7 +370,7 @@ impl TopicTailReader {
             self.unpositioned.iter().filter(is_added).map(|name| (name.clone(), EARLIEST)).collect();
         let log_starts = if added.is_empty() { HashMap::new() } else { self.consumer.list_offsets(&added).await? };
         for name in std::mem::take(&mut self.unpositioned) {
-            if self.buffer.stays(&name, committed.contains_key(&name)) {
+            if self.buffer.keeps_position(&name, committed.contains_key(&name)) {
                 self.started.insert(name.partition);
                 self.positions.extend(committed.get(&name).map(|committed| (name.partition, committed.offset)));
                 continue;

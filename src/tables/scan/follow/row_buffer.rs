@@ -30,7 +30,7 @@ impl FetchedBatchBuffer {
     }
 
     /// Returns the time until the next record batch is due, or `None` if the buffer is empty.
-    pub(super) fn waits(&self, limits: RowBatchLimits, now: Duration) -> Option<Duration> {
+    pub(super) fn time_until_due(&self, limits: RowBatchLimits, now: Duration) -> Option<Duration> {
         if self.batches.is_empty() {
             return None;
         }
@@ -41,7 +41,7 @@ impl FetchedBatchBuffer {
     /// Returns whether a newly assigned partition keeps the consumer's position, which it does if it has a committed
     /// offset. Otherwise, drops the partition's buffered rows: the poll that assigned the partition may have fetched
     /// them from the consumer's default position, and they will be read again.
-    pub(super) fn stays(&mut self, name: &TopicPartition, committed: bool) -> bool {
+    pub(super) fn keeps_position(&mut self, name: &TopicPartition, committed: bool) -> bool {
         if !committed {
             self.forget(std::slice::from_ref(name));
         }
@@ -67,7 +67,7 @@ impl FetchedBatchBuffer {
 
     /// Drops each partition's leading rows whose timestamps precede `start`. Once a partition reaches `start`, it is
     /// added to `started` and is not filtered again.
-    pub(super) fn begin_at(&mut self, start: Timestamp, started: &mut BTreeSet<i32>) {
+    pub(super) fn skip_before(&mut self, start: Timestamp, started: &mut BTreeSet<i32>) {
         let since = self.since;
         for mut batch in std::mem::take(self).batches {
             let partition = batch.partition().partition;
@@ -125,15 +125,15 @@ mod tests {
     #[test]
     fn a_batch_is_due_at_its_row_limit_or_after_max_wait() {
         let mut buffer = FetchedBatchBuffer::default();
-        assert_eq!(buffer.waits(LIMITS, at(3)), None);
+        assert_eq!(buffer.time_until_due(LIMITS, at(3)), None);
         buffer.push(batch(0, 2), at(5));
         buffer.push(batch(1, 2), at(9));
         // The wait is measured from the arrival of the first row.
-        assert_eq!(buffer.waits(LIMITS, at(9)), Some(at(6)));
-        assert_eq!(buffer.waits(LIMITS, at(15)), Some(at(0)));
-        assert_eq!(buffer.waits(LIMITS, at(99)), Some(at(0)));
+        assert_eq!(buffer.time_until_due(LIMITS, at(9)), Some(at(6)));
+        assert_eq!(buffer.time_until_due(LIMITS, at(15)), Some(at(0)));
+        assert_eq!(buffer.time_until_due(LIMITS, at(99)), Some(at(0)));
         buffer.push(batch(1, 1), at(9));
-        assert_eq!(buffer.waits(LIMITS, at(9)), Some(at(0)));
+        assert_eq!(buffer.time_until_due(LIMITS, at(9)), Some(at(0)));
     }
 
     #[test]
@@ -141,10 +141,10 @@ mod tests {
         let mut buffer = FetchedBatchBuffer::default();
         [(0, 2), (1, 2)].into_iter().for_each(|(partition, rows)| buffer.push(batch(partition, rows), at(5)));
         // With a committed offset, the buffered rows are kept and the consumer continues after them.
-        assert!(buffer.stays(&TopicPartition::new("t", 1), true));
+        assert!(buffer.keeps_position(&TopicPartition::new("t", 1), true));
         assert_eq!(buffer.rows, 4);
         // Without a committed offset, the rows are dropped because the consumer seeks to the partition's start offset.
-        assert!(!buffer.stays(&TopicPartition::new("t", 0), false));
+        assert!(!buffer.keeps_position(&TopicPartition::new("t", 0), false));
         assert_eq!((buffer.rows, buffer.batches[0].partition().partition), (2, 1));
     }
 
@@ -164,8 +164,8 @@ mod tests {
         [(0, 2), (1, 2), (0, 1)].into_iter().for_each(|(partition, rows)| buffer.push(batch(partition, rows), at(5)));
         buffer.forget(&[TopicPartition::new("t", 0)]);
         assert_eq!((buffer.rows, buffer.batches.len()), (2, 1));
-        assert_eq!(buffer.waits(LIMITS, at(7)), Some(at(8)));
+        assert_eq!(buffer.time_until_due(LIMITS, at(7)), Some(at(8)));
         buffer.forget(&[TopicPartition::new("t", 1)]);
-        assert_eq!((buffer.rows, buffer.bytes, buffer.waits(LIMITS, at(7))), (0, 0, None));
+        assert_eq!((buffer.rows, buffer.bytes, buffer.time_until_due(LIMITS, at(7))), (0, 0, None));
     }
 }
