@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from strandline.scan import Scan
 
 LOG = logging.getLogger("strandline")
-# A scan of up to this many records samples all of them to infer its columns.
+# Schema inference samples every record of a single-partition scan of up to this many offsets.
 _SAMPLE_RECORDS = 500
 # A float64 represents every integer up to this value exactly.
 _MAX_EXACT_INTEGER = 2**53

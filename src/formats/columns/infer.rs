@@ -7,7 +7,7 @@
 //! | none | null, which [`settled`] turns into text |
 //! | true, false | bool |
 //! | integers | int64; uint64 if one needs it and none is negative |
-//! | numbers of which some have a fraction, or a point | float64, if it holds every integer among them |
+//! | numbers, at least one of them floating-point | float64, if it represents all the integers exactly |
 //! | strings | text; on request a date or a timestamp, if all are in ISO 8601 |
 //! | lists, objects | list, struct, of the combined types of their contents |
 //! | anything else | text: strings unchanged, any other value as JSON with its original digits |

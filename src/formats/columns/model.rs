@@ -50,8 +50,8 @@ pub fn default_cell(field: &Field) -> Option<ArrayRef> {
 /// The results of validating decoded columns against a model's required fields and allowed values.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ModelFindings {
-    /// Maps the path of each required field whose parent object was seen to whether any record had a value for the
-    /// field.
+    /// Whether any record had a value for each required field, keyed by path. A field is added only once its parent
+    /// object has been seen.
     required: BTreeMap<String, bool>,
     /// The paths of the fields that contained a value outside their allowed choices.
     unlisted: BTreeSet<String>,

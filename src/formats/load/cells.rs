@@ -6,7 +6,7 @@
 
 use crate::numbers::{DecimalSeparator, is_integer};
 
-/// The maximum number of outlier cells in a column. With more than this, they are no longer treated as exceptions.
+/// The maximum number of non-numeric cells that count as outliers. A column with more is treated as ordinary text.
 const MAX_ODD: u64 = 8;
 
 /// Common placeholders for a missing number, in addition to the empty cell.

@@ -90,7 +90,7 @@ impl<'a> JsonRowWriter<'a> {
         Ok(JsonRowWriter { encoding, row, checker, buffer: Vec::new() })
     }
 
-    /// Returns the JSON object of a row.
+    /// Encodes a row as JSON, preceded by the schema framing prefix, if any.
     ///
     /// # Errors
     /// Returns a message that explains why the row cannot be encoded.

@@ -345,7 +345,8 @@ impl TopicTailReader {
                 if self.buffer.batches.is_empty() && self.events.is_none() {
                     partitions.iter().for_each(|name| drop(self.uncommitted.remove(name)));
                 } else {
-                    // Return the buffered rows and the event before removing the partitions.
+                    // Keep the uncommitted offsets until the buffered rows and the event have been returned, so that
+                    // the caller can still commit them.
                     self.revoked = partitions;
                 }
             }
