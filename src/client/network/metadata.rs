@@ -114,7 +114,8 @@ impl MetadataSnapshot {
                     topics.insert(name.clone(), Arc::new(topic_view(name, topic, known)));
                 }
                 code => {
-                    // Known metadata is kept while the error may be temporary; a deleted topic is removed.
+                    // A deleted topic is removed. Other errors may be temporary, so cached metadata is kept unless
+                    // `all` is set.
                     if matches!(code, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID) {
                         topics.remove(&name);
                     }
@@ -179,7 +180,8 @@ impl MetadataSnapshot {
         })
     }
 
-    /// Returns a snapshot updated with a leader hint from a response (KIP-951), or `None` if the hint changes nothing.
+    /// Returns a snapshot updated with a leader hint from a response (KIP-951), or `None` if the hint is not newer, or
+    /// its partition or the leader's address is unknown.
     pub fn with_leader(
         &self,
         topic: &str,

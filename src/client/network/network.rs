@@ -84,7 +84,7 @@ pub struct NetworkClient {
     slots: Mutex<HashMap<(String, u16, BrokerConnectionPurpose), Arc<BrokerConnectionSlot>>>,
     /// Serializes metadata requests.
     refreshing: tokio::sync::Mutex<()>,
-    /// When the metadata was last requested, in milliseconds on the monotonic clock.
+    /// When the metadata was last refreshed successfully, in milliseconds on the monotonic clock.
     refreshed: AtomicU64,
     coordinators: Mutex<HashMap<String, NodeId>>,
     /// The `host:port` of doubtful brokers, which are tried last.
@@ -217,7 +217,7 @@ impl NetworkClient {
         }
     }
 
-    /// Returns the connection to a broker, if it is open.
+    /// Returns the main connection to a broker, if it is open and not stalled.
     pub fn ready(&self, node: NodeId) -> Option<Arc<Connection>> {
         let address =
             self.view.read().brokers.get(&node).map(|b| (b.host.clone(), b.port, BrokerConnectionPurpose::Main))?;
@@ -230,13 +230,14 @@ impl NetworkClient {
         began.max(self.muted_until()) + within
     }
 
-    /// Returns the monotonic time until which a quota throttles the client, or zero if it has never been throttled.
+    /// Returns the monotonic time until which a quota throttles the client, or zero if no open connection has been
+    /// throttled.
     pub fn muted_until(&self) -> Duration {
         let slots = self.slots.lock();
         slots.values().filter_map(|slot| Some(slot.open()?.muted_until())).max().unwrap_or_default()
     }
 
-    /// Uses an open connection for all requests to the broker at this address.
+    /// Installs an open connection as the main connection to the broker at this address.
     pub fn adopt(&self, host: &str, port: u16, connection: Arc<Connection>) {
         let slot = self.slots.lock().entry((host.to_owned(), port, BrokerConnectionPurpose::Main)).or_default().clone();
         *slot.ready.write() = Some(connection);
@@ -492,7 +493,7 @@ impl NetworkClient {
     /// Requests metadata and returns the new view. `create` lets the broker create missing topics.
     ///
     /// # Errors
-    /// Connection errors. A topic's own error is in [`MetadataSnapshot::errors`].
+    /// Connection errors, or the response's top-level error. A topic's own error is in [`MetadataSnapshot::errors`].
     pub fn refresh<'a>(
         &'a self,
         wanted: MetadataRequestScope<'a>,

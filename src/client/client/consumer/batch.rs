@@ -79,12 +79,12 @@ impl FetchedBatch {
         &self.partition
     }
 
-    /// Returns the number of records; never 0.
+    /// Returns the number of records. It is 0 only after [`FetchedBatch::split_to`] has taken all of them.
     pub fn len(&self) -> usize {
         self.count
     }
 
-    /// Returns whether there are no records: always `false`.
+    /// Returns whether no records are left.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }

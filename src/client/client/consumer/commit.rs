@@ -1,8 +1,8 @@
 //! Offset commits: explicit, periodic (auto-commit), and before partitions are revoked.
 //!
 //! A group member's commits carry its identity, so the coordinator can reject commits from a removed member. Commits
-//! are serialized, so an older commit cannot overtake a newer one. An offset is committed only to the topic it was read
-//! from, never to a recreated topic with the same name.
+//! are serialized, so an older commit cannot overtake a newer one. An offset carries the id of the topic it was read
+//! from, if known, to avoid committing it to a recreated topic with the same name.
 
 use std::collections::HashMap;
 use std::sync::Arc;

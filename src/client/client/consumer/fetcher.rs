@@ -71,7 +71,8 @@ impl Fetcher {
         self.network.connector().clock.monotonic()
     }
 
-    /// Refreshes the metadata for `topics` in the background, or for all topics if `None`.
+    /// Refreshes the metadata for `topics` in the background, or for all topics if `None`. Does nothing if a refresh is
+    /// already running.
     pub(super) fn refresh(&self, topics: Option<Vec<Arc<str>>>) {
         if self.refreshing.swap(true, Ordering::AcqRel) {
             return;

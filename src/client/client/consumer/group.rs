@@ -32,7 +32,7 @@ use super::member::{
 };
 use crate::{ClientError, Result};
 
-/// How long a join may take before a warning lists the members that the group is waiting for.
+/// How long a join may take before a warning lists the group's other members.
 const SLOW_JOIN_THRESHOLD: Duration = Duration::from_millis(1500);
 /// How long a commit waits for a rebalance to finish.
 const COMMIT_REBALANCE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -94,7 +94,7 @@ impl GroupMembershipDriver {
         self.link.handle(|member, now| member.poll(topics, view, now))
     }
 
-    /// Leaves the group and waits until the member has left.
+    /// Leaves the group and waits until the member has left or a background task has failed.
     pub(super) async fn leave(&self, reason: &'static str) {
         self.link.handle(|member, now| member.leave(reason, now));
         while !self.link.state.lock().member.has_left() && self.link.network.supervisor().failure().is_none() {
@@ -148,7 +148,7 @@ impl SharedGroupState {
         self.state.lock().member.idle_since(Some(self.network.connector().clock.monotonic()));
     }
 
-    /// Returns other members' topics that this member must watch for partition changes.
+    /// Returns the topics to watch for partition changes: see [`GroupMembership::watched_topics`].
     pub(super) fn watched_topics(&self) -> Vec<String> {
         self.state.lock().member.watched_topics()
     }
@@ -304,7 +304,7 @@ impl SharedGroupState {
         Ok(plan.assign(topics.iter().filter_map(count).collect()))
     }
 
-    /// Logs the members that the group is waiting for, to explain a slow join.
+    /// Logs the group's other members, to explain a slow join.
     async fn log_awaited_members(&self, own_id: &str) {
         let described = async {
             let connection = self.network.connection(self.network.coordinator(&self.group).await?).await?;

@@ -102,7 +102,7 @@ pub struct Consumer {
     whole: Vec<(Arc<str>, usize)>,
     /// The earliest monotonic time at which the metadata of the `whole` topics may be refreshed again.
     next_topic_refresh: Duration,
-    /// Events that the next poll returns, kept in case a poll is dropped before it returns them.
+    /// Rebalance events that are held back until the pre-revoke commit has ended.
     events: Vec<RebalanceEvent>,
     /// The monotonic time of the next auto-commit.
     next_commit: Duration,

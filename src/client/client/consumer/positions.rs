@@ -157,7 +157,7 @@ impl Consumer {
     }
 
     /// Returns the number of offsets between the position and the end of the partition as of the last fetch, or `None`
-    /// before the first fetch.
+    /// if either is unknown.
     pub fn lag(&self, partition: &TopicPartition) -> Option<Offset> {
         self.assignment.lock().get(partition)?.lag(self.config.read_committed)
     }

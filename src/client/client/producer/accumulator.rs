@@ -1,8 +1,8 @@
-//! Per-partition queues of unsent records. Each queue holds one open batch and any number of full batches.
+//! Per-partition queues of unsent records. Each queue holds at most one open batch and any number of full batches.
 //!
 //! Any thread may append records, but only the sender removes batches. A partition with unsent batches appears exactly
-//! once in the sender's list. Memory is accounted per batch: `batch.size` is reserved when a batch is created, and
-//! released when the batch completes.
+//! once in the sender's list. Memory is accounted per batch: at least `batch.size` is reserved when a batch is created,
+//! and released when the batch completes.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

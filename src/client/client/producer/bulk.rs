@@ -2,8 +2,8 @@
 //! tracks the results by batch.
 //!
 //! Each in-flight record costs only eight bytes: its index in the batch, and its caller-assigned number. As long as the
-//! caller calls `harvest` regularly, memory use is therefore bounded by `buffer.memory`, regardless of the number of
-//! records.
+//! caller calls `harvest` regularly, memory use therefore depends on `buffer.memory` rather than on the number of
+//! records. Only failed records accumulate, in the report.
 //!
 //! All work runs on the caller's thread. Each call that may block takes a deadline, and resumes when called again. The
 //! caller can therefore check for Ctrl-C between calls and stop at any point, in which case only the records already
@@ -44,7 +44,7 @@ pub struct BulkProducer<'a> {
 pub struct BulkSendReport {
     /// The written records, by partition.
     pub written: BTreeMap<i32, PartitionWriteSummary>,
-    /// The number and error of each failed record, in order.
+    /// The caller-assigned number and error of each failed record. Sorted by number once the send has finished.
     pub failed: Vec<(u64, ClientError)>,
     /// The deliveries of the failed records. They stay unobserved, so that a slow or interrupted send still logs them.
     deliveries: Vec<RecordDeliveryFuture>,

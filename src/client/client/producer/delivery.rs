@@ -283,8 +283,8 @@ impl RecordDeliveryFuture {
     }
 
     /// Runs `callback` when the record's whole batch is complete: immediately if it already is, and otherwise on the
-    /// producer's task, which the callback must not block. Records of the same batch need only one callback; see
-    /// [`RecordDeliveryFuture::same_batch`].
+    /// task that completes the batch (usually the sender), so the callback must not block. Records of the same batch
+    /// need only one callback; see [`RecordDeliveryFuture::same_batch`].
     pub fn on_batch_done(&self, callback: impl FnOnce() + Send + 'static) {
         self.batch.on_done(Box::new(callback));
     }

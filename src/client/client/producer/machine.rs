@@ -10,7 +10,8 @@
 //! Call `turn` after each event, whenever the accumulator wakes the sender, and at the time returned by `wake_at`.
 //!
 //! Invariants:
-//! - Every completed batch goes through `finish`, so the transaction sees each failure before the application does.
+//! - Every batch that the scheduler completes goes through `finish`, so the transaction sees the failure before the
+//!   application does.
 //! - Once a transaction can only be aborted, its waiting batches fail and it accepts no new batches.
 
 use std::sync::Arc;

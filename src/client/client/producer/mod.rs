@@ -14,8 +14,8 @@
 //! | [`bulk`] | sending many records to one topic, such as the rows of a table |
 //! | [`record_queue`] | a backlog for callers that must not block on memory or metadata |
 //!
-//! `send` appends to the partition's open batch under that partition's lock, and allocates only when it starts a batch.
-//! Like Kafka's producer, it blocks only for topic metadata and buffer memory, for up to `max.block.ms`.
+//! `send` appends to the partition's open batch under that partition's lock, and normally allocates only when it starts
+//! a batch. Like Kafka's producer, it blocks only for topic metadata and buffer memory, for up to `max.block.ms`.
 
 #[doc(hidden)]
 pub mod accumulator;
@@ -350,7 +350,8 @@ impl Producer {
     /// Aborts the transaction. Records that were not sent yet are dropped.
     ///
     /// # Errors
-    /// As [`Producer::commit_transaction`].
+    /// [`ClientError::Invalid`] if no transaction is open, or if its commit was already sent. PRODUCER_FENCED if the
+    /// producer was fenced. Otherwise, a timeout or an error from the coordinator.
     pub fn abort_transaction(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             self.refuse_records()?;

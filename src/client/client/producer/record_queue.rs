@@ -3,8 +3,9 @@
 //! A caller that must not block, such as an event loop, passes its records to [`ProducerBacklog::send`]. A record is
 //! usually accepted immediately. If its topic's metadata is unknown or `buffer.memory` is exhausted, the record is
 //! copied to a per-topic queue. Later records for that topic are queued behind it to preserve the order. A background
-//! task drains the queue as memory becomes available. A record waits at most `max.block.ms` from the call to `send`.
-//! Topics do not block each other.
+//! task drains the queue as memory becomes available. A record waits at most `max.block.ms` from the call to `send`,
+//! unless it or an earlier queued record still has to be encoded, which may take up to `delivery.timeout.ms`. Topics do
+//! not block each other.
 //!
 //! The total size of the queued records is also limited to `buffer.memory`. Beyond that, records are rejected
 //! immediately, because the caller never waits and so gets no other backpressure.
@@ -53,7 +54,7 @@ pub struct ProducerBacklog {
 
 #[derive(Default)]
 struct ProducerBacklogState {
-    /// The queue of each topic. An entry is removed only after its last record has been accepted.
+    /// The queue of each topic. An entry is removed only after its last record has been accepted or has failed.
     by_topic: HashMap<String, VecDeque<BackloggedProducerRecord>>,
     bytes: usize,
 }

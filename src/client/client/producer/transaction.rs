@@ -114,7 +114,7 @@ struct CurrentTransaction {
     is_closed: bool,
     /// Whether EndTxn aborts instead of committing, to distinguish a timeout from being fenced.
     is_examined: bool,
-    /// The error because of which the transaction can only be aborted.
+    /// The error that has made the transaction abort-only.
     failure: Option<ClientError>,
     /// Whether `failure` came from a record.
     is_failed_by_record: bool,

@@ -106,7 +106,7 @@ pub struct ShareConsumerRecord {
     /// in isolation.
     pub is_suspect: bool,
     /// Whether this is the last delivery attempt. If the record is released or its member crashes, it is not
-    /// redelivered.
+    /// redelivered, except as described in [`ShareConsumer::keep_last_deliveries`].
     pub is_last: bool,
     /// The job's id in this queue.
     pub id: ShareConsumerRecordId,
@@ -126,20 +126,20 @@ pub enum ShareConsumerPollStatus {
     Job,
     /// No job arrived within the idle timeout.
     Nothing,
-    /// The queue was closed.
+    /// The queue was closed or stopped.
     Closed,
 }
 
 /// Counts of acknowledged jobs, by outcome.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ShareRecordOutcomeCounts {
-    /// The number of accepted jobs.
+    /// The number of accepted jobs, including dead-lettered ones.
     pub accepted: u64,
     /// The number of released jobs.
     pub released: u64,
-    /// The number of rejected jobs.
+    /// The number of rejected jobs, plus the offsets skipped because their batch was corrupt.
     pub rejected: u64,
-    /// The number of jobs acknowledged too late, which may be redelivered to another member.
+    /// The number of jobs whose acknowledgement came too late or was not confirmed. They may be redelivered.
     pub late: u64,
 }
 
@@ -159,7 +159,7 @@ struct ShareConsumerInner {
     arrived: Notify,
     /// Wakes the callers that are waiting for the brokers to confirm all acknowledgements.
     confirmed: Notify,
-    /// Whether the member has closed its sessions and left its group.
+    /// Whether the member has closed its sessions and left its group. Also set after a panic, so that `close` returns.
     has_left: watch::Sender<bool>,
     /// Incremented to wake the reader and heartbeat tasks after a state change.
     news: watch::Sender<u64>,
@@ -211,7 +211,7 @@ impl ShareConsumer {
         &self.inner.network
     }
 
-    /// Waits for the next job. Returns `None` after the queue was closed.
+    /// Waits for the next job. Returns `None` after the queue was closed or stopped.
     ///
     /// # Errors
     /// The errors of [`ShareConsumer::wait`].
@@ -249,7 +249,8 @@ impl ShareConsumer {
         self.inner.state.lock().take_last()
     }
 
-    /// Waits until the brokers have responded to all acknowledgements so far, so that a crash cannot undo them.
+    /// Waits until the brokers have responded to all acknowledgements so far. Also returns if the queue is closing, has
+    /// failed or has lost the session that carried them, so returning does not prove that they were stored.
     pub async fn flush(&self) {
         loop {
             let mut confirmed = std::pin::pin!(self.inner.confirmed.notified());
@@ -338,7 +339,8 @@ impl ShareConsumer {
         self.inner.wake_tasks();
     }
 
-    /// Returns the number of jobs with each outcome, as confirmed by the brokers.
+    /// Returns the number of jobs with each outcome. Accepted, released and rejected jobs count once a broker has
+    /// confirmed them.
     pub fn counts(&self) -> ShareRecordOutcomeCounts {
         self.inner.state.lock().counts
     }

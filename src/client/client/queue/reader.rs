@@ -29,7 +29,8 @@ const RENEW_VERSION: i16 = 2;
 /// The pending response to an in-flight request, if there is one.
 type InFlightShareRequest<T> = Option<BoxFuture<'static, Result<T>>>;
 
-/// Starts reading from a broker. The task exits when this member has no partitions left on that broker.
+/// Starts reading from a broker. The task exits when this member has no partitions or locks left on that broker, or
+/// when the queue closes or fails.
 pub(super) fn start(inner: &Arc<ShareConsumerInner>, node: NodeId) -> JoinHandle<()> {
     let weak = Arc::downgrade(inner);
     let network = inner.network.clone();

@@ -205,7 +205,7 @@ fn origin(letter: &RecordView<'_>) -> Option<(TopicPartition, Offset)> {
 }
 
 /// Resends a letter's original record, reading it from its topic if the letter has no complete copy. Returns `false` if
-/// there is no copy and the original no longer exists.
+/// `origin` is `None`, or if there is no copy and the original no longer exists.
 async fn send_back(
     admin: &Admin,
     producer: &Producer,

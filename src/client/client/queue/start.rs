@@ -72,7 +72,8 @@ async fn set(admin: &Admin, config: &ShareConsumerConfig, limit: &mut i16) -> Re
     Ok(true)
 }
 
-/// Waits until the new value has reached the brokers that use it: the partition leaders and the group coordinator.
+/// Waits up to [`PROPAGATION_TIMEOUT`] until the partition leaders and the group coordinator report a start position
+/// that is set on the group.
 async fn wait_for_propagation(network: &NetworkClient, config: &ShareConsumerConfig) {
     let clock = &network.connector().clock;
     let deadline = clock.monotonic() + PROPAGATION_TIMEOUT;

@@ -52,7 +52,7 @@ pub(super) struct ShareConsumerState {
     pub(super) delivery_limit: i16,
     /// Whether the caller writes jobs on their last delivery to a dead-letter topic.
     pub(super) has_dead_letters: bool,
-    /// When the first fetch was sent.
+    /// When the first fetch was sent. Cleared when the member leaves its group or unsubscribes.
     pub(super) reads_since: Option<Duration>,
     pub(super) readers: HashMap<NodeId, JoinHandle<()>>,
     pub(super) heartbeats: Option<JoinHandle<()>>,
@@ -193,7 +193,8 @@ impl ShareConsumerState {
     }
 
     /// Hands back the records that no caller has taken in time, except for those on their last delivery, which Apache
-    /// Kafka would then drop. Returns when the next records are due to be handed back.
+    /// Kafka would then drop. Hands back nothing if the group's delivery limit is unknown. Returns when the next
+    /// records are due to be handed back.
     pub(super) fn give_back(&mut self, now: Duration) -> Option<Duration> {
         let limit = self.delivery_limit;
         self.hand_back(|ready| ready.since + PREFETCH_TIMEOUT <= now && ready.deliveries < limit);

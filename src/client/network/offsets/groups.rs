@@ -66,10 +66,10 @@ impl ConsumerGroupMetadata {
 }
 
 /// Returns a group's committed offsets for `partitions`, or for all partitions if `None`. With `stable`, waits for
-/// offsets that are pending in an open transaction, so that no record is read twice.
+/// offsets that are pending in an open transaction (if the broker supports that), so that no record is read twice.
 ///
 /// # Errors
-/// The error of the group, or of the first partition.
+/// The group's error, or the first partition error.
 pub fn committed<'a>(
     network: &'a NetworkClient,
     group: &'a str,
@@ -137,7 +137,7 @@ pub fn committed_request(
 /// Returns the committed offsets in a response.
 ///
 /// # Errors
-/// The error of the group, or of the first partition.
+/// The group's error, or the first partition error.
 pub fn read_committed(group: &str, response: OffsetFetchResponse) -> Result<HashMap<TopicPartition, CommittedOffset>> {
     let mut code = response.error_code;
     let mut answers: Vec<(Str, i32, Offset, LeaderEpoch, Option<Str>, ErrorCode)> = Vec::new();
@@ -187,8 +187,8 @@ pub fn of_current_topics(
 /// topic ids are also sent for the broker to check, if it supports them.
 ///
 /// # Errors
-/// The error of the first partition; after [`ErrorCode::REBALANCE_IN_PROGRESS`], [`ErrorCode::ILLEGAL_GENERATION`] and
-/// [`ErrorCode::UNKNOWN_MEMBER_ID`] the member no longer owns these partitions.
+/// The first partition error. After [`ErrorCode::REBALANCE_IN_PROGRESS`], [`ErrorCode::ILLEGAL_GENERATION`] or
+/// [`ErrorCode::UNKNOWN_MEMBER_ID`], the member may no longer own these partitions.
 pub fn commit_once<'a>(
     network: &'a NetworkClient,
     committer: &'a ConsumerGroupMetadata,

@@ -13,7 +13,8 @@
 //! - A generation starts with the JoinGroup response. Commits and heartbeats use it from then on.
 //! - Heartbeats are sent in the background until the member has left, even while a JoinGroup is pending.
 //! - If the group moves to a new generation but the JoinGroup response does not arrive, JoinGroup is resent.
-//! - The member id is kept until the coordinator no longer knows it. A new id comes from the JoinGroup response.
+//! - The member id is kept until the member leaves, or the coordinator reports it as unknown or fenced. A new id comes
+//!   from the JoinGroup response.
 //! - A static member (`group.instance.id`) sends no LeaveGroup, because it is expected to return.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -428,7 +429,7 @@ impl ClassicMember {
         })
     }
 
-    /// Leaves the group, if the coordinator knows the member or is about to add it.
+    /// Schedules a LeaveGroup if the coordinator knows the member or is about to add it. Static members send none.
     fn begin_leaving(&mut self, reason: &'static str, now: Duration) {
         if self.common.settings.instance_id.is_some() {
             return;

@@ -91,7 +91,8 @@ pub struct ConsumerMember {
     common: CommonGroupMemberState,
     member_id: String,
     phase: GroupMemberPhase,
-    /// The member epoch from the last response, also used for commits; -1 if the member has never joined or has left.
+    /// The member epoch from the last successful heartbeat, also used for commits. It is -1 before the first join and
+    /// after [`GroupMembership::leave`].
     epoch: i32,
     /// Whether the member should be in the group, and so joins if it is outside.
     is_wanted: bool,

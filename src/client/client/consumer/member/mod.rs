@@ -18,7 +18,8 @@
 //!   the coordinator rejects its commits.
 //! - A removed member loses its partitions. It rejoins only after a poll has reported them as lost.
 //! - A member that is not polled for `max.poll.interval.ms` leaves the group.
-//! - A member can leave at any time. If a pending join could still add it, it leaves after the join's response.
+//! - A member can leave at any time. If a join is in flight, the leave request waits for the join's response, except
+//!   for a classic member that already has a member id.
 //! - Unauthorized heartbeats end the membership only if they persist for `session.timeout.ms`.
 //!
 //! The current time is an argument, from any monotonic clock. Each request has a ticket, which identifies its response.
@@ -95,7 +96,8 @@ pub trait GroupMembership: fmt::Debug + Send {
         now: Duration,
     ) -> (CommitErrorAction, GroupMemberEffects);
 
-    /// Returns other members' topics that this member must watch for partition changes.
+    /// Returns the topics to watch for partition changes. On a classic group's leader, these include other members'
+    /// topics.
     fn watched_topics(&self) -> Vec<String> {
         Vec::new()
     }
@@ -224,7 +226,7 @@ impl GroupMemberConfig {
     /// Builds the configuration for a consumer in `group`.
     ///
     /// # Errors
-    /// [`ClientError::Invalid`] for an assignor that is unknown or listed twice.
+    /// [`ClientError::Invalid`] for an assignor that is unknown or listed twice, or an empty list of assignors.
     pub fn new(config: &ConsumerConfig, group: &str, jitter: f64) -> Result<GroupMemberConfig> {
         Ok(GroupMemberConfig {
             group: group.to_owned(),
@@ -255,7 +257,7 @@ impl GroupMemberConfig {
 enum MemberRemovalReason {
     /// The member left because it was not polled for `max.poll.interval.ms`.
     NotPolled,
-    /// The coordinator no longer knows the member or its generation.
+    /// A request failed with this error, usually because the coordinator no longer knows the member or its generation.
     ByCoordinator(ErrorCode),
 }
 

@@ -4,8 +4,8 @@
 //! less than 1 MB/s.
 //!
 //! Rules:
-//! - Batches are coalesced only if `batch.size` is not set, `acks` is not 0, and the topic's limits are known
-//!   (`batch_size`).
+//! - Batches are coalesced only if `batch.size` is not set, `acks` is not 0, and the topic's limits are known (see the
+//!   `batch_size` module).
 //! - Only full batches are coalesced, at the moment the first is sent, so no record is delayed.
 //! - The size grows after each slow response. It shrinks after a very slow response, because bandwidth may be the
 //!   bottleneck.
@@ -33,7 +33,8 @@ const LARGEST_BUSY: usize = 120_000;
 pub(super) struct BatchCoalescingLimit {
     /// The size suggested by recent response times.
     wanted: usize,
-    /// The largest size that the topic accepts: `None` until requested, and 0 while the request is pending.
+    /// The largest coalesced batch allowed: `None` until requested, and 0 while the request is pending or if the
+    /// topic's limits are unknown.
     limit: Option<usize>,
     was_throttled: bool,
     /// Whether the last response was fast.
