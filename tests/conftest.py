@@ -2,7 +2,7 @@
 
 A test that starts a peer (third-party software) must be marked `peer`, so that `make test` needs only Rust and Python.
 With `CI=true` on Linux, a skipped test fails, so that a missing peer or a forgotten variable cannot silently disable a
-test.
+test. Skips caused by missing user permissions (`NOT_PERMITTED`) are exempt.
 
 Durations are written to `test-durations.tsv` in the target directory, slowest first.
 """

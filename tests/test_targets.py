@@ -1,8 +1,8 @@
 """Every test is run by some Makefile target.
 
-Three rules enforce this. The targets' marker expressions together select every test in every file. No `skipif` marker
-reads an environment variable. With `CI=true`, any skipped test fails (see `conftest.py`), which covers all other ways
-of skipping.
+Three rules enforce this. The targets' marker expressions together select every test outside `tests/wheels`. No `skipif`
+marker reads an environment variable. With `CI=true` on Linux, a skipped test fails unless the user lacks a permission
+(see `conftest.py`), which covers the other ways of skipping.
 """
 
 import ast

@@ -29,7 +29,7 @@ def origin(tmp_path: Path, store: Path) -> Iterator[sl.Cluster]:
 
 
 def fill(cluster: sl.Cluster, key: str, count: int, *, topic: str = "orders", **send_options: Any) -> None:
-    """Send records and wait for them to be tiered to the object store."""
+    """Send records, then advance the clock so that tiering and Iceberg table writes run."""
     with cluster.producer() as producer:
         for _ in range(count):
             producer.send(topic, "x", key=key, **{"partition": 0, "timestamp": cluster.clock.timestamp, **send_options})

@@ -27,7 +27,7 @@ from support.product_model import CONFIGS, MONTH, TABLES, UNORDERED, WEEK, Life,
 from support.soak import IS_SOAK, TIMES
 
 MAX_CLUSTERS = 3
-# Outside soak runs, each kind of step runs once.
+# Outside soak runs, there are just enough steps to run each entry of `kinds` in `Steps.play` once.
 SEEDS, STEPS = (10 * TIMES, 60) if IS_SOAK else (1, 22)
 
 
@@ -300,7 +300,7 @@ class Steps(World):
                 self.check_records(name, scanned(new, name), topic)
 
     def play(self, steps: int) -> None:
-        # Every kind of step runs before any kind repeats.
+        # Each round runs all entries in random order. A step that is listed twice runs twice per round.
         kinds = [
             *(self.produce, self.transact, self.commit, self.accept, self.process, self.tier, self.wait_a_month),
             *(self.delete_records, self.configure, self.recreate, self.kill, self.lose_store, self.fork),

@@ -1,8 +1,8 @@
 """Subprocess scripts for `test_program_exit.py`: `python ending_programs.py CLIENT END ADDRESS TOPIC`.
 
-A reader prints each offset that it has processed. While it is processing offset 3, it exits in the way that END
-selects. If END starts with `idle`, it exits after the last message instead. A producer sends ten records and then
-exits.
+END selects how the program exits. A reader prints the offsets that it has processed from its `on_revoke` callback. It
+exits after the last message if END is in `ORDERLY`, while waiting for more messages if END starts with `idle`, and
+otherwise while processing offset 3. A producer sends ten records and then exits.
 """
 
 import asyncio

@@ -150,7 +150,7 @@ def test_preferred_names_work(tmp_path: Path) -> None:
 
 
 def test_aliases_behave_like_preferred_names(tmp_path: Path) -> None:
-    """Exercise the aliases, because other tests use the preferred names."""
+    """Exercise the aliases explicitly, so that their coverage does not depend on other tests."""
     formats: dict[str, Any] = {"key": "utf8", "value": "json", "isolation": "read_uncommitted", "columns": ["key", "n"]}
     first, rows = sl.TopicPartition("t", 0), [{"key": "k", "n": 1}]
     with sl.Cluster(tmp_path) as cluster, cluster.producer(transactional_id="x") as producer:

@@ -41,7 +41,7 @@ KINDS: dict[str, tuple[str, Callable[[sl.Topic], list[Any]]]] = {
     "Configs": ("a dict", lambda _: [{}, MappingProxyType({})]),
     "Settings": ("a dict", lambda _: [{}, MappingProxyType({}), "~/empty.properties", Path("~/empty.properties")]),
 }
-# A parameter with one of these names must have one of the types above.
+# A parameter with one of these names must have a type in `KINDS`, apart from two exceptions listed in the test.
 NAMES = r"(idle_)?timeout|backoff|max_wait|seconds|throttle|path|data_dir|topics?|dead_letter|partitions|config"
 # Record classes take their fields without conversion, and the other exempt functions are internal.
 EXEMPT = r"(Message|RecordMetadata|Native\w+|_Convert)\.\w+|\w+\._(poll|search|jobs|job_lag|publish_job)"

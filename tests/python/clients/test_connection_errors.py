@@ -1,4 +1,4 @@
-"""Any first call on a client that cannot connect reports the cause without waiting for a timeout."""
+"""With wrong security settings or a non-Kafka server, a client's first call reports the cause before any timeout."""
 
 import http.server
 import re

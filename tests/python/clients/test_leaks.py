@@ -1,4 +1,4 @@
-"""Leak tests: after many rounds of abandoned work, resource usage is no higher than after the first third.
+"""Leak tests: over many rounds of abandoned work, resource usage stays within a margin of its level after warm-up.
 
 The rounds run in a subprocess, because other tests would skew the measurements. `make test` runs all workloads in one
 process. `make soak` also runs each workload alone, to identify which one leaks.

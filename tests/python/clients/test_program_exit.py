@@ -29,8 +29,8 @@ ORDERLY = ["close", "block", "client block", "exit"]
 WHILE_PROCESSING = ["exception", "block exception", "client exception", "finally", "Ctrl-C", "block Ctrl-C"]
 SIGNALS = ["handler closes", "handler exits", "thread closes"]
 IDLE = ["idle handler closes", "idle handler closes client", "idle thread closes", "idle Ctrl-C"]
-# Cases of (client, exit mode, expected committed offset). Interruptions happen while offset 3 is being processed, and
-# each poll returns two messages.
+# Cases of (client, exit mode, expected committed offset). Interruptions happen while offset 3 is being processed. The
+# `poll` client reads up to two messages per poll.
 READERS = [
     *[("consumer", end, 10) for end in [*ORDERLY, "unsubscribe", *IDLE]],
     *[("consumer", end, 3) for end in WHILE_PROCESSING + SIGNALS],

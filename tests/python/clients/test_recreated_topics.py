@@ -1,4 +1,4 @@
-"""An offset is committed only to the topic it was read from, never to a recreated topic with the same name."""
+"""Offsets read from a deleted topic are not committed to a recreated topic with the same name."""
 
 import contextlib
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""Every client feature works with only its documented permissions, under a topic policy, and on Kafka 2.8.
+"""Client features work with only their documented permissions, under a topic policy, and on Kafka 2.8 if supported.
 
 The permissions and versions come from the manual's table, so the tour also checks that table.
 """

@@ -154,7 +154,7 @@ def test_replication_survives_slow_lossy_and_one_way_links(three: sl.Cluster) ->
         # would block on it.
         three.network.block(leader, follower)
         producer.send("t", "1").result()
-        # Network faults also apply to a broker that is started while they are active.
+        # Injecting and healing a network fault must work while a broker is down.
         three.brokers[follower].kill()
         three.network.drop(0.2)
         three.network.heal()

@@ -1,4 +1,4 @@
-"""Tests of injected disk failures: the broker shuts down, the others take over, and no acked record is lost."""
+"""Tests of injected disk faults: when a broker shuts down or stays up, and that no acknowledged record is lost."""
 
 import contextlib
 import json
@@ -107,7 +107,7 @@ def test_broker_shuts_down_on_read_failure_without_data_loss(three: sl.Cluster, 
     with three.producer(acks="all") as producer:
         for number in range(20):
             producer.send("t", str(number)).result()
-        # A follower reads its log only after a restart or after becoming leader, so fail its writes too.
+        # Consumers read from the leader, so a read fault alone may not affect a follower. Fail its writes too.
         three.disk(victim.id).fail(reads=True, writes=whose == "follower")
         assert values(three, "t") == list(range(20))
         if whose == "follower":

@@ -90,7 +90,7 @@ class Ledger:
         until_complete(self.cluster.bootstrap_servers, "teller")
 
     def check(self) -> None:
-        # librdkafka does not check CRCs by default.
+        # Read with librdkafka, which skips CRC checks by default, so that corrupt data would show up as wrong values.
         *found, _ = values(self.cluster.bootstrap_servers, TOPIC, "read_committed")
         assert {offset: value.encode() for offset, value in found} == self.records
         assert self.admin.committed_offsets("audit")[TOPIC, 0].offset == max(self.records)

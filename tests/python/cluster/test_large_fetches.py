@@ -10,7 +10,8 @@ import strandline as sl
 from support import wire
 from support.wire import array, i8, i32, i64, string
 
-# One record per partition, so that copied and zero-copy parts alternate in the response.
+# The size of each partition's only record. Sizes straddle the 64 KiB sendfile threshold, so that one response mixes
+# copied and zero-copy parts.
 VALUE_SIZES = [900_000, 10, 65_000, 66_000, 300_001]
 
 

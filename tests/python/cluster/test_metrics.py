@@ -56,7 +56,7 @@ def test_metrics_cover_every_broker(three: sl.Cluster) -> None:
 def test_isr_shrinks_and_expansions_are_counted(three: sl.Cluster) -> None:
     three.create_topic(TOPIC, replication_factor=3)
     with three.producer(acks="all") as producer:
-        # With `acks=all`, every replica fetches this record, so the leader has seen all of them.
+        # With `acks=all`, every follower must fetch this record, so the leader hears from each follower.
         producer.send(TOPIC, value="0")
     follower = three.brokers[(three.wait_leader(TOPIC) + 1) % 3]
 

@@ -1,4 +1,4 @@
-"""`open_cluster` shares one broker per directory, and default retention never deletes records without a warning."""
+"""`open_cluster` shares one broker per directory, and startup warns if default retention will delete old records."""
 
 import re
 import shutil

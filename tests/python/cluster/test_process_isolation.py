@@ -1,4 +1,4 @@
-"""Tests of `isolation="process"`: broker processes always exit with their parent and leave nothing behind."""
+"""Tests of `isolation="process"`: starting, pausing and stopping broker processes, and exiting with their parent."""
 
 import contextlib
 import errno

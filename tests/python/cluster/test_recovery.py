@@ -126,7 +126,7 @@ def test_losing_one_replicas_disk_or_log_does_not_truncate_the_others(tmp_path: 
         for count, (end, lose) in enumerate(rounds, 1):
             with cluster.producer(acks="all") as producer:
                 producer.send("orders", str(count))
-            # Restart the victim last, because the last broker to register would otherwise become the leader.
+            # Restart the victim last, so that it would be elected leader if its data loss went undetected.
             victim = cluster.brokers[cluster.wait_leader("orders")]
             concurrently(end, cluster.brokers)
             lose(tmp_path / f"broker-{victim.id}")
@@ -299,7 +299,7 @@ def test_unknown_producer_gets_retriable_error_only_soon_after_election(
         [broker] = cluster.brokers
         broker.kill()
         broker.start()
-        # The log is opened lazily, by the first batch.
+        # The broker does not open the log until the first batch arrives, which is after the clock has advanced.
         cluster.clock.advance(elapsed)
         assert [send_batch(cluster, broker.id, 5)[0] for _ in errors] == errors
 

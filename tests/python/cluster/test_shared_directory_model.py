@@ -29,7 +29,7 @@ class Model:
         self.directory = root / "data"
         self.sent = 0
         self.acknowledged: set[str] = set()
-        # An exited process's records stay here permanently, because they may or may not have been written.
+        # Unflushed records by sender. An exited process keeps its entry, because its records may have been written.
         self.in_flight: defaultdict[Sharer, set[str]] = defaultdict(set)
         self.start_all()
 

@@ -13,7 +13,7 @@ import strandline
 
 
 def documented() -> Iterator[tuple[str, str]]:
-    """Yield the qualified name and text of every docstring in the package that contains an example."""
+    """Yield the qualified name and docstring of each module and public member whose docstring contains an example."""
     infos = pkgutil.walk_packages(strandline.__path__, "strandline.")
     # Skip the Ray and Spark source modules, because they import Ray and Spark.
     names = [info.name for info in infos if not info.name.endswith(("__main__", "ray_source", "spark_source"))]

@@ -29,7 +29,7 @@ SIGNER = """class MSKAuthTokenProvider:
     @staticmethod
     def generate_auth_token(region: str) -> tuple[str, int]: ...
 """
-# Dagster is installed only for `make soak`.
+# Type stubs for Dagster, which is installed only for `make soak`.
 DAGSTER = """from collections.abc import Callable
 from typing import overload
 @overload

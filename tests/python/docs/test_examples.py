@@ -4,7 +4,7 @@
 |---|---|
 | `python` | the blocks of a page run as one program; if they define tests, they run under pytest |
 | `output` | expected output of the preceding block, or pytest's `PASSED` line for a test |
-| `console` | each command runs after the program and must print the lines below it; `...` matches any text |
+| `console` | in guides, each command runs after the program and must print the lines below it; `...` matches any text |
 | with a `title` | written to a file with that name |
 | `sh`, `text` and others | not run, because they need Docker, other hosts or other tools |
 

@@ -1,4 +1,4 @@
-"""Every fix suggested by a topic export's errors and warnings produces the expected rows."""
+"""The fixes suggested by a topic export's errors and warnings produce the expected rows."""
 
 import datetime as dt
 import re

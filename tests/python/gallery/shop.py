@@ -1,6 +1,6 @@
 """Shared helpers for the gallery programs: their input data, and where they store their results.
 
-Each program contains a bug that Kafka users commonly report. Passing `mended=True` enables the fix.
+A program with a `mended` parameter contains a bug that Kafka users commonly report, and `mended=True` enables the fix.
 """
 
 import sqlite3

@@ -1,8 +1,9 @@
-"""Test every kind of job against every lifecycle event. `tests/support/jobs.py` defines the job kinds.
+"""Test how each kind of job handles lifecycle events. `tests/support/jobs.py` defines the job kinds.
 
-Each test delivers the numbers 0 to 9, triggers its event, and then expects every later number exactly once too. The
-published status is checked after every run, and the job is deleted after every test. The test names, without `test_`,
-are the keys of `Kind.stops`.
+Each test starts with a job that has delivered the numbers 0 to 9, and triggers its event. The job must then deliver the
+later numbers exactly once (apart from those lost in a failover), or fail with the error in `Kind.stops`, whose keys are
+the test names without `test_`. Except for mirrors, `Site.catch_up` checks the published status, and the job is deleted
+at teardown.
 """
 
 import subprocess

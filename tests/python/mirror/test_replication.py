@@ -124,7 +124,7 @@ def test_all_replicas_adopt_source_log_start_inside_a_batch(tmp_path: Path) -> N
     with sl.Cluster(tmp_path / "old") as old, sl.Cluster(brokers=3, default_replication_factor=3) as new:
         old.admin().delete_records({("orders", 0): start})
         new.mirror(old).run(until="latest")
-        # Delete records on the idle source, and then check the log start with each target replica as leader.
+        # Delete records on the idle source, and then check the target's log start before and after two failovers.
         old.admin().delete_records({("orders", 0): start + 1})
         with new.mirror(old).start():
             for _ in range(2):
