@@ -1,8 +1,8 @@
 //! The append path: validates batches, assigns offsets and timestamps, and writes them to the active segment.
 //!
-//! An append is atomic: every batch is validated before any byte is written, and all batches go out in one vectored
-//! write. The first 16 bytes of each batch (base offset, length, leader epoch) are replaced. The CRC does not cover them,
-//! so the rest is written straight from the producer's buffer.
+//! Every batch is validated before any byte is written, and all batches go out in one vectored write (a mirrored append
+//! may need several). The first 16 bytes of each batch (base offset, length, leader epoch) are replaced. The CRC does
+//! not cover them, so the rest is written straight from the producer's buffer.
 
 use std::io::IoSlice;
 
@@ -82,7 +82,8 @@ impl Log {
     /// Appends a client's batches, assigning them the next offsets and `leader_epoch`.
     ///
     /// # Errors
-    /// On failure, nothing is appended. Each error maps to a Kafka error code.
+    /// If a batch is rejected, nothing is appended. After a storage error, such as a failed `flush.messages` sync, the
+    /// batches may still be in the log. Each error maps to a Kafka error code.
     pub fn append_as_leader(
         &mut self,
         batches: Bytes,
@@ -113,7 +114,8 @@ impl Log {
         result
     }
 
-    /// Appends one batch from each of several requests in a single write, with the same result as separate appends.
+    /// Appends one batch from each of several requests in a single write. If any batch is a duplicate, nothing is
+    /// appended, and the result describes that batch.
     ///
     /// # Errors
     /// Same as [`Log::append`], plus [`AppendError::RecordListTooLarge`] if any of the batches might start a new
@@ -209,7 +211,7 @@ impl Log {
     /// increase.
     ///
     /// # Errors
-    /// On failure, nothing is appended.
+    /// If a batch is rejected, nothing is appended. After a storage error, the batches may still be in the log.
     pub fn append_as_follower(&mut self, batches: Bytes, now: Timestamp) -> Result<AppendInfo, AppendError> {
         self.prepare_for_write()?;
         let mut planned: Vec<PreparedBatch> = Vec::new();

@@ -12,8 +12,8 @@
 //! log is compacted up to this offset).
 //!
 //! Crash: a checkpoint is replaced atomically (write a temporary file, fsync, rename), so either the old or the new
-//! version survives. A corrupt checkpoint is reported and treated as empty. Every log is then scanned from the start,
-//! which only slows down recovery.
+//! version survives. A corrupt checkpoint is reported and treated as empty. Losing the recovery points only slows down
+//! recovery, but losing the log start offsets can make deleted records readable again.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

@@ -259,7 +259,8 @@ impl LogDir {
     /// Deletes a log that is not open.
     ///
     /// # Errors
-    /// File system errors. Any remaining files are removed when the log directory is next opened.
+    /// File system errors. Files that have already been moved to a `-delete` directory are removed when the log
+    /// directory is next opened.
     pub fn remove_log_dir(&self, path: &Path) -> Result<(), StorageError> {
         let deleted = self.root.join(format!("deleted-0.{:032x}-delete", u128::from_be_bytes(Uuid::random().0)));
         ownership::move_log(self.fs(), path, &deleted).map_err(StorageError::io("renaming", path))?;
@@ -475,7 +476,7 @@ impl LogDir {
     /// Replaces and fsyncs the checkpoint `name`, such as [`checkpoint::RECOVERY_POINT`].
     ///
     /// # Errors
-    /// On failure, the old checkpoint is kept.
+    /// On failure, the file contains either the old or the new checkpoint, and the new one may not be durable.
     pub fn write_checkpoint(&self, name: &str, offsets: &CheckpointOffsets) -> Result<(), StorageError> {
         checkpoint::write(self.fs(), &self.root, name, offsets)
     }
@@ -483,7 +484,7 @@ impl LogDir {
     /// Records that all logs were closed and the checkpoints written. This is the last step of a broker's shutdown.
     ///
     /// # Errors
-    /// On failure, the logs are scanned at the next startup.
+    /// On failure, the clean-shutdown file may be missing, in which case the next startup runs crash recovery.
     pub fn mark_clean(&self, broker_epoch: i64) -> Result<(), StorageError> {
         let path = self.root.join(CLEAN_SHUTDOWN);
         let text = format!("{{\"version\":0,\"brokerEpoch\":{broker_epoch}}}");

@@ -86,10 +86,10 @@ pub enum StorageError {
         /// The reason that the directory was rejected.
         text: String,
     },
-    /// The directory belongs to another broker or cluster.
+    /// The path belongs to another broker, cluster or topic, or to the user.
     #[error("{path}: {text}")]
     Foreign {
-        /// The file that identifies the owner.
+        /// The conflicting path, or the file that identifies the owner.
         path: PathBuf,
         /// A description of the mismatch.
         text: String,
@@ -117,7 +117,7 @@ pub struct RecordValidationError {
     pub message: String,
 }
 
-/// The reason that an append failed. No batches were appended.
+/// The reason that an append failed. No batches were appended, except possibly after [`AppendError::Storage`].
 #[derive(Debug, thiserror::Error)]
 pub enum AppendError {
     /// CORRUPT_MESSAGE: the batch has an invalid length, CRC or structure.

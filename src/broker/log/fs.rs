@@ -56,7 +56,7 @@ pub enum OpenMode {
     Read,
     /// For reading and writing; a missing file is created empty.
     Create,
-    /// For reading and writing; the file is emptied or created. Fails instead of following a symbolic link.
+    /// For reading and writing; the file is emptied or created. On Unix, fails instead of following a symbolic link.
     Fresh,
 }
 

@@ -9,10 +9,10 @@
 //! Followers use the epochs to find where their log diverges from the leader's. Clients use them to detect that records
 //! they have read were truncated.
 //!
-//! Crash: each batch carries its leader epoch, so the file can always be rebuilt from the batches. It is replaced
-//! atomically with the first batch of an epoch, and fsynced when the log is flushed or closed. After a crash, the
-//! epochs beyond the recovery point are reread from the batches, which take precedence over the file. A corrupt file is
-//! rebuilt the same way.
+//! Crash: each batch carries its leader epoch, so the epochs of local records can be rebuilt from the batches. The file
+//! is replaced atomically with the first batch of an epoch, and fsynced when the log is flushed or closed. After a
+//! crash, the epochs beyond the recovery point are reread from the batches, which take precedence over the file. A
+//! corrupt file is rebuilt the same way.
 
 use std::fmt::Write;
 use std::io;

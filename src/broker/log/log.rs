@@ -311,10 +311,11 @@ impl Log {
         self.failed
     }
 
-    /// Moves the log's files to the new directory `to`. Readers are not affected.
+    /// Moves the log's files to the new directory `to`. Records that have already been read stay valid.
     ///
     /// # Errors
-    /// File system errors. See [`move_log`](crate::ownership::move_log) for the state of the files after a failure.
+    /// File system errors. Some files may have moved ([`move_log`](crate::ownership::move_log)), but the log keeps
+    /// using its old directory.
     pub fn rename_dir(&mut self, to: PathBuf) -> Result<(), StorageError> {
         let fs = self.file_cache.fs().as_ref();
         crate::ownership::move_log(fs, &self.dir, &to).map_err(StorageError::io("renaming", &self.dir))?;

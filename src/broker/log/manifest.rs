@@ -15,8 +15,7 @@
 //! they open a log, so software that does not maintain the manifest cannot leave a stale one behind.
 //!
 //! Crash: the manifest describes only synced bytes, and is removed before any of them are deleted or replaced. The
-//! manifest itself is never fsynced. If it is missing or torn, the log has no expected contents and no damage is
-//! reported.
+//! manifest itself is never fsynced. If it is missing or torn, the log opens without the manifest's checks.
 
 use std::collections::BTreeMap;
 use std::io;

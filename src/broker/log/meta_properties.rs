@@ -7,7 +7,7 @@
 //! node.id=1
 //! directory.id=q5uy1G2zShGvkXYTjmdMJw
 //! ```
-//! A log directory that belongs to another cluster or broker is rejected before it is modified.
+//! [`LogDir::claim`](crate::LogDir::claim) rejects a log directory that belongs to another cluster or broker.
 //!
 //! Crash: the file is written once, when the directory is first used, by fsyncing a temporary file and renaming it.
 

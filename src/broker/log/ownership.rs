@@ -1,10 +1,11 @@
 //! Decides which files belong to the broker. A data directory may also contain the user's files, so code that deletes,
 //! renames or overwrites the result of a directory listing must go through this module.
 //!
-//! - A file in a log directory is ours if its name is exactly one that Strandline or Kafka writes.
-//! - A directory is a log if it has a partition's name, and its files prove it ([`inspect`]).
-//! - A log is deleted or moved file by file if its directory contains anything else. The other files stay in place.
-//! - The files in the root of a data directory are checked once, before the directory is formatted ([`check_unformatted`]).
+//! - A file in a log directory belongs to the broker if its name is exactly one that Strandline or Kafka writes.
+//! - A directory is a log if it is named after a partition and contains log files ([`inspect`]).
+//! - If a log's directory contains other files, the log is deleted or moved file by file, and those files stay in
+//!   place.
+//! - Reserved names in the root of a data directory are checked only before it is formatted ([`check_unformatted`]).
 //! - Files that a desktop or Jupyter creates ([`is_system_entry`]) are ignored silently, and never deleted.
 
 mod contents;

@@ -30,7 +30,7 @@ const BATCHES: usize = 5;
 /// leader changes.
 pub(super) const MAX_KNOWN_BATCHES: usize = BATCHES + retained::CAPACITY;
 
-/// If a batch's timestamps lag its append time by more than this, producer expiration is based on the append time
+/// If a batch's timestamps lag its append time by at least this much, producer expiration is based on the append time
 /// instead.
 const LATE_MS: i64 = 60_000;
 
@@ -275,7 +275,7 @@ pub struct ProducerStates {
     late_appends: HashMap<ProducerId, Timestamp>,
 }
 
-/// Compares only the fields that a snapshot stores.
+/// Ignores `ended_txns` and `late_appends`, which a snapshot does not store.
 impl PartialEq for ProducerStates {
     fn eq(&self, other: &ProducerStates) -> bool {
         (&self.producers, &self.open_txns) == (&other.producers, &other.open_txns)

@@ -1,7 +1,9 @@
 //! The read path, which returns complete batches as slices of the mapped segment without waiting for the writer.
 //!
 //! A reader works on its own copy of the view. It finds the start position in the index and the end position from the
-//! batch headers. Every returned batch is verified, so a read never returns or silently skips damaged records.
+//! batch headers. A read fails instead of skipping damaged records. The header of every returned batch is checked, and
+//! so is its CRC, unless the batch was recently appended or verified (`trust.rs`) or the reader has disabled CRC
+//! checks.
 
 use std::io;
 

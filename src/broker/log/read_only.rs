@@ -1,10 +1,10 @@
 //! Reads the data directory of a stopped Strandline or Apache Kafka broker without modifying it.
 //!
-//! The reader returns what a broker would serve after opening the directory. After a clean shutdown, the files are
-//! trusted. Otherwise, the segments beyond the recovery point are validated batch by batch. Everything from the first
-//! invalid batch onward is skipped and reported, unless the manifest lists it as synced, in which case reading it
-//! fails. Records are returned up to the log end offset, including any that a multi-broker cluster had not yet
-//! replicated.
+//! The reader returns what a broker would serve after opening the directory, except that it continues past a gap
+//! between segments. After a clean shutdown, the files are trusted. Otherwise, the segments beyond the recovery point
+//! are validated batch by batch. Everything from the first invalid batch onward is skipped and reported, unless the
+//! manifest lists it as synced, in which case reading it fails. Records are returned up to the log end offset,
+//! including any that a multi-broker cluster had not yet replicated.
 //!
 //! Nothing is repaired: no files are modified or created, and no lock is taken. Missing or invalid indexes are rebuilt
 //! in memory. This is enforced by giving the reader only a [`ReadOnlyFs`].

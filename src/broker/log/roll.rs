@@ -56,7 +56,7 @@ pub struct FlushResult {
     epochs: Option<LeaderEpochs>,
     /// The checkpoint to write, once its records are synced.
     checkpoint: Option<Box<SegmentCheckpoint>>,
-    /// The active segment, if the job syncs it.
+    /// The active segment's expected contents, if the job syncs that segment.
     tail: Option<ExpectedSegmentContents>,
 }
 
@@ -140,7 +140,7 @@ impl Log {
     /// appends since the job, because the roll would block on the disk.
     ///
     /// # Errors
-    /// The job's error, or an error from rolling. On failure, the old segment stays active.
+    /// The job's error, or an error from [`Log::roll`].
     pub fn roll_prepared(
         &mut self,
         job_result: Result<Option<FlushResult>, StorageError>,
@@ -355,8 +355,8 @@ impl Log {
     /// success. The log therefore rejects writes until it is reopened and scanned.
     ///
     /// # Errors
-    /// The job's error, a failure to write the epochs, or the failure of a concurrent sync. The recovery point does not
-    /// advance.
+    /// The job's error, a failure to write the epochs, or the failure of a concurrent sync. In these cases, the
+    /// recovery point does not advance. If only writing the segment checkpoint fails, it has already advanced.
     pub fn flushed(
         &mut self,
         job_result: Result<FlushResult, StorageError>,

@@ -1,7 +1,7 @@
 //! A segment: a file of consecutive batches, and its indexes.
 //!
 //! ```text
-//! 00000000000000001234.log          record batches without gaps; the name is the base offset of the first one
+//! 00000000000000001234.log          record batches in offset order; the name is the segment's base offset
 //! 00000000000000001234.index        offset index, 00000000000000001234.timeindex: time index
 //! 00000000000000001234.snapshot     the producer state at the base offset
 //! ```
@@ -206,7 +206,7 @@ impl Segment {
         [&self.log, self.offset_index.handle(), self.time_index.handle()].map(|handle| handle.path())
     }
 
-    /// Returns the published bytes `start..end`, without a copy.
+    /// Returns the published bytes `start..end`, without a copy if the file is memory-mapped.
     #[allow(unsafe_code)]
     pub(crate) fn slice(&self, start: u64, end: u64) -> io::Result<Bytes> {
         if end <= start {

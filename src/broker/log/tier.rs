@@ -207,7 +207,7 @@ impl Log {
     /// Removes all local records, and restarts the log after the records in the object store.
     ///
     /// # Errors
-    /// After an error, the log rejects writes and must be reopened.
+    /// After an error, the log may be only partly reset, and must be reopened.
     pub fn begin_behind(&mut self, start: &TieredLogStart, now: Timestamp) -> Result<(), StorageError> {
         let TieredLogStart { log_start, offset, epochs, producers, markers } = start;
         self.restart(*offset, *log_start, now)?;

@@ -9,7 +9,7 @@
 //! An entry contains the maximum timestamp so far, and the last offset of the batch with that timestamp. The last entry
 //! of a closed segment holds the segment's maximum timestamp. The index for `base.log` is `base.timeindex`.
 //!
-//! Crash: recovery is the same as for the offset index. Both indexes are rebuilt together.
+//! Crash: recovery is the same as for the offset index.
 
 use strandline_common::ids::{Offset, Timestamp};
 

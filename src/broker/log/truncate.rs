@@ -146,7 +146,7 @@ impl Log {
     /// Removes all records, keeping the log end offset and the producer state.
     ///
     /// # Errors
-    /// After an error, the log rejects writes and must be reopened.
+    /// After an error that occurs once segment removal has begun, the log rejects writes and must be reopened.
     pub fn remove_all_records(&mut self, now: Timestamp) -> Result<(), StorageError> {
         let producers = self.producers.clone();
         self.truncate_fully_and_start_at(self.log_end, now)?;

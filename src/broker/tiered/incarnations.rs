@@ -2,7 +2,7 @@
 //!
 //! An incarnation is one instance of a topic in one cluster, with its own directory. A fork or a restore starts a new
 //! incarnation, whose first state identifies its origin and may reference the origin's objects. An incarnation never
-//! writes to another incarnation's directory.
+//! creates objects in another incarnation's directory, but may delete objects there that are no longer referenced.
 //!
 //! ```text
 //! adopt    1. read the origin's state   2. write a state with its objects   3. reread the origin's state

@@ -1,4 +1,4 @@
-//! A wrapper that reports every failed read and write of a file system to a callback.
+//! A file system wrapper that reports disk failures to a callback.
 //!
 //! Callers handle the errors for their own files, but a failed disk affects the whole broker, whether the error occurs
 //! in a partition's log, the metadata log or a checkpoint. This module detects disk failures in one place. Errors that
@@ -31,7 +31,7 @@ pub struct ErrorReportingFs {
 }
 
 impl ErrorReportingFs {
-    /// Calls `on_failure` for each failed read and write of `under`.
+    /// Calls `on_failure` for each error from `under` that indicates a disk failure.
     pub fn of(under: SharedFs, on_failure: impl Fn(&Path, &io::Error) + Send + Sync + 'static) -> SharedFs {
         Arc::new(ErrorReportingFs { under, on_failure: Arc::new(on_failure), disk_space: None })
     }

@@ -1,4 +1,4 @@
-//! Tells a log from a user's directory with a similar name, such as `sales-2024`.
+//! Distinguishes a log from a user's directory with a similar name, such as `sales-2024`.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,21 +11,21 @@ use crate::error::StorageError;
 use crate::fs::{DirEntry, FileSystem, OpenMode};
 use crate::{manifest, partition_metadata};
 
-/// What is at the path of a partition's directory.
+/// The contents of the path that a partition's directory would use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogDirContents {
-    /// Nothing that a new log could conflict with.
+    /// A missing directory, one with only system entries, or a former log directory that is marked as reusable.
     Vacant,
     /// A log, which may be damaged or incomplete.
     Log,
-    /// Only files that the broker did not create.
+    /// A regular file, or a directory that is not recognized as a log or as vacant.
     Foreign,
 }
 
 /// Classifies the directory `dir` by its contents.
 ///
-/// Two files with the exact names of log files prove that it is a log, however damaged they are. A single file must
-/// also start like a log file.
+/// Two files with the exact names of log files make the directory a log, however damaged they are. A single such file
+/// must be the manifest, or start with bytes that a log file could start with. Symbolic links are not counted.
 ///
 /// # Errors
 /// File system errors.
@@ -54,19 +54,20 @@ pub fn inspect(fs: &dyn FileSystem, dir: &Path) -> io::Result<LogDirContents> {
     })
 }
 
-/// Binary log files start with an offset or a version, whose first byte is zero.
+/// Returns whether a file starts like one of a log's text files, or with a zero byte, as its offsets and versions do.
 fn starts_like_log_file(fs: &dyn FileSystem, path: &Path) -> io::Result<bool> {
     starts_with_any(fs, path, &[b"version: ", b"0\n"])
 }
 
-/// Returns whether a file starts with one of `prefixes`, or with what a crash leaves of it: a part, or zeros.
+/// Returns whether a file starts with one of `prefixes`. Also accepts what a crash can leave behind: a file that is
+/// empty, ends within a prefix, or starts with a zero byte.
 pub(super) fn starts_with_any(fs: &dyn FileSystem, path: &Path, prefixes: &[&[u8]]) -> io::Result<bool> {
     let head = read_head(fs, path)?;
     let matches = |prefix: &&[u8]| head.starts_with(prefix) || prefix.starts_with(&head);
     Ok(head.first() == Some(&0) || prefixes.iter().any(matches))
 }
 
-/// Returns the first bytes of a file, or none if it has just been removed.
+/// Returns up to the first 32 bytes of a file, or no bytes if the file does not exist.
 pub(super) fn read_head(fs: &dyn FileSystem, path: &Path) -> io::Result<Vec<u8>> {
     let file = match fs.open(path, OpenMode::Read) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -79,7 +80,7 @@ pub(super) fn read_head(fs: &dyn FileSystem, path: &Path) -> io::Result<Vec<u8>>
     Ok(head)
 }
 
-/// Returns the first entry below `dir` that is neither ours nor the system's.
+/// Returns the first entry below `dir` that is neither accepted by `is_owned` nor a system entry.
 ///
 /// # Errors
 /// File system errors.
@@ -103,8 +104,9 @@ pub fn first_foreign(fs: &dyn FileSystem, dir: &Path, is_owned: OwnershipRule<'_
 
 /// Checks that a log can be created at `dir` without touching the user's files.
 ///
-/// With `topic_id`, also rejects the log of another topic. Without it, an existing log is accepted, because a deleted
-/// topic's log may not have been removed yet.
+/// With `topic_id`, also rejects a log whose `partition.metadata` names another topic. Without `topic_id`, an existing
+/// log is accepted, because a deleted topic's log may not have been removed yet. If `dir` is a symbolic link to a log,
+/// the topic ids must match.
 ///
 /// # Errors
 /// [`StorageError::Foreign`] for a name collision, and file system errors.

@@ -7,7 +7,8 @@ use strandline_common::ids::{Offset, TopicPartition};
 use crate::fs::DirEntry;
 use crate::{leader_epoch, manifest, partition_metadata, segment_checkpoint};
 
-/// An empty file in a former log directory that the user's files have kept alive. A new log may reuse that directory.
+/// An empty file that marks a former log directory, which was kept because it contains the user's files. A new log may
+/// reuse that directory.
 pub(super) const REUSABLE_MARKER: &str = ".strandline-partition";
 
 /// The extensions of the files that are named after an offset.
@@ -30,7 +31,7 @@ const FIXED_NAMES: [&str; 12] = [
 /// The suffixes of a file that is being written, replaced or deleted, or that was set aside.
 const STATE_SUFFIXES: [&str; 7] = ["tmp", "part", "cleaned", "swap", "deleted", "damaged", "set-aside"];
 
-/// What operating systems, file managers and Jupyter create in any directory or volume.
+/// The names of the entries that operating systems, file managers and Jupyter may create in any directory or volume.
 const SYSTEM_ENTRIES: [&str; 17] = [
     "lost+found",
     ".directory",
@@ -56,7 +57,7 @@ pub fn is_system_entry(name: &str) -> bool {
     SYSTEM_ENTRIES.contains(&name) || name.starts_with("._") || name.starts_with(".Trash-")
 }
 
-/// Returns whether `text` consists of decimal digits, and has at least one.
+/// Returns whether `text` consists of one or more decimal digits.
 pub fn is_number(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
@@ -72,7 +73,7 @@ pub fn parse_partition(name: &str) -> Option<TopicPartition> {
     (!topic.is_empty() && index.to_string() == digits).then(|| TopicPartition::new(topic, index))
 }
 
-/// Returns the base offset of a segment, if `name` is exactly that of its `.log` file.
+/// Returns the base offset in a segment's `.log` file name, or `None` for any other name.
 pub fn segment_base(name: &str) -> Option<Offset> {
     name.strip_suffix(".log").filter(|digits| digits.len() == 20 && is_number(digits))?.parse().ok()
 }
@@ -104,7 +105,7 @@ pub fn split_suffix(name: &str) -> Option<(&str, LogDirSuffix)> {
     (has_partition && is_unique_id(damaged.map_or(unique, |(_, unique)| unique))).then_some((original, kind))
 }
 
-/// Returns what follows the name of a log file, or `None` if `name` does not start with such a name.
+/// Strips a log file's name from the start of `name` and returns the rest, or `None` if `name` has no such prefix.
 fn after_log_name(name: &str) -> Option<&str> {
     if let Some(rest) = FIXED_NAMES.iter().find_map(|fixed| name.strip_prefix(fixed)) {
         return Some(rest);
@@ -117,15 +118,15 @@ fn after_log_name(name: &str) -> Option<&str> {
     OFFSET_EXTENSIONS.iter().find_map(|extension| rest.strip_prefix(extension)).filter(|_| is_offset)
 }
 
-/// Returns whether `name` stands in for a deleted file that is still open on Windows.
+/// Returns whether `name` is the temporary name of a file that was deleted while still open on Windows.
 pub(super) fn is_pending_deletion(name: &str) -> bool {
     name.strip_prefix(".strandline-").and_then(|rest| rest.strip_suffix(".deleted")).is_some_and(is_unique_id)
 }
 
 /// Returns whether an entry of a log directory is one of the log's files.
 ///
-/// The broker creates no symbolic links. A link counts only if the log reads through it, as for a segment that an
-/// operator has moved to another disk.
+/// The broker creates no symbolic links. A link counts as a log file only if its name has no state suffix such as
+/// `.tmp`, which covers a segment that an operator has moved to another disk.
 pub fn is_log_file(entry: &DirEntry) -> bool {
     if entry.is_dir {
         return false;
@@ -143,7 +144,7 @@ pub fn is_log_file(entry: &DirEntry) -> bool {
 
 /// The [`OwnershipRule`](super::OwnershipRule) of a log directory.
 pub fn is_log_entry(parent: &Path, entry: &DirEntry) -> bool {
-    // After a takeover from Kafka, this node's metadata log is a subdirectory of Kafka's.
+    // After a takeover from Kafka, this node's metadata log is nested in the directory of Kafka's metadata log.
     let is_nested_log = entry.name == "strandline" || entry.name.strip_prefix("strandline-").is_some_and(is_number);
     let is_in_metadata_log = || {
         let parent_name = parent.file_name().unwrap_or_default();

@@ -1,10 +1,11 @@
-//! Deletes and moves our files, and leaves the others in place.
+//! Deletes and moves the broker's files, and leaves other files in place.
 //!
-//! A directory is renamed atomically where possible. It is moved file by file if it contains foreign files, or if it is
-//! in a lower overlayfs layer, whose directories cannot be renamed.
+//! A directory is renamed atomically where possible. It is moved file by file if it contains other files, is a symbolic
+//! link, or is in a lower overlayfs layer, whose directories cannot be renamed.
 //!
-//! Crash: a log's segments are moved first, and its topic ID last. After an interrupted move, the source still belongs
-//! to its topic, and its manifest shows the missing segments. So it is deleted, set aside or repaired again.
+//! Crash: a file-by-file move takes a log's segments first and its `partition.metadata` last. After an interrupted
+//! move, the source therefore still identifies its topic, and can be deleted, set aside or repaired again. Its
+//! manifest, unless already moved, reveals the missing segments.
 
 use std::io;
 use std::path::Path;
@@ -14,10 +15,11 @@ use super::names::{REUSABLE_MARKER, is_log_entry};
 use crate::fs::{DirEntry, FileSystem, OpenMode, copy_file, remove_if_exists};
 use crate::partition_metadata;
 
-/// Returns whether an entry of the given directory is ours. The entries of an owned subdirectory are checked too.
+/// Returns whether an entry of the given directory belongs to the broker. The rule is also applied to the entries of
+/// each subdirectory that it accepts.
 pub type OwnershipRule<'a> = &'a dyn Fn(&Path, &DirEntry) -> bool;
 
-/// Returns whether `dir` is a real directory, and everything below it is ours.
+/// Returns whether `dir` is not a symbolic link, and `is_owned` accepts every entry below it.
 fn is_fully_owned(fs: &dyn FileSystem, dir: &Path, is_owned: OwnershipRule<'_>) -> io::Result<bool> {
     for entry in fs.list(dir)? {
         if !is_owned(dir, &entry) || entry.is_dir && !is_fully_owned(fs, &dir.join(&entry.name), is_owned)? {
@@ -27,7 +29,7 @@ fn is_fully_owned(fs: &dyn FileSystem, dir: &Path, is_owned: OwnershipRule<'_>) 
     Ok(fs.read_link(dir)?.is_none())
 }
 
-/// Deletes our entries in `dir`, but not `dir` itself. A subdirectory stays if it contains anything else.
+/// Deletes the owned entries in `dir`, but not `dir` itself. A subdirectory is kept if it contains other entries.
 ///
 /// # Errors
 /// File system errors.
@@ -39,12 +41,12 @@ pub fn remove_owned(fs: &dyn FileSystem, dir: &Path, is_owned: OwnershipRule<'_>
     Ok(())
 }
 
-/// Deletes our entries in `dir`, and `dir` itself unless it contains anything else.
+/// Deletes the owned entries in `dir`, and `dir` itself unless it contains other entries or is a symbolic link.
 pub(super) fn remove_tree(fs: &dyn FileSystem, dir: &Path, is_owned: OwnershipRule<'_>) -> io::Result<()> {
     if is_fully_owned(fs, dir, is_owned)? { fs.remove_dir_all(dir) } else { remove_owned(fs, dir, is_owned) }
 }
 
-/// Deletes the files of a log, and its directory unless that contains anything else.
+/// Deletes the files of a log, and its directory unless that contains other entries or is a symbolic link.
 ///
 /// # Errors
 /// File system errors.
@@ -81,7 +83,7 @@ pub fn move_tree(fs: &dyn FileSystem, from: &Path, to: &Path) -> io::Result<()> 
     move_entries(fs, from, to, &|_, _| true)
 }
 
-/// Moves the selected entries one by one, and removes `from` if that empties it.
+/// Moves the selected entries one by one, and then removes `from` if it is empty and not a symbolic link.
 fn move_entries(fs: &dyn FileSystem, from: &Path, to: &Path, is_selected: OwnershipRule<'_>) -> io::Result<()> {
     let mut entries = fs.list(from)?;
     entries.retain(|entry| is_selected(from, entry));

@@ -15,8 +15,8 @@ use crate::meta_properties::{self, MetaProperties};
 
 const METADATA_LOG: &str = "__cluster_metadata-0";
 
-/// The files that a broker overwrites or deletes, each with the bytes that it starts with. The same holds for each name
-/// with the suffix `.tmp`. An empty prefix accepts any content.
+/// The names of the files that a broker overwrites or deletes, paired with each file's expected prefix. The same names
+/// with the suffix `.tmp` are reserved too. An empty prefix accepts any content.
 const RESERVED_FILES: [(&str, &[u8]); 12] = [
     (meta_properties::FILE, b"#\n"),
     (CLEAN_SHUTDOWN, b"{"),
@@ -37,7 +37,8 @@ fn reserved_prefix(name: &str) -> Option<&'static [u8]> {
     RESERVED_FILES.iter().find(|(reserved, _)| *reserved == name).map(|(_, prefix)| *prefix)
 }
 
-/// Checks that formatting `root` will not overwrite any of the user's files. Accepts a formatted or missing directory.
+/// Checks that the reserved names in `root` are not used by the user's files, judging by each file's first bytes. Skips
+/// the check if `root` contains `meta.properties` or cannot be listed.
 ///
 /// # Errors
 /// [`StorageError::Foreign`] for a name collision, and file system errors.
@@ -65,7 +66,8 @@ pub fn check_unformatted(fs: &dyn FileSystem, root: &Path) -> Result<(), Storage
     Ok(())
 }
 
-/// Checks that `path` is missing, or is a regular file that starts with `prefix`.
+/// Checks that `path` is missing, or is a regular file that starts with `prefix` or with what a crash could leave of
+/// it.
 ///
 /// # Errors
 /// [`StorageError::Foreign`] for a name collision, and file system errors.
