@@ -114,8 +114,7 @@ impl Log {
         result
     }
 
-    /// Appends one batch from each of several requests in a single write. If any batch is a duplicate, nothing is
-    /// appended, and the result describes that batch.
+    /// Appends one batch from each of several requests in a single write. If any is a duplicate, nothing is appended.
     ///
     /// # Errors
     /// Same as [`Log::append`], plus [`AppendError::RecordListTooLarge`] if any of the batches might start a new
