@@ -1,5 +1,5 @@
-//! Decodes values using only their own schema. Used to show a single value in a message or the console, and to group
-//! values by schema for a table whose columns must not depend on other records.
+//! Decodes each value using only the schema that it was written with. Used to display a single value in an error
+//! message or the console, and to group values by schema for a table whose columns must not depend on other records.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashSet};
@@ -190,8 +190,8 @@ pub fn by_schema<'a>(
     Ok(groups)
 }
 
-/// Adapts a type for a table: millisecond timestamps become microseconds, and anything nested deeper than `levels`
-/// levels or `lists` lists becomes a string.
+/// Converts a type for storage in a table. Millisecond timestamps become microseconds. A nested type becomes a string
+/// once the nesting depth exceeds `levels`, or the number of nested lists and maps exceeds `lists`.
 fn for_table(kind: &DataType, levels: usize, lists: usize) -> DataType {
     let list_levels = usize::from(matches!(kind, DataType::List(_) | DataType::Map(..)));
     match kind {

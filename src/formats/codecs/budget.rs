@@ -5,8 +5,8 @@ use std::cell::Cell;
 
 use crate::decoded::Decoded;
 
-/// A value may expand to `BASE` bytes plus `PER_BYTE` for each encoded byte, capped at `MAX_EXPANSION` or 16 times its
-/// size, whichever is larger.
+/// The budget for a value is `BASE` bytes plus `PER_BYTE` for each encoded byte. It is capped at the larger of
+/// `MAX_EXPANSION` and 16 times the encoded size.
 const BASE: usize = 4 << 20;
 const PER_BYTE: usize = 256;
 const MAX_EXPANSION: usize = 256 << 20;

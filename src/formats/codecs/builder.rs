@@ -38,7 +38,7 @@ pub struct DecodedColumns {
     pub bad: Vec<BadValue>,
     /// The fields that have no column, and the number of records that contain each.
     pub left_out: BTreeMap<String, u64>,
-    /// Whether any schema has a type that is incompatible with its column.
+    /// Whether a schema's type is incompatible with its column, or a value needs a wider column type.
     pub outgrown: bool,
     /// The paths of the columns in which a value overflowed the column's type.
     pub(crate) overflows: HashSet<Path>,
@@ -54,13 +54,14 @@ pub struct SchemaBuilder {
     by_key: HashMap<(SchemaKey, Vec<u8>), usize>,
     last: Option<usize>,
     part: Part,
-    /// The finished columns of earlier parts.
+    /// The finished columns of earlier parts. A new part starts when the values switch between JSON and a binary
+    /// format.
     parts: Vec<Vec<ArrayRef>>,
     /// The number of rows before the current part, and in total.
     before: usize,
     rows: usize,
     size: usize,
-    /// The size of a row of nulls. `grown` is the size of all cells, excluding the values' own bytes.
+    /// `width` is the size of a row of nulls, and `grown` is the size of all cells, excluding the values' own bytes.
     width: usize,
     grown: usize,
     changes: Changes,
@@ -352,8 +353,8 @@ impl SchemaBuilder {
                     let reason = MismatchReason::Value(bad.reason.to_string());
                     self.bad.push(BadValue { row: before + bad.row, bytes: bad.bytes, reason });
                 }
-                // If inference saw every record, an object with omitted fields has too many distinct keys to be a
-                // struct.
+                // Assuming that inference saw every record, a key without a column means that its parent object has too
+                // many distinct keys for a struct. Mark the parent column for widening.
                 let parents = decoded.left_out.keys().filter_map(|field| Some(field.rsplit_once('.')?.0));
                 let parents = parents
                     .collect::<HashSet<_>>()

@@ -31,7 +31,7 @@ pub(crate) struct Cells {
     width: usize,
     /// Whether a value exceeded the type's range or precision.
     overflowed: bool,
-    /// The fields of the most recently compiled schema that are missing from this struct.
+    /// The writer fields that have no column in this struct, for the most recently compiled schema.
     pub(crate) lacks: Vec<String>,
 }
 
@@ -184,8 +184,8 @@ impl Cells {
         }
     }
 
-    /// Moves the dotted names of the fields missing from this column's structs into `found`. `name` is this column's
-    /// name.
+    /// Drains `lacks` from this column and its nested columns into `found`, as dotted paths. `name` is this column's
+    /// path.
     pub(crate) fn take_lacks(&mut self, name: &str, found: &mut Vec<String>) {
         found.extend(self.lacks.drain(..).map(|field| format!("{name}.{field}")));
         let fields = if let DataType::Struct(fields) = &self.kind { fields.clone() } else { Fields::empty() };

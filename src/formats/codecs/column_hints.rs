@@ -1,8 +1,9 @@
 //! Hints about the columns of a DataFrame being sent, stored in Arrow field metadata.
 //!
-//! Python objects keep their individual types. A mixed-type column becomes a union, in which dicts with different keys
-//! are either separate structs or one struct with absent cells. Each cell is encoded according to its own type. Only a
-//! new schema field needs one type for all cells, which [`merged`] computes.
+//! A column of Python objects with mixed types becomes an Arrow union. Dicts with different keys become either separate
+//! struct members of the union, or one struct in which missing keys are marked as absent. Each cell is encoded
+//! according to its own type. A common type for all cells is only needed to add a schema field, and [`merged`] computes
+//! it.
 
 use std::sync::Arc;
 
@@ -22,8 +23,8 @@ const CELLS: &str = "strandline.cells";
 const EMPTY: &str = "strandline.empty";
 /// Metadata key that marks an object column built from dict rows instead of from a DataFrame.
 const DICTS: &str = "strandline.dicts";
-/// Metadata key that marks a pipeline's result column. The value names the argument that declares the result's schema.
-/// `python/strandline/pipeline/_outputs.py` sets this key and the next two.
+/// Metadata key that marks a pipeline's result column. The value is the name of the Python argument that declares the
+/// result's schema. `python/strandline/pipeline/_outputs.py` sets this key, `PLACEHOLDER` and `FRACTIONS`.
 const RESULT: &str = "strandline.result";
 /// Metadata key that marks a pipeline column whose null type may be a placeholder from part of an input.
 pub(crate) const PLACEHOLDER: &str = "strandline.placeholder";
@@ -43,13 +44,14 @@ pub(crate) fn has_objects(column: &Field) -> bool {
     column.metadata().get(CELLS).is_some_and(|cells| cells == "objects") || may_be_text(column)
 }
 
-/// Returns whether a column contains objects that earlier releases wrote to a string field. An existing string field
-/// receives the objects as JSON, and a new field is a string if the format cannot represent their type.
+/// Returns whether a column's Python objects may be written as JSON strings, for compatibility with earlier releases.
+/// This applies if the existing field is a string, or if the format cannot represent the objects' type in a new field.
 pub(crate) fn may_be_text(column: &Field) -> bool {
     column.metadata().get(CELLS).is_some_and(|cells| cells == "objects or text")
 }
 
-/// Returns whether a column's nulls were originally NaN, as in pandas. A non-nullable field then receives NaN.
+/// Returns whether a column's nulls were originally NaN, as in pandas. If so, they are written to a non-nullable float
+/// field as NaN.
 pub(crate) fn has_nan_as_null(column: &Field) -> bool {
     column.metadata().get(CELLS).is_some_and(|cells| cells == "nan")
 }
@@ -159,8 +161,8 @@ pub(crate) fn merged_field(field: &Field) -> Field {
 }
 
 /// Returns the merged type of the struct field `name`, or of a list's items if `name` is `None`. `all` is the merged
-/// type of the enclosing struct or list. If `all` has no such child, falls back to `own`, the child's type in one union
-/// member.
+/// type of the enclosing struct or list. If `all` has no such child, returns the merged type of `own`, which is the
+/// child's type in the current union member.
 pub(crate) fn merged_part(all: &DataType, name: Option<&str>, own: &DataType) -> DataType {
     match (flat(all), name) {
         (DataType::Struct(fields), Some(name)) => fields.find(name).map(|(_, field)| field.data_type().clone()),

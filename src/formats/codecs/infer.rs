@@ -34,7 +34,8 @@ pub const PIECE: usize = 32 << 20;
 /// A sampled schema, and the conversion to JSON if its values go through the JSON decoder.
 type Found = (Arc<ParsedSchema>, Option<AsJson>);
 
-/// A schema, if the registry has it, and an entry for each set of Protobuf message indexes seen with it.
+/// A parsed schema (`None` if it is missing or unusable), and an entry for each Protobuf message index path seen with
+/// it.
 type SeenSchema = (Option<Arc<ParsedSchema>>, BTreeMap<Vec<u8>, Found>);
 
 /// The schemas and fields seen in a sample of records.
@@ -49,7 +50,7 @@ pub struct Sample<'a> {
     marks: Marks,
     /// The fields declared by the embedded schemas of change events. `None` until a JSON value has been seen.
     declared: Option<Fields>,
-    /// The reason for the first record that has no usable schema.
+    /// The error from the first sampled value that had no schema ID or could not be converted to a JSON object.
     other: Option<String>,
 }
 
@@ -161,15 +162,17 @@ fn without_bytes(kind: &DataType) -> DataType {
 /// A callback that receives a record's value and the header that may contain its schema ID.
 pub type SampleVisitor<'a> = &'a mut dyn FnMut(&[u8], Option<&[u8]>) -> Result<(), Error>;
 
-/// Increases the fractional precision of a temporal or decimal type. Other types are unchanged.
+/// Increases the fractional precision of a time, timestamp, duration or decimal type where possible. Other types are
+/// unchanged.
 fn finer(kind: &DataType) -> DataType {
     let next =
         |unit: &TimeUnit| if *unit < TimeUnit::Microsecond { TimeUnit::Microsecond } else { TimeUnit::Nanosecond };
     match kind {
         DataType::Timestamp(unit, zone) => DataType::Timestamp(next(unit), zone.clone()),
         DataType::Time32(unit) | DataType::Time64(unit) => DataType::Time64(next(unit)),
-        // A decimal with low precision more likely overflowed in its integer digits. Also avoid growing to the full 38
-        // digits, where DuckDB would round other decimals to this scale.
+        // Only add scale to decimals of 18 to 36 digits. A smaller decimal more likely overflowed in its integer
+        // digits. The precision grows by only two digits, because at the full 38 DuckDB would round other decimals to
+        // this scale.
         DataType::Decimal128(digits @ 18..=36, scale @ ..=8) => DataType::Decimal128(digits + 2, scale + 2),
         DataType::Duration(unit) => DataType::Duration(next(unit)),
         kind => kind.clone(),
@@ -196,7 +199,8 @@ fn widen_to_fit<E: From<Error>>(
     has_text_times: impl Fn(&Fields) -> bool,
     each: impl Fn(SampleVisitor<'_>) -> Result<(), E>,
 ) -> Result<Fields, E> {
-    // `wider` moves from nanoseconds back to coarser units, so try finer units first and never return to them.
+    // Try finer units first, then switch to `wider` permanently. `wider` can replace nanoseconds with a coarser unit,
+    // so alternating between the two might never terminate.
     let mut refines = true;
     loop {
         let new = || SchemaBuilder::new(schemas, Arc::new(Schema::new(fields.clone())), SchemaOrigin::Types);

@@ -78,8 +78,8 @@ fn check_can_register(registry: &RegistryClient, subject: &str, misfit: &str) ->
 #[cfg(test)]
 mod tests;
 
-/// Returns whether the topic's subject rejects versions that widen types. A writer may lack permission to read the
-/// compatibility level, so an unreadable level is treated as the default, `BACKWARD`.
+/// Returns whether the topic's subject rejects versions that widen types. A producer may lack permission to read the
+/// compatibility level, so any failure to read it is treated as the default level, `BACKWARD`, which allows widening.
 async fn rejects_widening(registry: &RegistryClient, topic: &str) -> bool {
     let subject = registry.settings().subjects.subject(topic, &avro::schema_proposal::record_name(topic));
     registry.checks_forward(&subject).await.unwrap_or(false)

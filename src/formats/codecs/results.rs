@@ -1,8 +1,9 @@
 //! Handles pipeline result columns and nested fields that have contained only nulls, and so have the null type.
 //!
-//! They are written as null if the schema already has the field. A new field gets the null type if a later version can
-//! widen it. Otherwise, a top-level column is omitted until its first value, provided that it can be added then, and
-//! anything else becomes a string. Protobuf uses placeholders instead, which a later version can always replace.
+//! If the schema already has the field, it is written as null. A new field gets the null type if a later schema version
+//! may widen it. If widening is not allowed, a top-level column is omitted until its first non-null value, provided
+//! that a later version can add it, and other null types become strings. Protobuf instead uses placeholder fields,
+//! which a later version can replace.
 
 use arrow_schema::Field;
 use strandline_columns::types::children;

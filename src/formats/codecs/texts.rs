@@ -75,7 +75,8 @@ pub(crate) fn fraction(nanos: u64) -> String {
 /// Formats nanoseconds since the Unix epoch as a UTC date and time, without a zone suffix.
 pub(crate) fn moment(nanos: i128) -> Decoded<String> {
     let millis = i64::try_from(nanos.div_euclid(1_000_000)).map_err(|_| "a time is out of range")?;
-    // The calendar repeats every 400 years, and `show` ends at the year 260,000.
+    // `datetime::show` only supports years up to about 260,000, so reduce the time modulo the calendar's 400-year
+    // cycle.
     const CYCLE: i64 = 146_097 * 86_400_000;
     let shown = datetime::show(millis % CYCLE);
     let (year, rest) = shown.split_once('-').unwrap_or_default();

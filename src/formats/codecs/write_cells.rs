@@ -1,8 +1,8 @@
 //! Prepares a DataFrame's columns for the encoder.
 //!
-//! Each column is losslessly cast to the widest type of its kind. Whether a value fits its field is then decided row by
-//! row, because Python integers are always int64 and Python times are always in microseconds, regardless of the topic's
-//! schema.
+//! Each column is losslessly cast to the widest type in its family, such as `Int64` for small integers. Whether a value
+//! fits its schema field is then checked row by row. The column type cannot decide that, because Python integers arrive
+//! as int64 and Python times as microseconds, regardless of the topic's schema.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use strandline_json::write::Style;
 
 use crate::column_hints::has_union;
 
-/// Returns the widest type of a column's kind. Dates and times become their underlying integers.
+/// Returns the widest type in the same family as `kind`. Dates and times become their underlying integer types.
 pub(crate) fn widest(kind: &DataType) -> DataType {
     use DataType::*;
     let kind = flat(kind);
@@ -35,7 +35,8 @@ pub(crate) fn widest(kind: &DataType) -> DataType {
         _ if kind.is_integer() => Int64,
         _ if kind.is_floating() => Float64,
         _ => match item_of(&kind) {
-            // Vectors are written in bulk, so widening them would cost more than writing them.
+            // Keep `Float32` items: float lists are written in bulk, so widening them would cost more than writing
+            // them.
             Some(item) if *item.data_type() == Float32 => LargeList(Arc::new(Field::new("item", Float32, true))),
             Some(item) => LargeList(Arc::new(Field::new("item", widest(item.data_type()), true))),
             None => with_children(&kind, |_, field| widest(field.data_type())),

@@ -30,7 +30,7 @@ use super::{IcebergError, RowLimits, WrittenDataFile};
 const MAX_OPEN: usize = 16;
 /// Number of rows read per batch when rewriting files.
 const MERGED_ROWS: usize = 1 << 16;
-/// Maximum length of a string in column statistics.
+/// Maximum length in bytes of a string bound in column statistics.
 const LONGEST_BOUND: usize = 16;
 
 /// Writes rows to partitioned Parquet files in memory.
@@ -59,7 +59,7 @@ impl DataWriter {
         for field in &schema.fields {
             let path = ColumnPath::from(field.name.clone());
             match field.kind {
-                // These values differ in every row, so dictionary encoding would only cost time.
+                // Offsets and timestamps rarely repeat, so use delta encoding instead of a dictionary.
                 Type::Plain(PrimitiveType::Long | PrimitiveType::Timestamptz) if field.id <= TIMESTAMP => {
                     properties = properties
                         .set_column_dictionary_enabled(path.clone(), false)

@@ -49,7 +49,7 @@ pub enum ColumnRole {
     Json,
     /// Stores an object's fields that have no column of their own, as one JSON object.
     Others,
-    /// Lists or records that have only been empty so far. Iceberg requires a type for them, so they use string.
+    /// A list or record column whose values have all been empty so far. Iceberg requires a type, so it uses string.
     Empty,
     /// A former `Empty` column, replaced by a new column once the values got a real type.
     Replaced,
@@ -83,9 +83,9 @@ impl FieldColumns {
 }
 
 impl ColumnAnnotations {
-    /// Gives columns with IDs starting at `first_new` names that every engine can distinguish, at every depth. Engines
-    /// read a dot as a nested field access, and many are case-insensitive. An older column is renamed only if its name
-    /// makes the table unreadable.
+    /// Renames new columns (IDs of at least `first_new`), at every depth, so that every query engine can distinguish
+    /// them. Engines read a dot as nested field access, and many are case-insensitive. An older column is renamed only
+    /// if its name would make the table unreadable.
     pub fn settle_names(&mut self, schema: &mut Schema, first_new: i32) {
         self.settle(&mut schema.fields, first_new, true);
     }

@@ -386,7 +386,8 @@ impl TableMetadata {
         self.refs.insert(MAIN.to_owned(), json!({"snapshot-id": new.id, "type": "branch"}));
     }
 
-    /// Expires the oldest snapshots until `kept` remain. Returns the expired snapshots, oldest first.
+    /// Expires the oldest snapshots until `kept` remain, always keeping at least one, and drops the schema versions
+    /// older than the oldest remaining snapshot's. Returns the expired snapshots, oldest first.
     pub fn expire_snapshots(&mut self, kept: usize) -> Vec<Snapshot> {
         let removed: Vec<_> = self.snapshots.drain(..self.snapshots.len().saturating_sub(kept.max(1))).collect();
         let is_left = |logged: &SnapshotLogEntry| !removed.iter().any(|gone| gone.snapshot_id == logged.snapshot_id);

@@ -42,7 +42,7 @@ pub fn create(own: &TableMetadata, uuid: &str) -> Value {
 /// The owner of the table that the external catalog has under a given name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TableOwner<'a> {
-    /// This topic, or another application.
+    /// None of the other cases: the table belongs to this topic, or to an unrelated topic or application.
     Other,
     /// An earlier topic with the same name, which was deleted or whose cluster was replaced.
     EarlierTopic,

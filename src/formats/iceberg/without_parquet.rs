@@ -1,4 +1,5 @@
-//! Stub for the `data` module in builds without the `iceberg` feature. Every attempt to write a data file fails.
+//! Stub for the `data` module in builds without this crate's `parquet` feature. Every attempt to write a data file
+//! fails.
 //!
 //! Such a build rejects `iceberg.mode`, so this code only runs if another node in the cluster accepted that config.
 

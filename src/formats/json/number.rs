@@ -1,7 +1,7 @@
 //! Parses JSON numbers without loss.
 //!
-//! Each function returns `None` for a number that its type cannot represent exactly; nothing is truncated, rounded to
-//! an integer or clamped. Doubles are the usual exception: `0.1` is the nearest double. See [`exact`].
+//! Conversions return `None` instead of truncating, clamping or rounding to an integer. The exception is conversion to
+//! a double, where `0.1` becomes the nearest double. See [`exact`].
 
 use std::cmp::Ordering;
 
@@ -158,7 +158,7 @@ fn short_integer(text: &[u8]) -> Option<i64> {
 /// number must match its double digit for digit.
 #[inline]
 pub fn exact(text: &[u8]) -> Option<f64> {
-    // Any number with 15 digits round-trips through a double.
+    // Fast path: any number with at most 15 significant digits round-trips through a double.
     nearest(text).filter(|value| text.len() <= 16 || keeps_digits(text, *value))
 }
 

@@ -21,14 +21,15 @@ use crate::search::{Digits, FieldPrefix, quote_or_backslash};
 /// Maximum nesting depth of a value that is parsed into a tree. Values of any depth can be skipped.
 pub const MAX_DEPTH: usize = 320;
 
-/// How strict a reader is. JSON that is passed on to other applications needs more than [`Strictness::Lenient`].
+/// Which JSON extensions a reader accepts. Use a stricter level than [`Strictness::Lenient`] to validate JSON that is
+/// passed on to other applications.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Strictness {
     /// Accepts every extension listed in the module documentation.
     Lenient,
-    /// Rejects what Python's `json` module rejects.
+    /// Accepts `NaN` and `Infinity`, like Python's `json` module, and rejects the other extensions.
     Python,
-    /// Rejects anything that RFC 8259 does not allow.
+    /// Like `Python`, but also rejects `NaN` and `Infinity`, as RFC 8259 requires.
     Standard,
 }
 
@@ -217,7 +218,8 @@ impl<'a> Reader<'a> {
         Some(self.since(start))
     }
 
-    /// Fast path: reads a plain integer of up to 18 digits. Consumes nothing if the input has any other form.
+    /// Fast path: reads a plain integer of up to 18 digits that is directly followed by `,`, `}` or `]`. Otherwise
+    /// returns `None` and consumes nothing.
     #[inline(always)]
     pub fn short_integer(&mut self) -> Option<i64> {
         let rest = self.rest();

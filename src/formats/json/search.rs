@@ -64,7 +64,7 @@ pub(crate) fn needs_escape(bytes: &[u8; 32]) -> bool {
     marks & (ONES << 7) != 0
 }
 
-/// The bytes between two values of an object: the separator, the field name and the colon.
+/// The expected bytes before an object member's value: the separator, the field name and the colon.
 #[derive(Debug, Default)]
 pub struct FieldPrefix {
     bytes: Vec<u8>,

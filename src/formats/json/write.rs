@@ -2,8 +2,8 @@
 
 use crate::search::needs_escape;
 
-/// The formatting of values that have more than one JSON representation. A key's bytes determine its partition, so the
-/// formatting for each way of sending a key must never change.
+/// Selects the formatting of values that have more than one JSON representation. A key's bytes determine its partition,
+/// so the styles used for keys must never change.
 ///
 /// | | [`Style::Value`] | [`Style::Python`] | [`Style::Arrow`] |
 /// |---|---|---|---|

@@ -299,7 +299,6 @@ mod tests {
 
     #[test]
     fn guid_encodes_hash_which_covers_references() {
-        // md5 of "\"string\"".
         let schema = Definition::new(SchemaType::Avro, "\"string\"");
         let guid = schema.guid();
         assert_eq!(guid_bytes(&guid), Some(schema.hash()));

@@ -206,7 +206,8 @@ impl RegistryImage {
 
     /// Returns the context in which to resolve a schema ID. IDs are only unique within a context, so the search starts
     /// from `hint`, the subject named in the request. Tries that subject's context, then any context where a subject of
-    /// the same name uses the ID, and then the default context.
+    /// the same name uses the ID, and then the default context. If `hint` is in the default context but does not use
+    /// the ID, only the last two steps apply.
     pub(super) fn context_of<'a>(&'a self, id: i32, hint: &'a Subject) -> Option<&'a str> {
         let has_version = |context: &&str| {
             let subject = Subject { context: (*context).to_owned(), name: hint.name.clone() };

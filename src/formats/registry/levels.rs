@@ -86,7 +86,7 @@ pub(super) fn updated(
 pub enum Mode {
     /// All operations are allowed, but clients cannot choose IDs.
     ReadWrite,
-    /// No changes are allowed.
+    /// Schemas and configs cannot be changed. The mode itself still can.
     ReadOnly,
     /// Schemas are registered with the ids and versions of another registry.
     Import,

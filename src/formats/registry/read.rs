@@ -108,7 +108,8 @@ impl RegistryImage {
                     }
                 }
                 definition.describe(&mut response);
-                // Other clients ignore this field, and get the schema that Confluent's registry would return.
+                // This field is a Strandline extension. Other clients ignore it, and get the schema that Confluent's
+                // registry would return.
                 let ambiguous_subjects = self.ambiguous_subjects(*id, &hint.subject);
                 if !ambiguous_subjects.is_empty() {
                     response.insert(AMBIGUOUS_SUBJECTS_FIELD.to_owned(), ambiguous_subjects.into());
@@ -437,7 +438,8 @@ impl RegistryImage {
         Ok(RegistryResponse::Json(Value::Object(response)))
     }
 
-    /// Returns messages that explain why a schema is incompatible with `versions`. Empty if it is compatible.
+    /// Returns messages that explain why a schema is incompatible with the first of `versions` that it conflicts with.
+    /// Empty if the schema is compatible with all of them.
     pub(super) fn incompatible(
         &self,
         subject: &Subject,

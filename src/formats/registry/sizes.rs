@@ -1,5 +1,5 @@
-//! Limits on name length in a schema. A name is copied into every type in its namespace, every column and every
-//! difference.
+//! Limits on name length in a schema. Long names multiply memory use, because a name is copied into every type in its
+//! namespace, every column and every compatibility message.
 
 /// Maximum length in bytes of a name in a new schema, including its namespace or package.
 pub(crate) const MAX_NAME: usize = 1024;

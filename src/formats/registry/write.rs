@@ -112,7 +112,7 @@ impl RegistryImage {
 
     fn register(&self, subject: &Subject, posted: &PostedSchema) -> Result<WritePlan, RegistryApiError> {
         let import = (self.mode(subject) == Mode::Import).then_some(posted.id).flatten();
-        // Registering an existing schema succeeds in any mode, so that a producer can restart.
+        // Registering an existing schema succeeds even in read-only mode, so that a producer can restart.
         if import.is_none()
             && let Some((number, version)) = self.find_equivalent(subject, posted, false)?
             && posted.id.is_none_or(|id| id == version.id)
@@ -146,7 +146,8 @@ impl RegistryImage {
         let context = &subject.context;
         let id = self.id_of(context, &definition).unwrap_or_else(|| self.next_id(context));
         let mut records = Vec::new();
-        // Permanently delete any soft-deleted version of the same schema, because the new version reuses its ID.
+        // The new version reuses the schema's ID, so permanently delete this subject's soft-deleted versions with that
+        // ID, unless another schema references them.
         for (number, _) in self.versions(subject).filter(|(_, version)| version.is_deleted && version.id == id) {
             if !self.is_referenced(subject, number) {
                 records.push(Record::Schema { subject: subject.to_string(), version: number, schema: None });

@@ -1,5 +1,5 @@
-//! Matches a DataFrame's columns against an Avro schema. The result is either a view for encoding the columns, or the
-//! changes that the schema needs.
+//! Matches a DataFrame's columns against an Avro schema. The result is either a `View` (a plan for encoding the
+//! columns) or the list of schema changes that the columns require.
 
 use std::collections::HashMap;
 
@@ -39,7 +39,7 @@ pub(crate) struct Change {
     pub(crate) reason: String,
 }
 
-/// Compiles views of columns for a schema. A view is only usable if `changes` is empty afterwards.
+/// Compiles encoding plans (`View`s) for one schema. A plan is only usable if `changes` is empty afterwards.
 pub(crate) struct Compiler<'a> {
     schema: &'a AvroSchema,
     /// Whether a decimal column may be written to a field of another numeric type.
@@ -146,7 +146,8 @@ impl<'a> Compiler<'a> {
         let mut views = Vec::new();
         let mut fits = false;
         let mut first = None;
-        // If other numbers already match the field, no new schema version is proposed, so decimals must be converted.
+        // If the column also contains non-decimal numbers, they can match the field without a new schema version, so
+        // its decimals must be converted to the field's type.
         let before = (self.converts_decimals, self.converts_zones);
         self.converts_decimals |=
             kinds.iter().any(|(_, field)| field.data_type().is_numeric() && !field.data_type().is_decimal());
@@ -229,8 +230,8 @@ impl<'a> Compiler<'a> {
                 _ => {}
             }
         }
-        // In a mixed-type column, writing a decimal as a string preserves all its digits, so keep only decimal
-        // branches.
+        // A mixed-type column can write a decimal to the union's string branch without losing digits, so discard every
+        // candidate except the decimal branches.
         if column.is_decimal()
             && *whole == DataType::Utf8
             && all.iter().any(|branch| matches!(schema.kind(*branch), Kind::String))

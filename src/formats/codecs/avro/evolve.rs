@@ -13,7 +13,8 @@ use crate::column_hints::{has_fractions, may_be_text};
 use strandline_columns::types::{flat, item_of, pair_of};
 
 /// Returns the schema text with `changes` applied and everything else preserved. If a field's type is replaced, also
-/// returns the reason. A decimal column promotes an integer field to `double` only with `converts_decimals`.
+/// returns the reason for the first replacement. A decimal column promotes an integer field to `double` only if
+/// `converts_decimals` is set.
 pub(crate) fn changed(
     schema: &AvroSchema,
     changes: &[Change],
@@ -60,8 +61,8 @@ pub(crate) fn widened(schema: &AvroSchema, new: Value) -> Option<String> {
     widen_null(&mut value, &or_null(new)).then(|| value.to_string())
 }
 
-/// Replaces a null type, including that of array items or map values, with the nullable union at the same position in
-/// `new`. Returns whether anything was replaced.
+/// Replaces the `null` type in `known` with the nullable union at the same position in `new`, descending into array
+/// items and map values. Returns whether a type was replaced.
 fn widen_null(known: &mut Value, new: &Value) -> bool {
     if *known == "null" || known["type"] == "null" || *known == json!(["null"]) {
         *known = new.clone();
@@ -111,7 +112,8 @@ fn or_null(kind: Value) -> Value {
     if kind == "null" { kind } else { json!(["null", kind]) }
 }
 
-/// Generates a record schema for the columns or, with `alone`, the schema of the single column's type.
+/// Generates a record schema for the columns. If `alone` is set and there is one column, generates a schema for that
+/// column's type instead, with no enclosing record.
 pub(crate) fn generate_schema(fields: &[&Field], name: &Name, alone: bool) -> Result<Value, String> {
     let taken = &mut HashSet::new();
     if let ([field], true) = (fields, alone) {

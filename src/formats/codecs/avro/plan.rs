@@ -95,8 +95,7 @@ impl<'a> Targets<'a> {
         Targets { fields, by_name: by_name(fields) }
     }
 
-    /// Returns the column index for a record field, ignoring a union branch or Debezium metadata column of the same
-    /// name.
+    /// Returns the column index for a record field. Columns that store a union branch or Debezium metadata never match.
     pub(crate) fn field(&self, name: &str) -> Option<usize> {
         let is_plain = |column: &Field| ![BRANCH, METADATA_ROLE].iter().any(|key| column.metadata().contains_key(key));
         self.by_name.get(name).copied().filter(|index| is_plain(&self.fields[*index]))

@@ -142,8 +142,8 @@ fn is_single(schema: &AvroSchema) -> bool {
 /// Builds the version that follows `latest`. `replaces` is the reason for changing a field's type, if one changes.
 ///
 /// # Errors
-/// Fails if the registry would accept the type change because it ignores logical types. Readers would misinterpret the
-/// values.
+/// Fails if a field's type changes but the compatibility check, which ignores logical types, finds no difference. The
+/// registry would accept that version, and readers would misinterpret the values.
 fn next_version(
     latest: &LatestVersion,
     text: String,

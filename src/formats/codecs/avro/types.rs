@@ -104,7 +104,7 @@ fn kind_of(types: &[TypeInSchema<'_>], enclosing: &mut Records) -> DataType {
         let (short, full) = branch_names(branch_type.0.kind(branch_type.1));
         (if ambiguous.contains(short) { full } else { short.to_owned() }, branch_type)
     }));
-    // Offset the address so that the union's key differs from that of the first type, which may be a record.
+    // Add 1 to the schema address so that the union's key differs from the key of `types[0]`, which may be a record.
     let (address, id) = key(types[0]);
     enclosing.column((address + 1, id), groups.len(), |enclosing| {
         let fields = groups.iter().map(|(name, types)| {

@@ -233,7 +233,7 @@ const NO_JSON: &str = "it is not JSON";
 pub(crate) struct Changes {
     /// The names of the operation and source time columns, if they are selected.
     own: [Option<String>; 2],
-    /// The most recent embedded schema. `row` is its row type.
+    /// The bytes of the most recent embedded schema. `row` caches the row type parsed from them.
     schema: Vec<u8>,
     pub(crate) row: Arc<Connect>,
     /// The columns of `row`. `had_schema` is whether the most recent event had an embedded schema.

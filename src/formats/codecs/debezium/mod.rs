@@ -28,7 +28,7 @@ use strandline_columns::join::joined_fields;
 use strandline_columns::types::{marked, range_of};
 
 pub(crate) const OPERATION: &str = "op";
-/// The update operation. An update never falls back to its outdated `before` row, even if `after` is missing.
+/// The `op` code of an update. An update never falls back to its outdated `before` row, even if `after` is missing.
 pub(crate) const UPDATE: &[u8] = b"u";
 const TIME: &str = "source_time";
 pub(crate) const NO_CHANGE: &str = "it is not a Debezium change event: the before, after and op fields are missing";
@@ -95,7 +95,8 @@ impl MetadataColumns {
         row: usize,
         budget: &Budget,
     ) -> Decoded {
-        // Remove the nulls that decoding the row appended to these columns, which are not part of its record.
+        // Decoding the row appended nulls to the metadata columns, because they are not fields of the row. Remove those
+        // nulls.
         [self.operation, self.time].into_iter().flatten().for_each(|index| cells[index].truncate(row));
         if let Some(index) = self.operation {
             match operation {

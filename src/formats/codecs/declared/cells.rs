@@ -31,7 +31,7 @@ pub(super) struct Cells<'a> {
     values: Values<'a>,
 }
 
-/// An array's downcast values. A timestamp includes the number of nanoseconds per unit.
+/// An array's downcast values. `Timestamp` also stores the nanoseconds per unit and whether the type has a time zone.
 enum Values<'a> {
     Null,
     Bool(&'a BooleanArray),

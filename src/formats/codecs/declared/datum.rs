@@ -69,8 +69,8 @@ pub trait CompositeDatum {
     /// Returns the first error from `each`.
     fn each(&self, each: EntryVisitor<'_>) -> EncodeResult;
 
-    /// Calls `each` for the entries to write to a record. An entry with several names uses the name that `place` finds
-    /// in the record.
+    /// Calls `each` for the entries to write to a record. `place` looks up a name in the record type, so that an entry
+    /// with several names (aliases) can use the name that the record declares.
     ///
     /// # Errors
     /// Returns the first error from `each`.

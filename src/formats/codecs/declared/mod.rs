@@ -54,8 +54,8 @@ pub struct Declaration {
     pub message: Option<String>,
     /// The path and text of each imported file, with dependencies first.
     pub imports: Vec<(String, String)>,
-    /// Set if `text` was generated from a model or an Arrow schema. A JSON object that maps `Message.field` to the
-    /// field's default, which Protobuf cannot express.
+    /// A JSON object that maps each `Message.field` to its default value, which Protobuf cannot express. Set only if
+    /// `text` was generated from a model or an Arrow schema, so it also identifies generated schemas.
     pub defaults: Option<String>,
     /// The model as a JSON Schema, read by `model.rs`. Set if `text` was generated and cannot express the whole model.
     pub model: Option<String>,
@@ -259,8 +259,8 @@ impl DeclaredSchema {
         self.kind == SchemaType::Json
     }
 
-    /// Returns whether inference would choose the same type for all matching rows, which is the case for Avro and for
-    /// Protobuf with a single message.
+    /// Returns whether the schema leaves inference no choice of root type, so that encoding rows directly gives the
+    /// same result as inference. This is true for Avro, and for a Protobuf file with one top-level message.
     pub fn is_unambiguous(&self) -> bool {
         match &*self.parsed {
             ParsedSchema::Protobuf(schema) => schema.file().messages.len() == 1,
@@ -276,8 +276,8 @@ impl DeclaredSchema {
 
     /// Returns the names of the string-like fields, and the names of the numeric and boolean fields.
     pub fn text_and_number_fields(&self) -> [Vec<String>; 2] {
-        // A JSON Schema string is identified only by its type name, because validation of the whole value decides what
-        // it accepts.
+        // Match on the type name too: a string in a user-supplied JSON Schema compiles to `Type::Any`, and is checked
+        // by the validator instead.
         let is_text = |node: &Node| {
             node.name == "string" || matches!(node.kind, Type::Text | Type::Enum(_) | Type::Bytes(_) | Type::Uuid)
         };

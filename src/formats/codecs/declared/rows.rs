@@ -97,8 +97,8 @@ impl DeclaredRows {
     }
 }
 
-/// Maps each record field to its column index. Returns `None` if rows need more than per-cell checks, because a column
-/// is unknown, duplicated or part of a `oneof`.
+/// Maps each record field to its column index, for the fast path. Returns `None` if a column has no field, shares a
+/// field with another column, or belongs to a `oneof`.
 fn columns_by_field(record: &Record, columns: &[(&str, Cells<'_>)]) -> Option<Vec<Option<usize>>> {
     let mut order = vec![None; record.fields.len()];
     for (index, (name, _)) in columns.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! Converts a scalar to its schema type and encodes it. Each function returns `None` if the conversion would be lossy.
+//! Converts a scalar to its schema type and encodes it. A conversion returns `None` if it is unsupported or lossy.
 
 use arrow_buffer::i256;
 use arrow_schema::{DataType, TimeUnit};
@@ -89,7 +89,7 @@ impl Writer<'_> {
             (Type::Bytes(size), Datum::Text(text)) => self.bytes(*size, text.as_bytes())?,
             (Type::Uuid, Datum::Uuid(bytes) | Datum::Bytes(bytes)) => self.bytes(Some(16), bytes)?,
             (Type::Uuid, Datum::Text(text)) => self.bytes(Some(16), &guid_bytes(text)?)?,
-            // Protobuf has no decimals.
+            // Protobuf has no decimal type, so a decimal is written to a string field.
             (Type::Text, Datum::Digits(digits)) if self.form == Protobuf && !self.is_from_json => {
                 self.run(digits.as_bytes())
             }
@@ -185,8 +185,8 @@ impl Writer<'_> {
             (_, Datum::Text(text)) if text.contains(':') && !text.contains(['+', '-', 'Z', 'z']) => {
                 datetime::parse_nanos(&format!("1970-01-01T{text}"))?
             }
-            // An integer is interpreted in the field's unit if the schema is Avro and not generated, or if that unit is
-            // milliseconds.
+            // An integer is read in the field's unit. This is allowed for an Avro schema that was not generated from a
+            // model, and for any field whose unit is milliseconds.
             (_, Datum::Int(number))
                 if self.form == Avro && self.declared.declaration.defaults.is_none()
                     || own == Some(TimeUnit::Millisecond) =>

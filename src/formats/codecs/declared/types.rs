@@ -152,7 +152,7 @@ impl CompiledTypes {
         Ok(CompiledTypes { nodes: compiler.nodes, root, name, path })
     }
 
-    /// Returns the type `id`, unwrapping a nullable union, a Protobuf wrapper or a model's choice of values.
+    /// Returns the type at index `id`, after unwrapping a nullable union, a Protobuf wrapper or a [`Type::Choice`].
     pub(super) fn without_null(&self, id: usize) -> &Type {
         &self.node_without_null(id).kind
     }
@@ -395,8 +395,8 @@ impl Compiler {
             }
             if branches.is_empty() {
                 let target = value["$ref"].as_str().and_then(|name| schema.resolve(name, node.document));
-                // Leave a general `anyOf` to the validator, because constraints other than the type may select the
-                // branch.
+                // Compile `anyOf` as a union only in a generated schema, or if it is one type followed by null.
+                // Otherwise, leave it to the validator, because constraints other than the type may select the branch.
                 let choices = value["anyOf"]
                     .as_array()
                     .filter(|all| this.defaults.is_some() || all.len() == 2 && all[1]["type"] == "null");

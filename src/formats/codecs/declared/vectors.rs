@@ -1,4 +1,4 @@
-//! Writes lists of floats, such as embeddings, in bulk. The bytes equal those of the item-by-item writer.
+//! Writes lists of floats, such as embeddings, in bulk. The output is identical to writing the items one by one.
 
 use super::types::{Node, Type};
 use crate::avro::wire::long;
@@ -22,7 +22,8 @@ impl Vector<'_> {
     }
 }
 
-/// Appends an Avro array of type `item`. Returns `false`, and writes nothing, if each item must be checked.
+/// Appends `vector` as an Avro array with item type `item`. Returns `false`, and writes nothing, if that type requires
+/// the caller to convert or check each item.
 pub(super) fn write_avro(nodes: &[Node], item: usize, vector: Vector<'_>, out: &mut Vec<u8>) -> bool {
     let is_null = |id: usize| matches!(nodes[id].kind, Type::Null);
     // A union's branch index is zigzag-encoded.

@@ -38,7 +38,7 @@ pub(crate) enum View {
     NullAsNan(Box<View>),
     /// The fields of a struct.
     Record(Vec<Member>),
-    /// The non-null fields of a struct. A null field stands for a key that only other rows contain.
+    /// A struct read as map entries. Null fields are skipped, because they stand for keys that only other rows contain.
     Entries(Vec<Member>),
     List(Box<View>),
     /// The keys and the values of a map.
@@ -85,8 +85,8 @@ impl View {
     }
 
     /// Returns a view that reads a column as a map, or `None` if that is not possible. `value` returns the view for a
-    /// value type, or `None` if the type does not match. With `has_objects`, a struct's cells were dicts, so null
-    /// fields count as entries.
+    /// value type, or `None` if the type does not match. If `has_objects` is set, a struct column came from Python
+    /// dicts, so its null fields are kept as entries with null values.
     pub(crate) fn of_entries<E>(
         kind: &DataType,
         has_objects: bool,

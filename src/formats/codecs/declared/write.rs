@@ -31,10 +31,10 @@ const GROUP: u64 = 3;
 /// How strictly a value must match its schema type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd)]
 pub enum TypeCoercion {
-    /// Accept only values that already have the type.
+    /// Accept only values that already have the schema's type, without conversion.
     Own,
-    /// Accept only values for which inference would keep the schema, so that a list of dicts can be encoded without
-    /// first converting it to columns.
+    /// Accept only values that schema inference would write with this schema unchanged. This allows a list of dicts to
+    /// be encoded without first converting it to columns.
     SchemaOrigin,
     /// Accept any value that converts losslessly.
     Exact,
@@ -50,7 +50,8 @@ pub(super) struct Writer<'a> {
     pub(super) is_from_json: bool,
     /// The field index and output range of each field written so far in the enclosing records.
     written: Vec<(usize, Range<usize>)>,
-    /// An integer in the current field that was written as this temporal type, but may use another unit.
+    /// An integer in the current field whose time unit looks wrong, and the temporal type that it was written as.
+    /// Reported as a warning.
     pub(super) doubt: Option<(i128, DataType)>,
     warnings: &'a mut FieldWarnings,
     depth: usize,
@@ -100,8 +101,8 @@ pub(super) fn write_row<'c>(
     Ok(())
 }
 
-/// Converts nanoseconds to `unit`. Returns `None` if the result is inexact, or if `nanos` exceeds 64 bits, because
-/// 128-bit division is slow.
+/// Divides `nanos` by `unit`. Returns `None` if there is a remainder. Also returns `None` if `nanos` exceeds 64 bits,
+/// to avoid a slow 128-bit division.
 #[inline(always)]
 fn in_unit(nanos: i128, unit: i64) -> Option<i64> {
     let nanos = i64::try_from(nanos).ok()?;
@@ -517,8 +518,9 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Writes a union value. Prefers the branch that the value names, then the first branch of the value's own type,
-    /// then the first branch that accepts it with coercion.
+    /// Writes a union value. Prefers a branch selected by name (the object's class name or a struct field name), then
+    /// the first branch that accepts the value without conversion, then the first branch that accepts it with
+    /// conversion.
     fn union(&mut self, id: usize, branches: &'a [usize], datum: Datum<'_>) -> EncodeResult {
         let nodes = self.nodes;
         let start = self.out.len();

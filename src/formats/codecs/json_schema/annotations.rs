@@ -1,7 +1,9 @@
-//! Marks that a JSON scan puts on its columns, so that sending the columns again restores the original values.
+//! Field metadata ("marks") that a JSON scan adds to its columns, so that sending the columns restores the original
+//! values.
 //!
-//! The string `5` may stand for a number or a string, and the column `value` may contain whole values or a property
-//! named `value`. Marks are field metadata, so they survive in an Arrow table but are lost in pandas and Polars.
+//! Without marks, the columns are ambiguous: the string `5` may stand for a number or a string, and the column `value`
+//! may contain whole record values or a property named `value`. Marks survive in an Arrow table but are lost in pandas
+//! and Polars.
 
 use std::collections::{HashMap, HashSet};
 
@@ -20,22 +22,23 @@ use strandline_json::raw;
 const KEY: &str = "strandline.json";
 /// Metadata key for a column's [`places`] under the scan's newest schema. They apply to records of all schema versions.
 const PLACES: &str = "strandline.json.places";
-/// Like [`Mark::Untyped`], but for a scan without a schema. Not a [`Mark`], because such a scan's strings can never be
-/// restored.
+/// The [`KEY`] value for a mixed-type column from a scan without a schema. It triggers the same warning as
+/// [`Mark::Untyped`], but is not a [`Mark`], because the column's strings are never converted back to JSON.
 const INFERRED: &str = "inferred";
 
 /// What a column contains. In any marked column, a string that is valid JSON is treated as JSON wherever the schema
 /// allows several types.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mark {
-    /// A property, or the values of a non-object schema.
+    /// An object property, or the values of a schema that describes non-objects.
     Text,
     /// Top-level values that are not objects.
     Whole,
     /// Top-level non-object values that cannot be restored, because they are indistinguishable from objects with only a
     /// `value` property, or are mixed-type lists.
     Mixed,
-    /// An undeclared field with mixed types, which cannot be recovered from its strings.
+    /// A field that the schema does not declare and whose values have mixed types. The original types cannot be
+    /// recovered from the column's strings.
     Untyped,
 }
 
@@ -90,8 +93,8 @@ pub(crate) fn places_of(column: &Field) -> Option<Value> {
     scanned_places(column).filter(|places| !places.is_null())
 }
 
-/// Like [`places_of`], but returns JSON null if the scan recorded that there are none. Tables from earlier releases
-/// have only a [`Mark`].
+/// Like [`places_of`], but returns JSON null if the scan recorded that there are no such positions. Returns `None` if
+/// nothing was recorded, as in tables from earlier releases.
 pub(crate) fn scanned_places(column: &Field) -> Option<Value> {
     serde_json::from_str(column.metadata().get(PLACES)?).ok()
 }
@@ -154,8 +157,8 @@ impl Marks {
         }
     }
 
-    /// Returns `columns` with their marks. `schemas` ends with the newest schema, and only its first `used` entries
-    /// have records.
+    /// Returns `columns` with their marks added. `schemas` ends with the newest schema, and only its first `used`
+    /// entries are used by sampled records.
     pub(crate) fn put(&self, columns: &Fields, schemas: &[&JsonSchema], used: usize) -> Fields {
         let mut names = HashSet::new();
         for schema in schemas {

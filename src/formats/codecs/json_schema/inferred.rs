@@ -1,7 +1,7 @@
 //! Widens JSON Schema properties whose types were inferred from Python objects.
 //!
-//! Dicts, lists and mixed-type objects declare no types, so early values say little about later ones. Their property is
-//! marked [`INFERRED`], and each new schema version widens it as needed:
+//! Dicts, lists and mixed-type objects declare no types, so the first values do not predict later ones. The property
+//! for such a column is marked [`INFERRED`], and each new schema version widens it as needed:
 //!
 //! | types at the same position | result in the new version |
 //! |---|---|
@@ -25,8 +25,8 @@ use crate::json_schema::{EXACT, exact_type};
 
 /// The keyword that marks an inferred property. Its value counts the versions that have widened the property.
 pub(super) const INFERRED: &str = "strandline.inferred";
-/// After this many widenings, a property accepts any value. Otherwise, keys that are data, such as IDs, would create an
-/// unlimited number of versions.
+/// After this many widenings, the next one makes the property accept any value. Otherwise, dicts keyed by data such as
+/// IDs would create an unlimited number of schema versions.
 const MAX_VERSIONS: u64 = 256;
 
 /// Widens an inferred property to also accept a column's values. Also widens an integer property if a pipeline produces
@@ -68,8 +68,8 @@ fn of_kinds(column: &Field) -> Value {
             let present = kinds.iter().filter(|(_, kind)| kind.name() != TEXT);
             return present.fold(json!({"type": "null"}), |all, (_, kind)| either(all, &of_kinds(kind)));
         }
-        // DuckDB returns durations as intervals. Writing those as strings would also turn the earlier durations into
-        // strings.
+        // DuckDB returns durations as intervals. Treat an interval as null here, because widening the property to a
+        // plain string would make scans return the earlier durations as strings too.
         DataType::Interval(_) => return json!({"type": "null"}),
         DataType::Struct(fields) => {
             fields.iter().for_each(|field| schema["properties"][field.name()] = of_kinds(field))

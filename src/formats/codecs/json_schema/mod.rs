@@ -34,7 +34,7 @@ pub(crate) const EXACT: &str = "strandline.type";
 
 /// The value of [`EXACT`] for an object that is a map.
 const MAP: &str = "map";
-/// In a [`described`] type, a column that contains only strings. `Utf8` stands for any JSON value.
+/// In a [`described`] type, the type of a column that contains only strings. There, `Utf8` stands for any JSON value.
 pub(crate) const STRING: DataType = DataType::LargeUtf8;
 /// In a [`described`] type, a marker field in a struct whose schema also allows non-object values.
 const UNTYPED: &str = "strandline.untyped";
@@ -226,7 +226,8 @@ pub(crate) fn with_observed(declared: &Fields, observed: &Fields) -> Fields {
     merge_fields(declared, observed, merge).iter().map(with_mark).collect()
 }
 
-/// Returns whether a scan gives the string type to the all-null parts of this field, as it does for plain JSON.
+/// Returns whether a scan replaces the null types in this field with strings, as it does for plain JSON. This applies
+/// to fields that occur in the sampled values and were not inferred from Python objects.
 pub fn settles(field: &Field) -> bool {
     field.metadata().contains_key(OBSERVED) && !is_inferred(field)
 }

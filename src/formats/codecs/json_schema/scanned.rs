@@ -1,4 +1,4 @@
-//! Converts scanned rows back into the JSON values they came from. This is the inverse of `json_values`.
+//! Converts scanned rows back into the JSON values they came from. This is the inverse of the `values` module.
 //!
 //! | the row has | and the schema allows | it is written as |
 //! |---|---|---|
@@ -37,9 +37,9 @@ pub enum RowLayout {
     Single,
     /// The `value` column's value if all other columns are null, and otherwise an object.
     Either,
-    /// An object. A row that could also stand for its bare `value` is rejected.
+    /// An object. A row in which only `value` is set is rejected if that value is also valid as a whole record value.
     Mixed,
-    /// An object. A row that could also stand for its bare `value` causes a warning.
+    /// Like `Mixed`, but an ambiguous row is written as an object, with a warning.
     Unknown,
 }
 

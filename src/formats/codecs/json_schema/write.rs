@@ -225,8 +225,8 @@ pub async fn has_property(registry: &RegistryClient, topic: &str, name: &str) ->
     Ok(json_schema::columns(schema).find(name).is_some())
 }
 
-/// A schema edit: the object to edit, and the name and schema of the property to set. Without a name, the object is a
-/// null-typed schema and the value contains the keywords that widen it.
+/// A schema edit: the subschema to edit, a property name, and that property's new schema. If the name is `None`, the
+/// subschema has type null, and the third element contains the keywords that widen it.
 type Change<'a> = (&'a Value, Option<String>, Value);
 
 fn edits(changes: Vec<Change<'_>>) -> DocumentEdits {
@@ -285,8 +285,9 @@ fn meaning(schema: &Value) -> Option<&'static str> {
     ["bytes", "date", "timestamp", "time", "duration"].into_iter().find(|known| *known == name)
 }
 
-/// Checks that a column written as strings has the same logical type as the strings in `parts`. A plain string schema
-/// accepts any logical type, because schemas from other applications and earlier releases have no [`EXACT`] keyword.
+/// Checks that a column written as strings has a logical type (such as date or bytes) that `parts` allows. A plain
+/// string schema accepts any logical type, because schemas from other applications and earlier releases have no
+/// [`EXACT`] keyword.
 pub(super) fn check_strings(parts: &[Node<'_>], generated: &Value) -> Result<(), String> {
     let own = meaning(generated);
     let marked: Vec<&str> = parts.iter().filter_map(|part| meaning(part.value)).collect();

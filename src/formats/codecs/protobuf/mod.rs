@@ -321,8 +321,8 @@ pub(crate) fn time_of(bytes: &[u8]) -> Decoded<(i64, i64)> {
     }
 }
 
-/// Converts a `Timestamp` or `Duration` to units of `unit` nanoseconds. Returns `None` if the result is inexact or
-/// overflows an `i64`.
+/// Converts a `Timestamp` or `Duration` to a count of `unit`, which is given in nanoseconds. Returns `None` if the
+/// result is inexact or overflows an `i64`.
 #[inline]
 fn in_unit(bytes: &[u8], unit: i64) -> Decoded<Option<i64>> {
     let (seconds, nanos) = time_of(bytes)?;

@@ -32,7 +32,8 @@ pub(crate) enum Read {
     Message(Box<Plan>),
     /// A message without fields, decoded as `true` when present.
     Presence,
-    /// A string that another producer wrote to a placeholder field. The column must be widened to a string column.
+    /// A value in a placeholder field that the column cannot store, such as a string from another producer. Marks the
+    /// column for widening.
     Overflow,
     /// A message rendered as JSON, with the message's full name.
     Json(String),
@@ -70,7 +71,8 @@ pub(crate) struct Plan {
     pub(crate) name: String,
     pub(crate) columns: Vec<Column>,
     by_number: ByNumber,
-    /// Assigns a bit to each field or `oneof` whose repeated occurrences must be merged instead of overwritten.
+    /// Maps each `oneof` member, and each singular field whose occurrences must be merged, to a bit index for
+    /// [`Plan::has_conflict`]. `None` if the message has no such fields.
     bits: Option<ByNumber>,
     /// The columns that are missing from the message, with their default values.
     pub(crate) missing: Vec<(usize, Preset)>,

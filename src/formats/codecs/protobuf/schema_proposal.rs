@@ -57,8 +57,9 @@ pub async fn protobuf_rows<E: From<Error>>(
     let subject = registry.settings().subjects.subject(topic, &record_name(topic));
     let fields: Fields = columns.iter().map(|(_, field)| (*field).clone()).collect();
     let all: Fields = fields.iter().map(|field| merged_field(field)).collect();
-    // Compiled readers depend on field numbers, so a null column that the query itself produces gets no field, unless
-    // all columns are null.
+    // Replacing a placeholder field later may change its number, which breaks generated reader code. So a null-typed
+    // column that the pipeline's query produces gets no field, unless it is marked `PLACEHOLDER` or all columns are
+    // null-typed.
     let needs_field = |column: &&FieldRef| {
         !is_untyped(column)
             || column.metadata().contains_key(PLACEHOLDER)
@@ -195,7 +196,7 @@ fn fits(scalar: Scalar, column: &DataType) -> bool {
     }
 }
 
-/// A field, with its schema and the name of its message.
+/// A target field, with the context needed to compile a column's view for it. `scope` is the name of its message.
 struct Place<'a> {
     schema: &'a ProtoSchema,
     scope: &'a str,

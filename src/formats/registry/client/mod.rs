@@ -3,8 +3,8 @@
 //!
 //! The client's [`settings`] use the same config keys as the Java and Python clients.
 //!
-//! The schema for an ID never changes, so each is fetched once, together with its references, and cached in parsed
-//! form.
+//! The schema for an ID never changes, so lookups by ID are cached per subject, in parsed form and with references
+//! resolved.
 
 mod oauth;
 mod requests;

@@ -234,7 +234,8 @@ if url.contains('@') {
         let millis = |key, default| number(&keys, key, default).map(|millis| Duration::from_secs_f64(millis / 1000.0));
         let first = millis("retries.wait.ms", 300.0)?;
         let longest = millis("retries.max.wait.ms", 20_000.0)?;
-        // By default, an unresponsive server is reported within a minute.
+        // Unless `timeout` or `max.retries` is set, limit the time spent on retries so that an unresponsive server is
+        // reported promptly.
         let is_configured = keys.contains_key("timeout") || keys.contains_key("max.retries");
         let budget = if is_configured { Duration::MAX } else { Duration::from_secs(25) };
         let retries = RetryPolicy { budget, max_retries: number(&keys, "max.retries", 3.0)? as u32, first, longest };

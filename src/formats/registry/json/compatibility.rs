@@ -91,8 +91,8 @@ impl<'a> Check<'a> {
 
     /// Returns the reasons that values satisfying all constraints in `written` may violate `part`.
     fn part(&mut self, part: &Part<'a>, written: &[Part<'a>], path: &str) -> Vec<Difference> {
-        // Charge extra for long paths, which are copied for each part, and for depth, which indicates exploding
-        // alternatives.
+        // Charge extra budget for long paths, which are copied for each part, and for deep recursion, which indicates a
+        // combinatorial explosion of alternatives.
         self.spend(if self.depth < MAX_DEPTH {
             written.len().max(1) + path.len() / 256 + self.depth.saturating_sub(20) / 2
         } else {
@@ -371,7 +371,8 @@ impl<'a> Check<'a> {
         let needed = strings(ours.get("required"));
         let given = strings(theirs.get("required"));
         let known = object(ours, "properties").map(|(_, known)| known);
-        // Other registries ignore a required name that is not listed in `properties`.
+        // Like other registries, ignore a required name that is missing from `properties`. A property with a default is
+        // not needed either.
         let is_needed = |name: &str| match known {
             Some(known) => known.get(name).is_some_and(|schema| schema.get("default").is_none()),
             None => true,

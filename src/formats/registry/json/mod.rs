@@ -83,7 +83,7 @@ impl JsonSchema {
     }
 
     /// Returns whether two schemas are the same JSON. A registry may have rounded a stored schema's numbers to doubles,
-    /// so extra digits are only compared if both schemas have some.
+    /// so numbers are compared exactly only if both schemas contain a number that a double cannot represent.
     pub(crate) fn is_same(&self, other: &JsonSchema) -> bool {
         let own = &self.documents[0].1;
         let other = &other.documents[0].1;

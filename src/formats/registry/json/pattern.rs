@@ -79,7 +79,8 @@ impl<'a> Patterns<'a> {
     /// Compiles an expression. For ASCII input, disabling Unicode classes gives a much smaller program with the same
     /// matches.
     fn part(&mut self, pattern: &str, is_ascii: bool, must: bool) -> Option<Part> {
-        // With the `i` flag, each character in a class is looked up in the Unicode case tables.
+        // Charge more for a pattern with inline flags: with the `i` flag, compiling looks up each character of a class
+        // in the Unicode case tables.
         let has_flags = pattern.split("(?").skip(1).any(|rest| rest.starts_with(|c: char| c.is_ascii_lowercase()));
         for is_unicode in [false, true].into_iter().skip(usize::from(!is_ascii)) {
             let parsing = pattern.len().saturating_mul(if is_unicode && has_flags { 200 } else { 2 });

@@ -30,7 +30,7 @@ const NEWER: [&str; 6] = [
 ];
 /// The keywords that apply to the items or properties that no other keyword has evaluated.
 const UNEVALUATED: [&str; 2] = ["unevaluatedItems", "unevaluatedProperties"];
-/// Other keywords for which a schema compatibility check does not prove that every value is valid.
+/// Keywords, in addition to [`NEWER`], for which a schema compatibility check does not prove that every value is valid.
 const CONDITIONS: [&str; 8] =
     ["if", "not", "oneOf", "contains", "dependencies", "propertyNames", "multipleOf", "patternProperties"];
 

@@ -89,7 +89,7 @@ struct Check<'a> {
     roles: SchemaPair<'a>,
     /// The pairs of imported messages that have already been queued or compared.
     compared: HashSet<(String, String)>,
-    /// The pairs still to compare, with their paths. A queue avoids recursion, because reference chains can have any
+    /// The pairs still to compare, with their paths. A worklist avoids recursion, because reference chains can have any
     /// length.
     waiting: Vec<(Scopes, String)>,
     found: Vec<Difference>,
@@ -166,7 +166,8 @@ impl Check<'_> {
             }
         }
         for (index, oneof) in ours.oneofs.iter().enumerate() {
-            // Count the independent sources in the writer: each standalone field is one, and each `oneof` is one.
+            // Count the groups of these fields that the writer can set independently. Each standalone field is one
+            // group, and so is each `oneof`.
             let old = ours.fields.iter().filter(|field| field.oneof == Some(index));
             let old = old.filter_map(|field| written.get(&field.number));
             let places: HashSet<(i32, Option<usize>)> =

@@ -16,7 +16,8 @@ impl ProtoFile {
         writer.text
     }
 
-    /// Returns the file with its fields in the order of their numbers, and its imports in alphabetical order.
+    /// Returns the file in normalized order: fields and enum constants by number, imports by path, and file and message
+    /// options by name.
     pub fn normalized(mut self) -> ProtoFile {
         self.imports.sort();
         self.imports.dedup();
