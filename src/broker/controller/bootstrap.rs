@@ -96,7 +96,8 @@ pub fn read_metadata(fs: &dyn FileSystem, root: &Path) -> Result<Option<Metadata
     snapshot::read(fs, &dir, INITIAL_SNAPSHOT)?.map(|bytes| Ok(snapshot::decode(&bytes)?.image)).transpose()
 }
 
-/// Returns whether the log dir `root` had a metadata log and has lost it. Call it before the controller starts.
+/// Returns whether the log dir `root` has lost its metadata log, excluding losses that the controller repairs itself.
+/// Call it before the controller starts.
 ///
 /// # Errors
 /// File system errors.

@@ -78,7 +78,8 @@ impl ControllerCore {
         self.record_contact();
     }
 
-    /// Returns whether this node is the active controller, or has applied everything that its leader has committed.
+    /// Returns whether this node is the active controller, or is in contact with a leader, has applied an entry of the
+    /// current term, and has caught up with a leader's commit position at least once.
     pub(super) fn is_caught_up(&self) -> bool {
         let applied = *self.state.applied.borrow();
         let term = self.raft().server_metrics().borrow().vote.leader_id.term;

@@ -39,7 +39,8 @@ pub(super) struct VoterGenerations {
 }
 
 impl VoterGenerations {
-    /// Reads the file in `dir`. A damaged file counts as missing, so the peers report this node as stale.
+    /// Reads the file in `dir`. A damaged file is treated as missing, so this node becomes stale once a peer reports a
+    /// generation for it.
     pub(super) fn read(fs: &dyn FileSystem, dir: &Path, us: &QuorumNode) -> Result<VoterGenerations, StorageError> {
         let us = (us.id, us.directory_id);
         let path = dir.join(FILE);

@@ -1,9 +1,10 @@
-//! Handlers for quorum requests from other controllers.
+//! Handlers for vote, append and snapshot requests from other controllers.
 //!
 //! A request is rejected with INVALID_VOTER_KEY if it targets another node or another log dir of this node (replacing a
 //! disk loses the old votes), or if it comes from a voter whose log dir has changed. A malformed request is rejected
-//! with INVALID_REQUEST. If this node is the only voter, all requests are rejected with INCONSISTENT_VOTER_SET: no
-//! other node can be a leader or candidate, because adding a voter requires this node's consent.
+//! with INVALID_REQUEST. If this node is the only voter and is not stale, it rejects these requests with
+//! INCONSISTENT_VOTER_SET: no other node can be a leader or candidate, because adding a voter requires this node's
+//! consent.
 
 use futures_util::future::BoxFuture;
 use openraft::error::{InstallSnapshotError, RaftError};
@@ -47,7 +48,8 @@ impl Controller {
         Ok(())
     }
 
-    /// Returns `code` as an error. Logs only once per sender and reason, because senders retry many times a second.
+    /// Returns `code` as an error. Logs only when the reason for this sender changes, because senders retry many times
+    /// a second.
     fn reject(&self, way: &QuorumWay, code: ErrorCode, reason: &'static str) -> Result<(), ErrorCode> {
         if self.core.rejected.lock().insert(way.sender_id, reason) != Some(reason) {
             tracing::warn!(sender = way.sender_id, target = way.target_id, "rejected a quorum request: {reason}");

@@ -167,7 +167,7 @@ impl ControllerCore {
     }
 }
 
-/// While this node leads, checks for another quorum with the same cluster ID. Returns when it finds a larger one.
+/// While this node leads, checks for another quorum with the same cluster ID. Returns after yielding to such a quorum.
 pub(super) async fn watch(core: Arc<ControllerCore>) {
     if !core.is_only_voter().await {
         core.set_in_doubt(false);

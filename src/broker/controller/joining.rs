@@ -356,7 +356,8 @@ impl ControllerCore {
         Ok(())
     }
 
-    /// Updates this node's own address and log dir id in the log, if they have changed.
+    /// Updates this node's address and directory ID in the log if they have changed. Does nothing unless this node is
+    /// the active leader of a multi-node quorum.
     async fn update_address(&self) -> Result<(), ApiError> {
         let known = self.voter(self.node.id);
         if self.has_others() && self.active_term().is_some() && known.is_some_and(|known| known != self.node) {

@@ -19,9 +19,10 @@
 //! treated as committed by a quorum of this node alone. Opening it replays the image and writes a snapshot with the
 //! missing information. For a Kafka log, that snapshot starts a separate log (see `from_kafka`).
 //!
-//! Crash: the log recovers like any other, by truncating at the first incomplete batch. The lost entries were never
-//! acknowledged to a client or a leader. A snapshot is written only after the log it covers is synced, and the entries
-//! it replaces are deleted only after the snapshot is synced, so a power loss never loses both.
+//! Crash: the log recovers like any other, by truncating at the first incomplete batch. With `durable` set, the lost
+//! entries were never acknowledged to a client or a leader. This node writes its own snapshot only after syncing the
+//! log that it covers, and deletes the replaced entries only after syncing the snapshot, so a power loss never loses
+//! both.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -65,9 +66,9 @@ pub(super) struct MetadataLog {
     /// The last purged entry.
     purged: Option<LogId>,
     snapshot: Option<LatestSnapshot>,
-    /// When the last snapshot was taken, or when the log was opened if none has been taken since.
+    /// When the last snapshot attempt started, or when the log was opened if there has been none since.
     snapshot_time: Timestamp,
-    /// The bytes appended since the last snapshot.
+    /// The bytes appended since the last snapshot attempt. Opening the log initializes it to the log's size.
     since_snapshot: u64,
     committed: RaftCommitPosition,
     /// The committed offset that this process last tried to save.

@@ -156,7 +156,7 @@ struct ControllerCore {
     reachability: Mutex<LeaderReachability>,
     /// The last rejection reason for each sender, used to avoid repeated warnings.
     rejected: Mutex<HashMap<NodeId, &'static str>>,
-    /// Held while a change is computed, replicated and applied, to serialize changes.
+    /// Serializes changes. Held while a change is computed, replicated and applied, or until this leader's term ends.
     proposal_lock: Arc<tokio::sync::Mutex<()>>,
     /// Locked during a membership change, because openraft rejects a second one at the same time.
     membership_lock: tokio::sync::Mutex<()>,
@@ -175,8 +175,9 @@ impl Controller {
     /// Starts this node's controller from the files in `dir`. A new cluster is initialized with the `bootstrap`
     /// records.
     ///
-    /// If this node is the only voter and no other nodes are configured, it is the leader with a complete image when
-    /// this returns. Otherwise it resumes from the last snapshot and follows [`Controller::leader`].
+    /// If this node is the only voter, is not stale, and has no other nodes configured, it is the leader with a
+    /// complete image when this returns. Otherwise it resumes from the last snapshot and follows
+    /// [`Controller::leader`].
     ///
     /// # Errors
     /// The log, a snapshot or the vote cannot be read, or is damaged and no peer has a copy.
@@ -350,9 +351,10 @@ impl Controller {
     /// `decide` is called with the latest image. Its change is applied at most once, even if the caller stops waiting.
     ///
     /// # Errors
-    /// Any error from `decide`. NOT_CONTROLLER if this node is not the leader, or loses leadership during the write, in
-    /// which case the next leader determines whether the change is applied. REQUEST_TIMED_OUT if no majority responds
-    /// in time, with the same uncertainty. KAFKA_STORAGE_ERROR if this node's log can no longer be written.
+    /// Any error from `decide`, or UNKNOWN_SERVER_ERROR if it panics. NOT_CONTROLLER if this node is not the leader, or
+    /// loses leadership during the write, in which case the next leader determines whether the change is applied.
+    /// REQUEST_TIMED_OUT if no majority responds in time, with the same uncertainty. KAFKA_STORAGE_ERROR if the records
+    /// cannot be encoded as one batch, or this node's log cannot be written.
     pub async fn propose<T: Send + 'static>(
         &self,
         decide: impl FnOnce(&MetadataImage) -> Result<(T, Vec<MetadataRecord>), ApiError> + Send + 'static,
@@ -427,7 +429,7 @@ impl Controller {
         self.core.state.subscribe()
     }
 
-    /// Triggers a snapshot if the last one is old and there are new records.
+    /// Triggers a snapshot if there are new records and the age or size threshold has been reached.
     pub fn snapshot_if_due(&self) {
         let core = &self.core;
         if core.store.journal.lock().snapshot_due(core.state.end(), core.store.clock.now()) {

@@ -117,7 +117,8 @@ pub(super) struct QuorumPeers {
     pub(super) disconnection_reported: Notify,
 }
 
-/// When a follower last accepted entries from this node, and when it was last fully caught up. -1 means never.
+/// When a follower last responded to an append or a keepalive from this leader, and when it was last fully caught up.
+/// -1 means never.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct FollowerContactTimes {
     pub(super) at: Timestamp,
@@ -259,7 +260,7 @@ impl QuorumPeers {
         })
     }
 
-    /// Returns whether a controller has responded within the last `time`.
+    /// Returns whether a controller has responded to an append or a keepalive within the last `time`.
     pub(super) fn has_answered_within(&self, id: NodeId, time: Duration) -> bool {
         let since = self.answered.read().get(&id).map(|answered| answered.since);
         since.is_some_and(|since| self.clock.monotonic().saturating_sub(since) < time)

@@ -13,7 +13,7 @@ use super::network::QuorumNetwork;
 use super::types::QuorumNode;
 
 /// The number of entries kept after a snapshot covers them, so that slightly lagging followers do not need the
-/// snapshot.
+/// snapshot. A node configured as the sole voter keeps none.
 pub(super) const RETAINED_ENTRIES: u64 = 1_000;
 
 /// The lower limit of election timeouts.

@@ -1,13 +1,14 @@
 //! Recovery from disk failures: openraft stops, and is restarted from the state on disk.
 //!
-//! openraft stops permanently at the first failed write. Pending changes fail with KAFKA_STORAGE_ERROR, and are not
-//! applied because they never reached the log. A new openraft instance then resumes from the existing log, vote and
-//! image. The next proposal triggers the restart, and so does a timer, because followers receive no proposals. To the
-//! other voters this looks like a leader stepping down, or a follower falling behind and catching up.
+//! openraft stops permanently at the first failed write, and pending changes fail with KAFKA_STORAGE_ERROR. A change
+//! that had already reached the log may still be committed later. A new openraft instance then resumes from the
+//! existing log, vote and image. The next proposal triggers the restart, and so does a timer, because followers receive
+//! no proposals. To the other voters this looks like a leader stepping down, or a follower falling behind and catching
+//! up.
 //!
-//! The log is synced before the restart, because openraft assumes that existing entries are durable and a leader counts
-//! them toward a majority. If the log itself rejects writes (a failed sync leaves the disk contents unknown), openraft
-//! is not restarted until the log is reopened.
+//! With `durable` set, the log is synced before the restart, because openraft assumes that existing entries are durable
+//! and a leader counts them toward a majority. If the log itself rejects writes (a failed sync leaves the disk contents
+//! unknown), openraft is not restarted until the log is reopened.
 //!
 //! openraft also stops on reading a corrupt entry or snapshot, so that no peer receives the corrupt data. The in-memory
 //! image is intact, so a snapshot of it replaces the corrupt file before the restart.
@@ -82,7 +83,7 @@ impl ControllerCore {
         Ok(())
     }
 
-    /// If this node is the only voter, starts an election and waits until it can propose changes.
+    /// If this node is the only voter and is not stale, starts an election and waits until it can propose changes.
     pub(super) async fn lead_alone(&self) -> Result<(), ControllerError> {
         if self.peers.staleness.is_stale() {
             return Ok(());

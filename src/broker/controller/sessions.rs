@@ -56,7 +56,7 @@ impl BrokerSessions {
     }
 
     /// Extends all sessions after this controller was suspended for `late`, because heartbeats from that period have
-    /// not been read yet. The extension does not count as a heartbeat.
+    /// not been read yet. The extension does not count as a heartbeat, and is capped at one full timeout from `now`.
     pub fn extend_after_pause(&mut self, late: Duration, now: Duration) {
         let latest = now + self.timeout;
         self.alive.values_mut().for_each(|session| session.ends = (session.ends + late).min(latest));

@@ -278,7 +278,7 @@ impl RaftSnapshotBuilder<RaftTypeConfig> for SnapshotBuilder {
             let last = last.unwrap_or_default();
             let id = SnapshotId { offset: end, epoch: epoch(last.leader_id.term) };
             let bytes = Bytes::from(snapshot::encode(id, &records, last, &membership, now)?);
-            // The log up to the snapshot is synced first. The journal is not locked for any of this.
+            // Sync the log before writing the snapshot. The journal is unlocked during both the sync and the write.
             let job = store.journal.lock().flush_job();
             let flushed = match job {
                 Some(job) => {

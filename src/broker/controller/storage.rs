@@ -1,7 +1,7 @@
 //! openraft's log storage on top of the [`MetadataLog`]: appends, reads, truncates and purges entries, and saves the vote.
 //!
-//! Disk operations run on a blocking thread, and the journal is not locked during a sync. On a single-threaded runtime,
-//! as in simulations and tests, they run inline to keep runs deterministic.
+//! Writes run on a blocking thread, and the journal is not locked while appended entries are synced. Writes run inline
+//! if `durable` is off, and on a single-threaded runtime, which keeps simulations and tests deterministic.
 
 use std::ops::{Bound, Range, RangeBounds};
 use std::path::PathBuf;
@@ -70,7 +70,7 @@ impl Drop for PendingRaftIoGuard<'_> {
 }
 
 impl SharedMetadataLog {
-    /// Runs a disk operation on a thread that may block.
+    /// Runs a disk operation on a blocking thread, or inline if `durable` is off or the runtime is single-threaded.
     pub(super) async fn work<T: Send + 'static>(
         self: &Arc<Self>,
         job: impl FnOnce(&SharedMetadataLog) -> Result<T, ControllerError> + Send + 'static,

@@ -104,7 +104,7 @@ pub(super) struct MetadataProposal {
 pub(super) enum RaftApplyOutcome {
     /// The entry's records were applied to the image.
     Applied,
-    /// The entry had no metadata records, or was a no-op replacing an outdated proposal.
+    /// The entry was a leader change, a membership change or a no-op, such as the replacement for an outdated proposal.
     Nothing,
 }
 
@@ -117,7 +117,7 @@ pub(super) enum EntryPayload {
     Membership(Membership),
     /// A proposed change that is not in the log yet.
     Proposal(MetadataProposal),
-    /// Records in the log; `None` until they are decoded on first use.
+    /// Records in the log; `None` if they have not been decoded from the batch.
     Records(Option<Arc<[MetadataRecord]>>),
 }
 

@@ -5,8 +5,8 @@
 //! {"leaderId":-1,"leaderEpoch":7,"votedId":2,"votedDirectoryId":"...","data_version":1}     voted for 2 in term 7
 //! {"leaderId":2,"leaderEpoch":7,"votedId":-1,"votedDirectoryId":"AAAA...","data_version":1}  2 is the leader in term 7
 //! ```
-//! The file uses Kafka's format. It is replaced atomically and synced before the vote counts, so a node votes at most
-//! once per term.
+//! The file uses Kafka's format. It is replaced atomically and, with `durable` set, synced before the vote counts, so a
+//! node votes at most once per term.
 //!
 //! Crash: either the old or the new file survives. If the old file survives, the new vote was never announced, because
 //! the response waits for the sync. A restarted leader loses its leadership and must be elected again in a new term.

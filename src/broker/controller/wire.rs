@@ -1,7 +1,7 @@
 //! Converts between openraft's requests and responses and the quorum protocol's messages.
 //!
-//! All received data is validated here. Negative terms and indexes, CRC mismatches and undecodable records are
-//! rejected, so accepted entries are safe to write to the log.
+//! Received votes, log IDs and entries are validated here. Negative terms and indexes, CRC mismatches and undecodable
+//! records are rejected. A snapshot's content is validated in `state_machine`, once all chunks have arrived.
 
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, VoteRequest, VoteResponse};
 use strandline_common::ids::NodeId;

@@ -8,7 +8,8 @@
 //!              the name is equal, or the entry's name is *, or (PREFIXED) the entry's name is a prefix
 //! decision     a matching deny wins, then a matching allow; otherwise any entry for the resource means deny
 //! ```
-//! Entries are indexed by resource name, so the cost of a decision does not depend on the total number of entries.
+//! Entries are indexed by resource name, so [`Acls::decide`] only examines the entries that cover the resource.
+//! [`Acls::decide_for_any`] scans all entries.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
@@ -54,7 +55,8 @@ pub enum AclDecision {
     Allowed,
     /// An entry denies the request, or the resource has entries and none of them allows it.
     Denied,
-    /// There are no entries for the resource.
+    /// There are no entries for the resource. For [`Acls::decide_for_any`], no resource is allowed, but no wildcard
+    /// entry denies the operation either.
     NoEntry,
 }
 

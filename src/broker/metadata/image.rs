@@ -69,7 +69,7 @@ pub struct PartitionImage {
     pub isr: Vec<NodeId>,
     /// The leader's broker id, -1 if there is none.
     pub leader: NodeId,
-    /// Incremented on each leader election.
+    /// Incremented by each change record that sets the leader, even to the same broker (as when a replica is removed).
     pub leader_epoch: LeaderEpoch,
     /// Incremented on each change to the partition.
     pub partition_epoch: i32,
@@ -84,7 +84,7 @@ pub struct PartitionImage {
     pub recovering: bool,
     /// The eligible leader replicas (ELR, KIP-966): outside the ISR, but known to have every acknowledged record.
     pub eligible: Vec<NodeId>,
-    /// The last known leader. Only set while the ISR is empty.
+    /// The last known leader, recorded when the ISR becomes empty. With ELR enabled, the next election clears it.
     pub last_known_eligible: Vec<NodeId>,
 }
 
@@ -128,7 +128,7 @@ pub struct BrokerImage {
     pub epoch: i64,
     /// Whether the broker is fenced. A fenced broker cannot lead partitions and is hidden from clients.
     pub fenced: bool,
-    /// Whether the broker is in controlled shutdown. It keeps its replicas but is assigned no new ones.
+    /// Whether the broker is in controlled shutdown. It keeps its replicas, but cannot become a leader or join an ISR.
     pub in_controlled_shutdown: bool,
     /// The broker's rack, if configured.
     pub rack: Option<String>,
@@ -195,8 +195,8 @@ pub struct MetadataImage {
     names: HashMap<Uuid, String>,
     pub(super) configs: HashMap<(ResourceType, String), ResourceConfigMap>,
     brokers: BTreeMap<NodeId, BrokerImage>,
-    /// The highest broker epoch ever assigned, including to brokers that were since unregistered. The next registration
-    /// gets a higher epoch.
+    /// The highest broker epoch in the applied records. The next registration gets a higher epoch. A snapshot does not
+    /// preserve the epochs of unregistered brokers.
     broker_epoch: i64,
     features: BTreeMap<String, i16>,
     /// The features explicitly set to level 0, as opposed to those that were never set.
@@ -454,7 +454,7 @@ impl MetadataImage {
             eligible: record.eligible_leader_replicas.clone().unwrap_or_default(),
             last_known_eligible: record.last_known_elr.clone().unwrap_or_default(),
         };
-        // A snapshot may contain a partition again. Otherwise partitions come in order.
+        // A record for an existing partition replaces it. New partitions must arrive in index order.
         match usize::try_from(record.partition_id) {
             Ok(index) if index == topic.partitions.len() => {
                 topic.partitions.push(image);

@@ -15,7 +15,8 @@ use super::records::{
 const METADATA_VERSION: &str = "metadata.version";
 
 impl MetadataImage {
-    /// Returns the records that rebuild this image from an empty one, in the order Kafka uses.
+    /// Returns the records that rebuild this image from an empty one, in the order Kafka uses. The epochs of
+    /// unregistered brokers are not included.
     pub fn records(&self) -> Vec<MetadataRecord> {
         let (first, others): (Vec<_>, Vec<_>) = self.features().iter().partition(|(name, _)| *name == METADATA_VERSION);
         let mut records: Vec<MetadataRecord> = first.into_iter().chain(others).map(feature).collect();

@@ -4,8 +4,8 @@
 //! locked only for that decision and while a group of segments is swapped in. Segments are read and rewritten without
 //! the lock. `cleaner-offset-checkpoint` is written after each log, so that progress survives a restart.
 //!
-//! A log with a corrupt segment is reported once and skipped until it is repaired. After a disk error, such as a full
-//! disk, the log is retried in the next round.
+//! A log that has a corrupt segment, or whose compaction cannot be planned, is reported once and skipped until it is
+//! replaced or the broker restarts. After any other error, such as a full disk, the log is retried in the next round.
 //!
 //! Tombstones and transaction markers are retained while any replica is outside the ISR. That replica may hold the
 //! records that they delete or abort, and would otherwise keep those records forever. Followers retain them too,
@@ -28,7 +28,7 @@ use super::{Partition, PartitionSpec, ReplicaManager};
 pub(super) struct LogCleaner {
     /// Logs that cannot be compacted, by topic id and partition.
     set_aside: Mutex<HashSet<(Uuid, i32)>>,
-    /// Unopened logs with no closed segments, which have nothing to compact until they are opened.
+    /// Unopened logs that the cleaner does not try to open again: they have no closed segments, or failed to open.
     at_rest: Mutex<HashSet<TopicPartition>>,
     limit: OnceLock<CompactionOffsetLimit>,
 }
@@ -113,7 +113,7 @@ impl ReplicaManager {
         self.cleaner.limit.get().map_or(Offset::MAX, |CompactionOffsetLimit(limit)| limit(partition))
     }
 
-    /// Returns the number of logs that are skipped because they are damaged.
+    /// Returns the number of logs that are skipped because they are corrupt or their compaction could not be planned.
     pub fn uncleanable(&self) -> usize {
         self.cleaner.set_aside.lock().len()
     }

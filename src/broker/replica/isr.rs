@@ -11,9 +11,9 @@
 //! ```
 //! - **The high watermark** is the smallest log end offset in the *maximal* ISR: the in-sync replicas plus any that the
 //!   leader has asked the controller to add. It never decreases. It does not advance while fewer than
-//!   `min.insync.replicas` are in sync, so records below it are on as many disks as the topic requires. It also waits
-//!   for a caught-up follower that is eligible to join the ISR. Otherwise a busy leader would be ahead of that follower
-//!   at every fetch, and the follower could never join.
+//!   `min.insync.replicas` (capped at the replica count) are in sync. It also waits for a caught-up follower that is
+//!   eligible to join the ISR. Otherwise a busy leader would be ahead of that follower at every fetch, and the follower
+//!   could never join.
 //! - **A follower is caught up** while its fetch offset equals the leader's log end offset, so it stays in the ISR of
 //!   an idle partition without fetching. A follower that reaches the log end offset seen at its previous fetch counts
 //!   as caught up at the time of that fetch, so continuous appends do not evict it.

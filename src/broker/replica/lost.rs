@@ -24,7 +24,7 @@ pub(super) struct UnreachableLeaders {
 }
 
 impl UnreachableLeaders {
-    /// Records that a leader could not be reached. Returns whether this is the first failure since its last response.
+    /// Records that a leader could not be reached. Returns whether this failure starts a new outage.
     pub(super) fn lost(&self, leader: NodeId, now: Duration) -> bool {
         let mut lost = self.lost.lock();
         match lost.get_mut(&leader) {

@@ -15,7 +15,8 @@ impl ReplicaManager {
         self.lost_logs.lock().clone().into_iter().collect()
     }
 
-    /// Advances an empty log to `saved_end`, unless another replica can restore its records.
+    /// Records the loss of an empty log's records and advances it to `saved_end`, unless another replica can restore
+    /// them. A tiered log is not advanced.
     pub(super) fn resume_lost_log(
         &self,
         spec: &PartitionSpec,

@@ -1,4 +1,5 @@
-//! Evidence that partitions have lost committed records, which the health checks report until the broker restarts.
+//! Evidence that partitions have lost committed records. The health checks report it until the broker restarts or the
+//! partition is removed.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,6 +1,6 @@
 //! All partitions of a broker, opened on first use.
 //!
-//! A partition that has never been used costs nothing: it has no files, locks or map entries.
+//! A partition has no files or open log until it is first used. A follower opens its partition immediately, to fetch.
 //!
 //! A shutdown is marked clean only if no log can still be damaged by an earlier unclean shutdown. Every partition with
 //! a directory must therefore have been opened, and thus recovered, since then (see [`ReplicaManager::recover_all`]).
@@ -238,7 +238,7 @@ impl ReplicaManager {
     }
 
     /// Returns the log start offset and the high watermark of a partition without opening it. If it is not open, these
-    /// are the offsets that were saved when it was last closed.
+    /// are the last checkpointed offsets, or 0 where none was saved.
     pub fn offsets(&self, id: &TopicPartition) -> (Offset, Offset) {
         match self.get(&id.topic, id.partition) {
             Some(partition) => (partition.log_start_offset(), partition.high_watermark()),
@@ -261,7 +261,7 @@ impl ReplicaManager {
     }
 
     /// Removes partitions, and deletes their directories after `file.delete.delay.ms` so that existing readers can
-    /// finish. Continues after a failure, and returns the first error.
+    /// finish, or immediately if the disk is full. Continues after a failure, and returns the first error.
     pub fn remove(&self, specs: Vec<PartitionSpec>) -> Result<(), StorageError> {
         let mut removed = BTreeSet::new();
         let mut result = Ok(());

@@ -1,6 +1,6 @@
 //! This broker's replica of one partition, as leader or follower.
 //!
-//! The log has a single writer, guarded by a lock. Readers have their own handle and never wait for the writer. The
+//! The log has a single writer, guarded by a lock. Records are read through a separate handle, without that lock. The
 //! same lock guards the replica's role, so an append and its effect on the high watermark are atomic:
 //!
 //! | role | written by | the high watermark moves |
@@ -66,7 +66,8 @@ pub struct PendingProduceAck {
 pub(super) struct PartitionInner {
     pub(super) log: Log,
     pub(super) role: ReplicaRole,
-    /// Incremented when this broker stops leading, which invalidates the appends that await replication.
+    /// Incremented when this broker stops leading or the partition is retired, which invalidates the appends that await
+    /// replication.
     pub(super) leadership_period: u32,
     /// The high watermark in the last fetch response, which can be beyond the end of a lagging follower's log.
     pub(super) leader_high_watermark: Offset,

@@ -108,7 +108,7 @@ impl Partition {
     /// the time of a monotonic clock.
     ///
     /// # Errors
-    /// [`FetchError`]. In this case no progress is recorded.
+    /// [`FetchError`]. Progress is not recorded for a rejected request, but stays recorded if the read itself fails.
     pub fn fetch_as_replica(
         &self,
         replica: FetchRequestReplicaState,

@@ -69,7 +69,8 @@ impl ReplicaManager {
     /// Waits until the current log start offsets are durable, on disk or in the object store.
     ///
     /// # Errors
-    /// The offsets could not be written or uploaded to the object store.
+    /// The log dir is in an object store, and the offsets could not be written or uploaded. On a local disk, a failed
+    /// write is only logged and retried later.
     pub async fn store_log_starts(&self) -> io::Result<()> {
         let Some(remote) = self.remote() else {
             in_place(|| self.save_log_starts_or_warn());

@@ -57,7 +57,7 @@ impl ReplicaManager {
     /// call it on a blocking thread.
     ///
     /// A partition that this broker leads is opened on first use. A partition that it follows is opened and fetched
-    /// immediately. A partition that it no longer replicates is removed.
+    /// immediately, unless its opening is deferred (see `strays`). A partition that it no longer replicates is removed.
     pub fn apply(&self, specs: Vec<PartitionSpec>) {
         let mut removed = Vec::new();
         for spec in specs {

@@ -86,7 +86,7 @@ struct FollowedPartition {
     in_session: bool,
     /// The partition is not fetched before this time.
     paused_until: Option<Duration>,
-    /// The number of backoffs since the partition last made progress.
+    /// The number of backoffs since the partition's last successful fetch.
     pauses: u32,
     /// Whether the partition is throttled because the quota is exceeded.
     is_held: bool,
@@ -264,7 +264,7 @@ impl FollowerFetchPlan {
         self.held > 0
     }
 
-    /// Updates the position of a partition after progress.
+    /// Updates a partition's position after a successful fetch, and resets its backoff.
     pub(super) fn moved(&mut self, key: PartitionKey, position: FetchPosition) {
         if let Some(followed) = self.followed.get_mut(&key) {
             // Do not resend a position if only its high watermark changed, because that value came from the leader.

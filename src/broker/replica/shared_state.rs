@@ -65,7 +65,7 @@ pub(super) struct SharedReplicaState {
     /// The file system, if the log dir is in an object store.
     bucket: OnceLock<SharedFs>,
     pub(super) stalls: DiskStallMonitor,
-    /// Whether the log start offset of a replicated partition has moved since the offsets were saved.
+    /// Whether a log start offset has moved and needs to be checkpointed.
     pub(super) has_new_log_start: AtomicBool,
     pub(super) election_times: ElectionTimes,
     pub(super) losses: RecordLosses,
@@ -94,7 +94,7 @@ impl SharedReplicaState {
         })
     }
 
-    /// Records that the log start offset of a replicated partition has moved.
+    /// Records that a log start offset has moved and needs to be checkpointed.
     pub(super) fn note_log_start(&self) {
         self.has_new_log_start.store(true, Ordering::Release);
     }

@@ -40,9 +40,9 @@ pub(crate) struct CandidateVoteRequest {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum ElectionOutcome {
     Won,
-    /// No majority granted the pre-vote, so nothing has changed.
+    /// The pre-vote failed, or a leader or candidate made contact during it. No term or vote has changed.
     Refused,
-    /// The pre-vote timed out, or a vote was rejected.
+    /// The attempt timed out, a vote was not granted, or this node's state changed during the attempt.
     Lost,
 }
 

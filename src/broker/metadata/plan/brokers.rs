@@ -1,9 +1,10 @@
 //! Broker registration and removal, and the allocation of producer ids.
 //!
-//! A broker registers on every startup and gets a new, unique epoch. It stays fenced until its heartbeats report that
-//! it has caught up (see `heartbeat`). Registration removes the broker from every ISR and moves its leaderships to
-//! other brokers, because it may have lost the tail of its logs. If it presents the epoch from a clean shutdown, it has
-//! lost nothing and remains an eligible leader replica.
+//! A broker registers on every startup and gets an epoch higher than that of any registered broker. It stays fenced
+//! until its heartbeats report that it has caught up (see `heartbeat`). Registration removes the broker from its ISRs
+//! (see `change` for the exception) and moves its leaderships to other brokers, because it may have lost the tail of
+//! its logs. If it presents the epoch from a clean shutdown and still has its logs, it remains an eligible leader
+//! replica.
 //!
 //! A cluster's only broker skips all of this, because no other broker can take over or could have led in the meantime.
 //! After a crash it just bumps each partition's leader epoch, which lets consumers detect log truncation (KIP-320).

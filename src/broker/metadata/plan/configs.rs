@@ -236,7 +236,7 @@ fn to_api_error(kind: ResourceType, error: ConfigError) -> ApiError {
     let is_unparsable = |key: &str, value: &str| key == "interval.ms" && value.parse::<i32>().is_err();
     match error {
         ConfigError::Invalid { ref key, ref value, .. } if is_unparsable(key, value) => error.into(),
-        // For client metrics, only an invalid `match` pattern produces the other error kinds.
+        // For client metrics, an unknown key or any other invalid value is INVALID_REQUEST.
         ConfigError::Unknown { .. } | ConfigError::Invalid { .. } if kind == ResourceType::ClientMetrics => {
             ApiError::new(ErrorCode::INVALID_REQUEST, error.to_string())
         }

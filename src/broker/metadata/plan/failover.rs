@@ -42,7 +42,7 @@ pub struct AlterIsr {
     pub isr: Vec<(NodeId, i64)>,
 }
 
-/// Fences a broker: other replicas replace it as leader, and it leaves every ISR.
+/// Fences a broker, and gives up its leaderships and ISR memberships as [`leave`] does.
 pub fn fence_broker(image: &MetadataImage, id: NodeId) -> Vec<MetadataRecord> {
     let Some(broker) = image.broker(id).filter(|broker| !broker.fenced) else { return Vec::new() };
     let mut records = vec![registration_change(broker, 1)];
@@ -60,7 +60,8 @@ pub fn unfence_broker(image: &MetadataImage, id: NodeId) -> Vec<MetadataRecord> 
     records
 }
 
-/// Removes a broker from every ISR and moves its leaderships to other replicas. Also used for a controlled shutdown.
+/// Removes a broker from its ISRs and moves its leaderships to other replicas. Without ELR, the last in-sync replica
+/// stays in the ISR. Also used for a controlled shutdown.
 pub fn leave(image: &MetadataImage, id: NodeId) -> impl Iterator<Item = MetadataRecord> {
     let is_affected = move |partition: &PartitionImage| partition.leader == id || partition.isr.contains(&id);
     each_change(image, is_affected, move |change| {

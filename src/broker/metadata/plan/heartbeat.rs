@@ -69,7 +69,7 @@ pub fn heartbeat(
         if leads(image, id) && !broker.in_controlled_shutdown {
             return Ok((status(false, false), begin_shutdown(image, broker)));
         }
-        // Any partitions that it still leads have no other in-sync replica, and stay leaderless until it returns.
+        // The broker leads nothing, or has already handed over its leaderships, so fence it and let it stop.
         let mut records = failover::fence_broker(image, id);
         if let Some(MetadataRecord::BrokerRegistrationChange(change)) = records.first_mut() {
             change.in_controlled_shutdown = 1;
@@ -80,7 +80,7 @@ pub fn heartbeat(
     Ok((status(beat.want_fence, false), records))
 }
 
-/// Starts a controlled shutdown: moves the broker's leaderships to other replicas and removes it from every ISR.
+/// Starts a controlled shutdown: marks the broker as shutting down, and hands over its partitions (`failover::leave`).
 fn begin_shutdown(image: &MetadataImage, broker: &BrokerImage) -> Vec<MetadataRecord> {
     let change = BrokerRegistrationChangeRecord {
         broker_id: broker.id,

@@ -92,7 +92,7 @@ pub fn leaderless(image: &MetadataImage, id: NodeId) -> Vec<LeaderlessPartition>
 #[derive(Debug)]
 struct BrokerLogEndReport {
     broker_epoch: i64,
-    /// Each reported log end, and when it started waiting for the other replicas' reports.
+    /// Each reported log end, and when the wait for the other replicas' reports started (`None` if it has not).
     ends: HashMap<(Uuid, usize), (ReportedReplicaLogEnd, Option<Duration>)>,
 }
 

@@ -15,7 +15,7 @@ use crate::image::{BrokerImage, MetadataImage, ResourceConfigMap, ResourceType, 
 use crate::records::{MetadataRecord, PartitionRecord, RemoveTopicRecord, TopicRecord};
 use crate::topic_name;
 
-/// The maximum number of partitions that one request may create, as in Apache Kafka.
+/// The maximum number of partitions to create for one topic at a time. The value is Apache Kafka's per-request limit.
 const MAX_PARTITIONS_PER_REQUEST: usize = 10_000;
 
 /// A request to create a topic.

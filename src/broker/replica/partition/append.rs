@@ -18,7 +18,8 @@ impl Partition {
     /// Appends a producer's batches atomically, and wakes the requests waiting for them.
     ///
     /// # Errors
-    /// [`PartitionAppendError`]. Nothing was appended.
+    /// [`PartitionAppendError`]. Nothing was appended, except that a storage error (a failed sync) may leave the
+    /// batches in the log.
     pub fn append(&self, records: Bytes, now: Timestamp) -> Result<AppendInfo, PartitionAppendError> {
         self.append_as_leader(records, NON_TRANSACTIONAL, now, false).map(|(appended, _)| appended)
     }
@@ -27,7 +28,7 @@ impl Partition {
     /// or `None` if the batches are already committed.
     ///
     /// # Errors
-    /// [`PartitionAppendError`]. Nothing was appended.
+    /// The same as for [`Partition::append`], or [`PartitionAppendError::NotEnoughReplicas`].
     pub fn append_acks_all(
         &self,
         records: Bytes,
@@ -56,7 +57,7 @@ impl Partition {
     /// [`Partition::append_acks_all`].
     ///
     /// # Errors
-    /// [`PartitionAppendError`]. Nothing was appended.
+    /// The same as for [`Partition::append_acks_all`].
     pub fn append_as_leader(
         &self,
         records: Bytes,
