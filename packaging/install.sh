@@ -37,7 +37,7 @@ released() {
   local commit=$1 file=$2
   rm -rf "$file.src" && mkdir -p "$file.src"
   git archive "$commit" | tar -x -m -C "$file.src"
-  # With a version of their own, its crates share the target folder and the compiled dependencies with those of this checkout.
+  # With a version of their own, its crates share the target directory and the compiled dependencies with those of this checkout.
   sed -i "s/^version = \"\(.*\)\"/version = \"\1-$commit\"/" "$file.src/Cargo.toml"
   # Sharing also requires the same profiles.
   sed -i '/^\[profile\.dev\]/,$d' "$file.src/Cargo.toml"
@@ -47,7 +47,7 @@ released() {
   rm -r "$file.src"
 }
 
-# Installs a package of conda-forge in a folder, unless one of its programs is there or on the PATH.
+# Installs a conda-forge package in a directory, unless one of its programs is there or on the PATH.
 from_conda() {
   local program=$1 folder=$2 package=$3
   if has "$program" || [ -x "$folder/bin/$program" ] || [ -x "$folder/sbin/$program" ]; then return; fi

@@ -35,21 +35,21 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 
 @pytest.fixture(scope="session")
-def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The directory for the brokers' data and logs."""
     return tmp_path_factory.mktemp("peers")
 
 
 @pytest.fixture(scope="session")
-def tools(folder: Path) -> Iterator[Tools]:
+def tools(directory: Path) -> Iterator[Tools]:
     """Kafka's tools and kcat."""
-    tools = Tools(folder)
+    tools = Tools(directory)
     yield tools
     tools.close()
 
 
-def _serve(start: Callable[[Path], Broker], folder: Path) -> Iterator[Broker]:
-    broker = start(folder)
+def _serve(start: Callable[[Path], Broker], directory: Path) -> Iterator[Broker]:
+    broker = start(directory)
     yield broker
     code = broker.stop()
     # A JVM exits with 143 after SIGTERM.
@@ -57,15 +57,15 @@ def _serve(start: Callable[[Path], Broker], folder: Path) -> Iterator[Broker]:
 
 
 @pytest.fixture(scope="session")
-def kafka(folder: Path) -> Iterator[Broker]:
+def kafka(directory: Path) -> Iterator[Broker]:
     """A running Apache Kafka broker."""
-    yield from _serve(start_kafka, folder / "kafka")
+    yield from _serve(start_kafka, directory / "kafka")
 
 
 @pytest.fixture(scope="session")
-def three(folder: Path) -> Iterator[KafkaCluster]:
+def three(directory: Path) -> Iterator[KafkaCluster]:
     """A running Apache Kafka cluster of three brokers."""
-    cluster = KafkaCluster(folder / "three")
+    cluster = KafkaCluster(directory / "three")
     yield cluster
     cluster.stop()
 
@@ -85,9 +85,9 @@ def pytest_runtest_teardown(item: pytest.Item) -> Iterator[None]:
 
 
 @pytest.fixture(scope="session")
-def s3(folder: Path) -> Iterator[Seaweed]:
+def s3(directory: Path) -> Iterator[Seaweed]:
     """A running S3 store with an Iceberg catalog."""
-    with seaweed(folder / "seaweed") as server:
+    with seaweed(directory / "seaweed") as server:
         yield server
 
 
@@ -108,16 +108,16 @@ def franz_go() -> Path:
 
 
 @pytest.fixture(scope="session")
-def keys(folder: Path) -> Keys:
+def keys(directory: Path) -> Keys:
     """The keys and certificates for the brokers that use TLS and authentication."""
-    return make_keys(folder / "keys")
+    return make_keys(directory / "keys")
 
 
 @pytest.fixture(scope="session")
-def any_realm(folder: Path) -> Iterator[Realm | None]:
+def any_realm(directory: Path) -> Iterator[Realm | None]:
     """A running Kerberos realm, or `None` if Kerberos is not installed."""
     try:
-        realm = start_realm(folder / "realm")
+        realm = start_realm(directory / "realm")
     except Missing:
         yield None
         return
@@ -126,25 +126,25 @@ def any_realm(folder: Path) -> Iterator[Realm | None]:
 
 
 @pytest.fixture(scope="session")
-def secure_kafka(folder: Path, keys: Keys, any_realm: Realm | None) -> Iterator[SecureBroker]:
+def secure_kafka(directory: Path, keys: Keys, any_realm: Realm | None) -> Iterator[SecureBroker]:
     """Apache Kafka with TLS and authentication."""
-    broker = start_secure(folder / "secure-kafka", keys, realm=any_realm)
+    broker = start_secure(directory / "secure-kafka", keys, realm=any_realm)
     yield broker
     broker.broker.stop()
 
 
 @pytest.fixture(scope="session")
-def secure_strandline(folder: Path, keys: Keys, any_realm: Realm | None) -> Iterator[SecureBroker]:
+def secure_strandline(directory: Path, keys: Keys, any_realm: Realm | None) -> Iterator[SecureBroker]:
     """Our broker, with the same TLS and authentication settings as `secure_kafka`."""
-    broker = start_secure(folder / "secure-strandline", keys, is_kafka=False, realm=any_realm)
+    broker = start_secure(directory / "secure-strandline", keys, is_kafka=False, realm=any_realm)
     yield broker
     broker.broker.stop()
 
 
 @pytest.fixture(scope="session")
-def strandline(folder: Path) -> Iterator[Broker]:
+def strandline(directory: Path) -> Iterator[Broker]:
     """A running Strandline broker."""
-    yield from _serve(start_strandline, folder / "strandline")
+    yield from _serve(start_strandline, directory / "strandline")
 
 
 @pytest.fixture

@@ -61,7 +61,7 @@ impl RestartableBroker {
     }
 
     /// Returns the number of partition directories of the offsets topic.
-    fn folders(&self) -> usize {
+    fn dir_count(&self) -> usize {
         let names = std::fs::read_dir(self.dir.path()).unwrap().map(|entry| entry.unwrap().file_name());
         names.filter(|name| name.to_string_lossy().starts_with("__consumer_offsets-")).count()
     }
@@ -198,7 +198,7 @@ fn offsets_partitions_without_groups_are_not_opened() {
     assert_eq!(wire.create("t"), ErrorCode::NONE);
     assert_eq!(commit(&mut wire, "pilots", "t", 1), ErrorCode::NONE);
     let groups = |wire: &mut Wire| wire.call(&ListGroupsRequest::default(), 4).unwrap().groups.len();
-    assert_eq!((groups(&mut wire), started.folders()), (1, 1));
+    assert_eq!((groups(&mut wire), started.dir_count()), (1, 1));
     started.start();
-    assert_eq!((groups(&mut started.wire()), started.folders()), (1, 1));
+    assert_eq!((groups(&mut started.wire()), started.dir_count()), (1, 1));
 }

@@ -62,7 +62,7 @@ fn check_write_failure_and_recovery(kind: io::ErrorKind, written: usize) {
 fn unreadable_disk_rejects_reads_but_accepts_writes() {
     let runtime = Runtime::new().unwrap();
     let faults = DiskFaults::default();
-    let mut settings = BrokerSettings::new().with_file_system(faults.of(Arc::new(MemoryFs::new())));
+    let mut settings = BrokerSettings::new().with_file_system(faults.wrap(Arc::new(MemoryFs::new())));
     settings.set("listeners", "PLAINTEXT://127.0.0.1:0");
     settings.set("log.dirs", "/data");
     let broker = runtime.block_on(RunningBroker::start(settings)).unwrap();

@@ -164,20 +164,20 @@ def properties(settings: dict[str, str]) -> str:
 
 
 def start_kafka(
-    folder: Path,
+    directory: Path,
     settings: dict[str, str] | None = None,
     *,
     jvm: Sequence[str] = ("-Xmx512M", *SHORT_JVM),
     seconds: float = 200,
     more_listeners: Sequence[str] = (),
 ) -> Broker:
-    """Start Apache Kafka with a data directory under `folder`, formatting it on first use.
+    """Start Apache Kafka with a data directory under `directory`, formatting it on first use.
 
     The broker always has a plaintext listener. `more_listeners` adds others in the syntax of Kafka's `listeners`
     config, such as `SSL://127.0.0.1:9093`.
     """
-    folder.mkdir(parents=True, exist_ok=True)
-    data_dir, config, log = folder / "data", folder / "server.properties", folder / "kafka.log"
+    directory.mkdir(parents=True, exist_ok=True)
+    data_dir, config, log = directory / "data", directory / "server.properties", directory / "kafka.log"
     if config.exists():
         # On a restart, reuse the configured ports, because the quorum has stored the controller's port.
         port, controller = map(int, re.findall(r"^listeners=.*?:(\d+),.*?:(\d+)$", config.read_text(), re.M)[0])
@@ -196,7 +196,7 @@ def start_kafka(
         subprocess.run(command, check=True, capture_output=True)
     output = log.with_suffix(".out").open("ab")
     process = subprocess.Popen(
-        [*java_command("kafka.Kafka", jvm=jvm, log=log), str(config)], stdout=output, stderr=output, cwd=folder
+        [*java_command("kafka.Kafka", jvm=jvm, log=log), str(config)], stdout=output, stderr=output, cwd=directory
     )
     broker = Broker("Apache Kafka", f"127.0.0.1:{port}", data_dir, log, process)
     wait_for_port(port, process, seconds, log)
@@ -227,19 +227,19 @@ def strandline_binary() -> Path:
 
 
 def start_strandline(
-    folder: Path,
+    directory: Path,
     settings: dict[str, str] | None = None,
     *,
     data_dir: Path | None = None,
     seconds: float = 60,
     more_listeners: Sequence[str] = (),
 ) -> Broker:
-    """Start our broker on `data_dir` (by default under `folder`), and wait until it is ready.
+    """Start our broker on `data_dir` (by default under `directory`), and wait until it is ready.
 
     See `start_kafka` for `more_listeners`.
     """
-    folder.mkdir(parents=True, exist_ok=True)
-    data_dir, log = data_dir or folder / "data", folder / "strandline.log"
+    directory.mkdir(parents=True, exist_ok=True)
+    data_dir, log = data_dir or directory / "data", directory / "strandline.log"
     command = [str(strandline_binary()), "serve", "--data-dir", str(data_dir)]
     if more_listeners:
         command += ["--override", f"listeners={','.join(['PLAINTEXT://127.0.0.1:0', *more_listeners])}"]
@@ -248,7 +248,7 @@ def start_strandline(
     for key, value in {**SETTINGS, **(settings or {})}.items():
         command += ["--override", f"{key}={value}"]
     with log.open("ab") as errors:
-        process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=errors, cwd=folder)
+        process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=errors, cwd=directory)
     assert process.stdout is not None
     # The broker prints its address once it is ready. Kill it if the line does not arrive in time.
     line = read_line(process, seconds).decode(errors="replace")

@@ -55,9 +55,11 @@ def rounds(kind: type[Node]) -> int:
 
 
 @contextmanager
-def running(folder: Path, kind: type[Node], settings: dict[str, str] | None = None, **options: Any) -> Iterator[Nodes]:
+def running(
+    directory: Path, kind: type[Node], settings: dict[str, str] | None = None, **options: Any
+) -> Iterator[Nodes]:
     """Start brokers with short timeouts, and kill them when the block exits."""
-    nodes = Nodes(folder, {**SETTINGS, **(settings or {})}, kind=kind, **options)
+    nodes = Nodes(directory, {**SETTINGS, **(settings or {})}, kind=kind, **options)
     try:
         yield nodes
     finally:

@@ -9,13 +9,13 @@ from .brokers import CLASSES, JARS, start_kafka
 from .tools import Tools
 
 
-def use(folder: Path) -> None:
+def use(directory: Path) -> None:
     """Run a broker and the common tools, recording the classes that each JVM loads."""
     options = "JAVA_TOOL_OPTIONS"
-    os.environ[options] = f"-XX:DumpLoadedClassList={folder / 'broker.classes'}"
-    broker = start_kafka(folder)
-    os.environ[options] = f"-XX:DumpLoadedClassList={folder / 'tools.classes'}"
-    tools = Tools(folder)
+    os.environ[options] = f"-XX:DumpLoadedClassList={directory / 'broker.classes'}"
+    broker = start_kafka(directory)
+    os.environ[options] = f"-XX:DumpLoadedClassList={directory / 'tools.classes'}"
+    tools = Tools(directory)
     server = ("--bootstrap-server", broker.bootstrap)
     tools.java("topics", *server, "--create", "--topic", "t").ok()
     tools.java("console-producer", *server, "--topic", "t", stdin="value\n").ok()
@@ -33,10 +33,10 @@ def main() -> None:
     CLASSES.parent.mkdir(parents=True, exist_ok=True)
     CLASSES.unlink(missing_ok=True)
     with TemporaryDirectory() as name:
-        folder = Path(name)
-        use(folder)
-        found = {line for path in folder.glob("*.classes") for line in path.read_text().splitlines()}
-        class_list = folder / "every.classes"
+        directory = Path(name)
+        use(directory)
+        found = {line for path in directory.glob("*.classes") for line in path.read_text().splitlines()}
+        class_list = directory / "every.classes"
         class_list.write_text("\n".join(sorted(found)))
         temporary_archive = CLASSES.with_suffix(f".{os.getpid()}")
         dump = ["-Xshare:dump", f"-XX:SharedClassListFile={class_list}", f"-XX:SharedArchiveFile={temporary_archive}"]

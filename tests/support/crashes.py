@@ -23,12 +23,12 @@ PATIENCE = 30.0
 
 
 class Serving:
-    """A `strandline serve` process, with its data under `folder` unless `settings` point to an object store."""
+    """A `strandline serve` process, with its data under `directory` unless `settings` point to an object store."""
 
-    def __init__(self, folder: Path, port: int = 0, settings: dict[str, str] | None = None) -> None:
-        self.data_dir = folder / "data"
-        self.cache = folder / "cache"
-        self.log = folder / "strandline.log"
+    def __init__(self, directory: Path, port: int = 0, settings: dict[str, str] | None = None) -> None:
+        self.data_dir = directory / "data"
+        self.cache = directory / "cache"
+        self.log = directory / "strandline.log"
         command = [str(strandline_binary()), "serve", "--listen", f"127.0.0.1:{port}"]
         # Use small segments, so that some crashes happen during a segment roll.
         defaults = {"log.segment.bytes": "1048576", "log.dirs": str(self.data_dir), "bucket.cache.dir": str(self.cache)}
@@ -73,17 +73,17 @@ def create(broker: Serving, topic: str) -> None:
     client.create_topics([admin.NewTopic(topic, PARTITIONS, 1)])[topic].result(PATIENCE)
 
 
-def check_kills(folder: Path, kills: int, settings: dict[str, str] | None = None) -> None:
+def check_kills(directory: Path, kills: int, settings: dict[str, str] | None = None) -> None:
     """Repeatedly kill and restart a broker under load, then verify its records."""
     rng = random.Random(SEED)
-    broker = Serving(folder, 0, settings)
+    broker = Serving(directory, 0, settings)
     try:
         create(broker, "tide")
         load = Load(broker.bootstrap, "tide", rng)
         for _ in range(kills * TIMES):
             load.run_until(load.count + rng.choice([1, 10, 100, 1000, 3000]) + rng.randrange(50))
             broker.kill()
-            broker = Serving(folder, broker.port, settings)
+            broker = Serving(directory, broker.port, settings)
         assert load.producer.flush(PATIENCE) == 0
         assert not load.failed
         assert load.count == load.sent

@@ -54,23 +54,23 @@ def _compile(source: str, definition: str, library: Path) -> Path:
     return library
 
 
-def shifted_clock(folder: Path, seconds: int) -> Path:
+def shifted_clock(directory: Path, seconds: int) -> Path:
     """Build an LD_PRELOAD library that advances the wall clock of a process and its children by `seconds`."""
-    return _compile(SHIFTED_CLOCK, f"SECONDS={seconds}", folder / "clock.so")
+    return _compile(SHIFTED_CLOCK, f"SECONDS={seconds}", directory / "clock.so")
 
 
 class FaultyHardware:
     """Injects faults into processes that were started with `library` in LD_PRELOAD."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self.library = _compile(SOURCE, f'FOLDER="{folder}"', folder / "hardware.so")
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.library = _compile(SOURCE, f'FOLDER="{directory}"', directory / "hardware.so")
 
     @contextmanager
     def fault(self, name: Literal["hung", "slow", "ahead", "behind"], pid: int | None) -> Iterator[None]:
         """Hang a process's disk, delay its fsyncs by 2 s, or shift its clock by 5 h, for the duration of a block."""
         assert pid is not None
-        switch = self.folder / f"{name}-{pid}"
+        switch = self.directory / f"{name}-{pid}"
         switch.touch()
         try:
             yield

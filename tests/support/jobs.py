@@ -51,9 +51,9 @@ class Kind(ABC):
     #: What the job must report waiting for during `silence`.
     dependency = "a broker"
 
-    def __init__(self, request: pytest.FixtureRequest, folder: Path, stack: ExitStack) -> None:
-        self.folder = folder
-        self.variables: dict[str, str] = {"folder": str(folder / "lake")}
+    def __init__(self, request: pytest.FixtureRequest, directory: Path, stack: ExitStack) -> None:
+        self.directory = directory
+        self.variables: dict[str, str] = {"folder": str(directory / "lake")}
 
     def program(self, address: str) -> str:
         """Return the source of a job file for `strandline run`."""
@@ -128,7 +128,7 @@ class ParquetExport(Kind):
     stops = _STOPS_OUTSIDE
 
     def delivered(self, cluster: sl.Cluster) -> list[int]:
-        files = list((self.folder / "lake").glob("*.parquet"))
+        files = list((self.directory / "lake").glob("*.parquet"))
         return list(pyarrow.dataset.dataset(files).to_table()["n"].to_pylist()) if files else []
 
 
@@ -137,9 +137,9 @@ class DeltaExport(Kind):
     stops = _STOPS_OUTSIDE
 
     def delivered(self, cluster: sl.Cluster) -> list[int]:
-        if not list((self.folder / "lake").glob("_delta_log/*.json")):
+        if not list((self.directory / "lake").glob("_delta_log/*.json")):
             return []
-        return list(delta_rows(self.folder / "lake")["n"].to_pylist())
+        return list(delta_rows(self.directory / "lake")["n"].to_pylist())
 
 
 class Mirror(Kind):
@@ -152,8 +152,8 @@ class Mirror(Kind):
         "topic_created_again": "was recreated on the source",
     }
 
-    def __init__(self, request: pytest.FixtureRequest, folder: Path, stack: ExitStack) -> None:
-        super().__init__(request, folder, stack)
+    def __init__(self, request: pytest.FixtureRequest, directory: Path, stack: ExitStack) -> None:
+        super().__init__(request, directory, stack)
         self.source = stack.enter_context(sl.Cluster())
         self.variables["source"] = self.source.bootstrap_servers
 
@@ -173,8 +173,8 @@ class Sink(Kind):
     stops = _STOPS_OUTSIDE
     needs_postgres = True
 
-    def __init__(self, request: pytest.FixtureRequest, folder: Path, stack: ExitStack) -> None:
-        super().__init__(request, folder, stack)
+    def __init__(self, request: pytest.FixtureRequest, directory: Path, stack: ExitStack) -> None:
+        super().__init__(request, directory, stack)
         self.database = request.getfixturevalue("postgres").database()
         self.database("CREATE TABLE numbers (n bigint)")
         self.variables["url"] = self.database.url
@@ -200,8 +200,8 @@ class Capture(Kind):
     reads_database = True
     refills_topic = True
 
-    def __init__(self, request: pytest.FixtureRequest, folder: Path, stack: ExitStack) -> None:
-        super().__init__(request, folder, stack)
+    def __init__(self, request: pytest.FixtureRequest, directory: Path, stack: ExitStack) -> None:
+        super().__init__(request, directory, stack)
         self.database = request.getfixturevalue("postgres").database()
         self.database.table("numbers", "n bigint PRIMARY KEY")
         self.variables |= {"url": self.database.url, "name": self.database.name}
@@ -239,9 +239,9 @@ class Replica(Kind):
     stops: ClassVar[dict[str, str]] = {"old_site_returns": _STOPS_OUTSIDE["old_site_returns"]}
     refills_topic = True
 
-    def __init__(self, request: pytest.FixtureRequest, folder: Path, stack: ExitStack) -> None:
-        super().__init__(request, folder, stack)
-        self.upstream = (Capture if self.reads_database else SourceView)(request, folder, stack)
+    def __init__(self, request: pytest.FixtureRequest, directory: Path, stack: ExitStack) -> None:
+        super().__init__(request, directory, stack)
+        self.upstream = (Capture if self.reads_database else SourceView)(request, directory, stack)
         self.topic = self.upstream.topic
         self.variables["source"] = self.topic.replace(".public", "") if self.reads_database else "views.source"
 

@@ -197,7 +197,7 @@ def java_config(login: Login) -> dict[str, str]:
     config = {"bootstrap.servers": login.address, "security.protocol": login.protocol}
     config |= {"group.id": login.group, "auto.offset.reset": "earliest"}
     if "SSL" in login.protocol:
-        store = login.broker.keys.folder / "clients-of-server.pkcs12"
+        store = login.broker.keys.directory / "clients-of-server.pkcs12"
         config |= {"ssl.truststore.location": str(store), "ssl.truststore.password": STORE}
     if login.mechanism == "OAUTHBEARER":
         module = f'oauthbearer.OAuthBearerLoginModule required unsecuredLoginStringClaim_sub="{USER}"'

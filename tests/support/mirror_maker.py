@@ -16,17 +16,17 @@ _ONE_REPLICA = {f"{topic}.replication.factor": "1" for topic in (*_OWN_TOPICS, "
 
 @contextmanager
 def mirror_maker(
-    folder: Path, source: str, target: str, topics: str, jvm: Sequence[str] = ("-Xmx512M", *SHORT_JVM)
+    directory: Path, source: str, target: str, topics: str, jvm: Sequence[str] = ("-Xmx512M", *SHORT_JVM)
 ) -> Iterator[subprocess.Popen[bytes]]:
     """Replicate the topics that match a pattern for the duration of the block."""
     [guide] = [
         block.text for block in blocks(DOCS / "deployment/migrating-from-kafka.md") if block.title == "back.properties"
     ]
     overrides = {"here.bootstrap.servers": source, "kafka.bootstrap.servers": target, "here->kafka.topics": topics}
-    (file := folder / "back.properties").write_text(
+    (file := directory / "back.properties").write_text(
         guide + properties(overrides | _ONE_REPLICA | {"replication.factor": "1"})
     )
-    log = folder / "mirror-maker.log"
+    log = directory / "mirror-maker.log"
     if not (_JARS / ".complete").exists():
         raise Missing("no jars of MirrorMaker 2 here: `make soak` and `make bench` fetch them with Maven")
     logging = f"-Dlog4j2.configurationFile={JAVA / 'log4j2.properties'}", f"-Dpeers.log={log}"

@@ -64,16 +64,16 @@ class Node:
         self,
         number: int,
         place: Place,
-        folder: Path,
+        directory: Path,
         settings: dict[str, str],
         *,
         votes: bool = True,
         data_dir: Path | None = None,
     ) -> None:
-        """Write the node's configuration. Its data goes in `data_dir`, or by default under `folder`."""
+        """Write the node's configuration. Its data goes in `data_dir`, or by default under `directory`."""
         self.number = number
         self.place = place
-        self.home = folder / f"broker-{number}"
+        self.home = directory / f"broker-{number}"
         self.home.mkdir(parents=True, exist_ok=True)
         self.data_dir = data_dir or self.home / "data"
         self.log = self.home / "broker.log"
@@ -228,7 +228,7 @@ class Nodes:
 
     def __init__(
         self,
-        folder: Path,
+        directory: Path,
         settings: dict[str, str] | None = None,
         *,
         kind: type[Node] = Ours,
@@ -249,7 +249,7 @@ class Nodes:
         self.all: list[Node] = []
         for number, place in place_by_number.items():
             data_dir = (data_dirs or {}).get(number)
-            self.all.append(kind(number, place, folder, quorum_settings, votes=number in voters, data_dir=data_dir))
+            self.all.append(kind(number, place, directory, quorum_settings, votes=number in voters, data_dir=data_dir))
         formatting = [subprocess.Popen(node.format_command(), stdout=subprocess.DEVNULL) for node in self.all]
         assert [process.wait(PATIENCE) for process in formatting] == [0] * len(self.all)
         try:

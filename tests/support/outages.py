@@ -116,7 +116,7 @@ def outage(times: Sequence[float], failed_at: float, settled_at: float) -> float
 
 
 def measure(
-    folder: Path,
+    directory: Path,
     kind: type[Node],
     fault: str,
     commands: Mapping[str, Sequence[str]],
@@ -126,10 +126,10 @@ def measure(
 ) -> Outcome:
     """Start a cluster and the clients, inject a fault, and wait up to `limit` seconds for all clients to resume."""
     network = Network(3)
-    hardware = FaultyHardware(folder)
+    hardware = FaultyHardware(directory)
     with ExitStack() as stack:
         with mock.patch.dict(os.environ, {"LD_PRELOAD": str(hardware.library)} if fault == "hung-disk" else {}):
-            nodes = Nodes(folder, {**SETTINGS, **(settings or {})}, kind=kind, places=network.places)
+            nodes = Nodes(directory, {**SETTINGS, **(settings or {})}, kind=kind, places=network.places)
         stack.callback(nodes.kill)
         until("groups have a coordinator", lambda: coordinator(nodes.all[0]) >= 0, PATIENCE)
         leader = nodes.all[coordinator(nodes.all[0])]

@@ -96,12 +96,12 @@ class Invisible:
 class Postgres:
     """A PostgreSQL server, controlled through `pg_ctl`."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder, self.port = folder, free_port()
+    def __init__(self, directory: Path) -> None:
+        self.directory, self.port = directory, free_port()
 
     def control(self, *arguments: str) -> None:
         """Run `pg_ctl`, as `nobody` if the tests run as root, which PostgreSQL does not allow."""
-        command = [_programs() / "pg_ctl", "-D", self.folder / "data", "-l", self.folder / "log", *arguments]
+        command = [_programs() / "pg_ctl", "-D", self.directory / "data", "-l", self.directory / "log", *arguments]
         user = "nobody" if os.geteuid() == 0 else None
         subprocess.run(command, stdout=subprocess.DEVNULL, check=True, user=user, cwd="/")
 
@@ -127,11 +127,11 @@ def postgres() -> Iterator[Postgres]:
     _programs()
     server = Postgres(Path(tempfile.mkdtemp()))
     try:
-        (server.folder / "password").write_text(PASSWORD)
+        (server.directory / "password").write_text(PASSWORD)
         if os.geteuid() == 0:
-            shutil.chown(server.folder, "nobody")
+            shutil.chown(server.directory, "nobody")
         server.control(
-            "init", "-o", f"-N -A scram-sha-256 -U boss --pwfile {server.folder}/password -E UTF8 --no-locale"
+            "init", "-o", f"-N -A scram-sha-256 -U boss --pwfile {server.directory}/password -E UTF8 --no-locale"
         )
         settings = "wal_level=logical fsync=off timezone=Asia/Kathmandu datestyle=German max_replication_slots=50"
         settings += " synchronous_standby_names=missing synchronous_commit=local max_prepared_transactions=2"
@@ -144,7 +144,7 @@ def postgres() -> Iterator[Postgres]:
             with guard(is_peer=True):
                 server.control("stop", "-m", "immediate")
     finally:
-        shutil.rmtree(server.folder)
+        shutil.rmtree(server.directory)
 
 
 @contextmanager

@@ -75,7 +75,7 @@ class Topic:
 
 
 @dataclass
-class Life:
+class ClusterInstance:
     """A running cluster and its model."""
 
     cluster: sl.Cluster
@@ -109,9 +109,9 @@ def registry(cluster: sl.Cluster, path: str, body: object = None, method: str | 
 class World:
     """The clusters and their models."""
 
-    def __init__(self, folder: Path, seed: int) -> None:
-        self.chance, self.folder, self.numbers = random.Random(seed), folder, itertools.count()
-        self.store = folder / "store"
+    def __init__(self, directory: Path, seed: int) -> None:
+        self.chance, self.directory, self.numbers = random.Random(seed), directory, itertools.count()
+        self.store = directory / "store"
         self.settings = settings(self.store) | {
             "schema_registry": True,
             "authorizer_class_name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
@@ -121,30 +121,30 @@ class World:
             "transaction_state_log_num_partitions": 2,
             "share_coordinator_state_topic_num_partitions": 2,
         }
-        self.lives: list[Life] = []
+        self.instances: list[ClusterInstance] = []
         #: The time at which each value was sent.
         self.sent_at: dict[bytes, int] = {}
         self.now = 0
 
     def path(self, suffix: str = "") -> Path:
-        return self.folder / f"{next(self.numbers)}{suffix}"
+        return self.directory / f"{next(self.numbers)}{suffix}"
 
     def tick(self, times: int = 1, length: int = 6 * MINUTE) -> None:
         """Advance all clocks. The default step is long enough for every background task to run."""
         for _ in range(times):
-            self.now = max(self.now, *(instance.cluster.clock.timestamp for instance in self.lives)) + length
-            for instance in self.lives:
+            self.now = max(self.now, *(instance.cluster.clock.timestamp for instance in self.instances)) + length
+            for instance in self.instances:
                 instance.cluster.clock.advance((self.now - instance.cluster.clock.timestamp) / 1000)
 
     def add(
         self, cluster: sl.Cluster, topics: dict[str, Topic], required_rows: dict[str, list[Record]] | None = None
-    ) -> Life:
+    ) -> ClusterInstance:
         """Add a new cluster, check it against the model, and produce more records to it.
 
         Each table named in `required_rows` must contain the listed rows, but may be missing the model's other rows.
         """
-        instance = Life(cluster, copy.deepcopy(topics))
-        self.lives.append(instance)
+        instance = ClusterInstance(cluster, copy.deepcopy(topics))
+        self.instances.append(instance)
         for name in CONFIGS:
             if name not in topics:
                 self.create(instance, name)
@@ -161,12 +161,12 @@ class World:
         self.produce(instance)
         return instance
 
-    def create(self, instance: Life, name: str) -> None:
+    def create(self, instance: ClusterInstance, name: str) -> None:
         instance.topics[name] = Topic()
         config = {**CONFIGS[name], "max.message.bytes": Topic.max_message_bytes}
         instance.cluster.create_topic(name, num_partitions=PARTITIONS[name], config=config)
 
-    def content(self, instance: Life, name: str) -> tuple[bytes, bytes]:
+    def content(self, instance: ClusterInstance, name: str) -> tuple[bytes, bytes]:
         """Return the key and the value of a new record. No two records have the same value."""
         number = next(self.numbers)
         if name != "events":
@@ -176,7 +176,9 @@ class World:
         text = b"%d" % number
         return b"f" + text, known["id"].to_bytes(5, "big") + bytes([2 * len(text)]) + text
 
-    def send(self, instance: Life, producer: sl.Producer, names: tuple[str, ...] = ORDERED) -> list[tuple[str, Record]]:
+    def send(
+        self, instance: ClusterInstance, producer: sl.Producer, names: tuple[str, ...] = ORDERED
+    ) -> list[tuple[str, Record]]:
         """Send a few records to each topic, and return them."""
         sent, now = [], instance.cluster.clock.timestamp
         for name in names:
@@ -194,16 +196,16 @@ class World:
         return [(name, Record(metadata.partition, metadata.offset, *rest)) for name, metadata, rest in done]
 
     @staticmethod
-    def keep(instance: Life, records: list[tuple[str, Record]]) -> None:
+    def keep(instance: ClusterInstance, records: list[tuple[str, Record]]) -> None:
         for name, record in records:
             instance.topics[name].records.append(record)
             instance.topics[name].rows.append(record)
 
-    def produce(self, instance: Life, names: tuple[str, ...] = tuple(CONFIGS)) -> None:
+    def produce(self, instance: ClusterInstance, names: tuple[str, ...] = tuple(CONFIGS)) -> None:
         with instance.cluster.producer() as producer:
             self.keep(instance, self.send(instance, producer, names))
 
-    def produce_everywhere(self, instance: Life) -> None:
+    def produce_everywhere(self, instance: ClusterInstance) -> None:
         """Produce until no partition is empty.
 
         Call this before swapping in a wrong object store: an empty tiered partition waits until the right one is back.
@@ -213,7 +215,7 @@ class World:
             self.produce(instance, empty)
 
     @contextlib.contextmanager
-    def open_transaction(self, instance: Life) -> Iterator[dict[str, Topic]]:
+    def open_transaction(self, instance: ClusterInstance) -> Iterator[dict[str, Topic]]:
         """Hold open a transaction that overlaps a committed one, then randomly commit or abort it on exit.
 
         Yields the expected model for a copy made during the block, in which the open transaction is aborted.
@@ -229,12 +231,12 @@ class World:
             else:
                 transaction.abort()
 
-    def close(self, instance: Life) -> None:
+    def close(self, instance: ClusterInstance) -> None:
         instance.cluster.close()
         instance.is_closed = True
-        self.lives.remove(instance)
+        self.instances.remove(instance)
 
-    def retire(self, instance: Life) -> None:
+    def retire(self, instance: ClusterInstance) -> None:
         """Close a cluster, and make sure that none of its segments remain in the store."""
         self.check(instance)
         if not instance.is_temporary:
@@ -256,7 +258,7 @@ class World:
             expected = expected[min(len(list(expired)), max(len(expected) - len(found), 0)) :]
         assert found == expected, f"the records of {name}"
 
-    def check(self, instance: Life) -> None:
+    def check(self, instance: ClusterInstance) -> None:
         """Compare a cluster, its groups, its schemas, its tables and its part of the store with the model."""
         cluster, orders = instance.cluster, instance.topics["orders"]
         for name, topic in instance.topics.items():
@@ -292,7 +294,7 @@ class World:
             copied = [record for record in orders.records if record.offset < ends.get(record.partition, 0)]
             assert rows_of(stored.scan().to_pyarrow()) == sorted(copied), "the records in the store"
 
-    def run_pipelines(self, instance: Life) -> None:
+    def run_pipelines(self, instance: ClusterInstance) -> None:
         """Run the pipeline chain, and check that each input record appears exactly once in each output."""
         expected = {record.value.decode() for record in instance.topics["clicks"].records}
         for source, output in CHAIN:

@@ -39,7 +39,7 @@ def program(name: str) -> str:
 class Realm:
     """The files of a realm, and its KDC."""
 
-    folder: Path
+    directory: Path
     kdc: subprocess.Popen[bytes] | None = field(default=None, repr=False)
 
     @property
@@ -47,7 +47,7 @@ class Realm:
         """Environment variables that confine a process to this realm, with an empty default ticket cache."""
         files = {"KRB5_CONFIG": "krb5.conf", "KRB5_KDC_PROFILE": "kdc.conf", "KRB5RCACHEDIR": ""}
         files |= {"KRB5CCNAME": "no-tickets", "KRB5_CLIENT_KTNAME": "no-keytab"}
-        variables = {name: str(self.folder / file) for name, file in files.items()}
+        variables = {name: str(self.directory / file) for name, file in files.items()}
         if ctypes.util.find_library("gssapi_krb5") is None:
             variables["STRANDLINE_GSSAPI_LIBRARY"] = str(INSTALLED / "lib" / "libgssapi_krb5.so.2")
         return variables
@@ -55,11 +55,11 @@ class Realm:
     @property
     def java_option(self) -> str:
         """The JVM option that selects this realm's configuration."""
-        return f"-Djava.security.krb5.conf={self.folder / 'krb5.conf'}"
+        return f"-Djava.security.krb5.conf={self.directory / 'krb5.conf'}"
 
     def keytab(self, principal: str) -> Path:
         """Return the keytab of a principal."""
-        return self.folder / f"{principal.replace('/', '-')}.keytab"
+        return self.directory / f"{principal.replace('/', '-')}.keytab"
 
     def jaas(self, principal: str) -> str:
         """Return a JAAS config that logs in with a principal's keytab."""
@@ -80,7 +80,7 @@ class Realm:
 
     def tickets_issued(self, principal: str) -> int:
         """Return the number of ticket-granting tickets that the KDC has issued to a principal."""
-        return (self.folder / "kdc.log").read_text().count(f"{principal}@{NAME} for krbtgt/")
+        return (self.directory / "kdc.log").read_text().count(f"{principal}@{NAME} for krbtgt/")
 
     def stop(self) -> None:
         """Kill the KDC."""
@@ -97,11 +97,11 @@ def skew(cache: Path, seconds: int) -> None:
     cache.write_bytes(struct.pack(">HHHHii", version, 12, 1, 8, seconds, 0) + data[4 + length :])
 
 
-def start_realm(folder: Path) -> Realm:
+def start_realm(directory: Path) -> Realm:
     """Create the realm in a new directory, and start its KDC."""
-    kdc, port, realm = program("krb5kdc"), free_port(), Realm(folder)
-    folder.mkdir(parents=True)
-    (folder / "krb5.conf").write_text(f"""[libdefaults]
+    kdc, port, realm = program("krb5kdc"), free_port(), Realm(directory)
+    directory.mkdir(parents=True)
+    (directory / "krb5.conf").write_text(f"""[libdefaults]
 default_realm = {NAME}
 dns_lookup_kdc = false
 dns_lookup_realm = false
@@ -116,16 +116,16 @@ udp_preference_limit = 1
 [domain_realm]
 elsewhere.test = {NAME}
 """)
-    (folder / "kdc.conf").write_text(f"""[kdcdefaults]
+    (directory / "kdc.conf").write_text(f"""[kdcdefaults]
 kdc_listen = 127.0.0.1:{port}
 kdc_tcp_listen = 127.0.0.1:{port}
 [realms]
 {NAME} = {{
-  database_name = {folder}/principals
-  key_stash_file = {folder}/stash
+  database_name = {directory}/principals
+  key_stash_file = {directory}/stash
 }}
 [logging]
-default = FILE:{folder}/kdc.log
+default = FILE:{directory}/kdc.log
 """)
     realm.run("kdb5_util", "create", "-s", "-P", "test-only")
     lines = [
@@ -135,5 +135,5 @@ default = FILE:{folder}/kdc.log
     realm.run("kadmin.local", stdin="".join(lines))
     environment = {**os.environ, **realm.environment}
     realm.kdc = subprocess.Popen([kdc, "-n"], env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    wait_for_port(port, realm.kdc, 60, folder / "kdc.log")
+    wait_for_port(port, realm.kdc, 60, directory / "kdc.log")
     return realm

@@ -17,10 +17,10 @@ def versions_with(name: str) -> list[str]:
     return sorted(archive.parent.name for archive in RELEASED.glob(f"*/{name}.tar.*"))
 
 
-def unpack(version: str, name: str, folder: Path) -> None:
+def unpack(version: str, name: str, directory: Path) -> None:
     """Extract one of a version's archives into a directory."""
     (path,) = (RELEASED / version).glob(f"{name}.tar.*")
     with tarfile.open(path) as archive:
         # `data_filter` requires Python 3.11.4 or later.
         archive.extraction_filter = getattr(tarfile, "data_filter", None)
-        archive.extractall(folder)
+        archive.extractall(directory)

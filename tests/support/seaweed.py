@@ -80,20 +80,20 @@ def is_open(port: int) -> bool:
 
 
 @contextlib.contextmanager
-def seaweed(folder: Path) -> Iterator[Seaweed]:
+def seaweed(directory: Path) -> Iterator[Seaweed]:
     """Run the server with the bucket `bucket`."""
     weed = str(WEED) if WEED.exists() else shutil.which("weed")
     if weed is None:
         raise Missing("no SeaweedFS here: `make test-peers` installs it with micromamba")
-    folder.mkdir(parents=True, exist_ok=True)
+    directory.mkdir(parents=True, exist_ok=True)
     master, volume, filer, s3, catalog = free_ports(5)
-    command = [weed, "server", f"-dir={folder}", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-s3", f"-s3.port={s3}"]
+    command = [weed, "server", f"-dir={directory}", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-s3", f"-s3.port={s3}"]
     command += [f"-master.port={master}", f"-volume.port={volume}", f"-filer.port={filer}"]
     command += [f"-s3.port.iceberg={catalog}", "-master.volumeSizeLimitMB=64", "-volume.max=400"]
     # Unless this address includes the gRPC port, SeaweedFS 4.18 reconnects to its own master in a busy loop.
     command += [f"-master.peers=127.0.0.1:{master}.{master + GRPC_PORT_OFFSET}"]
     environment = {**os.environ, "AWS_ACCESS_KEY_ID": FIRST_KEY, "AWS_SECRET_ACCESS_KEY": FIRST_KEY * 2}
-    log = (folder / "log.txt").open("w")
+    log = (directory / "log.txt").open("w")
     with log, subprocess.Popen(command, env=environment, stdout=log, stderr=log) as server:
         try:
             create = [weed, "shell", f"-master=127.0.0.1:{master}", f"-filer=127.0.0.1:{filer}"]
@@ -105,7 +105,7 @@ def seaweed(folder: Path) -> Iterator[Seaweed]:
             ]
 
             def has_bucket() -> bool:
-                assert server.poll() is None, tail(folder / "log.txt")
+                assert server.poll() is None, tail(directory / "log.txt")
                 text = "\n".join(commands)
                 done = subprocess.run(create, input=text, capture_output=True, text=True, timeout=120, check=False)
                 return "  bucket" in done.stdout and is_open(s3)

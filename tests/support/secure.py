@@ -58,11 +58,11 @@ def run(*command: str | Path) -> None:
 class Keys:
     """A directory of keystores and PEM files, generated with Java's keytool."""
 
-    folder: Path
+    directory: Path
 
     def make(self, name: str, names: str, kind: str = "PKCS12") -> Path:
         """Create a keystore with a self-signed certificate, and export the certificate as `NAME.pem`."""
-        store = self.folder / f"{name}.{kind.lower()}"
+        store = self.directory / f"{name}.{kind.lower()}"
         same = ("-keystore", store, "-storetype", kind, "-storepass", STORE, "-alias", name)
         subject = ("-dname", f"CN={name},OU=tests", "-ext", f"san={names}", "-keyalg", "EC", "-validity", "30")
         run("keytool", "-genkeypair", *same, "-keypass", STORE, *subject)
@@ -71,7 +71,7 @@ class Keys:
 
     def trust(self, name: str, *trusted: str, kind: str = "PKCS12") -> Path:
         """Create a truststore with these certificates."""
-        store = self.folder / f"{name}.{kind.lower()}"
+        store = self.directory / f"{name}.{kind.lower()}"
         for alias in trusted:
             same = ("-keystore", store, "-storetype", kind, "-storepass", STORE)
             run("keytool", "-importcert", "-noprompt", *same, "-alias", alias, "-file", self.pem(alias))
@@ -79,14 +79,14 @@ class Keys:
 
     def pem(self, name: str) -> Path:
         """Return the path of a key's PEM certificate."""
-        return self.folder / f"{name}.pem"
+        return self.directory / f"{name}.pem"
 
     def key(self, name: str, password: str | None = None) -> Path:
         """Write the private key of a PKCS12 store as PEM, encrypted if there is a password."""
-        path = self.folder / f"{name}{'-locked' if password else ''}.key"
+        path = self.directory / f"{name}{'-locked' if password else ''}.key"
         secret = ["-passout", f"pass:{password}"] if password else ["-nodes"]
-        run("openssl", "pkcs12", "-in", self.folder / f"{name}.pkcs12", "-nocerts", "-passin", f"pass:{STORE}", *secret,
-            "-out", path)  # fmt: skip
+        store = self.directory / f"{name}.pkcs12"
+        run("openssl", "pkcs12", "-in", store, "-nocerts", "-passin", f"pass:{STORE}", *secret, "-out", path)
         return path
 
 
@@ -103,12 +103,12 @@ class SecureBroker:
         return f"localhost:{self.ports[listener]}"
 
 
-def make_keys(folder: Path) -> Keys:
+def make_keys(directory: Path) -> Keys:
     """Create the keys of the brokers and of a client, and the truststores of both sides."""
     if shutil.which("keytool") is None:
         raise Missing("no keytool here: install a JDK of version 17 or later")
-    folder.mkdir(parents=True)
-    keys = Keys(folder)
+    directory.mkdir(parents=True)
+    keys = Keys(directory)
     for name, names in KEYS.items():
         keys.make(name, names)
     keys.trust("clients", "client")
@@ -116,16 +116,16 @@ def make_keys(folder: Path) -> Keys:
     return keys
 
 
-def start_secure(folder: Path, keys: Keys, *, is_kafka: bool = True, realm: Realm | None = None) -> SecureBroker:
+def start_secure(directory: Path, keys: Keys, *, is_kafka: bool = True, realm: Realm | None = None) -> SecureBroker:
     """Start our broker or Apache Kafka with all listeners, using the same properties for either.
 
     The users `app`, `other` and `stranger` all have the password `secret`. Only `app` has SCRAM credentials.
     """
-    folder.mkdir(parents=True)
-    server, other, trust = (keys.folder / f"{name}.pkcs12" for name in ("server", "other", "clients"))
+    directory.mkdir(parents=True)
+    server, other, trust = (keys.directory / f"{name}.pkcs12" for name in ("server", "other", "clients"))
     protocols = LISTENERS | (KERBEROS_LISTENERS if realm else {})
     ports = {name: free_port() for name in protocols}
-    controller, data_dir, log = free_port(), folder / "data", folder / "broker.log"
+    controller, data_dir, log = free_port(), directory / "data", directory / "broker.log"
     listeners = [f"{name}://localhost:{port}" for name, port in ports.items()]
     plain = f'{LOGIN}.plain.PlainLoginModule required user_app="secret" user_other="secret" user_stranger="secret";'
     scram = f"{LOGIN}.scram.ScramLoginModule required;"
@@ -171,7 +171,7 @@ def start_secure(folder: Path, keys: Keys, *, is_kafka: bool = True, realm: Real
         for listener in map(str.lower, KERBEROS_LISTENERS):
             settings[f"listener.name.{listener}.sasl.enabled.mechanisms"] = "GSSAPI"
             settings[f"listener.name.{listener}.gssapi.sasl.jaas.config"] = realm.jaas("kafka/localhost")
-    config = folder / "server.properties"
+    config = directory / "server.properties"
     config.write_text(properties(settings))
     users = [part for kind in ("256", "512") for part in ("-S", f"SCRAM-SHA-{kind}=[name=app,password=secret]")]
     binary = str(strandline_binary())
@@ -181,7 +181,7 @@ def start_secure(folder: Path, keys: Keys, *, is_kafka: bool = True, realm: Real
     environment = {**os.environ, **(realm.environment if realm else {})}
     serve = [*java_command("kafka.Kafka", jvm=jvm, log=log)] if is_kafka else [binary, "serve"]
     with (log.with_suffix(".out") if is_kafka else log).open("ab") as output:
-        process = subprocess.Popen([*serve, str(config)], stdout=output, stderr=output, cwd=folder, env=environment)
+        process = subprocess.Popen([*serve, str(config)], stdout=output, stderr=output, cwd=directory, env=environment)
     wait_for_port(ports["PLAINTEXT"], process, 200, log, host="localhost")
     if not is_kafka:
         # Our broker opens its ports before decrypting its keystores, which is slow in an unoptimized build.

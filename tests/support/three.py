@@ -11,9 +11,9 @@ NUMBERS = (1, 2, 3)
 class KafkaCluster:
     """Three running brokers, each of which can be stopped and restarted at the same address."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, directory: Path) -> None:
         """Format and start the brokers."""
-        self._nodes = Nodes(folder, SETTINGS, kind=Kafka, numbers=NUMBERS)
+        self._nodes = Nodes(directory, SETTINGS, kind=Kafka, numbers=NUMBERS)
         self.brokers: dict[int, Node] = {node.number: node for node in self._nodes.all}
 
     @property

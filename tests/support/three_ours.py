@@ -57,9 +57,9 @@ class Kafka:
 class Ours:
     """Three in-process Strandline brokers."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, directory: Path) -> None:
         settings = {**SETTINGS, "offsets.topic.num.partitions": "3"}
-        self._cluster = sl.Cluster(folder, brokers=3, config=settings)
+        self._cluster = sl.Cluster(directory, brokers=3, config=settings)
         self.nodes = [broker.id for broker in self._cluster.brokers]
 
     @property

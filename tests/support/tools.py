@@ -81,9 +81,9 @@ def result(ran: Ran) -> tuple[int, list[str]]:
     return ran.code, [re.sub(WORDS, r"\1", row) for row in rows]
 
 
-def compiled(folder: Path) -> Path:
+def compiled(directory: Path) -> Path:
     """Compile the programs in `tests/peers/java`, and return the directory of class files."""
-    classes = folder / "classes"
+    classes = directory / "classes"
     if shutil.which("javac") is None:
         raise Missing("no javac here: install a JDK, not only a Java runtime")
     built = ["javac", "-J-XX:TieredStopAtLevel=1", "-nowarn", "-proc:none", "-cp", f"{JARS}/*", "-d", str(classes)]
@@ -94,11 +94,11 @@ def compiled(folder: Path) -> Path:
 class JavaHost:
     """A long-lived JVM that runs the tools sequentially (`java/ToolHost.java`)."""
 
-    def __init__(self, folder: Path, classes: Path) -> None:
+    def __init__(self, directory: Path, classes: Path) -> None:
         self._lock = threading.Lock()
         command = java_command("ToolHost", extra_path=classes)
         self._process = subprocess.Popen(
-            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, cwd=folder
+            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, cwd=directory
         )
 
     def run(self, main: str, args: tuple[str, ...], stdin: str) -> Ran:
@@ -129,22 +129,22 @@ class JavaHost:
 class Tools:
     """The external programs that a scenario can use in addition to the Python clients."""
 
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
         self._lock = threading.Lock()
         self._host: JavaHost | None = None
         self._classes: Path | None = None
 
     def scratch(self, name: str) -> Path:
         """Return a path for a temporary input file for a tool."""
-        return self._folder / name
+        return self._directory / name
 
     def java(self, tool: str, *args: str, stdin: str = "") -> Ran:
         """Run one of Kafka's tools by its short name, or a program from `tests/peers/java`, in the shared JVM."""
         classes = self._compiled()
         with self._lock:
             if self._host is None:
-                self._host = JavaHost(self._folder, classes)
+                self._host = JavaHost(self._directory, classes)
         return self._host.run(MAINS.get(tool, tool), args, stdin)
 
     def java_alone(self, tool: str, *args: str, stdin: str = "", seconds: float = 200) -> Ran:
@@ -158,7 +158,7 @@ class Tools:
     def _compiled(self) -> Path:
         with self._lock:
             if self._classes is None:
-                self._classes = compiled(self._folder)
+                self._classes = compiled(self._directory)
             return self._classes
 
     @contextmanager
@@ -179,7 +179,9 @@ class Tools:
         return self._run(["kcat", *args], stdin, seconds)
 
     def _run(self, command: list[str], stdin: bytes, seconds: float) -> Ran:
-        ran = subprocess.run(command, input=stdin, capture_output=True, timeout=seconds, check=False, cwd=self._folder)
+        ran = subprocess.run(
+            command, input=stdin, capture_output=True, timeout=seconds, check=False, cwd=self._directory
+        )
         return Ran(ran.returncode, ran.stdout.decode(errors="backslashreplace"), ran.stderr.decode(errors="replace"))
 
     def close(self) -> None:

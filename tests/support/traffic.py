@@ -33,9 +33,11 @@ IMPATIENT = {"socket.timeout.ms": 4000}
 class Traffic:
     """The running producers, and the consumer."""
 
-    def __init__(self, nodes: Nodes, folder: Path, dice: random.Random, *, copies: bool, java: bool, rate: int) -> None:
+    def __init__(
+        self, nodes: Nodes, directory: Path, dice: random.Random, *, copies: bool, java: bool, rate: int
+    ) -> None:
         self.rate = rate
-        self.java = Verifiable(nodes.bootstrap, JAVA, folder) if java else None
+        self.java = Verifiable(nodes.bootstrap, JAVA, directory) if java else None
         topics = TOPICS if java else (LOAD,)
         self.copier = Copier(nodes.bootstrap, topics, random.Random(dice.random()), **IMPATIENT) if copies else None
         self.load = Load(nodes.bootstrap, LOAD, dice, **IMPATIENT)
@@ -133,10 +135,10 @@ class Traffic:
 
 @contextmanager
 def traffic(
-    nodes: Nodes, folder: Path, dice: random.Random, *, copies: bool = False, java: bool = True, rate: int = RATE
+    nodes: Nodes, directory: Path, dice: random.Random, *, copies: bool = False, java: bool = True, rate: int = RATE
 ) -> Iterator[Traffic]:
     """Start the traffic, wait until records are flowing, and keep it running for the duration of the block."""
-    workload = Traffic(nodes, folder, dice, copies=copies, java=java, rate=rate)
+    workload = Traffic(nodes, directory, dice, copies=copies, java=java, rate=rate)
     try:
         workload.until_more(300)
         workload.until("the reader has begun", lambda: all(workload.reader.found.values()))

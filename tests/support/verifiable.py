@@ -26,13 +26,13 @@ SETTINGS = {
 class Verifiable:
     """The running producer process, which prints a line of JSON for each acknowledged record."""
 
-    def __init__(self, bootstrap: str, topic: str, folder: Path, rate: int = 100) -> None:
+    def __init__(self, bootstrap: str, topic: str, directory: Path, rate: int = 100) -> None:
         self.topic = topic
         self.acknowledged: Acknowledged = [{} for _ in range(PARTITIONS)]
         self.failed: list[str] = []
-        config = folder / "verifiable.properties"
+        config = directory / "verifiable.properties"
         config.write_text(properties(SETTINGS))
-        command = java_command(MAINS["verifiable-producer"], log=folder / "verifiable.log")
+        command = java_command(MAINS["verifiable-producer"], log=directory / "verifiable.log")
         command += ["--bootstrap-server", bootstrap, "--topic", topic, "--throughput", str(rate)]
         # Without keys, the sticky partitioner stays on one partition until it has written 16 KiB.
         command += ["--repeating-keys", "50"]

@@ -74,7 +74,7 @@ class Arrivals:
         self._assigned: set[tuple[str, int]] = set()
         self._ends: dict[tuple[str, int], int] = {}
         # The default timeout of the next wait, in seconds.
-        self.look = POLL_INTERVAL
+        self.poll_interval = POLL_INTERVAL
 
     def close(self) -> None:
         """Close the connections."""
@@ -91,12 +91,12 @@ class Arrivals:
         data_ends = {key: end for key, end in ends.items() if not key[0].endswith(STATE_SUFFIX)}
         if data_ends != self._ends or not ends:
             self._ends = data_ends
-            self.look = POLL_INTERVAL
-        seconds = self.look if seconds is None else seconds
+            self.poll_interval = POLL_INTERVAL
+        seconds = self.poll_interval if seconds is None else seconds
         # The main thread must wake up to handle Ctrl-C.
         must_poll = not self._stop_signals or threading.current_thread() is threading.main_thread()
-        stop_check_interval = min(self.look / 4, _MAX_STOP_CHECK_INTERVAL) if must_poll else None
-        self.look = min(2 * self.look, MAX_POLL_INTERVAL)
+        stop_check_interval = min(self.poll_interval / 4, _MAX_STOP_CHECK_INTERVAL) if must_poll else None
+        self.poll_interval = min(2 * self.poll_interval, MAX_POLL_INTERVAL)
         self._pause(0)
         if self._on_idle is not None:
             self._on_idle(seconds)
@@ -112,7 +112,7 @@ class Arrivals:
             while arrival not in futures.wait(awaited, stop_check_interval, futures.FIRST_COMPLETED).done:
                 self._pause(0)
             if arrival.result():
-                self.look = POLL_INTERVAL
+                self.poll_interval = POLL_INTERVAL
         except errors.KafkaError as error:
             # Leave error handling to the job's own requests.
             LOG.debug("could not wait for records: %s", error)

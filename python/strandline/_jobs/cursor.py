@@ -59,7 +59,7 @@ class InputCursor:
     ) -> None:
         """Initialize without sending requests. `saved_id` is the `Lineage.saved_id` from the job's checkpoint."""
         self.topic = client.topic(topic)
-        # The next offset to read in each partition. Pipelines track positions in their `PartitionBuffer` objects instead.
+        # The next offset to read in each partition. Pipelines track positions in each `PartitionBuffer` instead.
         self.positions: dict[int, int] = {}
         # `None` until the first scan.
         self.known_lineage: Lineage | None = None

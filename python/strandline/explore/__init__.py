@@ -30,21 +30,21 @@ from strandline._base.arguments import convert
 from strandline._strandline import Cluster
 from strandline.explore import _comparison as comparison, _offsets as offsets
 from strandline.explore._explorer import Explorer, Options
-from strandline.explore._judge import EXPECTATIONS
 from strandline.explore._launcher import Launcher
 from strandline.explore._report import ExplorationError, Finding, Report, Result
 from strandline.explore._rules import Habits, Rules, early_ends
 from strandline.explore._run import Run
 from strandline.explore._schedule import AT_LINES, KINDS, parse
 from strandline.explore._trial import TICK, Trial
+from strandline.explore._verdicts import EXPECTATIONS
 from strandline.testing._seeds import fill
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
-    from strandline.explore._judge import Expectation
     from strandline.explore._launcher import Program
     from strandline.explore._schedule import Kind
+    from strandline.explore._verdicts import Expectation
     from strandline.results import Differences
     from strandline.typing import Duration, Names, PathName, Paths, Settings, Topics
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from strandline._base.clock import monotonic
-from strandline.explore import _judge as judge, _search as search
+from strandline.explore import _search as search, _verdicts as verdicts
 from strandline.explore._report import ExplorationError, Finding, Report, Result, hint, some
 from strandline.explore._rules import Habits, Rules, early_ends
 from strandline.explore._schedule import AT_LINES, KINDS, Line, name_of
@@ -22,10 +22,10 @@ from strandline.explore._trial import TICK, Trial
 
 if TYPE_CHECKING:
     from strandline._strandline import Cluster
-    from strandline.explore._judge import Expectation
     from strandline.explore._launcher import Launcher
     from strandline.explore._run import Run
     from strandline.explore._schedule import Kind, Schedule
+    from strandline.explore._verdicts import Expectation
 
 _OUT_OF_SCOPE = (
     "scenarios outside the explorer's scope: input other than the seed, such as a larger batch; other thread "
@@ -72,9 +72,9 @@ class _Played(NamedTuple):
 class Explorer:
     """One exploration of a program, on forks of a seeded cluster."""
 
-    def __init__(self, seeded: Cluster, launcher: Launcher, folder: Path, rules: Rules, options: Options) -> None:
-        """Set up an exploration whose runs store their files under `folder`."""
-        self._seeded, self._launcher, self._folder = seeded, launcher, folder
+    def __init__(self, seeded: Cluster, launcher: Launcher, directory: Path, rules: Rules, options: Options) -> None:
+        """Set up an exploration whose runs store their files under `directory`."""
+        self._seeded, self._launcher, self._directory = seeded, launcher, directory
         self._rules, self._options = rules, options
         self._habits = Habits()
         # Closing a cluster in the test's thread would delay the other runs.
@@ -124,10 +124,13 @@ class Explorer:
 
     @contextmanager
     def _trial(self) -> Iterator[Trial]:
-        with tempfile.TemporaryDirectory(dir=self._folder, ignore_cleanup_errors=True) as folder, ExitStack() as stack:
+        with (
+            tempfile.TemporaryDirectory(dir=self._directory, ignore_cleanup_errors=True) as directory,
+            ExitStack() as stack,
+        ):
             cluster = self._seeded.fork()
             stack.callback(self._closer.submit, cluster.close)
-            trial = Trial(cluster, self._launcher, Path(folder), self._rules, self._habits)
+            trial = Trial(cluster, self._launcher, Path(directory), self._rules, self._habits)
             stack.callback(trial.close)
             if self._options.reset is not None:
                 trial.ask(self._options.reset)
@@ -146,14 +149,14 @@ class Explorer:
             yield from trial.play(schedule)
             # If all the work is done, only a commit is missing. Reading the outcome of a stuck run may fail.
             with suppress(Exception):
-                if trial.has_yielded and not judge.without(self._expected, self._work(trial)):
+                if trial.has_yielded and not verdicts.without(self._expected, self._work(trial)):
                     trial.stuck = ""
             work = self._expected if trial.stuck else self._work(trial)
         for event in (event for instance in trial.instances for event in instance.events):
             if "line" in event:
                 self._lines[event["event"]].add((event["file"], event["line"]))
-        lost, doubled = judge.without(self._expected, work), judge.without(work, self._expected)
-        verdict = judge.verdict_of(self._expected, work, is_stuck=bool(trial.stuck), is_reached=not trial.pending)
+        lost, doubled = verdicts.without(self._expected, work), verdicts.without(work, self._expected)
+        verdict = verdicts.verdict_of(self._expected, work, is_stuck=bool(trial.stuck), is_reached=not trial.pending)
         yield _Played(trial, work, Result(name_of(schedule), verdict, lost, doubled, trial.story(), trial.stuck))
 
     def _work(self, trial: Trial) -> list[object]:
@@ -164,7 +167,7 @@ class Explorer:
         def items(run: Run) -> list[object]:
             work = outcome(run)
             self._is_outcome_a_set |= isinstance(work, AbstractSet)
-            return judge.items_of(work)
+            return verdicts.items_of(work)
 
         return list(trial.ask(items))
 
@@ -201,12 +204,12 @@ class Explorer:
             self._habits = Habits(trials, points.steady if count == 2 else ())
         self._expected = baseline[0].work
         for played in baseline[1:]:
-            only = judge.without(self._expected, played.work), judge.without(played.work, self._expected)
+            only = verdicts.without(self._expected, played.work), verdicts.without(played.work, self._expected)
             if any(only):
                 raise ExplorationError(
-                    f"two runs without faults have different outcomes: only one contains {judge.listed(only[0])}, and "
-                    f"only the other {judge.listed(only[1])}. Pass an outcome= that excludes timestamps and random "
-                    "IDs, and reset= if the program stores data outside run.folder"
+                    f"two runs without faults have different outcomes: only one contains {verdicts.listed(only[0])}, "
+                    f"and only the other {verdicts.listed(only[1])}. Pass an outcome= that excludes timestamps and "
+                    "random IDs, and reset= if the program stores data outside run.folder"
                 )
         if not self._expected:
             raise ExplorationError(
@@ -214,10 +217,10 @@ class Explorer:
                 "input with seed=, and pass outcome= if the program does not write its results to topics"
             )
         after = self._work_at_start()
-        if kept := judge.without(after, before) or (after if not judge.without(self._expected, after) else []):
+        if kept := verdicts.without(after, before) or (after if not verdicts.without(self._expected, after) else []):
             self._report.warnings.append(
-                f"the outcome contains {judge.listed(kept)} before the program has started, so losing that work cannot "
-                "be detected: store results in run.folder, or pass a reset= that removes them"
+                f"the outcome contains {verdicts.listed(kept)} before the program has started, so losing that work "
+                "cannot be detected: store results in run.folder, or pass a reset= that removes them"
             )
         self._report.warnings += early_ends("the program", self._rules, trials)
         return points
@@ -303,7 +306,7 @@ class Explorer:
         return [played.result for played in self._run_schedules([schedule] * self._options.repeats)]
 
     def _fails(self, result: Result) -> bool:
-        return result.verdict == "stuck" or judge.breaks(self._options.expect, result.lost, result.doubled)
+        return result.verdict == "stuck" or verdicts.breaks(self._options.expect, result.lost, result.doubled)
 
     def _is_allowed(self, finding: Finding) -> bool:
         return finding.result.verdict == "stuck" and self._options.allow_stuck
@@ -315,6 +318,6 @@ class Explorer:
         """
         expect, failures = self._options.expect, list(filter(self._fails, repeats))
         result = min([result, *failures], key=lambda candidate: candidate.verdict == "stuck")
-        summary = judge.summarize(expect, self._expected, result.lost, result.doubled) or "the program is stuck"
+        summary = verdicts.summarize(expect, self._expected, result.lost, result.doubled) or "the program is stuck"
         is_loss = bool(result.lost) and expect != "at_most_once"
         return Finding(result, summary, len(failures), len(repeats), hint(schedule, result, is_loss))

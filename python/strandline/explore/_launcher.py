@@ -90,8 +90,8 @@ def _pickle_by_value(program: Program) -> bytes:
 class Launcher:
     """A fork server for one program."""
 
-    def __init__(self, program: Program, folder: Path, traced: Sequence[str | os.PathLike[str]] = ()) -> None:
-        """Start the server, which keeps its files in `folder`."""
+    def __init__(self, program: Program, directory: Path, traced: Sequence[str | os.PathLike[str]] = ()) -> None:
+        """Start the server, which keeps its files in `directory`."""
         if sys.platform == "win32":
             raise ExplorationError("explore and replay do not work on Windows, which has no fork: run them in WSL")
         if INSIDE in os.environ:
@@ -100,8 +100,8 @@ class Launcher:
             )
         pickled, modules, files = _serialize_program(program)
         self.is_command = not callable(program)
-        folder.mkdir()
-        self._output, self._is_ready = folder / "output", False
+        directory.mkdir()
+        self._output, self._is_ready = directory / "output", False
         self._pipe, other_end = Pipe()
         with other_end, self._output.open("wb") as output:
             self._server = subprocess.Popen(

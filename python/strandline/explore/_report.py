@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 from strandline.errors import StrandlineError
 
 if TYPE_CHECKING:
-    from strandline.explore._judge import Expectation, Verdict
     from strandline.explore._schedule import Schedule
+    from strandline.explore._verdicts import Expectation, Verdict
 
 
 class ExplorationError(StrandlineError, RuntimeError):

@@ -57,12 +57,12 @@ class _Stuck(Exception):
 class Trial:
     """A single run on a dedicated cluster."""
 
-    def __init__(self, cluster: Cluster, launcher: Launcher, folder: Path, rules: Rules, habits: Habits) -> None:
-        """Prepare a run that stores its files in `folder`. The caller must call `close`."""
-        self._cluster, self._launcher, self._folder = cluster, launcher, folder
+    def __init__(self, cluster: Cluster, launcher: Launcher, directory: Path, rules: Rules, habits: Habits) -> None:
+        """Prepare a run that stores its files in `directory`. The caller must call `close`."""
+        self._cluster, self._launcher, self._directory = cluster, launcher, directory
         self._rules, self._habits = rules, habits
-        (folder / "run").mkdir()
-        self.run = Run(cluster.bootstrap_servers, folder / "run")
+        (directory / "run").mkdir()
+        self.run = Run(cluster.bootstrap_servers, directory / "run")
         with suppress(InvalidRequestError):
             self.run.schema_registry_url = cluster.schema_registry_url
         self._broker = cluster.brokers[0]
@@ -251,7 +251,7 @@ class Trial:
                 armed = interrupt(point.api, times, skip=point.number - 1)
             self._armed[fault] = armed
         at_line = next((fault for fault in faults if isinstance(fault.point, Line)), None)
-        prefix = self._folder / str(len(self.instances))
+        prefix = self._directory / str(len(self.instances))
         order = Order(prefix, self.run, at_line, self._rules.traces, self._habits.is_first)
         self.instances.append(Instance(self._launcher, order, self._now()))
 

@@ -59,7 +59,7 @@ class DeltaTarget(Target):
         partitions = list(cursor.log().ranges)
         saved = self.positions(state, lineage, partitions)
         lineage.check_failovers(spec.job, spec.target, store.failovers(lineage))
-        if not self._is_blank and store.partition_columns != spec.folder_names:
+        if not self._is_blank and store.partition_columns != spec.partition_columns:
             advice = f"pass partition_by={self._partitioning_source()}, or {RELOCATE_OR_REBUILD}"
             raise ValueError(f"table {spec.target} is partitioned by {store.partition_columns}: {advice}")
         if startup == "position":

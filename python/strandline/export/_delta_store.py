@@ -239,7 +239,9 @@ class DeltaStore:
                 with self._translate_errors():
                     self._table.alter.set_table_properties(properties)
                 self._check_marks()
-            self._write(rows, marks, mode="overwrite", schema_mode="overwrite", partition_by=self._spec.folder_names)
+            self._write(
+                rows, marks, mode="overwrite", schema_mode="overwrite", partition_by=self._spec.partition_columns
+            )
         except Exception:
             # deltalake reports an error from the stream only as text.
             if failures:
@@ -252,7 +254,7 @@ class DeltaStore:
                 self._spec.target,
                 rows,
                 mode="error",
-                partition_by=self._spec.folder_names or None,
+                partition_by=self._spec.partition_columns or None,
                 configuration=properties,
                 storage_options=self._options.current(),
                 # A retry would append the rows to a table that another process has just created.

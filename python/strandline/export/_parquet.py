@@ -21,7 +21,7 @@ import pyarrow.compute as pc
 from pyarrow import parquet
 
 from strandline._jobs.cursor import from_saved
-from strandline.export import _columns as columns, _folders as folders
+from strandline.export import _columns as columns, _partitioning as partitioning
 from strandline.export._files import LocalFiles, files_of
 from strandline.export._specs import MICRO_BATCHES_PER_FAILOVER
 from strandline.export._target import REBUILD, Target, visible
@@ -106,7 +106,7 @@ class ParquetTarget(Target):
 
     def _without_empty_partition_values(self, rows: pa.Table) -> pa.Table:
         """Replace empty strings with null, as Hive and Spark do. Spark rejects a dataset with a directory `city=`."""
-        for name in self.spec.folder_names:
+        for name in self.spec.partition_columns:
             if "string" not in str(rows[name].type):
                 continue
             is_empty = pc.equal(rows[name], "")
@@ -134,7 +134,7 @@ class ParquetTarget(Target):
         """Write one file per partition directory."""
         if rows is None:
             return
-        for path, part in folders.by_folder(self.spec, rows, hive_paths=state.get("hive_paths", False)):
+        for path, part in partitioning.by_directory(self.spec, rows, hive_paths=state.get("hive_paths", False)):
             self.runner.pause(0)
             name = f"{self.spec.name}-{state['step']:010}"
             if path:

@@ -14,7 +14,7 @@ from strandline._base.arrow import empty_table, text
 from strandline._jobs.topics import RECORD_COLUMNS
 from strandline._sql.table_source import table_name_for
 from strandline._sql.upstream import is_captured
-from strandline.export import _captured as captured, _deletions as deletions, _folders as folders
+from strandline.export import _captured as captured, _deletions as deletions, _partitioning as partitioning
 from strandline.export._columns import paths, required, without_required
 from strandline.export._declarations import MOVED_KEY, declaration, fields_after_change, sampled_fields
 from strandline.export._specs import DELETED, OFFSET, OWN, PARTITION, TIMESTAMP
@@ -121,8 +121,8 @@ class Reader:
         if not self._spec.key and pc.any(rows[DELETED]).as_py():
             # Without a key, tombstones are skipped.
             rows = rows.filter(pc.invert(rows[DELETED]))
-        rows = folders.with_time_parts(self._spec, rows)
-        for mask, reason in folders.misfits(self._spec, rows, hive_paths=hive_paths):
+        rows = partitioning.with_time_parts(self._spec, rows)
+        for mask, reason in partitioning.misfits(self._spec, rows, hive_paths=hive_paths):
             rows = _with_reason(rows, mask, reason)
         is_misfit = rows[_REASON].is_valid()
         misfits = rows.select([PARTITION, OFFSET, _REASON]).filter(is_misfit)

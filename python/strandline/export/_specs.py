@@ -59,7 +59,7 @@ class ExportSpec:
             (bool(self.key) and self.format != "delta", 'key requires format="delta": Parquet exports are append-only'),
             (self.every <= 0, f"every is {self.every:g} s: expected a positive interval"),
             (self.columns is not None and not self.columns, "columns must name at least one column"),
-            (len({*self.folder_names}) < len(self.folder_names), "partition_by names a column twice"),
+            (len({*self.partition_columns}) < len(self.partition_columns), "partition_by names a column twice"),
             (bool(self.storage_options) and not self.is_in_cloud, "storage_options requires a URL as the target"),
         ]
         for is_wrong, message in problems:
@@ -77,7 +77,7 @@ class ExportSpec:
         return "://" in self.target
 
     @property
-    def folder_names(self) -> list[str]:
+    def partition_columns(self) -> list[str]:
         """The names of the partition columns."""
         return [part if isinstance(part, str) else part.name for part in self.partition_by]
 
@@ -94,7 +94,7 @@ class ExportSpec:
 
     def settings(self) -> dict[str, Any]:
         """Return the settings that determine the file layout. They must not change while a checkpoint exists."""
-        return {"topic": self.topic, "format": self.format, "partition_by": self.folder_names, "key": self.key}
+        return {"topic": self.topic, "format": self.format, "partition_by": self.partition_columns, "key": self.key}
 
 
 class ExportState(State, total=False):

@@ -146,7 +146,7 @@ class TableMicroBatchLoop:
         if (change := store.foreign_change(ignore_exports=False)) is not None:
             LOG.warning("%s is taking a new snapshot of %s, because %s", self._runner.title, version.name, change)
             return None
-        if set(store.schema) != set(rows.schema) or store.partition_columns != self._spec.folder_names:
+        if set(store.schema) != set(rows.schema) or store.partition_columns != self._spec.partition_columns:
             return None
         return bookmark
 

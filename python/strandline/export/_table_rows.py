@@ -12,7 +12,7 @@ from strandline._base.arrow import FALSE, TRUE, empty_table
 from strandline._jobs.display import printable
 from strandline._sql.tables import quoted
 from strandline.errors import JobError
-from strandline.export import _folders as folders
+from strandline.export import _partitioning as partitioning
 from strandline.export._delta_types import delta_schema, has_unsupported_date, storable_type
 from strandline.export._keys import last_rows
 from strandline.export._specs import DELETED
@@ -52,7 +52,7 @@ class TableRows:
             if storable != str(sql_type) or (is_text and storable != "VARCHAR"):
                 self._casts[name] = f"CAST(CAST({quoted(name)} AS {sql_type}) AS {storable})"
         no_rows = self._typed(empty_table(version.table.schema).select(self._sources))
-        self.schema = folders.with_time_parts(spec, no_rows).schema
+        self.schema = partitioning.with_time_parts(spec, no_rows).schema
 
     def _typed(self, rows: pa.Table) -> pa.Table:
         """Convert source columns to Delta's types, under their target names."""
@@ -94,9 +94,9 @@ class TableRows:
             return
         index = bisect_left(range(len(column)), True, key=lambda last: self._problem(column[: last + 1]) is not None)
         version = self._version
-        partitioning = [part if isinstance(part, str) else part.column for part in self._spec.partition_by]
+        partition_sources = [part if isinstance(part, str) else part.column for part in self._spec.partition_by]
         advice = "Change the value in the source"
-        if name not in map(version.columns.get, [*version.key, *partitioning]):
+        if name not in map(version.columns.get, [*version.key, *partition_sources]):
             advice += ", convert the source column to text, or exclude the column with columns="
         value = f"column {name!r} is {_format_value(batch, name, index)} in {self._describe_row(batch, index)}"
         raise ValueError(f"{value}, and {self._problem(column.slice(index, 1))}. {advice}") from None
@@ -108,8 +108,8 @@ class TableRows:
             for name in self._sources:
                 self._check_column(batch, name)
             raise
-        rows = folders.with_time_parts(self._spec, rows)
-        for is_invalid, reason in folders.misfits(self._spec, rows):
+        rows = partitioning.with_time_parts(self._spec, rows)
+        for is_invalid, reason in partitioning.misfits(self._spec, rows):
             row = self._describe_row(batch, pc.index(is_invalid, True).as_py())
             advice = "change the value, or remove the column from partition_by"
             raise ValueError(f"{row} cannot be partitioned, because {reason}: {advice}")

@@ -12,7 +12,7 @@ from strandline import errors
 from strandline._jobs import topics
 from strandline._jobs.cursor import from_saved, to_saved
 from strandline._jobs.display import newest_rows
-from strandline.export import _columns as columns, _deletions as deletions, _folders as folders
+from strandline.export import _columns as columns, _deletions as deletions, _partitioning as partitioning
 from strandline.export._reader import MICRO_BATCH_BYTES, NULL_KEY, Reader
 from strandline.export._specs import MICRO_BATCHES_PER_FAILOVER, OFFSET, PARTITION, layout_of
 from strandline.export._superseded import Superseded
@@ -269,7 +269,7 @@ class TopicMicroBatchLoop:
             return reason
         if reason.startswith(NULL_KEY):
             return f"{reason}. Pass {reject}"
-        if reason.endswith((folders.TOO_LONG, folders.MEANS_NULL)):
+        if reason.endswith((partitioning.TOO_LONG, partitioning.MEANS_NULL)):
             return f"{reason}. Remove the column from partition_by, or pass {reject}"
         return f"{reason}. Change the schema or value_format to match the record, or pass {reject}"
 

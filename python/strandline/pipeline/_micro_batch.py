@@ -189,8 +189,10 @@ class MicroBatchLoop:
             if self.has_caught_up and not seconds:
                 # Wake up on a timer if wall-clock time can close open windows, since no record signals that.
                 is_timed = self.idle_tracker is not None and self.idle_tracker.idle and self.windows.waiting
-                arrivals.wait(self._seen_ends(), min(longest_wait, POLL_INTERVAL if is_timed else arrivals.look))
-                is_dormant = arrivals.look == MAX_POLL_INTERVAL
+                arrivals.wait(
+                    self._seen_ends(), min(longest_wait, POLL_INTERVAL if is_timed else arrivals.poll_interval)
+                )
+                is_dormant = arrivals.poll_interval == MAX_POLL_INTERVAL
             self.writer.heartbeat()
             if self.runner.publisher.is_superseded:
                 self.runner.ownership.check()

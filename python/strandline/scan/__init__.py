@@ -149,7 +149,7 @@ class Scan(ScanConversions):
         needs("dask.dataframe", "Scan.to_dask")
         from strandline.scan import _dask_frame as dask_frame
 
-        return dask_frame.of(self._parts(npartitions))
+        return dask_frame.from_scans(self._parts(npartitions))
 
     def to_ray(self, blocks: int | None = None) -> Any:
         """Expose the scan as a Ray Dataset.

@@ -28,7 +28,7 @@ _TO_ARROW = to_pyarrow_table_dispatch.dispatch(pd.DataFrame)
 _FROM_ARROW = from_pyarrow_table_dispatch.dispatch(pd.DataFrame)
 
 
-def of(parts: list[Scan]) -> Any:
+def from_scans(parts: list[Scan]) -> Any:
     """Build the Dask DataFrame. It uses Arrow dtypes, because Dask would turn lists, structs and bytes into strings."""
     meta = _frame(pa.Table.from_batches([], parts[0].schema))
     with dask.config.set({"dataframe.convert-string": False}):

@@ -87,7 +87,7 @@ class MicroBatchLoop:
             if seconds := self._pace.rest(monotonic()):
                 runner.rest(seconds)
             else:
-                arrivals.wait(self._query.seen_ends(), self._pace.longest_wait(monotonic(), arrivals.look))
+                arrivals.wait(self._query.seen_ends(), self._pace.longest_wait(monotonic(), arrivals.poll_interval))
             self._do_housekeeping()
 
     def settle(self) -> None:

@@ -47,9 +47,9 @@ class Pace:
         """Return how long to pause before the next refresh."""
         return max(self._micro_batch_pace.rest(now), self._next_micro_batch - now)
 
-    def longest_wait(self, now: float, look: float = POLL_INTERVAL) -> float:
+    def longest_wait(self, now: float, poll_interval: float = POLL_INTERVAL) -> float:
         """Return how long to wait for records."""
-        return min(look, max(_MIN_WAIT, self._next_whole - now))
+        return min(poll_interval, max(_MIN_WAIT, self._next_whole - now))
 
     def is_whole_due(self, now: float) -> bool:
         """Return whether a full refresh is due, even without new records."""

@@ -75,12 +75,12 @@ pub struct RolledBackRecords {
 impl TopicOrigin {
     /// Parses the stored record. Returns `None` if it is corrupt or has an unknown version.
     pub fn parse(text: &str) -> Option<TopicOrigin> {
-        let lives = match serde_json::from_str::<TopicLineage>(text) {
-            Ok(TopicLineage { version: VERSION, lives }) => lives,
+        let incarnations = match serde_json::from_str::<TopicLineage>(text) {
+            Ok(TopicLineage { version: VERSION, lives: incarnations }) => incarnations,
             Ok(_) => return None,
             Err(_) => text.split('<').map(parse_unversioned).collect::<Option<_>>()?,
         };
-        TopicOrigin::from_incarnations(lives).filter(|origin| origin.lives().all(TopicOrigin::is_valid))
+        TopicOrigin::from_incarnations(incarnations).filter(|origin| origin.incarnations().all(TopicOrigin::is_valid))
     }
 
     /// Returns whether the epoch and all offsets are non-negative.
@@ -90,8 +90,8 @@ impl TopicOrigin {
     }
 
     /// Links incarnations, given newest first, into a chain of at most `MAX_INCARNATIONS`. Returns the newest.
-    pub fn from_incarnations(lives: Vec<TopicOrigin>) -> Option<TopicOrigin> {
-        lives
+    pub fn from_incarnations(incarnations: Vec<TopicOrigin>) -> Option<TopicOrigin> {
+        incarnations
             .into_iter()
             .take(MAX_INCARNATIONS)
             .rev()
@@ -99,7 +99,7 @@ impl TopicOrigin {
     }
 
     /// Iterates over this incarnation and the earlier ones, newest first.
-    pub fn lives(&self) -> impl Iterator<Item = &TopicOrigin> {
+    pub fn incarnations(&self) -> impl Iterator<Item = &TopicOrigin> {
         std::iter::successors(Some(self), |origin| origin.earlier.as_deref())
     }
 
@@ -131,13 +131,15 @@ impl TopicOrigin {
 impl fmt::Display for TopicOrigin {
     /// Writes the stored JSON record.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut lives: Vec<TopicOrigin> = self.lives().cloned().collect();
+        let mut incarnations: Vec<TopicOrigin> = self.incarnations().cloned().collect();
         // Drop trailing zeros, because config values have a size limit and a topic may have thousands of unused
         // partitions.
-        for ends in lives.iter_mut().filter_map(|origin| origin.ends.as_mut()) {
+        for ends in incarnations.iter_mut().filter_map(|origin| origin.ends.as_mut()) {
             ends.truncate(ends.iter().rposition(|end| *end > 0).unwrap_or(0) + 1);
         }
-        f.write_str(&serde_json::to_string(&TopicLineage { version: VERSION, lives }).map_err(|_| fmt::Error)?)
+        f.write_str(
+            &serde_json::to_string(&TopicLineage { version: VERSION, lives: incarnations }).map_err(|_| fmt::Error)?,
+        )
     }
 }
 
@@ -147,7 +149,7 @@ impl fmt::Display for TopicOrigin {
 /// FOLDER@EPOCH[:END,END,...[:fork][:complete][:aborted=PARTITION/OFFSET,...][:as-of=TIME:unknown=PARTITION/OFFSET,...]]
 /// ```
 fn parse_unversioned(text: &str) -> Option<TopicOrigin> {
-    let (folder, rest) = text.rsplit_once('@')?;
+    let (prefix, rest) = text.rsplit_once('@')?;
     let mut parts = rest.split(':');
     let epoch = parts.next()?.parse().ok()?;
     let end = |end: &str| end.parse().ok();
@@ -155,9 +157,10 @@ fn parse_unversioned(text: &str) -> Option<TopicOrigin> {
         Some(ends) => Some(ends.split(',').map(end).collect::<Option<_>>()?),
         None => None,
     };
-    let folder = folder.to_owned();
+    let prefix = prefix.to_owned();
     let undone = RolledBackRecords::default();
-    let mut origin = TopicOrigin { folder, epoch, ends, is_fork: false, is_complete: false, undone, earlier: None };
+    let mut origin =
+        TopicOrigin { folder: prefix, epoch, ends, is_fork: false, is_complete: false, undone, earlier: None };
     for flag in parts {
         match flag.split_once('=') {
             None if flag == "fork" => origin.is_fork = true,
@@ -186,16 +189,16 @@ mod tests {
 
     #[test]
     fn legacy_lineage_format_parses_like_versioned_json() {
-        let lives = concat!(
+        let incarnations = concat!(
             r#"{"folder":"b/t-2","epoch":3,"ends":[5,0,7],"is_fork":true,"is_complete":true,"#,
             r#""undone":{"aborted":{"0":4,"2":1},"as_of":99,"unknown":{"2":6}}},{"folder":"a/t-1","epoch":1}"#
         );
-        let record = format!(r#"{{"version":1,"lives":[{lives}]}}"#);
+        let record = format!(r#"{{"version":1,"lives":[{incarnations}]}}"#);
         let origin =
             TopicOrigin::parse("b/t-2@3:5,0,7:fork:complete:aborted=0/4,2/1:as-of=99:unknown=2/6<a/t-1@1").unwrap();
         assert_eq!(origin.to_string(), record);
         assert_eq!(TopicOrigin::parse(&record), Some(origin));
-        for (right, wrong) in [(r#""version":1"#, r#""version":2"#), ("[5,", "[-5,"), (lives, "")] {
+        for (right, wrong) in [(r#""version":1"#, r#""version":2"#), ("[5,", "[-5,"), (incarnations, "")] {
             assert_eq!(TopicOrigin::parse(&record.replace(right, wrong)), None, "{wrong}");
         }
     }

@@ -185,14 +185,14 @@ pub fn escape_data_dir(path: &str) -> String {
 ///
 /// # Errors
 /// The message includes only the URL's scheme, because the rest may contain a secret.
-pub fn check_folder(name: &str, path: &Path) -> Result<(), String> {
+pub fn check_local_dir(name: &str, path: &Path) -> Result<(), String> {
     match scheme(&path.to_string_lossy()) {
         None => Ok(()),
         Some(scheme) => Err(format!("{name} is a URL ({scheme}://...): it must be a path on this machine")),
     }
 }
 
-/// Like [`check_folder`], but for a broker's data directory, which may also be an object store URL.
+/// Like [`check_local_dir`], but for a broker's data directory, which may also be an object store URL.
 ///
 /// # Errors
 /// The message includes only the URL's scheme.

@@ -183,7 +183,7 @@ impl MetricSamples {
     }
 
     /// Iterates over the samples of one metric.
-    pub fn of(&self, metric: Metric) -> impl Iterator<Item = MetricSampleLine<'_>> {
+    pub fn for_metric(&self, metric: Metric) -> impl Iterator<Item = MetricSampleLine<'_>> {
         let row = metric.row();
         self.metrics[metric as usize].iter().flat_map(move |entry| {
             let (one, many) = match &entry.value {
@@ -203,7 +203,7 @@ impl MetricSamples {
 
     /// Iterates over the samples of all metrics.
     pub fn all(&self) -> impl Iterator<Item = MetricSample> {
-        Metric::ALL.iter().flat_map(|metric| self.of(*metric)).map(MetricSample::from)
+        Metric::ALL.iter().flat_map(|metric| self.for_metric(*metric)).map(MetricSample::from)
     }
 }
 
@@ -215,7 +215,7 @@ mod tests {
     fn empty_label_is_omitted() {
         let mut samples = MetricSamples::default();
         samples.add(Metric::Lag, &["billing", "", "0"], 17);
-        let line = samples.of(Metric::Lag).next().unwrap();
+        let line = samples.for_metric(Metric::Lag).next().unwrap();
         assert_eq!(line.labels, [("consumergroup", "billing"), ("partition", "0")]);
         assert_eq!((line.name, line.suffix, line.value), ("kafka_consumergroup_lag", "", 17.0));
     }

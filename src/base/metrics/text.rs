@@ -59,7 +59,7 @@ impl ExpositionFormat {
 pub fn encode(samples: &MetricSamples, format: ExpositionFormat) -> String {
     let mut text = String::new();
     for metric in Metric::ALL {
-        let mut samples = samples.of(*metric).peekable();
+        let mut samples = samples.for_metric(*metric).peekable();
         if samples.peek().is_none() {
             continue;
         }

@@ -83,7 +83,7 @@ pub struct TopicMetrics {
 
 impl TopicMetrics {
     /// Returns the counters of a topic.
-    pub fn of(&self, topic: &str) -> Arc<TopicTrafficCounters> {
+    pub fn for_topic(&self, topic: &str) -> Arc<TopicTrafficCounters> {
         let mut open = self.open.lock();
         // Without this sweep, deleted topics would accumulate until the metrics are read. The amortized cost per new
         // topic is constant.
@@ -124,9 +124,9 @@ mod tests {
     #[test]
     fn the_sum_still_includes_a_topic_without_open_partitions() {
         let topics = TopicMetrics::default();
-        let kept = topics.of("kept");
-        let deleted = topics.of("deleted");
-        assert!(Arc::ptr_eq(&kept, &topics.of("kept")));
+        let kept = topics.for_topic("kept");
+        let deleted = topics.for_topic("deleted");
+        assert!(Arc::ptr_eq(&kept, &topics.for_topic("kept")));
         kept.add(TopicCounterKind::BytesIn, 5);
         deleted.add(TopicCounterKind::BytesIn, 7);
         assert_eq!(topics.all().0.len(), 2);
@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn deleted_topics_are_swept_even_if_metrics_are_never_read() {
         let topics = TopicMetrics::default();
-        (0..1_000).for_each(|number| topics.of(&number.to_string()).add(TopicCounterKind::BytesIn, 1));
+        (0..1_000).for_each(|number| topics.for_topic(&number.to_string()).add(TopicCounterKind::BytesIn, 1));
         assert!(topics.open.lock().len() < 3);
         assert_eq!(topics.all().1.get(TopicCounterKind::BytesIn), 1_000);
     }

@@ -39,7 +39,7 @@ pub use read::read;
 pub const TABLES: &str = "tables";
 
 /// Returns the local directory of a `file://` URL, or `None` for any other URL.
-pub fn folder_of(url: &str) -> Option<PathBuf> {
+pub fn local_dir_from_url(url: &str) -> Option<PathBuf> {
     let path = os::path_in_url(url.strip_prefix("file://")?);
     // Skip percent-decoding if the literal path exists, so that objects already stored there stay reachable.
     let decoded = percent_decode_str(path).decode_utf8().ok().filter(|_| !FilePath::new(path).exists());
@@ -48,7 +48,7 @@ pub fn folder_of(url: &str) -> Option<PathBuf> {
 
 /// Returns the name of a cluster's subdirectory under [`TABLES`]. A cluster id can be any string, so special characters
 /// are replaced with `_`.
-pub fn tables_folder(cluster_id: &str) -> String {
+pub fn cluster_tables_dir(cluster_id: &str) -> String {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || matches!(letter, '-' | '_');
     cluster_id.chars().map(|letter| if is_plain(letter) { letter } else { '_' }).collect()
 }
@@ -69,7 +69,7 @@ pub struct Store {
 #[derive(Debug, Clone)]
 enum ObjectStoreBackend {
     /// A local directory.
-    Folder(Arc<LocalFileSystem>),
+    Directory(Arc<LocalFileSystem>),
     /// Any other store that needs no credentials, such as an in-memory store.
     Fixed(Arc<dyn ObjectStore>),
     /// A cloud store, whose client is replaced when the options change.
@@ -115,7 +115,7 @@ pub enum OpenStoreError {
     },
     /// The local directory cannot be created.
     #[error("{path}: {source}")]
-    Folder {
+    Directory {
         /// The directory.
         path: PathBuf,
         /// The reason.
@@ -139,14 +139,14 @@ impl Store {
     pub fn open(url: &str, options: &ObjectStoreOptions) -> Result<Store, OpenStoreError> {
         let Some((scheme, rest)) = url.split_once("://") else { return Store::open_local(FilePath::new(url)) };
         let unknown = || OpenStoreError::Url(url.to_owned());
-        if let Some(folder) = folder_of(url) {
-            return Store::open_local(&folder);
+        if let Some(dir) = local_dir_from_url(url) {
+            return Store::open_local(&dir);
         }
-        let (bucket, folder) = rest.split_once('/').unwrap_or((rest, ""));
+        let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         if bucket.split('@').next().is_some_and(|user| user.contains(':')) && rest.contains('@') {
             return Err(OpenStoreError::CredentialsInUrl);
         }
-        let root = Path::parse(folder).map_err(|_| unknown())?;
+        let root = Path::parse(prefix).map_err(|_| unknown())?;
         if scheme == "memory" {
             return Ok(Store::over(Arc::new(InMemory::new()), root, url));
         }
@@ -165,7 +165,7 @@ impl Store {
     /// Returns the client for one request. Do not keep it, because its credentials may expire.
     pub fn objects(&self) -> Arc<dyn ObjectStore> {
         match &self.backend {
-            ObjectStoreBackend::Folder(files) => files.clone(),
+            ObjectStoreBackend::Directory(files) => files.clone(),
             ObjectStoreBackend::Fixed(objects) => objects.clone(),
             ObjectStoreBackend::Cloud(_, client) => client.read().objects.clone(),
         }
@@ -221,7 +221,7 @@ impl Store {
     }
 
     /// Returns whether the store is a local directory, in which case the operating system caches reads.
-    pub fn is_folder(&self) -> bool {
+    pub fn is_local_dir(&self) -> bool {
         self.url.starts_with("file://")
     }
 
@@ -246,12 +246,12 @@ impl Store {
 
     /// Returns an object's local file path, or `None` if the store is not a local directory.
     fn file_of(&self, path: &Path) -> object_store::Result<Option<PathBuf>> {
-        let ObjectStoreBackend::Folder(files) = &self.backend else { return Ok(None) };
+        let ObjectStoreBackend::Directory(files) = &self.backend else { return Ok(None) };
         files.path_to_filesystem(path).map(Some)
     }
 
     fn open_local(dir: &FilePath) -> Result<Store, OpenStoreError> {
-        let failed = |source| OpenStoreError::Folder { path: dir.to_owned(), source };
+        let failed = |source| OpenStoreError::Directory { path: dir.to_owned(), source };
         std::fs::create_dir_all(dir).map_err(failed)?;
         let dir = dir.canonicalize().map_err(failed)?;
         let url = os::file_url(&dir);
@@ -259,7 +259,7 @@ impl Store {
             .map_err(|source| OpenStoreError::Refused { url: url.clone(), source })?
             .with_fsync(true);
         Ok(Store {
-            backend: ObjectStoreBackend::Folder(Arc::new(objects)),
+            backend: ObjectStoreBackend::Directory(Arc::new(objects)),
             root: Path::default(),
             url_in_tables: url.clone(),
             url,
@@ -284,7 +284,7 @@ mod tests {
         let store = Store::open(&dir.path().join("a/b").to_string_lossy(), &ObjectStoreOptions::default()).unwrap();
         assert!(dir.path().join("a/b").is_dir());
         assert!(store.url.starts_with("file:///") && store.url.ends_with("/a/b"), "{}", store.url);
-        assert!(store.is_folder());
+        assert!(store.is_local_dir());
         let azure = "azure_storage_account_name=a,azure_storage_account_key=a2V5";
         Store::open("az://container", &parse(azure).unwrap().alone()).unwrap();
     }

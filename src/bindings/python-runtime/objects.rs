@@ -152,7 +152,9 @@ pub fn json<'py>(py: Python<'py>, data: &[u8], kind: &DataType) -> PyResult<Boun
             }
         } else if value.is_instance(&decimal)? && !matches!(kind, DataType::Decimal128(..)) {
             let text = value.str()?.extract::<String>()?;
-            if let (Some(Type::Double | Type::Small), Ok(double)) = (Type::of_value(text.as_bytes()), text.parse::<f64>()) {
+            if let (Some(Type::Double | Type::Small), Ok(double)) =
+                (Type::of_value(text.as_bytes()), text.parse::<f64>())
+            {
                 parent.set_item(key, double)?;
             }
         }

@@ -26,7 +26,7 @@ const PATH_KEYS: &[&str] = &[
 
 /// Returns the absolute form of a path, without following symbolic links. A URL or an empty path is unchanged.
 pub fn resolve(path: &Path) -> io::Result<PathBuf> {
-    let is_url = rules::check_folder("path", path).is_err();
+    let is_url = rules::check_local_dir("path", path).is_err();
     if is_url || path.is_absolute() || path.as_os_str().is_empty() {
         return Ok(path.to_owned());
     }

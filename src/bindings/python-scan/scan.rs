@@ -25,7 +25,7 @@ use strandline_scan::schema::SchemaOrigin;
 use strandline_scan::{Binary, GapPolicy, LatestByKeySearch, ScanColumn, ScanError, ScanSchema, TopicScan};
 
 pub use self::arguments::ScanArguments;
-pub(crate) use self::arguments::{ResolvedScan, resolve_scan, open};
+pub(crate) use self::arguments::{ResolvedScan, open, resolve_scan};
 use crate::batches::{NativeBatches, WarningReader, warn_of_lost};
 use crate::capsules::{SCHEMA, STREAM};
 use crate::columns::{imported, parse_schema};

@@ -107,7 +107,7 @@ impl LocalBrokers {
 
     /// Returns the directory for files that clients need: the temporary directory if there is one, or else the data
     /// directory.
-    pub fn folder_for_clients(&self) -> PathBuf {
+    pub fn client_files_dir(&self) -> PathBuf {
         self.temporary.lock().as_ref().map_or(self.data_dir.as_path(), |temporary| temporary.dir.path()).to_owned()
     }
 

@@ -57,7 +57,9 @@ fn options(values: &ConfigValues) -> Result<ObjectStoreOptions, OpenStoreError> 
 /// Formats an error, prefixed with the config key that caused it.
 fn message(error: &OpenStoreError) -> String {
     match error {
-        OpenStoreError::Url(_) | OpenStoreError::Folder { .. } => format!("{}: {error}", key::OBJECT_STORE_URL.name()),
+        OpenStoreError::Url(_) | OpenStoreError::Directory { .. } => {
+            format!("{}: {error}", key::OBJECT_STORE_URL.name())
+        }
         _ => format!("{}: {error}", key::OBJECT_STORE_OPTIONS.name()),
     }
 }

@@ -56,15 +56,15 @@ pub struct BrokerSnapshot(ReplicaManagerSnapshot);
 
 impl BrokerSnapshot {
     /// Captures the logs of several brokers at the same point in time. Blocks until all logs are locked.
-    pub fn of_all(brokers: &[Arc<ReplicaManager>]) -> Vec<BrokerSnapshot> {
+    pub fn capture_all(brokers: &[Arc<ReplicaManager>]) -> Vec<BrokerSnapshot> {
         let Some((first, others)) = brokers.split_first() else { return Vec::new() };
-        let (cut, mut cuts) = BrokerSnapshot::of(first, || BrokerSnapshot::of_all(others));
+        let (cut, mut cuts) = BrokerSnapshot::capture(first, || BrokerSnapshot::capture_all(others));
         cuts.insert(0, cut);
         cuts
     }
 
     /// Captures a broker's logs, keeping them locked while `locked` runs.
-    pub fn of<R>(broker: &ReplicaManager, locked: impl FnOnce() -> R) -> (BrokerSnapshot, R) {
+    pub fn capture<R>(broker: &ReplicaManager, locked: impl FnOnce() -> R) -> (BrokerSnapshot, R) {
         let (partitions, result) = broker.cut(locked);
         (BrokerSnapshot(partitions), result)
     }

@@ -454,7 +454,7 @@ pub fn read_dir(url: &str, store_options: ObjectStoreOptions) -> Result<Option<R
     let url = url.trim_end_matches('/');
     let invalid = |text: String| StorageError::NoDataDir { path: url.into(), text };
     // Check first, because opening a local store would create its directory.
-    if strandline_store::folder_of(url).is_some_and(|dir| !dir.exists()) {
+    if strandline_store::local_dir_from_url(url).is_some_and(|dir| !dir.exists()) {
         return Err(invalid("its directory does not exist".to_owned()));
     }
     let (defaults, _) = ConfigValues::broker([("log.dirs", ".")]).map_err(|error| invalid(error.to_string()))?;

@@ -230,7 +230,7 @@ mod tests {
         let faults = DiskFaults::default();
         let (sender, removals) = std::sync::mpsc::channel();
         let note_thread = move |_: &Path, _: &io::Error| sender.send(std::thread::current().id()).unwrap();
-        let fs = ErrorReportingFs::of(faults.of(Arc::new(MemoryFs::new())), note_thread);
+        let fs = ErrorReportingFs::wrap(faults.wrap(Arc::new(MemoryFs::new())), note_thread);
         let names = abandoned(&fs).file_name().map(|name| name.to_string_lossy().into_owned());
         faults.set(vec![DiskFault { breakage: DiskFaultKind::Writes, names, times: None }]);
         CacheDirectory::create(fs, Path::new(PARENT)).unwrap().remove();

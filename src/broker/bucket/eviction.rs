@@ -44,7 +44,7 @@ impl ObjectStoreFsState {
     pub(crate) fn evictable_bytes(&self) -> u64 {
         let unstored = |node: &DataDirEntry| match node {
             DataDirEntry::File(inode) => inode.len().saturating_sub(inode.stored_len.load(Relaxed)),
-            DataDirEntry::Folder => 0,
+            DataDirEntry::Directory => 0,
         };
         let unstored: u64 = self.files.lock().names.values().map(unstored).sum();
         self.cache.bytes.load(Relaxed).saturating_sub(unstored)

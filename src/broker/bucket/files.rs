@@ -23,7 +23,7 @@ use crate::table::{DataDirManifest, DataDirManifestEntry, FileId};
 /// A directory or a file.
 #[derive(Debug, Clone)]
 pub(crate) enum DataDirEntry {
-    Folder,
+    Directory,
     File(Arc<CachedInode>),
 }
 
@@ -59,7 +59,7 @@ impl DataDirInodeTable {
     /// Builds the inode table from a manifest. No file is cached yet.
     pub(crate) fn from_manifest(table: &DataDirManifest, wake: Arc<Notify>) -> DataDirInodeTable {
         let node = |entry: &DataDirManifestEntry| match entry {
-            DataDirManifestEntry::Folder => Some(DataDirEntry::Folder),
+            DataDirManifestEntry::Directory => Some(DataDirEntry::Directory),
             DataDirManifestEntry::File(id) => {
                 table.files.get(id).map(|file| DataDirEntry::File(CachedInode::stored(*id, file)))
             }
@@ -78,7 +78,7 @@ impl DataDirInodeTable {
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&DataDirEntry> {
-        if name.is_empty() { Some(&DataDirEntry::Folder) } else { self.names.get(name) }
+        if name.is_empty() { Some(&DataDirEntry::Directory) } else { self.names.get(name) }
     }
 
     /// Returns all descendants of a directory, with their names relative to that directory.
@@ -96,7 +96,7 @@ impl DataDirInodeTable {
     /// Checks that the parent directory of `name` exists.
     pub(crate) fn check_parent(&self, name: &str) -> io::Result<()> {
         match self.get(name.rsplit_once('/').map_or("", |(parent, _)| parent)) {
-            Some(DataDirEntry::Folder) => Ok(()),
+            Some(DataDirEntry::Directory) => Ok(()),
             Some(DataDirEntry::File(_)) => Err(io::ErrorKind::NotADirectory.into()),
             None => Err(io::ErrorKind::NotFound.into()),
         }
@@ -111,7 +111,7 @@ impl DataDirInodeTable {
     pub(crate) fn insert(&mut self, name: &str, node: DataDirEntry, now: Duration) -> Option<DataDirEntry> {
         let replaced = self.remove(name, now);
         match &node {
-            DataDirEntry::Folder => self.name_changed(name, 0, now),
+            DataDirEntry::Directory => self.name_changed(name, 0, now),
             DataDirEntry::File(inode) if is_stored(name) => {
                 inode.has_stored_name.store(true, Relaxed);
                 // A file's existing bytes join the upload backlog once, when it first gets a name that is uploaded.
@@ -129,7 +129,7 @@ impl DataDirInodeTable {
     pub(crate) fn remove(&mut self, name: &str, now: Duration) -> Option<DataDirEntry> {
         let node = self.names.remove(name)?;
         let was_stored = match &node {
-            DataDirEntry::Folder => true,
+            DataDirEntry::Directory => true,
             DataDirEntry::File(inode) => inode.has_stored_name.swap(false, Relaxed),
         };
         if was_stored {
@@ -200,7 +200,7 @@ impl DataDirInodeTable {
         let mut names = Vec::with_capacity(self.changed_names.len());
         for name in std::mem::take(&mut self.changed_names) {
             let entry = match self.names.get(&name) {
-                Some(DataDirEntry::Folder) => Some(DataDirManifestEntry::Folder),
+                Some(DataDirEntry::Directory) => Some(DataDirManifestEntry::Directory),
                 Some(DataDirEntry::File(inode)) if is_stored(&name) => {
                     inodes.insert(inode.id(), inode.clone());
                     Some(DataDirManifestEntry::File(inode.id()))

@@ -77,7 +77,7 @@ fn put_change(out: &mut Vec<u8>, change: &DataDirManifestEdit) {
             out.put_u8(1);
             put_sized(out, name.as_bytes());
         }
-        DataDirManifestEdit::Name(name, Some(DataDirManifestEntry::Folder)) => {
+        DataDirManifestEdit::Name(name, Some(DataDirManifestEntry::Directory)) => {
             out.put_u8(2);
             put_sized(out, name.as_bytes());
         }
@@ -152,7 +152,7 @@ fn get_content(name: JournalObjectName, mut bytes: Bytes) -> Result<ManifestJour
 fn get_change(bytes: &mut Bytes) -> Result<DataDirManifestEdit, BucketFormatError> {
     Ok(match bytes.try_get_u8()? {
         1 => DataDirManifestEdit::Name(get_name(bytes)?, None),
-        2 => DataDirManifestEdit::Name(get_name(bytes)?, Some(DataDirManifestEntry::Folder)),
+        2 => DataDirManifestEdit::Name(get_name(bytes)?, Some(DataDirManifestEntry::Directory)),
         3 => DataDirManifestEdit::Name(get_name(bytes)?, Some(DataDirManifestEntry::File(bytes.try_get_u64()?))),
         4 => DataDirManifestEdit::Bytes(bytes.try_get_u64()?, bytes.try_get_i64()?, get_sized(bytes)?),
         5 => DataDirManifestEdit::Chunk(bytes.try_get_u64()?, bytes.try_get_i64()?, get_chunk(bytes)?),
@@ -188,7 +188,7 @@ mod tests {
     fn change() -> impl Strategy<Value = DataDirManifestEdit> {
         let entry = prop_oneof![
             Just(None),
-            Just(Some(DataDirManifestEntry::Folder)),
+            Just(Some(DataDirManifestEntry::Directory)),
             any::<u64>().prop_map(|id| Some(DataDirManifestEntry::File(id)))
         ];
         let chunk = any::<(u64, u64, u32, u32)>().prop_map(|(epoch, number, len, crc)| UploadedFileChunk {
@@ -243,7 +243,7 @@ mod tests {
         let bytes = encode(
             NAME,
             false,
-            &[DataDirManifestEdit::Name("a/../../b".to_owned(), Some(DataDirManifestEntry::Folder))],
+            &[DataDirManifestEdit::Name("a/../../b".to_owned(), Some(DataDirManifestEntry::Directory))],
         );
         assert!(matches!(decode(NAME, bytes), Err(BucketErrorKind::Damaged(_))));
     }

@@ -37,7 +37,7 @@ impl ObjectStoreFs {
         let shared = &self.shared;
         let mut files = shared.files.lock();
         let inode = match (files.get(&name), mode) {
-            (Some(DataDirEntry::Folder), _) => return Err(io::ErrorKind::IsADirectory.into()),
+            (Some(DataDirEntry::Directory), _) => return Err(io::ErrorKind::IsADirectory.into()),
             (Some(DataDirEntry::File(inode)), OpenMode::Read | OpenMode::Create) => inode.clone(),
             (None, OpenMode::Read) => return Err(io::ErrorKind::NotFound.into()),
             (_, OpenMode::Create | OpenMode::Fresh) => {
@@ -59,8 +59,10 @@ impl ObjectStoreFs {
         files.check_parent(to)?;
         match (files.get(from), files.get(to)) {
             (None, _) => return Err(io::ErrorKind::NotFound.into()),
-            (Some(DataDirEntry::File(_)), Some(DataDirEntry::Folder)) => return Err(io::ErrorKind::IsADirectory.into()),
-            (Some(DataDirEntry::Folder), Some(_)) => return Err(io::ErrorKind::AlreadyExists.into()),
+            (Some(DataDirEntry::File(_)), Some(DataDirEntry::Directory)) => {
+                return Err(io::ErrorKind::IsADirectory.into());
+            }
+            (Some(DataDirEntry::Directory), Some(_)) => return Err(io::ErrorKind::AlreadyExists.into()),
             // The file may have no local copy, and the rename would delete its only copy from the store.
             (Some(DataDirEntry::File(_)), _) if is_stored(from) && !is_stored(to) => {
                 return Err(io::ErrorKind::Unsupported.into());
@@ -110,7 +112,7 @@ impl FileSystem for ObjectStoreFs {
         let Some(name) = self.name(dir) else { return self.local().list(dir) };
         let files = self.shared.files.lock();
         match files.get(&name) {
-            Some(DataDirEntry::Folder) => {}
+            Some(DataDirEntry::Directory) => {}
             Some(DataDirEntry::File(_)) => return Err(io::ErrorKind::NotADirectory.into()),
             None => return Err(io::ErrorKind::NotFound.into()),
         }
@@ -118,7 +120,7 @@ impl FileSystem for ObjectStoreFs {
         Ok(children
             .map(|(rest, node)| DirEntry {
                 name: rest.to_owned(),
-                is_dir: matches!(node, DataDirEntry::Folder),
+                is_dir: matches!(node, DataDirEntry::Directory),
                 is_link: false,
             })
             .collect())
@@ -127,7 +129,7 @@ impl FileSystem for ObjectStoreFs {
     fn stat(&self, path: &Path) -> io::Result<Option<FileStat>> {
         let Some(name) = self.name(path) else { return self.local().stat(path) };
         let stat = |node: &DataDirEntry| match node {
-            DataDirEntry::Folder => FileStat { len: 0, modified: 0, is_linked: false, id: (u64::MAX, 0) },
+            DataDirEntry::Directory => FileStat { len: 0, modified: 0, is_linked: false, id: (u64::MAX, 0) },
             DataDirEntry::File(inode) => {
                 let id = (u64::MAX, Arc::as_ptr(inode).addr() as u64);
                 FileStat { len: inode.len(), modified: inode.modified(), is_linked: false, id }
@@ -141,9 +143,9 @@ impl FileSystem for ObjectStoreFs {
         let mut files = self.shared.files.lock();
         for end in name.match_indices('/').map(|(end, _)| end).chain([name.len()]) {
             match files.get(&name[..end]) {
-                Some(DataDirEntry::Folder) => {}
+                Some(DataDirEntry::Directory) => {}
                 Some(DataDirEntry::File(_)) => return Err(io::ErrorKind::NotADirectory.into()),
-                None => drop(files.insert(&name[..end], DataDirEntry::Folder, self.shared.clock.monotonic())),
+                None => drop(files.insert(&name[..end], DataDirEntry::Directory, self.shared.clock.monotonic())),
             }
         }
         Ok(())
@@ -174,7 +176,7 @@ impl FileSystem for ObjectStoreFs {
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         let Some(name) = self.name(path) else { return self.local().remove_file(path) };
         let mut files = self.shared.files.lock();
-        if let Some(DataDirEntry::Folder) = files.get(&name) {
+        if let Some(DataDirEntry::Directory) = files.get(&name) {
             return Err(io::ErrorKind::IsADirectory.into());
         }
         let removed = files.remove(&name, self.shared.clock.monotonic());

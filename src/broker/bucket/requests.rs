@@ -208,7 +208,7 @@ impl RetryingStoreClient {
     async fn write(&self, path: &Path, bytes: &Bytes) -> Result<(), Error> {
         let part = LIMITS.chunk as usize;
         // In a local directory, a multipart upload would be visible before it is complete.
-        if bytes.len() <= part || self.store().is_folder() {
+        if bytes.len() <= part || self.store().is_local_dir() {
             return self.store().objects().put(path, bytes.clone().into()).await.map(drop);
         }
         let parts = bytes.chunks(part).map(|part| PutPayload::from(bytes.slice_ref(part)));

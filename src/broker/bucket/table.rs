@@ -16,7 +16,7 @@ pub(crate) type FileId = u64;
 /// A directory, or the ID of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DataDirManifestEntry {
-    Folder,
+    Directory,
     File(FileId),
 }
 

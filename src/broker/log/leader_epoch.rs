@@ -53,7 +53,7 @@ impl LeaderEpochs {
     }
 
     /// Creates a list from existing entries.
-    pub fn of(entries: &[LeaderEpochEntry]) -> LeaderEpochs {
+    pub fn from_entries(entries: &[LeaderEpochEntry]) -> LeaderEpochs {
         let mut epochs = LeaderEpochs::new();
         entries.iter().for_each(|entry| epochs.assign(entry.epoch, entry.start_offset));
         epochs

@@ -115,7 +115,7 @@ mod tests {
         for (ms_for_a_batch, is_fast) in [(1, true), (2_000, false)] {
             let dir = tempfile::tempdir().unwrap();
             let config = LogConfig { segment_bytes: MIN_SEGMENT_BYTES, ..LogConfig::default() };
-            let fs = ErrorReportingFs::of(DiskFaults::default().of(RealFs::shared()), |_, error| panic!("{error}"));
+            let fs = ErrorReportingFs::wrap(DiskFaults::default().wrap(RealFs::shared()), |_, error| panic!("{error}"));
             let (mut log, _) = Log::open(options(&fs, dir.path().join("flights-0").to_str().unwrap(), config)).unwrap();
             let value = "x".repeat(1_000_000);
             let active = log.active_segment().path();
@@ -137,7 +137,7 @@ mod tests {
         let path = dir.path().join("flights-0");
         let config = LogConfig { segment_bytes: MIN_SEGMENT_BYTES, ..LogConfig::default() };
         // Brokers started from Python use this wrapper.
-        let fs = DiskFaults::default().of(RealFs::shared());
+        let fs = DiskFaults::default().wrap(RealFs::shared());
         let options = options(&fs, path.to_str().unwrap(), config);
         let progress = fs.progress();
         let (mut log, _) = Log::open(options.clone()).unwrap();

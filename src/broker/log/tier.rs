@@ -211,7 +211,7 @@ impl Log {
     pub fn begin_behind(&mut self, start: &TieredLogStart, now: Timestamp) -> Result<(), StorageError> {
         let TieredLogStart { log_start, offset, epochs, producers, markers } = start;
         self.restart(*offset, *log_start, now)?;
-        let mut known = LeaderEpochs::of(epochs);
+        let mut known = LeaderEpochs::from_entries(epochs);
         known.truncate_from_end(*offset);
         self.epochs = known;
         let path = producer_snapshot::path(&self.dir, *offset);

@@ -146,7 +146,7 @@ impl Partition {
             append_waiters: PartitionWaiters::default(),
             watches: FetchSessionPartitionWatches::default(),
             commit_waiters: PartitionWaiters::default(),
-            traffic: shared_state.metrics.counters().map(|counters| counters.topics.of(&spec.id.topic)),
+            traffic: shared_state.metrics.counters().map(|counters| counters.topics.for_topic(&spec.id.topic)),
             shared_state,
         };
 

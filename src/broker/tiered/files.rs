@@ -110,8 +110,8 @@ impl RemoteSegmentStore {
     }
 
     /// Returns whether the store is a local directory.
-    pub fn is_folder(&self) -> bool {
-        self.store.is_folder()
+    pub fn is_local_dir(&self) -> bool {
+        self.store.is_local_dir()
     }
 
     /// Returns the store.
@@ -129,7 +129,7 @@ impl RemoteSegmentStore {
 
     fn path(&self, name: &str) -> Path {
         name.split('/').fold(self.root(), |path, part| {
-            match part.split_at_checked(MAX_NAME_LEN - 1).filter(|_| part.len() > MAX_NAME_LEN && self.is_folder()) {
+            match part.split_at_checked(MAX_NAME_LEN - 1).filter(|_| part.len() > MAX_NAME_LEN && self.is_local_dir()) {
                 Some((first, rest)) => path.join(format!("{first}{SPLIT_MARKER}")).join(rest),
                 None => path.join(part),
             }
@@ -150,7 +150,7 @@ impl RemoteSegmentStore {
 
     /// Returns whether a directory name is the first half of a split name.
     fn is_first_half(&self, dir_name: &str) -> bool {
-        self.is_folder() && dir_name.len() == MAX_NAME_LEN && dir_name.ends_with(SPLIT_MARKER)
+        self.is_local_dir() && dir_name.len() == MAX_NAME_LEN && dir_name.ends_with(SPLIT_MARKER)
     }
 
     /// Removes the empty directories under a prefix, if the store is a local directory.
@@ -371,7 +371,7 @@ impl RemoteSegmentStore {
         &self,
         topic_dir: &RemotePartitionDir,
     ) -> Result<Vec<i32>, RemoteStorageError> {
-        let dirs = self.list_dirs(Some(&topic_dir.topic_folder())).await?;
+        let dirs = self.list_dirs(Some(&topic_dir.topic_prefix())).await?;
         Ok(dirs.iter().filter_map(|dir| dir.rsplit('/').next()?.parse().ok()).collect())
     }
 

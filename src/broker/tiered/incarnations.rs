@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::BoxFuture;
 use strandline_common::ids::Offset;
 use strandline_config::tiered::TopicOrigin;
-use strandline_store::{TABLES, tables_folder};
+use strandline_store::{TABLES, cluster_tables_dir};
 
 use super::files::{RemoteSegmentStore, RemoteStorageError};
 use super::names::{self, RemotePartitionDir};
@@ -52,7 +52,7 @@ fn replaced(
 ) -> BTreeMap<&RemotePartitionDir, &RemotePartitionDir> {
     let successor = |name: &RemotePartitionDir, number: u64| {
         let replaces = |(later, (_, state)): &(&RemotePartitionDir, &VersionedRemoteLogState)| {
-            later.cluster_id == name.cluster_id && is_continued_by(&name.topic_folder(), Some(number), state)
+            later.cluster_id == name.cluster_id && is_continued_by(&name.topic_prefix(), Some(number), state)
         };
         incarnations.iter().find(replaces).map(|(later, _)| later)
     };
@@ -127,7 +127,7 @@ impl RemoteSegmentStore {
             let count = states.values().map(|state| state.topic.partitions).max().unwrap_or(0);
             let next = |incarnation_states: &BTreeMap<i32, VersionedRemoteLogState>| {
                 let ancestor = incarnation_states.values().find_map(|(_, state)| state.ancestor())?;
-                RemotePartitionDir::in_folder(&ancestor.folder, 0)
+                RemotePartitionDir::from_topic_prefix(&ancestor.folder, 0)
                     .filter(|_| !ancestor.is_complete && !ancestor.is_fork)
             };
             let mut origin = next(own);
@@ -155,7 +155,7 @@ impl RemoteSegmentStore {
         whole_segments: bool,
     ) -> BoxFuture<'a, Result<RemoteLogState, RemoteStorageError>> {
         Box::pin(async move {
-            let Some(from) = RemotePartitionDir::in_folder(&origin.folder, name.partition) else {
+            let Some(from) = RemotePartitionDir::from_topic_prefix(&origin.folder, name.partition) else {
                 return Ok(RemoteLogState::none());
             };
             let end = origin.end_of(name.partition);
@@ -260,7 +260,7 @@ impl RemoteSegmentStore {
     /// [`RemoteStorageError`].
     pub fn delete_incarnation<'a>(&'a self, topic_dir: &'a str) -> BoxFuture<'a, Result<usize, RemoteStorageError>> {
         Box::pin(async move {
-            let Some(any) = RemotePartitionDir::in_folder(topic_dir, 0) else { return Ok(0) };
+            let Some(any) = RemotePartitionDir::from_topic_prefix(topic_dir, 0) else { return Ok(0) };
             let mut changed = 0;
             for partition in self.partition_indexes(&any).await? {
                 changed += self.delete_partition(&RemotePartitionDir { partition, ..any.clone() }).await?;
@@ -300,7 +300,7 @@ impl RemoteSegmentStore {
                 self.delete(vec![state]).await?;
             }
             let owners = objects.iter().filter_map(|object| object.rsplitn(3, '/').nth(2));
-            for topic_dir in owners.map(str::to_owned).chain([incarnation.topic_folder()]).collect::<BTreeSet<_>>() {
+            for topic_dir in owners.map(str::to_owned).chain([incarnation.topic_prefix()]).collect::<BTreeSet<_>>() {
                 if self.list(&topic_dir).await?.is_empty() {
                     self.remove_empty_dirs(&topic_dir).await;
                 }
@@ -317,9 +317,9 @@ impl RemoteSegmentStore {
         Box::pin(async move {
             for (topic, topic_id) in self.topics(cluster_id).await? {
                 let name = RemotePartitionDir { cluster_id: cluster_id.to_owned(), topic, topic_id, partition: 0 };
-                while self.delete_incarnation(&name.topic_folder()).await? > 0 {}
+                while self.delete_incarnation(&name.topic_prefix()).await? > 0 {}
             }
-            let tables = format!("{TABLES}/{}", tables_folder(cluster_id));
+            let tables = format!("{TABLES}/{}", cluster_tables_dir(cluster_id));
             let mut table_files = self.list(&tables).await?;
             table_files.retain(|object| names::is_table_file(object));
             self.delete(table_files).await?;

@@ -30,14 +30,14 @@ impl fmt::Display for RemotePartitionDir {
 impl RemotePartitionDir {
     /// Parses a topic's directory path and returns the directory of one of its partitions, or `None` if the path is
     /// invalid.
-    pub fn in_folder(topic_dir: &str, partition: i32) -> Option<RemotePartitionDir> {
+    pub fn from_topic_prefix(topic_dir: &str, partition: i32) -> Option<RemotePartitionDir> {
         let (cluster_id, topic_dir) = topic_dir.rsplit_once('/')?;
         let (topic, topic_id) = topic_of(topic_dir)?;
         Some(RemotePartitionDir { cluster_id: cluster_id.to_owned(), topic: topic.to_owned(), topic_id, partition })
     }
 
     /// Returns the topic's directory.
-    pub fn topic_folder(&self) -> String {
+    pub fn topic_prefix(&self) -> String {
         format!("{}/{}-{}", self.cluster_id, self.topic, self.topic_id)
     }
 
@@ -126,7 +126,7 @@ mod tests {
     fn topic_and_epoch_are_parsed_from_object_names() {
         let topic_id = Uuid::random();
         let name = RemotePartitionDir { cluster_id: "c".into(), topic: "a-b.c".into(), topic_id, partition: 3 };
-        let topic_dir = name.topic_folder();
+        let topic_dir = name.topic_prefix();
         assert_eq!(topic_of(topic_dir.strip_prefix("c/").unwrap()), Some(("a-b.c", topic_id)));
         assert_eq!([topic_of("flights"), topic_of(&format!("-{topic_id}"))], [None, None]);
         let segment = name.segment(5, 9, 7);

@@ -82,7 +82,7 @@ impl SegmentUploadPayload {
             position += batch.size_in_bytes() as u64;
         }
         let aborted: Vec<u8> = closed.aborted.iter().flat_map(AbortedTxn::encode).collect();
-        let epochs = LeaderEpochs::of(&closed.epochs);
+        let epochs = LeaderEpochs::from_entries(&closed.epochs);
         let parts = [&offsets, &times, &aborted, epochs.encode().as_bytes(), &closed.producers].map(<[u8]>::to_vec);
         let mut tail = BytesMut::with_capacity(parts.iter().map(Vec::len).sum::<usize>() + FOOTER_LEN);
         parts.iter().for_each(|part| tail.put_slice(part));

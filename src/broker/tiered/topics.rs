@@ -106,7 +106,7 @@ impl TopicIncarnation {
 
     /// Returns whether `later` continues this incarnation, and this incarnation has written nothing since.
     fn is_continued_by(&self, later: &TopicIncarnation) -> bool {
-        let topic_dir = self.name.topic_folder();
+        let topic_dir = self.name.topic_prefix();
         later.states.iter().all(|(index, (_, state))| {
             is_continued_by(&topic_dir, self.states.get(index).map(|(number, _)| *number), state)
         })
@@ -163,7 +163,7 @@ impl RemoteStorageCluster {
             // Skip deleted topics, whose directories remain while other incarnations reference their objects.
             let Some(state) = files.any_state(&name).await?.filter(|state| !state.is_deleted()) else { continue };
             if let Some(ancestor) = state.ancestor()
-                && let Some(origin) = RemotePartitionDir::in_folder(&ancestor.folder, 0)
+                && let Some(origin) = RemotePartitionDir::from_topic_prefix(&ancestor.folder, 0)
                 && origin.cluster_id != cluster_id
             {
                 cluster.is_fork |= ancestor.is_fork;
@@ -171,7 +171,7 @@ impl RemoteStorageCluster {
             }
             // A fork made by an earlier release does not record its origin, but shares the origin's topic id.
             let owners = state.segments.iter().filter_map(|segment| segment.object.rsplitn(3, '/').nth(2));
-            let mut owners = owners.filter_map(|topic_dir| RemotePartitionDir::in_folder(topic_dir, 0));
+            let mut owners = owners.filter_map(|topic_dir| RemotePartitionDir::from_topic_prefix(topic_dir, 0));
             if state.ancestor().is_none()
                 && let Some(origin) = owners.find(|owner| owner.topic_id == topic_id && owner.cluster_id != cluster_id)
             {

@@ -151,7 +151,7 @@ impl World {
         let has_failed = failed.clone();
         let disk: SharedFs =
             if id == ON_WINDOWS { SimulatedWindowsFs::as_on_windows(node.fs.clone()) } else { node.fs.clone() };
-        let fs = ErrorReportingFs::of(disk, move |_, _| has_failed.store(true, Ordering::Relaxed));
+        let fs = ErrorReportingFs::wrap(disk, move |_, _| has_failed.store(true, Ordering::Relaxed));
         let dir = LogDir::open(FileCache::new(fs, 64), Path::new(DATA), "test").unwrap();
         let previous_epoch = dir.previous_broker_epoch();
         let manager = ReplicaManager::new(dir, node.clock.clone()).unwrap();

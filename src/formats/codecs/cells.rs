@@ -32,7 +32,7 @@ pub(crate) struct Cells {
     /// Whether a value exceeded the type's range or precision.
     overflowed: bool,
     /// The fields of the most recently compiled schema that are missing from this struct.
-    pub(crate) lacks: Vec<String>,
+    pub(crate) unmapped_fields: Vec<String>,
 }
 
 /// A column's value buffers. Null cells contain arbitrary values.
@@ -146,7 +146,7 @@ impl Cells {
             _ => kind.primitive_width().unwrap_or(4),
         };
         let valid = NullBufferBuilder::new(0);
-        Cells { kind: kind.clone(), store, valid, len: 0, width, overflowed: false, lacks: Vec::new() }
+        Cells { kind: kind.clone(), store, valid, len: 0, width, overflowed: false, unmapped_fields: Vec::new() }
     }
 
     /// Returns the minimum size of a cell, in bytes.
@@ -187,7 +187,7 @@ impl Cells {
     /// Moves the dotted names of the fields missing from this column's structs into `found`. `name` is this column's
     /// name.
     pub(crate) fn take_lacks(&mut self, name: &str, found: &mut Vec<String>) {
-        found.extend(self.lacks.drain(..).map(|field| format!("{name}.{field}")));
+        found.extend(self.unmapped_fields.drain(..).map(|field| format!("{name}.{field}")));
         let fields = if let DataType::Struct(fields) = &self.kind { fields.clone() } else { Fields::empty() };
         for (index, child) in self.children().into_iter().enumerate().filter(|(_, child)| child.kind.is_nested()) {
             match fields.get(index) {

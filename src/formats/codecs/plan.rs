@@ -77,14 +77,14 @@ impl AsJson {
 }
 
 impl Read {
-    /// Compiles a schema for `columns`. The names of fields without a column are appended to `lacks`.
+    /// Compiles a schema for `columns`. The names of fields without a column are appended to `unmapped_fields`.
     pub(crate) fn compile(
         schema: &ParsedSchema,
         form: ColumnForm,
         indexes: &[u8],
         columns: &Fields,
         cells: &mut [Cells],
-        lacks: &mut Vec<String>,
+        unmapped_fields: &mut Vec<String>,
     ) -> Decoded<Read> {
         if let Some(mut as_json) = AsJson::for_schema(schema, form, indexes) {
             if let AsJson::Value(preparer) = &mut as_json {
@@ -95,10 +95,10 @@ impl Read {
         let no_column = "there is no column for it";
         match (schema, form) {
             (ParsedSchema::Avro(schema), ColumnForm::Debezium) => {
-                debezium::Plan::avro(schema, columns, cells, lacks).map(Read::Change)
+                debezium::Plan::avro(schema, columns, cells, unmapped_fields).map(Read::Change)
             }
             (ParsedSchema::Avro(schema), ColumnForm::Value) => {
-                avro::plan::whole(schema, columns, cells, lacks).map(Read::Avro)
+                avro::plan::whole(schema, columns, cells, unmapped_fields).map(Read::Avro)
             }
             (ParsedSchema::Avro(schema), ColumnForm::Key) => {
                 let read = avro::plan::compile(schema, schema.root(), cells.first_mut().ok_or(no_column)?)?;
@@ -108,12 +108,17 @@ impl Read {
                 let (name, message) = schema.message_at(&framing::path(indexes)).ok_or(NO_MESSAGE)?;
                 match form {
                     ColumnForm::Debezium => {
-                        debezium::Plan::protobuf(schema, &name, message, columns, cells, lacks).map(Read::Change)
+                        debezium::Plan::protobuf(schema, &name, message, columns, cells, unmapped_fields)
+                            .map(Read::Change)
                     }
-                    ColumnForm::Value => {
-                        protobuf::plan::Plan::new(schema, (&name, message), &Targets::new(columns), cells, lacks)
-                            .map(Read::Message)
-                    }
+                    ColumnForm::Value => protobuf::plan::Plan::new(
+                        schema,
+                        (&name, message),
+                        &Targets::new(columns),
+                        cells,
+                        unmapped_fields,
+                    )
+                    .map(Read::Message),
                     ColumnForm::Key => {
                         protobuf::plan::whole(schema, &name, message, cells.first_mut().ok_or(no_column)?)
                             .map(Read::SingleMessage)

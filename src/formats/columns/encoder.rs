@@ -256,7 +256,7 @@ fn temporal_cells(column: &ArrayRef, style: write::Style) -> Option<Cells> {
         }
         DataType::Interval(_) => {
             let shown =
-                with!(it = column, move |row| array_value_to_string(&it, row).map_err(|error| error.to_string()));
+                with!(array = column, move |row| array_value_to_string(&array, row).map_err(|error| error.to_string()));
             return Some(fallible(move |row, out| shown(row).map(|text| write::text(&text, out))));
         }
         _ => TimeUnit::Millisecond,

@@ -21,8 +21,8 @@ use strandline_protocol::acl::Operation;
 use strandline_registry::percent;
 
 use super::committer::open_table;
-use super::folder::{Result, TableDir, TableError, metadata_name, stored_name};
-use super::{BAD_FOLDER, BAD_TABLE, IcebergTables, folder_name, options};
+use super::table_dir::{Result, TableDir, TableError, metadata_name, stored_name};
+use super::{BAD_DIR_SUFFIX, BAD_TABLE, IcebergTables, options, table_dir_name};
 
 /// The namespace of all tables.
 const NAMESPACE: &str = "topics";
@@ -109,12 +109,12 @@ impl IcebergTables {
         });
         topics.retain(|(name, _)| self.broker.allows(client, Operation::Describe, name));
         topics.sort_unstable();
-        let folders = TableDir::names(store, &self.node.cluster_id).await?;
+        let dir_names = TableDir::names(store, &self.node.cluster_id).await?;
         let mut names = Vec::new();
         for (topic, id) in topics {
             for suffix in ["", BAD_TABLE] {
                 let name = format!("{topic}{suffix}");
-                if folders.iter().any(|folder| folder == stored_name(store, &folder_of(&name, id))) {
+                if dir_names.iter().any(|dir_name| dir_name == stored_name(store, &dir_name_for_table(&name, id))) {
                     names.push(name);
                 }
             }
@@ -139,13 +139,13 @@ impl IcebergTables {
                 Some(_) => "this topic is not a table: set its iceberg.mode",
             });
         };
-        let folder = TableDir::new(store, &self.node.cluster_id, &folder_of(name, *id));
-        let mut newest = self.newest(*id, &folder).await;
+        let dir = TableDir::new(store, &self.node.cluster_id, &dir_name_for_table(name, *id));
+        let mut newest = self.newest(*id, &dir).await;
         if let (Ok(None), true) = (&newest, name == topic) {
             // The topic is new and has no table yet. Create the table here; the topic's leader will open the same one.
             let by = Partitioning::parse(&values.get(key::ICEBERG_PARTITION_SPEC));
             let mode = values.get(key::ICEBERG_MODE);
-            newest = open_table(folder.clone(), &mode, by, self.node.clock.now()).await.map(|table| Some(table.read()));
+            newest = open_table(dir.clone(), &mode, by, self.node.clock.now()).await.map(|table| Some(table.read()));
         }
         match newest {
             Ok(None) => missing("the topic has had no invalid records"),
@@ -155,7 +155,7 @@ impl IcebergTables {
                 // The options were validated when they were set, so a parse error can be ignored.
                 let for_readers = options(&self.node.values(), broker_key::ICEBERG_CATALOG_CLIENT_OPTIONS);
                 CatalogResponse::ok(json!({
-                    "metadata-location": folder.url_of(&metadata_name(version)),
+                    "metadata-location": dir.url_of(&metadata_name(version)),
                     "metadata": serde_json::to_value(&metadata).unwrap_or_default(),
                     "config": BTreeMap::from_iter(for_readers.unwrap_or_default()),
                 }))
@@ -166,10 +166,10 @@ impl IcebergTables {
 }
 
 /// Returns the name of a table's directory.
-fn folder_of(table: &str, id: Uuid) -> String {
+fn dir_name_for_table(table: &str, id: Uuid) -> String {
     match table.strip_suffix(BAD_TABLE) {
-        Some(topic) => format!("{}{BAD_FOLDER}", folder_name(topic, id)),
-        None => folder_name(table, id),
+        Some(topic) => format!("{}{BAD_DIR_SUFFIX}", table_dir_name(topic, id)),
+        None => table_dir_name(table, id),
     }
 }
 

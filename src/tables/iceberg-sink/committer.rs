@@ -20,9 +20,9 @@ use strandline_iceberg::schema::{Field, PrimitiveType, Schema, Type};
 use tokio::runtime::Handle;
 
 use super::fill::{Columns, ConvertedFiles, DataFileSet, RecordConverter, Uploads, ValueColumns};
-use super::folder::{Result, TableDir, TableError};
 use super::source::{ReadPosition, ReadablePartition};
 use super::table::{Change, Table, commit_name};
+use super::table_dir::{Result, TableDir, TableError};
 use super::{BAD_TABLE, IcebergTables, KEY_VALUE};
 
 pub(super) use inherit::InheritingTopic;
@@ -40,14 +40,9 @@ pub(super) struct TopicTables {
 }
 
 /// Opens the table of a topic, and creates it if it does not exist.
-pub(super) async fn open_table(
-    folder: TableDir,
-    mode: &str,
-    partitioning: Partitioning,
-    now: Timestamp,
-) -> Result<Table> {
+pub(super) async fn open_table(dir: TableDir, mode: &str, partitioning: Partitioning, now: Timestamp) -> Result<Table> {
     let fields = if mode == KEY_VALUE { &[("value", DataType::Binary)][..] } else { &[] };
-    Table::open(folder, |location| new_table(location, fields, partitioning, now)).await
+    Table::open(dir, |location| new_table(location, fields, partitioning, now)).await
 }
 
 /// Returns the metadata for a new table at `location`. `fields` lists the value fields that are known up front; other
@@ -86,7 +81,7 @@ impl TopicTables {
         table.follow_move(now).await?;
         let mut bad = match bad {
             None => None,
-            Some(folder) => Some((folder.clone(), Table::open_if_exists(folder).await?)),
+            Some(dir) => Some((dir.clone(), Table::open_if_exists(dir).await?)),
         };
         if let Some((_, Some(table))) = &mut bad {
             table.follow_move(now).await?;
@@ -103,7 +98,7 @@ impl TopicTables {
 
     /// Returns the main table's directory and current version.
     pub(super) fn version(&self) -> (&TableDir, u64) {
-        (self.table.folder(), self.table.next_version() - 1)
+        (self.table.dir(), self.table.next_version() - 1)
     }
 
     /// Returns whether invalid records are dropped instead of being written to the dead-letter table.
@@ -148,14 +143,13 @@ impl TopicTables {
         }
         let files = |table: &Table| {
             let name = commit_name(table.next_version());
-            DataFileSet::new(table.folder().clone(), name, columns(&table.metadata), table.metadata.partitioning())
+            DataFileSet::new(table.dir().clone(), name, columns(&table.metadata), table.metadata.partitioning())
         };
-        let bad = self.bad.as_ref().map(|(folder, table)| match table {
+        let bad = self.bad.as_ref().map(|(dir, table)| match table {
             Some(table) => (files(table), self.dead_letter_offsets(&table.metadata, &waiting)),
             None => {
-                let metadata = new_bad_table(folder.url().to_owned(), now);
-                let files =
-                    DataFileSet::new(folder.clone(), commit_name(2), columns(&metadata), metadata.partitioning());
+                let metadata = new_bad_table(dir.url().to_owned(), now);
+                let files = DataFileSet::new(dir.clone(), commit_name(2), columns(&metadata), metadata.partitioning());
                 (files, BTreeMap::new())
             }
         });
@@ -167,13 +161,12 @@ impl TopicTables {
         let filled = shutdown.blocking(move || filling.fill(waiting)).await.ok_or(TableError::Stopping)??;
         let ConvertedFiles { table: files, bad: bad_files, offsets, is_full } = filled;
         let epochs: BTreeMap<_, _> = epochs.into_iter().filter(|(index, _)| offsets.contains_key(index)).collect();
-        if let (Some((folder, table)), Some(files)) = (&mut self.bad, bad_files.filter(|files| !files.files.is_empty()))
-        {
+        if let (Some((dir, table)), Some(files)) = (&mut self.bad, bad_files.filter(|files| !files.files.is_empty())) {
             let table = match table {
                 Some(table) => table,
                 None => {
                     let new = |location| new_bad_table(location, now);
-                    let opened = Table::open(folder.clone(), new).await?;
+                    let opened = Table::open(dir.clone(), new).await?;
                     // Another broker created the table concurrently, and may have added the same records.
                     if !opened.metadata.offsets().is_empty() {
                         return Err(TableError::Conflict);
@@ -201,14 +194,14 @@ impl TopicTables {
             return Ok(());
         }
         tracing::warn!(
-            table = self.table.folder().url(),
+            table = self.table.dir().url(),
             from = ?lost,
             "the log lost records that the table has: the table keeps them, and gets the new records with the same offsets too"
         );
         let dead_letters = self.bad.as_mut().and_then(|(_, table)| table.as_mut());
         for table in dead_letters.into_iter().chain([&mut self.table]) {
             let files =
-                DataFileSet::new(table.folder().clone(), String::new(), columns(&table.metadata), Partitioning::None);
+                DataFileSet::new(table.dir().clone(), String::new(), columns(&table.metadata), Partitioning::None);
             let known = table.metadata.offsets();
             let offsets = lost.iter().filter_map(|(index, from)| Some((*index, *known.get(index)?.min(from))));
             table.commit(Change::new(files, offsets.collect(), BTreeMap::new()), now).await?;
@@ -258,7 +251,7 @@ impl TopicTables {
             if let Some(next) = partition.lost_from.as_ref().or(known.get(&range.partition)) {
                 if *next < range.start {
                     tracing::warn!(
-                        table = self.table.folder().url(),
+                        table = self.table.dir().url(),
                         partition = range.partition,
                         from = next,
                         to = range.start,
@@ -273,7 +266,7 @@ impl TopicTables {
         for ReadablePartition { range, lost_from, .. } in &unread {
             if let (Some(from), Some(to)) = (lost_from, known.get(&range.partition)) {
                 tracing::warn!(
-                    table = self.table.folder().url(),
+                    table = self.table.dir().url(),
                     partition = range.partition,
                     from,
                     to,

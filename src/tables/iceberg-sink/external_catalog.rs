@@ -27,7 +27,7 @@ use strandline_iceberg::rest::{self, TableOwner};
 use strandline_registry::percent;
 use strandline_security::http::{HttpPool, HttpRequestSpec, HttpUrl};
 use strandline_security::tls::{TlsClient, TlsSettings};
-use strandline_store::tables_folder;
+use strandline_store::cluster_tables_dir;
 use tokio::sync::OnceCell;
 
 use super::IcebergTables;
@@ -102,7 +102,7 @@ impl ExternalCatalog {
         let token = token.as_deref();
         let tables = format!("{prefix}/namespaces/{}/tables", percent::encode(self.namespace()));
         let mut catalog_name = normalized;
-        let replaced = self.option("replaces").map(tables_folder);
+        let replaced = self.option("replaces").map(cluster_tables_dir);
         let mut copy = self.copy(&tables, &catalog_name, own, token).await?;
         if rest::origin(own, &copy, replaced.as_deref()) == TableOwner::OtherTopic {
             catalog_name = format!("{catalog_name}_{:08x}", crc32c::crc32c(name.as_bytes()));

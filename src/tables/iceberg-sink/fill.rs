@@ -21,8 +21,8 @@ use strandline_scan::scan::{ScanBound, ScanOptions, TopicScan};
 use strandline_scan::schema::{Binary, ScanColumn, ScanSchema};
 use tokio::runtime::Handle;
 
-use super::folder::{Result, TableDir, TableError};
 use super::source::ReadablePartition;
+use super::table_dir::{Result, TableDir, TableError};
 use super::values::{BatchWriter, InvalidRows};
 
 /// Target size of a data file, in bytes.
@@ -66,7 +66,7 @@ impl Uploads {
 pub(super) struct DataFileSet {
     pub(super) columns: Columns,
     pub(super) files: Vec<DataFile>,
-    folder: TableDir,
+    dir: TableDir,
     name: String,
     by: Partitioning,
     /// The current writer, and the schema that it was created with.
@@ -75,8 +75,8 @@ pub(super) struct DataFileSet {
 
 impl DataFileSet {
     /// Creates an empty set of files, whose names will start with `name`.
-    pub(super) fn new(folder: TableDir, name: String, columns: Columns, partitioning: Partitioning) -> DataFileSet {
-        DataFileSet { columns, files: Vec::new(), folder, name, by: partitioning, writer: None }
+    pub(super) fn new(dir: TableDir, name: String, columns: Columns, partitioning: Partitioning) -> DataFileSet {
+        DataFileSet { columns, files: Vec::new(), dir, name, by: partitioning, writer: None }
     }
 
     /// Returns the id of the top-level column `name`, such as `offset` or `key`.
@@ -109,8 +109,8 @@ impl DataFileSet {
     fn upload(&mut self, files: Vec<WrittenDataFile>, uploads: &Uploads) -> Result<()> {
         for WrittenDataFile { bytes, mut file } in files {
             let name = format!("data/{}-{}.parquet", self.name, self.files.len());
-            file.path = self.folder.url_of(&name);
-            uploads.run(self.folder.put(&name, bytes))?;
+            file.path = self.dir.url_of(&name);
+            uploads.run(self.dir.put(&name, bytes))?;
             self.files.push(file);
         }
         Ok(())

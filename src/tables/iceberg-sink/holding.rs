@@ -14,8 +14,8 @@ use strandline_config::topic as key;
 use strandline_metadata::image::TopicImage;
 use strandline_replica::Partition;
 
-use super::folder::TableDir;
-use super::{IcebergTables, folder_name};
+use super::table_dir::TableDir;
+use super::{IcebergTables, table_dir_name};
 
 /// How often to poll the offsets of tables that other brokers commit.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
@@ -135,8 +135,8 @@ impl IcebergTables {
                 if self.running.lock().contains_key(&id) {
                     continue;
                 }
-                let folder = TableDir::new(store, &self.node.cluster_id, &folder_name(&name, id));
-                match self.node.shutdown.unless_begun(self.newest(id, &folder)).await {
+                let dir = TableDir::new(store, &self.node.cluster_id, &table_dir_name(&name, id));
+                match self.node.shutdown.unless_begun(self.newest(id, &dir)).await {
                     None => return,
                     Some(Ok(newest)) => {
                         self.note_offsets(id, newest.map(|(_, table)| table.offsets()).unwrap_or_default())

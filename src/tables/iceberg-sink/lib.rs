@@ -9,7 +9,7 @@
 //! | `source` | reads records from this broker's logs or from other leaders |
 //! | `table` | one table's state and commits |
 //! | `upkeep` | merges small files, and deletes old ones |
-//! | `folder` | a table's directory in the object store |
+//! | `table_dir` | a table's directory in the object store |
 //! | `catalog` | the built-in read-only REST catalog |
 //! | `external_catalog` | replicates commits to an external catalog |
 //!
@@ -25,11 +25,11 @@ mod classes;
 mod committer;
 mod external_catalog;
 mod fill;
-mod folder;
 mod holding;
 mod router;
 mod source;
 mod table;
+mod table_dir;
 #[cfg(test)]
 mod tests;
 mod typed;
@@ -62,7 +62,7 @@ use tokio::sync::{Notify, Semaphore};
 
 use committer::{InheritingTopic, TopicTables, open_table};
 use fill::ValueColumns;
-use folder::{TableDir, TableError};
+use table_dir::{TableDir, TableError};
 
 pub use catalog::CatalogResponse;
 use external_catalog::ExternalCatalog;
@@ -77,7 +77,7 @@ const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_secs(5);
 /// The suffixes of the dead-letter directory and table names. Topic names cannot contain `~`, so table names cannot
 /// collide.
-const BAD_FOLDER: &str = "-dlq";
+const BAD_DIR_SUFFIX: &str = "-dlq";
 const BAD_TABLE: &str = "~dlq";
 /// The `iceberg.mode` values for a topic with no table, and for a table that stores values as raw bytes.
 const DISABLED: &str = "disabled";
@@ -134,13 +134,13 @@ fn options(values: &ConfigValues, key: Key<Option<Password>>) -> Result<Vec<(Str
 }
 
 /// Returns the name of a topic's table directory. It includes the topic id, so a recreated topic gets a new table.
-fn folder_name(topic: &str, id: Uuid) -> String {
+fn table_dir_name(topic: &str, id: Uuid) -> String {
     format!("{topic}-{id}")
 }
 
 impl IcebergTables {
     /// Downcasts the service of a broker that was started with [`PROVIDER`].
-    pub fn of(service: &dyn IcebergSinkService) -> Option<&IcebergTables> {
+    pub fn from_service(service: &dyn IcebergSinkService) -> Option<&IcebergTables> {
         (service as &dyn Any).downcast_ref()
     }
 
@@ -196,9 +196,9 @@ impl IcebergTables {
     ///
     /// # Errors
     /// Fails if the store cannot be read, or if it holds an older version than this broker has already seen.
-    async fn newest(&self, topic: Uuid, folder: &TableDir) -> Result<Option<(u64, TableMetadata)>, TableError> {
+    async fn newest(&self, topic: Uuid, dir: &TableDir) -> Result<Option<(u64, TableMetadata)>, TableError> {
         match self.broker.store_checkpoint() {
-            Some(checkpoint) => checkpoint.checked(topic, folder.versions(), folder.newest()).await,
+            Some(checkpoint) => checkpoint.checked(topic, dir.versions(), dir.newest()).await,
             None => Ok(None),
         }
     }
@@ -271,12 +271,12 @@ impl IcebergTables {
         let tables = match tables {
             Some(tables) if tables.drops_bad() == led.drops_bad => tables,
             _ => {
-                let name = folder_name(&led.name, led.id);
+                let name = table_dir_name(&led.name, led.id);
                 let bad = (!led.drops_bad)
-                    .then(|| TableDir::new(store, &self.node.cluster_id, &format!("{name}{BAD_FOLDER}")));
-                let folder = TableDir::new(store, &self.node.cluster_id, &name);
-                self.newest(led.id, &folder).await?;
-                let table = open_table(folder, &led.mode, led.by, now).await?;
+                    .then(|| TableDir::new(store, &self.node.cluster_id, &format!("{name}{BAD_DIR_SUFFIX}")));
+                let dir = TableDir::new(store, &self.node.cluster_id, &name);
+                self.newest(led.id, &dir).await?;
+                let table = open_table(dir, &led.mode, led.by, now).await?;
                 let mut opened = TopicTables::new(table, bad, now).await?;
                 let origin = self.broker.read(|image| image.origin_of(&led.name));
                 if let Some(origin) = origin.filter(|origin| origin.ends.is_some() && opened.are_new()) {
@@ -315,8 +315,8 @@ impl IcebergTables {
         tables.continue_in(&led.mode);
         let is_full = tables.advance(partitions, values, &self.node.shutdown, now).await?;
         if let Some(checkpoint) = self.broker.store_checkpoint() {
-            let (folder, version) = tables.version();
-            checkpoint.note(led.id, folder.versions(), version);
+            let (dir, version) = tables.version();
+            checkpoint.note(led.id, dir.versions(), version);
         }
         self.note_offsets(led.id, tables.reached().into_iter().map(|(index, (next, _))| (index, next)).collect());
         tables.send_to_external(self, &led.name).await;

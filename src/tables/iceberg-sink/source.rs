@@ -16,7 +16,7 @@ use strandline_scan::source::{LocalPartition, PartitionCursor, PartitionOffsetRa
 use strandline_scan::{ColumnForm, KafkaFetchSource, LocalLogSource, ScanError, ValueSchemas};
 
 use super::IcebergTables;
-use super::folder::{Result, TableError};
+use super::table_dir::{Result, TableError};
 
 /// Retry and reconnect backoff for requests to other brokers.
 const BACKOFF: Backoff = Backoff { first: Duration::from_millis(50), longest: Duration::from_secs(1) };

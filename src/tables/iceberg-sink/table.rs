@@ -13,7 +13,7 @@ use strandline_iceberg::manifest::{DataFile, Entry, Manifest, Status, read_list,
 use strandline_iceberg::metadata::{KEPT_VERSIONS, NewSnapshot, TableMetadata};
 
 use super::fill::{Columns, DataFileSet};
-use super::folder::{Result, TableDir, TableError, commit_prefix, metadata_name};
+use super::table_dir::{Result, TableDir, TableError, commit_prefix, metadata_name};
 
 /// The number of snapshots to retain, and how many more may accumulate before the oldest are expired.
 const RETAINED_SNAPSHOTS: usize = 100;
@@ -22,7 +22,7 @@ const EXPIRY_SLACK: usize = 20;
 /// An open Iceberg table. See the module docs.
 #[derive(Debug)]
 pub(super) struct Table {
-    folder: TableDir,
+    dir: TableDir,
     version: u64,
     pub(super) metadata: TableMetadata,
     manifests: Vec<Manifest>,
@@ -62,27 +62,27 @@ fn totals<'a>(files: impl Iterator<Item = &'a DataFile>) -> [i64; 3] {
 }
 
 impl Table {
-    /// Opens the table in `folder`, creating it with the metadata from `new` if it does not exist.
-    pub(super) async fn open(folder: TableDir, new: impl FnOnce(String) -> TableMetadata) -> Result<Table> {
-        if let Some(table) = Table::open_if_exists(folder.clone()).await? {
+    /// Opens the table in `dir`, creating it with the metadata from `new` if it does not exist.
+    pub(super) async fn open(dir: TableDir, new: impl FnOnce(String) -> TableMetadata) -> Result<Table> {
+        if let Some(table) = Table::open_if_exists(dir.clone()).await? {
             return Ok(table);
         }
-        let metadata = new(folder.url().to_owned());
-        match folder.commit(1, &metadata).await {
-            Ok(()) => Ok(Table { folder, version: 1, metadata, manifests: Vec::new() }),
-            Err(TableError::Conflict) => Table::open_if_exists(folder).await?.ok_or(TableError::Conflict),
+        let metadata = new(dir.url().to_owned());
+        match dir.commit(1, &metadata).await {
+            Ok(()) => Ok(Table { dir, version: 1, metadata, manifests: Vec::new() }),
+            Err(TableError::Conflict) => Table::open_if_exists(dir).await?.ok_or(TableError::Conflict),
             Err(error) => Err(error),
         }
     }
 
-    /// Opens the table in `folder`. Returns `None` if it does not exist.
-    pub(super) async fn open_if_exists(folder: TableDir) -> Result<Option<Table>> {
-        let Some((version, metadata)) = folder.newest().await? else { return Ok(None) };
+    /// Opens the table in `dir`. Returns `None` if it does not exist.
+    pub(super) async fn open_if_exists(dir: TableDir) -> Result<Option<Table>> {
+        let Some((version, metadata)) = dir.newest().await? else { return Ok(None) };
         let manifests = match metadata.snapshot() {
-            Some(snapshot) => read_list(&folder.get(&snapshot.manifest_list).await?)?,
+            Some(snapshot) => read_list(&dir.get(&snapshot.manifest_list).await?)?,
             None => Vec::new(),
         };
-        Ok(Some(Table { folder: folder.of_existing(&metadata), version, metadata, manifests }))
+        Ok(Some(Table { dir: dir.of_existing(&metadata), version, metadata, manifests }))
     }
 
     /// Returns the table's current version and metadata.
@@ -91,8 +91,8 @@ impl Table {
     }
 
     /// Returns the table's directory.
-    pub(super) fn folder(&self) -> &TableDir {
-        &self.folder
+    pub(super) fn dir(&self) -> &TableDir {
+        &self.dir
     }
 
     /// Returns the version number of the next commit.
@@ -184,7 +184,7 @@ impl Table {
 
     fn next_metadata(&self, now: Timestamp) -> TableMetadata {
         let mut next = self.metadata.clone();
-        next.begin_version(&self.folder.url_of(&metadata_name(self.version)), now);
+        next.begin_version(&self.dir.url_of(&metadata_name(self.version)), now);
         next
     }
 
@@ -198,10 +198,10 @@ impl Table {
     ) -> Result<Manifest> {
         let (bytes, manifest) = write_manifest(entries, &next.schema(), &next.spec(), rand::random());
         let name = format!("metadata/{name}.avro");
-        self.folder.put(&name, bytes).await?;
+        self.dir.put(&name, bytes).await?;
         let sequence = next.last_sequence_number + 1;
         let min_sequence = entries.iter().map(|entry| entry.sequence.unwrap_or(sequence)).min().unwrap_or(sequence);
-        Ok(Manifest { path: self.folder.url_of(&name), sequence, min_sequence, snapshot, ..manifest })
+        Ok(Manifest { path: self.dir.url_of(&name), sequence, min_sequence, snapshot, ..manifest })
     }
 
     /// Writes a new snapshot's manifest list, and adds the snapshot to `next`.
@@ -215,8 +215,8 @@ impl Table {
         let sequence = next.last_sequence_number + 1;
         let list = write_list(manifests, new.id, next.current_snapshot_id, sequence, rand::random());
         let name = format!("metadata/{name}-list.avro");
-        self.folder.put(&name, list).await?;
-        next.add_snapshot(&NewSnapshot { manifest_list: self.folder.url_of(&name), ..new });
+        self.dir.put(&name, list).await?;
+        next.add_snapshot(&NewSnapshot { manifest_list: self.dir.url_of(&name), ..new });
         Ok(())
     }
 
@@ -227,20 +227,20 @@ impl Table {
             true => next.expire_snapshots(RETAINED_SNAPSHOTS),
             false => Vec::new(),
         };
-        if let Err(error) = self.folder.commit(version, &next).await {
+        if let Err(error) = self.dir.commit(version, &next).await {
             if let TableError::Conflict = &error {
-                self.folder.delete(uploaded).await;
+                self.dir.delete(uploaded).await;
             }
             return Err(error);
         }
         (self.version, self.metadata, self.manifests) = (version, next, manifests);
         if let Some(old) = version.checked_sub(KEPT_VERSIONS as u64 + 1).filter(|old| *old > 0) {
-            self.folder.delete(vec![metadata_name(old)]).await;
+            self.dir.delete(vec![metadata_name(old)]).await;
         }
         if let (false, Some(oldest)) = (expired.is_empty(), self.metadata.snapshots.first().cloned())
             && let Err(error) = self.delete_expired(&expired, &oldest).await
         {
-            tracing::warn!(table = self.folder.url(), %error, "could not delete the files of old snapshots");
+            tracing::warn!(table = self.dir.url(), %error, "could not delete the files of old snapshots");
         }
         Ok(())
     }

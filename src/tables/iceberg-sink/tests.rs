@@ -30,8 +30,8 @@ use strandline_store::Store;
 
 use super::committer::{TopicTables, open_table};
 use super::fill::ValueColumns;
-use super::folder::{Result, TableDir, TableError};
 use super::source::ReadablePartition;
+use super::table_dir::{Result, TableDir, TableError};
 
 const NOW: i64 = 1_700_000_000_000;
 
@@ -149,8 +149,8 @@ impl Topic {
 
     async fn open(&self, writes: i64, answer_is_lost: bool) -> Result<TopicTables> {
         let store = self.store(writes, answer_is_lost);
-        let [folder, bad] = ["t-1", "t-1-dlq"].map(|name| TableDir::new(&store, "c", name));
-        TopicTables::new(open_table(folder, "json", Partitioning::Day, NOW).await?, Some(bad), NOW).await
+        let [dir, bad] = ["t-1", "t-1-dlq"].map(|name| TableDir::new(&store, "c", name));
+        TopicTables::new(open_table(dir, "json", Partitioning::Day, NOW).await?, Some(bad), NOW).await
     }
 
     async fn advance(&self, tables: &mut TopicTables) -> Result<()> {
@@ -160,12 +160,12 @@ impl Topic {
 
     /// Returns the data files of a table.
     async fn files(&self, name: &str) -> Vec<String> {
-        let folder = TableDir::new(&self.store(0, false), "c", name);
-        let metadata = folder.newest().await.unwrap().map(|(_, metadata)| metadata);
+        let dir = TableDir::new(&self.store(0, false), "c", name);
+        let metadata = dir.newest().await.unwrap().map(|(_, metadata)| metadata);
         let Some(snapshot) = metadata.as_ref().and_then(TableMetadata::snapshot) else { return Vec::new() };
         let mut files = Vec::new();
-        for manifest in read_list(&folder.get(&snapshot.manifest_list).await.unwrap()).unwrap() {
-            let entries = read_manifest(&folder.get(&manifest.path).await.unwrap()).unwrap();
+        for manifest in read_list(&dir.get(&snapshot.manifest_list).await.unwrap()).unwrap() {
+            let entries = read_manifest(&dir.get(&manifest.path).await.unwrap()).unwrap();
             let live = entries.into_iter().filter(|entry| entry.status != Status::Deleted);
             files.extend(live.map(|entry| entry.file.path));
         }
@@ -174,10 +174,10 @@ impl Topic {
 
     /// Returns the offsets in a table, by partition.
     async fn rows(&self, name: &str) -> BTreeMap<i32, Vec<Offset>> {
-        let folder = TableDir::new(&self.store(0, false), "c", name);
+        let dir = TableDir::new(&self.store(0, false), "c", name);
         let mut rows: BTreeMap<i32, Vec<Offset>> = BTreeMap::new();
         for path in self.files(name).await {
-            let bytes = folder.get(&path).await.unwrap();
+            let bytes = dir.get(&path).await.unwrap();
             for batch in ParquetRecordBatchReaderBuilder::try_new(bytes).unwrap().build().unwrap() {
                 let batch = batch.unwrap();
                 let partitions = batch.column_by_name("partition").unwrap().as_primitive::<Int32Type>();
@@ -284,18 +284,18 @@ async fn small_files_are_merged_and_old_snapshots_expire() {
     }
     let every = (0..2).map(|partition| (partition, (0..150).collect())).collect();
     assert_eq!(topic.rows("t-1").await, every);
-    let folder = TableDir::new(&topic.store(0, false), "c", "t-1");
-    let (_, metadata) = folder.newest().await.unwrap().unwrap();
+    let dir = TableDir::new(&topic.store(0, false), "c", "t-1");
+    let (_, metadata) = dir.newest().await.unwrap().unwrap();
     assert!(metadata.snapshots.len() <= 120, "{} snapshots", metadata.snapshots.len());
     let summary = &metadata.snapshot().unwrap().summary;
     assert_eq!(summary["total-records"], "300");
     assert!(summary["total-data-files"].parse::<i32>().unwrap() < 30, "{summary:?}");
     // Every remaining snapshot is still readable.
     for snapshot in &metadata.snapshots {
-        for manifest in read_list(&folder.get(&snapshot.manifest_list).await.unwrap()).unwrap() {
-            for entry in read_manifest(&folder.get(&manifest.path).await.unwrap()).unwrap() {
+        for manifest in read_list(&dir.get(&snapshot.manifest_list).await.unwrap()).unwrap() {
+            for entry in read_manifest(&dir.get(&manifest.path).await.unwrap()).unwrap() {
                 if entry.status != Status::Deleted {
-                    folder.get(&entry.file.path).await.unwrap();
+                    dir.get(&entry.file.path).await.unwrap();
                 }
             }
         }

@@ -14,8 +14,8 @@ use strandline_iceberg::merges::{MIN_FILES_TO_MERGE, plan};
 use strandline_iceberg::metadata::Snapshot;
 
 use super::fill::FULL;
-use super::folder::{Result, TableError, name_of};
 use super::table::{Table, commit_name};
+use super::table_dir::{Result, TableError, name_of};
 
 /// Manifests of at least this size, in bytes, are no longer rewritten.
 const CLOSED_MANIFEST_BYTES: i64 = 1 << 20;
@@ -30,14 +30,14 @@ impl Table {
         let version = self.next_version();
         self.metadata.settle_names();
         self.renew(now).await?;
-        self.folder().delete_commit(version).await
+        self.dir().delete_commit(version).await
     }
 
     /// Returns the data files in these manifests.
     pub(super) async fn entries(&self, manifests: &[Manifest]) -> Result<Vec<Entry>> {
         let mut entries = Vec::new();
         for manifest in manifests {
-            let found = read_manifest(&self.folder().get(&manifest.path).await?)?;
+            let found = read_manifest(&self.dir().get(&manifest.path).await?)?;
             entries.extend(found.into_iter().filter(|entry| entry.status != Status::Deleted).map(|entry| Entry {
                 status: Status::Existing,
                 snapshot: entry.snapshot.or(Some(manifest.snapshot)),
@@ -54,13 +54,13 @@ impl Table {
     /// # Errors
     /// The errors of [`Table::commit`].
     pub(super) async fn follow_move(&mut self, now: Timestamp) -> Result<()> {
-        let url = self.folder().url().to_owned();
+        let url = self.dir().url().to_owned();
         if self.metadata.location == url || !url.starts_with("file://") {
             return Ok(());
         }
         let mut entries = self.entries(&self.manifests()).await?;
         for entry in &mut entries {
-            entry.file.path = self.folder().url_of(name_of(&entry.file.path));
+            entry.file.path = self.dir().url_of(name_of(&entry.file.path));
         }
         self.metadata.location = url;
         match entries.is_empty() {
@@ -105,7 +105,7 @@ impl Table {
     ) -> Result<Vec<DataFile>> {
         let mut contents = Vec::new();
         for file in files {
-            contents.push(self.folder().get(&file.path).await?);
+            contents.push(self.dir().get(&file.path).await?);
         }
         let schema = self.metadata.schema();
         let partitioning = self.metadata.partitioning();
@@ -113,8 +113,8 @@ impl Table {
         let mut merged = Vec::new();
         for (index, written) in (number..).zip(merging.await.ok_or(TableError::Stopping)??) {
             let name = format!("data/{name}-{index}.parquet");
-            self.folder().put(&name, written.bytes).await?;
-            merged.push(DataFile { path: self.folder().url_of(&name), ..written.file });
+            self.dir().put(&name, written.bytes).await?;
+            merged.push(DataFile { path: self.dir().url_of(&name), ..written.file });
         }
         Ok(merged)
     }
@@ -128,7 +128,7 @@ impl Table {
             for manifest in own.iter().filter(|own| later.iter().all(|later| later.path != own.path)) {
                 if manifest.files[2] > 0 {
                     // This snapshot replaced these files, so only earlier snapshots referenced them.
-                    let entries = read_manifest(&self.folder().get(&manifest.path).await?)?;
+                    let entries = read_manifest(&self.dir().get(&manifest.path).await?)?;
                     let gone = entries.into_iter().filter(|entry| entry.status == Status::Deleted);
                     unused.extend(gone.map(|entry| entry.file.path));
                 }
@@ -137,11 +137,11 @@ impl Table {
             unused.push(snapshot.manifest_list.clone());
             later = own;
         }
-        self.folder().delete(unused).await;
+        self.dir().delete(unused).await;
         Ok(())
     }
 
     async fn list(&self, snapshot: &Snapshot) -> Result<Vec<Manifest>> {
-        Ok(read_list(&self.folder().get(&snapshot.manifest_list).await?)?)
+        Ok(read_list(&self.dir().get(&snapshot.manifest_list).await?)?)
     }
 }

@@ -16,8 +16,8 @@ use strandline_scan::schema::ScanColumn;
 
 use super::classes::{MAX_DEPTH, list_depth_limit};
 use super::fill::{DataFileSet, Uploads, ValueColumns};
-use super::folder::Result;
 use super::router::{RouteError, Router};
+use super::table_dir::Result;
 
 /// Maximum number of cells to decode in one chunk (a soft limit).
 const CELLS_PER_CHUNK: usize = 1 << 23;

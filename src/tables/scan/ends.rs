@@ -84,8 +84,10 @@ impl TopicScan {
 
     /// Passes the partition and offset of each row to `visit`.
     pub(crate) fn for_each_row(&self, visit: &mut dyn FnMut(i32, Offset)) -> Result<(), ScanError> {
-        let mut reader =
-            self.with_shape(ScanSchema::from_columns(&[ScanColumn::Partition, ScanColumn::Offset]))?.reader().sampling();
+        let mut reader = self
+            .with_shape(ScanSchema::from_columns(&[ScanColumn::Partition, ScanColumn::Offset]))?
+            .reader()
+            .sampling();
         while let Some(batch) = reader.next_batch()? {
             let partitions = batch.column(0).as_primitive::<Int32Type>().values();
             let offsets = batch.column(1).as_primitive::<Int64Type>().values();

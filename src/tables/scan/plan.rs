@@ -361,7 +361,10 @@ fn object(
     Ok(KeyOrValueEncodingPlan::Object(Box::new(json_encoding_plan(what, &found)?)))
 }
 
-pub(super) fn json_encoding_plan(what: &str, columns: &[(usize, &Field)]) -> Result<JsonEncodingPlan, ArrowProduceError> {
+pub(super) fn json_encoding_plan(
+    what: &str,
+    columns: &[(usize, &Field)],
+) -> Result<JsonEncodingPlan, ArrowProduceError> {
     let style = if what == "key" { Style::Arrow } else { Style::Value };
     JsonEncodingPlan::new(columns, style).map_err(|(field, instead)| invalid_column(what, field, instead))
 }
@@ -448,7 +451,10 @@ fn is_headers(kind: &DataType) -> bool {
     let entries = if let DataType::Map(entries, _) = kind { Some(entries) } else { item_of(kind) };
     let Some(pairs) = entries.map(|entries| entries.data_type()) else { return kind.is_null() };
     let is_bytes = |field: &FieldRef| {
-        matches!(cell_conversion(field.data_type()), Some(CellToBytesConversion::Bytes(_) | CellToBytesConversion::Null))
+        matches!(
+            cell_conversion(field.data_type()),
+            Some(CellToBytesConversion::Bytes(_) | CellToBytesConversion::Null)
+        )
     };
     match (pairs, kind) {
         // A column of empty lists.

@@ -14,7 +14,8 @@ use strandline_registry::client::{RegistryClient, RegistryError};
 
 use super::ArrowProduceError;
 use super::plan::{
-    ArrowProduceOptions, ArrowProducePlan, KeyOrValueColumnMapping, KeyOrValueEncodingPlan, json_encoding_plan, names_in_value,
+    ArrowProduceOptions, ArrowProducePlan, KeyOrValueColumnMapping, KeyOrValueEncodingPlan, json_encoding_plan,
+    names_in_value,
 };
 use super::source::SharedScanSource;
 use super::stored::newest_messages;

@@ -66,7 +66,8 @@ impl TopicScan {
 
     /// Passes each non-null key or value to `visitor`, along with its schema ID header, if any.
     pub(crate) fn for_each_payload(&self, form: ColumnForm, visitor: SampleVisitor<'_>) -> Result<(), ScanError> {
-        let scan = self.with_shape(ScanSchema::from_columns(&[ScanColumn::Key, ScanColumn::Value, ScanColumn::Headers]))?;
+        let scan =
+            self.with_shape(ScanSchema::from_columns(&[ScanColumn::Key, ScanColumn::Value, ScanColumn::Headers]))?;
         let spec = scan.parts();
         let remote = self.source.as_remote();
         if let Some(sample) = remote.and_then(|remote| remote.sampled_rows()).filter(|sample| sample.spec == spec) {

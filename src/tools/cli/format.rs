@@ -88,7 +88,7 @@ impl Format {
             (None, true) => {}
         }
         let values = settings.values()?;
-        rules::data_dirs(&values).iter().try_for_each(|dir| rules::check_folder("log.dirs", Path::new(dir)))?;
+        rules::data_dirs(&values).iter().try_for_each(|dir| rules::check_local_dir("log.dirs", Path::new(dir)))?;
         let node_id = rules::node_id(&values);
         let voters = self.voters(&values)?;
         let users = self.add_scram.iter().map(|text| scram_user(text.reveal())).collect::<Result<Vec<_>, _>>()?;

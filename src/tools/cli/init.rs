@@ -66,9 +66,9 @@ impl Init {
             let node = cluster.add(host, self.port, validity)?;
             let id = node.id;
             let properties = format!("{}/server.properties", node.path);
-            let folder = self.folder.join(format!("node-{id}"));
-            let made = os::create_private_folder(&folder).and_then(|()| std::fs::create_dir(folder.join("data")));
-            made.map_err(|cause| format!("{}: {cause}", folder.display()))?;
+            let dir = self.folder.join(format!("node-{id}"));
+            let made = os::create_private_dir(&dir).and_then(|()| std::fs::create_dir(dir.join("data")));
+            made.map_err(|cause| format!("{}: {cause}", dir.display()))?;
             let next = format!(
                 "Copy {shown}/node-{id} to {host}, and start the node. It joins as a non-voter with no \
                  partitions:\n  strandline serve {properties}\nRun `strandline cluster balance` to assign it \
@@ -106,7 +106,7 @@ impl Init {
             false => self.hosts.clone(),
         };
         let now = SystemClock::shared().now();
-        let make = |path: &Path| match os::create_private_folder(path) {
+        let make = |path: &Path| match os::create_private_dir(path) {
             Err(cause) if cause.kind() == ErrorKind::AlreadyExists => {
                 Err(Failure::Message(format!("{} already exists: choose a new directory", path.display())))
             }
@@ -116,18 +116,18 @@ impl Init {
         let target = self.target.as_ref().unwrap_or(&here);
         let cluster = NewCluster::new(&hosts, self.port, &self.users, target, (now, self.days))?;
         make(&here)?;
-        let write = |folder: &Path, files: &[NewFile]| {
+        let write = |dir: &Path, files: &[NewFile]| {
             files.iter().try_for_each(|file| {
-                let path = folder.join(&file.name);
+                let path = dir.join(&file.name);
                 write(&path, file).map_err(|cause| fail(&path, cause))
             })
         };
         write(&here, &cluster.files)?;
         for node in &cluster.nodes {
-            let folder = here.join(&node.folder);
-            make(&folder)?;
-            write(&folder, &node.files)?;
-            cluster.format(node, &folder, RealFs::shared().as_ref(), now)?;
+            let dir = here.join(&node.dir);
+            make(&dir)?;
+            write(&dir, &node.files)?;
+            cluster.format(node, &dir, RealFs::shared().as_ref(), now)?;
         }
         let until = &cluster.valid_until;
         println!(
@@ -136,13 +136,11 @@ impl Init {
         );
         for (node, host) in cluster.nodes.iter().zip(&hosts) {
             match &self.target {
-                None => println!("  strandline serve {shown}/{}/server.properties", node.folder),
+                None => println!("  strandline serve {shown}/{}/server.properties", node.dir),
                 Some(target) => {
                     let target = target.display();
-                    let folder = &node.folder;
-                    println!(
-                        "  strandline serve {target}/{folder}/server.properties    # copy {shown}/{folder} to {host}"
-                    );
+                    let dir = &node.dir;
+                    println!("  strandline serve {target}/{dir}/server.properties    # copy {shown}/{dir} to {host}");
                 }
             }
         }

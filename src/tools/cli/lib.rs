@@ -186,7 +186,7 @@ pub fn run_with(args: impl IntoIterator<Item = OsString>, python: Option<PythonC
 
 /// Parses a local data directory or snapshot path, rejecting URLs.
 fn local_path() -> impl TypedValueParser<Value = PathBuf> {
-    PathBufValueParser::new().try_map(|path| strandline_config::rules::check_folder("it", &path).map(|()| path))
+    PathBufValueParser::new().try_map(|path| strandline_config::rules::check_local_dir("it", &path).map(|()| path))
 }
 
 /// Parses a broker's data directory, which may be an object store URL.

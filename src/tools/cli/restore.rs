@@ -174,7 +174,7 @@ impl Verify {
         let elsewhere = |_| Workspace::beside(&fs, &std::env::temp_dir().join("verify"));
         let workspace = || Workspace::beside(&fs, &self.snapshot).or_else(elsewhere);
         let unpacked = (is_archive(&self.snapshot) && self.snapshot.exists()).then(workspace).transpose()?;
-        let root = unpacked.as_ref().map_or_else(|| self.snapshot.clone(), Workspace::folder);
+        let root = unpacked.as_ref().map_or_else(|| self.snapshot.clone(), Workspace::snapshot_dir);
         if is_archive(&self.snapshot) {
             unpack(fs.as_ref(), &self.snapshot, &root)?;
         }

@@ -92,7 +92,7 @@ fn listen(orders: &mpsc::UnboundedSender<ProcessLine<ToChild>>, running: &Runnin
     while let Some(order) = next() {
         match (&order.message, running.lock().clone()) {
             (ToChild::Lock, Some(target)) => {
-                let (cut, unlock) = BrokerSnapshot::of(target.broker.replicas(), || {
+                let (cut, unlock) = BrokerSnapshot::capture(target.broker.replicas(), || {
                     // If this fails, the parent has exited, and the next read hits EOF.
                     let _ = reply(order.id, FromChild::Did(Answer::Done));
                     loop {

@@ -248,7 +248,7 @@ impl LocalCluster {
         let is_alone = self.members.len() == 1;
         let cutting = || -> Result<_, CopyError> {
             let replicas: Vec<_> = brokers.iter().map(|broker| broker.replicas().clone()).collect();
-            let cuts = BrokerSnapshot::of_all(&replicas);
+            let cuts = BrokerSnapshot::capture_all(&replicas);
             let newest = brokers.iter().max_by_key(|broker| broker.controller().last_applied());
             let Some(image) = newest.map(|broker| broker.controller().read(MetadataImage::clone)) else {
                 return Ok(None);

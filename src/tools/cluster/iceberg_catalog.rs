@@ -24,7 +24,7 @@ pub(super) fn refuse(status: u16, message: &str) -> Response {
 /// Handles a catalog request.
 pub(super) async fn answer(broker: &Broker, request: HttpRequest<'_>, client: (&Principal, IpAddr)) -> Response {
     let path = request.uri.path_and_query().map_or("/", |path| path.as_str());
-    match broker.tables().and_then(IcebergTables::of) {
+    match broker.tables().and_then(IcebergTables::from_service) {
         Some(tables) => respond(&tables.answer(request.method.as_str(), path, client).await),
         None => refuse(503, "this broker was started without Iceberg tables"),
     }

@@ -50,7 +50,7 @@ pub struct NewCluster {
 #[derive(Debug)]
 pub struct NewNode {
     /// The node's directory, relative to the cluster's directory.
-    pub folder: String,
+    pub dir: String,
     /// The files to write to that directory.
     pub files: Vec<NewFile>,
     voter: QuorumNode,
@@ -129,14 +129,14 @@ impl NewCluster {
         let mut nodes = Vec::new();
         for (index, address) in addresses.iter().enumerate() {
             let id = NodeId::try_from(index + 1).unwrap_or(NodeId::MAX);
-            let folder = format!("node-{id}");
+            let dir = format!("node-{id}");
             let (certificate, key) =
-                authority.certify(&folder, subject_alt_names(&address.host), Some(validity.for_node(id)))?;
+                authority.certify(&dir, subject_alt_names(&address.host), Some(validity.for_node(id)))?;
             // Backslashes must be escaped in a properties file.
-            let path = format!("{target}/{folder}").replace('\\', r"\\");
+            let path = format!("{target}/{dir}").replace('\\', r"\\");
             let settings = settings(id, addresses.len(), address, &path, &controllers, &passwords[0].1);
             nodes.push(NewNode {
-                folder,
+                dir,
                 files: vec![
                     NewFile::secret("server.properties", settings),
                     NewFile::secret("keystore.pem", format!("{certificate}{key}")),

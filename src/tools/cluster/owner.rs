@@ -41,7 +41,7 @@ pub struct DirectoryOwner {
 
 impl DirectoryOwner {
     /// Returns the owner of a directory, once it accepts clients.
-    pub fn of(dir: &Path) -> Option<DirectoryOwner> {
+    pub fn from_dir(dir: &Path) -> Option<DirectoryOwner> {
         let holder = lock_holder(dir)?;
         last_published(dir).filter(|owner| owner.process == holder)
     }
@@ -86,7 +86,7 @@ pub fn lock_holder(dir: &Path) -> Option<String> {
 /// Returns the address of the broker whose lock caused an error.
 pub fn blocking_address(error: &StorageError) -> Option<String> {
     let (StorageError::Locked { path, .. } | StorageError::InUse { path, .. }) = error else { return None };
-    DirectoryOwner::of(path).map(|owner| owner.bootstrap_servers)
+    DirectoryOwner::from_dir(path).map(|owner| owner.bootstrap_servers)
 }
 
 /// Empties the address file of a broker that has stopped.

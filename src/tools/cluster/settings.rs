@@ -218,7 +218,7 @@ impl BrokerSettings {
         }
         // Injected faults also apply to the syncs that are skipped.
         match &self.disk_faults {
-            Some(faults) => faults.of(file_system),
+            Some(faults) => faults.wrap(file_system),
             None => file_system,
         }
     }

@@ -215,7 +215,7 @@ impl SharedDir {
 }
 
 fn owners_of(log_dirs: &[PathBuf]) -> DirectoryOwners {
-    log_dirs.iter().filter_map(|log_dir| Some((log_dir.clone(), DirectoryOwner::of(log_dir)?))).collect()
+    log_dirs.iter().filter_map(|log_dir| Some((log_dir.clone(), DirectoryOwner::from_dir(log_dir)?))).collect()
 }
 
 async fn store_unlimited_retention(cluster: &LocalCluster, settings: BrokerSettings) -> Result<(), ClientError> {

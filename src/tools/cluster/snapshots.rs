@@ -40,7 +40,7 @@ impl LocalCluster {
         let is_alone = self.members.len() == 1;
         let node = if is_alone { self.members.first().id } else { default_node() };
         let selection = Selection { topics, only: (!is_alone).then_some(node), earlier, verify: true };
-        let mut copy = self.copy_to(&workspace.folder(), &selection).await?;
+        let mut copy = self.copy_to(&workspace.snapshot_dir(), &selection).await?;
         copy.note_defaults(&values);
         if let Some(files) = self.store_for(&copy).await? {
             copy.download_remote_segments(fs.as_ref(), &files, &origin, earlier).await?;

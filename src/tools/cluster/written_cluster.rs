@@ -35,7 +35,7 @@ const TRUSTED: &str = "ssl.truststore.certificates";
 #[derive(Debug)]
 pub struct WrittenCluster<'a> {
     fs: &'a dyn FileSystem,
-    folder: &'a Path,
+    dir: &'a Path,
     /// The nodes, sorted by id. Never empty.
     nodes: Vec<WrittenNode>,
     /// The file names of the client configs.
@@ -68,12 +68,12 @@ impl<'a> WrittenCluster<'a> {
     ///
     /// # Errors
     /// Returns a message if there are no nodes, or a file is unreadable or invalid.
-    pub fn read(fs: &'a dyn FileSystem, folder: &'a Path) -> Result<WrittenCluster<'a>, String> {
-        let mut cluster = WrittenCluster { fs, folder, nodes: Vec::new(), clients: Vec::new() };
-        for entry in fs.list(folder).map_err(|cause| format!("{}: {cause}", folder.display()))? {
+    pub fn read(fs: &'a dyn FileSystem, dir: &'a Path) -> Result<WrittenCluster<'a>, String> {
+        let mut cluster = WrittenCluster { fs, dir, nodes: Vec::new(), clients: Vec::new() };
+        for entry in fs.list(dir).map_err(|cause| format!("{}: {cause}", dir.display()))? {
             match entry.name.strip_prefix("node-").and_then(|id| id.parse().ok()).filter(|_| entry.is_dir) {
                 Some(id) => {
-                    cluster.nodes.push(WrittenNode::read(id, &folder.join(&entry.name).join("server.properties"))?)
+                    cluster.nodes.push(WrittenNode::read(id, &dir.join(&entry.name).join("server.properties"))?)
                 }
                 None if entry.name.ends_with(".properties") => cluster.clients.push(entry.name),
                 None => {}
@@ -82,7 +82,7 @@ impl<'a> WrittenCluster<'a> {
         if cluster.nodes.is_empty() {
             return Err(format!(
                 "{} contains no node directory such as node-1: specify a directory created by strandline init",
-                folder.display()
+                dir.display()
             ));
         }
         cluster.nodes.sort_by_key(|node| node.id);
@@ -199,20 +199,16 @@ impl<'a> WrittenCluster<'a> {
     }
 
     fn cluster_id(&self) -> Result<String, String> {
-        let read =
-            |node: &WrittenNode| MetaProperties::read(self.fs, &self.folder.join(format!("node-{}/data", node.id)));
+        let read = |node: &WrittenNode| MetaProperties::read(self.fs, &self.dir.join(format!("node-{}/data", node.id)));
         let meta = self.nodes.iter().find_map(|node| read(node).ok()?);
         let missing = || {
-            format!(
-                "no node in {} has data/meta.properties: copy that file from one of the nodes",
-                self.folder.display()
-            )
+            format!("no node in {} has data/meta.properties: copy that file from one of the nodes", self.dir.display())
         };
         meta.map(|meta| meta.cluster_id).ok_or_else(missing)
     }
 
     fn text(&self, name: &str) -> Result<String, String> {
-        let path = self.folder.join(name);
+        let path = self.dir.join(name);
         let bytes = read_file(self.fs, &path, MAX_LEN).map_err(|cause| format!("{}: {cause}", path.display()))?;
         let bytes = bytes
             .ok_or_else(|| format!("{} is missing: put it back where strandline init wrote it", path.display()))?;

@@ -60,7 +60,7 @@ pub(super) async fn get(
     };
     let truncate = |text: &String| text.chars().take(PREVIEW_CHARS).collect::<String>();
     let hits = found.hits.iter().map(|hit| {
-        let [committed_by, waiting_for] = groups.of(hit);
+        let [committed_by, waiting_for] = groups.split_by_progress(hit);
         let headers: Vec<_> =
             hit.headers.iter().take(10).map(|(key, value)| (truncate(key), value.as_ref().map(truncate))).collect();
         json!({

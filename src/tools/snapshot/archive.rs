@@ -11,7 +11,7 @@ use strandline_log::fs::names::create_partition_dir;
 use strandline_log::fs::{File, FileSystem, OpenMode};
 
 use super::CopyError;
-use super::folder::{MANIFEST, MAX_LEN, Manifest, damaged, files};
+use super::directory::{MANIFEST, MAX_LEN, Manifest, damaged, files};
 
 /// The zstd compression level. It is low because most records are already compressed.
 const LEVEL: i32 = 1;

@@ -16,7 +16,7 @@ use strandline_log::ownership::{self, is_number};
 use strandline_tiered::names;
 
 use super::CopyError;
-use super::folder::sync_all;
+use super::directory::sync_all;
 use super::workspace::is_workspace_name;
 
 /// A claimed data directory. Its contents are deleted if this guard is dropped before [`Destination::complete`].

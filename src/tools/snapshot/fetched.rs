@@ -48,7 +48,7 @@ use strandline_scan::{KafkaFetchSource, ScanError};
 use super::access::{Access, listed};
 use super::assemble::{AssembledLogDir, CopyError, open_log};
 use super::deletions::Watch;
-use super::folder::{self, Manifest};
+use super::directory::{self, Manifest};
 use super::groups::Groups;
 use super::mask::Mask;
 use super::remote::deleted_meanwhile;
@@ -113,11 +113,11 @@ pub fn fetch_snapshot(
     values: &ConfigValues,
     now: Timestamp,
 ) -> Result<Manifest, FetchedError> {
-    let workspace = folder::begin(fs, path)?;
+    let workspace = directory::begin(fs, path)?;
     let node = rules::node_id(values);
     let mut image = MetadataImage::default();
     plan::bootstrap(1).iter().try_for_each(|record| image.apply(record))?;
-    let root = workspace.folder();
+    let root = workspace.snapshot_dir();
     fs.create_dir_all(&root).map_err(CopyError::file(&root))?;
     let mut fetched =
         SnapshotWriter { fs, admin, node, now, copy: AssembledLogDir::new(image, &root), topics: BTreeMap::new() };

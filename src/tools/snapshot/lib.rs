@@ -12,7 +12,7 @@
 //! | `lineage` | the rules that make every copy a new incarnation of its origin |
 //! | `assemble` | merging the brokers' partitions into one log directory, and distributing replicas |
 //! | `remote` | the remote segments of a copy |
-//! | `folder`, `archive`, `workspace` | the directory and single-file snapshot formats; the staging directory |
+//! | `directory`, `archive`, `workspace` | the directory and single-file snapshot formats; the staging directory |
 //! | `verify` | verifying a snapshot's records |
 //! | `restore`, `as_of`, `later_schemas` | restoring a snapshot, optionally to a point in time |
 //! | `expiry` | warnings about data that a restored cluster will delete immediately |
@@ -30,9 +30,9 @@ mod defaults;
 mod deletions;
 mod destination;
 mod diff;
+mod directory;
 mod expiry;
 mod fetched;
-mod folder;
 mod groups;
 mod json;
 mod later_schemas;
@@ -49,9 +49,9 @@ pub use assemble::{
 };
 pub use destination::{Destination, WAREHOUSE, clear};
 pub use diff::{DiffError, DiffOptions, Difference, SharedOffsets, diff, diff_table};
+pub use directory::{MANIFEST, Manifest, Reference, begin};
 pub use expiry::expired_records;
 pub use fetched::{FetchedError, fetch_snapshot};
-pub use folder::{MANIFEST, Manifest, Reference, begin};
 pub use lineage::{Lineage, origin_in_store};
 pub use mask::{Mask, MaskFunction};
 pub use remote::check_references;

@@ -46,7 +46,7 @@ pub struct Lineage<'a> {
 /// Returns a topic's key prefix in the object store.
 pub(super) fn store_prefix(cluster_id: &str, topic: &str, topic_id: Uuid) -> String {
     RemotePartitionDir { cluster_id: cluster_id.to_owned(), topic: topic.to_owned(), topic_id, partition: 0 }
-        .topic_folder()
+        .topic_prefix()
 }
 
 /// Returns, for each partition in a log directory, the offsets that exist only in the object store.
@@ -179,18 +179,18 @@ impl AssembledLogDir {
                 changes.extend(earlier.map(|_| (name.to_owned(), None)));
                 continue;
             };
-            let folder = store_prefix(cluster_id, name, topic.id);
+            let prefix = store_prefix(cluster_id, name, topic.id);
             let ids = || (0..).zip(&topic.partitions).map(|(index, _)| TopicPartition::new(name, index));
             let shares = lineage.shares_segments && is_tiered(image, name);
             let lacks_records = ids().any(|id| remote.contains_key(&id));
             let before = earlier
                 .iter()
-                .flat_map(TopicOrigin::lives)
-                .filter(|incarnation| is_table && incarnation.folder != folder);
+                .flat_map(TopicOrigin::incarnations)
+                .filter(|incarnation| is_table && incarnation.folder != prefix);
             let before: Vec<TopicOrigin> =
                 before.map(|incarnation| TopicOrigin { earlier: None, ..incarnation.clone() }).collect();
             // A snapshot already has this config, with the end offsets from before its own markers.
-            let earlier = earlier.filter(|earlier| earlier.folder == folder);
+            let earlier = earlier.filter(|earlier| earlier.folder == prefix);
             let end = |id: TopicPartition| match lacks_records && !shares {
                 true => remote.get(&id).map_or(0, |range| range.end),
                 false => {
@@ -216,7 +216,7 @@ impl AssembledLogDir {
                 ends: Some(ids().map(end).collect()),
                 is_fork: lineage.is_fork,
                 is_complete: !shares && !lacks_records,
-                folder,
+                folder: prefix,
                 earlier: None,
             };
             let origin = TopicOrigin::from_incarnations([origin].into_iter().chain(before).collect());

@@ -15,7 +15,7 @@ use strandline_tiered::{
 };
 
 use super::assemble::{AssembledLogDir, CopyError};
-use super::folder::Reference;
+use super::directory::Reference;
 
 /// The number of partitions to check or adopt concurrently.
 const CONCURRENCY: usize = 16;
@@ -244,8 +244,8 @@ impl Download<'_> {
 /// # Errors
 /// Reports the first missing offset range, or the store's error.
 pub async fn check_references(files: &RemoteSegmentStore, references: &[Reference]) -> Result<(), CopyError> {
-    for Reference { partition: TopicPartition { partition, .. }, offsets, folder } in references {
-        let Some(name) = RemotePartitionDir::in_folder(folder, *partition) else { continue };
+    for Reference { partition: TopicPartition { partition, .. }, offsets, prefix } in references {
+        let Some(name) = RemotePartitionDir::from_topic_prefix(prefix, *partition) else { continue };
         let own = files.partitions(&name).await.map_err(failed(files))?;
         let state = files.with_inherited(&own).await.map_err(failed(files))?.remove(partition).unwrap_or_default();
         let first = state.segments.first().map_or(offsets.end, |first| first.start);

@@ -24,7 +24,7 @@ use super::archive;
 use super::assemble::{AssembledLogDir, CopyError, TargetLogDir, distribute, identity};
 use super::defaults::shorter_retention;
 use super::destination::Destination;
-use super::folder::{Manifest, contains_secrets, partition_of};
+use super::directory::{Manifest, contains_secrets, partition_of};
 use super::lineage::Lineage;
 use super::workspace::Workspace;
 
@@ -80,7 +80,7 @@ pub fn restore(
     let destination = Destination::claim(fs, to, options.durability())?;
     // Unpack an archive inside the destination, which may be a separate volume, so that its files can be hard-linked.
     let unpacked = archive::is_archive(from).then(|| Workspace::beside(fs, &to.join("unpacked"))).transpose()?;
-    let root = unpacked.as_ref().map_or_else(|| from.to_owned(), Workspace::folder);
+    let root = unpacked.as_ref().map_or_else(|| from.to_owned(), Workspace::snapshot_dir);
     if unpacked.is_some() {
         archive::unpack(fs.as_ref(), from, &root)?;
     }
@@ -167,7 +167,7 @@ impl Restoring<'_> {
         check_topics(fs, staged, image.topics().map(|topic| topic.name.as_str())).map_err(CopyError::file(staged))?;
         let place = |topic: &str, index: i32| self.replicas(manifest, topic, index);
         let mut copy = AssembledLogDir::new(image.copy(|_| true, Some(&place), |_, _| None)?, staged);
-        for dir_name in manifest.folders() {
+        for dir_name in manifest.subdirs() {
             let Some(partition) = partition_of(dir_name) else { continue };
             copy_log(fs, &self.root.join(dir_name), &staged.join(dir_name))?;
             // Snapshots from earlier releases may contain open transactions, and counters that are missing from the

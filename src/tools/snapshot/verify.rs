@@ -16,7 +16,7 @@ use strandline_log::{checkpoint, damage_in};
 use strandline_record::batches;
 
 use super::CopyError;
-use super::folder::{Manifest, Reference, damaged, partition_of};
+use super::directory::{Manifest, Reference, damaged, partition_of};
 use super::lineage::{remote_ranges, store_prefix};
 
 /// Memory-maps a file.
@@ -97,8 +97,8 @@ impl Manifest {
         let image = read_metadata(fs, root)?.unwrap_or_default();
         let ranges = remote_ranges(fs, root, &image, &checkpoint::read(fs, root, checkpoint::LOG_START)?)?;
         let references = ranges.into_iter().filter_map(|(partition, offsets)| {
-            let folder = store_prefix(&self.cluster_id, &partition.topic, image.topic(&partition.topic)?.id);
-            Some(Reference { partition, offsets, folder })
+            let prefix = store_prefix(&self.cluster_id, &partition.topic, image.topic(&partition.topic)?.id);
+            Some(Reference { partition, offsets, prefix })
         });
         Ok(references.collect())
     }

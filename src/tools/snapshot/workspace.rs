@@ -147,7 +147,7 @@ impl Workspace {
     }
 
     /// Returns the path of the directory for the command's output. The caller must create it.
-    pub fn folder(&self) -> PathBuf {
+    pub fn snapshot_dir(&self) -> PathBuf {
         self.dir.join(NEW)
     }
 

@@ -20,8 +20,8 @@ from support.waiting import until
 
 
 @pytest.fixture(scope="module")
-def ours(folder: Path) -> Iterator[Ours]:
-    ours = Ours(folder / "three-of-ours")
+def ours(directory: Path) -> Iterator[Ours]:
+    ours = Ours(directory / "three-of-ours")
     yield ours
     ours.close()
 

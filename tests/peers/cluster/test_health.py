@@ -47,15 +47,15 @@ def get(host: str, port: int, path: str) -> tuple[int, str]:
 class Site:
     """Three nodes, each with its own network and disk, and a console."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder, self.network = folder / "secure", Network(3)
+    def __init__(self, directory: Path) -> None:
+        self.directory, self.network = directory / "secure", Network(3)
         self.places = dict(zip(IDS, self.network.places, strict=True))
-        self.admin = ["--command-config", str(self.folder / "admin.properties")]
+        self.admin = ["--command-config", str(self.directory / "admin.properties")]
         self.processes: dict[int | str, subprocess.Popen[bytes]] = {}
-        self.run("init", str(self.folder), *(place.host for place in self.places.values()))
+        self.run("init", str(self.directory), *(place.host for place in self.places.values()))
         self.disks = {}
         for node in IDS:
-            home = self.folder / f"node-{node}"
+            home = self.directory / f"node-{node}"
             (home / "data").rename(home / "formatted")
             self.disks[node] = Disk(home / "data")
             shutil.copytree(home / "formatted", home / "data", dirs_exist_ok=True)
@@ -68,12 +68,12 @@ class Site:
 
     def start(self, *nodes: int) -> None:
         for node in nodes:
-            place, settings = self.places[node], self.folder / f"node-{node}/server.properties"
+            place, settings = self.places[node], self.directory / f"node-{node}/server.properties"
             command = [*place.enter, str(strandline_binary()), "serve", str(settings), "--http", f"{place.host}:9644"]
-            with (self.folder / "log").open("ab") as log:
+            with (self.directory / "log").open("ab") as log:
                 self.processes[node] = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log)
         for node in nodes:
-            assert b"ready" in read_line(self.processes[node], 120), tail(self.folder / "log")
+            assert b"ready" in read_line(self.processes[node], 120), tail(self.directory / "log")
 
     def kill(self, name: int | str) -> None:
         with self.processes.pop(name) as process:
@@ -111,8 +111,8 @@ class Site:
 
 
 @contextmanager
-def running(folder: Path) -> Iterator[Site]:
-    site = Site(folder)
+def running(directory: Path) -> Iterator[Site]:
+    site = Site(directory)
     try:
         site.start(*IDS)
         command = [str(strandline_binary()), "console", *site.admin, "--http", "127.0.0.1:9308"]
@@ -160,10 +160,10 @@ def test_every_health_report_names_each_fault(tmp_path: Path, fault: str) -> Non
             assert f'strandline_quorum_voter_silence_seconds{{voter="{one}"}}' in site.ask(controller, "/metrics")[1]
             site.start(one)
         else:
-            site.run("init", str(site.folder), "--renew", "--days", "2")
+            site.run("init", str(site.directory), "--renew", "--days", "2")
             site.until_reported_everywhere(one, "certificate-expires", 200, "expires in")
             assert "strandline_certificate_expiry_days{" in site.ask(one, "/metrics")[1]
-            site.run("init", str(site.folder), "--renew")
+            site.run("init", str(site.directory), "--renew")
         site.until_healthy()
 
 
@@ -179,7 +179,7 @@ def reaches_leader(client: sl.Client, topic: str, value: str) -> bool:
 
 @apart
 def test_cluster_recovers_from_full_disks(tmp_path: Path) -> None:
-    with running(tmp_path) as site, sl.connect(config=site.folder / "admin.properties") as client:
+    with running(tmp_path) as site, sl.connect(config=site.directory / "admin.properties") as client:
         site.until_healthy()
         for topic in ("big", "small"):
             client.create_topic(topic, replication_factor=3, min_insync_replicas=2)

@@ -70,10 +70,10 @@ def to_local_commands(line: str) -> list[str]:
 class Operator:
     """Runs commands like a human operator, waiting for nodes to start or stop before continuing."""
 
-    def __init__(self, folder: Path, host: str) -> None:
-        self.folder, self.host = folder, host
-        self.variables = {**os.environ, "PATH": f"{folder / 'bin'}:{os.environ['PATH']}"}
-        (folder / "bin").mkdir()
+    def __init__(self, directory: Path, host: str) -> None:
+        self.directory, self.host = directory, host
+        self.variables = {**os.environ, "PATH": f"{directory / 'bin'}:{os.environ['PATH']}"}
+        (directory / "bin").mkdir()
         self.ports = dict(zip(range(9092, 9100), self.consecutive_ports(8), strict=True))
         self.nodes: list[subprocess.Popen[bytes]] = []
         self.starting: list[subprocess.Popen[bytes]] = []
@@ -90,8 +90,8 @@ class Operator:
 
     def install(self, program: Path) -> None:
         """Use this binary as `strandline` in subsequent commands."""
-        (self.folder / "bin/strandline").unlink(missing_ok=True)
-        (self.folder / "bin/strandline").symlink_to(program)
+        (self.directory / "bin/strandline").unlink(missing_ok=True)
+        (self.directory / "bin/strandline").symlink_to(program)
 
     def run(self, *lines: str) -> None:
         """Run commands in order. Nodes that they start keep running in the background."""
@@ -117,30 +117,32 @@ class Operator:
     def output(self, command: str) -> str:
         ran = subprocess.run(
             ["sh", "-c", self.functions + command],
-            cwd=self.folder,
+            cwd=self.directory,
             env=self.variables,
             capture_output=True,
             text=True,
             timeout=120,
             check=False,
         )
-        assert ran.returncode == 0, f"{command}: {ran.stderr}\n{tail(self.folder / 'log')}"
+        assert ran.returncode == 0, f"{command}: {ran.stderr}\n{tail(self.directory / 'log')}"
         return ran.stdout
 
     def serve(self, command: str) -> None:
-        with (self.folder / "log").open("ab") as log:
+        with (self.directory / "log").open("ab") as log:
             arguments = shlex.split(command, comments=True)
-            node = subprocess.Popen(arguments, cwd=self.folder, env=self.variables, stdout=subprocess.PIPE, stderr=log)
+            node = subprocess.Popen(
+                arguments, cwd=self.directory, env=self.variables, stdout=subprocess.PIPE, stderr=log
+            )
         self.nodes.append(node)
         self.starting.append(node)
 
     def until_ready(self) -> None:
         while self.starting:
             line = read_line(self.starting.pop(), 120).decode()
-            assert f"is ready at {self.host}:" in line, tail(self.folder / "log")
+            assert f"is ready at {self.host}:" in line, tail(self.directory / "log")
 
     def connect(self, user: str) -> sl.Client:
-        return sl.connect(config=self.folder / "secure" / f"{user}.properties")
+        return sl.connect(config=self.directory / "secure" / f"{user}.properties")
 
 
 @pytest.fixture
@@ -208,7 +210,7 @@ def stored(operator: Operator) -> list[int]:
 def numbers_in_table(operator: Operator) -> list[int]:
     """Return the numbers stored in the running cluster's Iceberg table."""
     cluster_id = operator.output("sed -n s/^cluster.id=//p secure/node-2/data/meta.properties").strip()
-    files = operator.folder.glob(f"store/tables/{cluster_id}/flights-*/metadata/*.metadata.json")
+    files = operator.directory.glob(f"store/tables/{cluster_id}/flights-*/metadata/*.metadata.json")
     newest = max(files, key=lambda file: int(re.findall(r"\d+", file.name)[0]), default=None)
     rows = StaticTable.from_metadata(str(newest)).scan().to_arrow().to_pylist() if newest else []
     return sorted(row["n"] for row in rows)
@@ -217,14 +219,14 @@ def numbers_in_table(operator: Operator) -> list[int]:
 def until_all_present_their_certificates(operator: Operator) -> None:
     def presents(node: int) -> bool:
         presented = ssl.get_server_certificate((HOST, operator.ports[9090 + 2 * node]))
-        return presented.strip() in (operator.folder / f"secure/node-{node}/keystore.pem").read_text()
+        return presented.strip() in (operator.directory / f"secure/node-{node}/keystore.pem").read_text()
 
     until("the nodes have their new certificates", lambda: all(presents(node) for node in (1, 2, 3)))
 
 
 def test_ca_rotation_keeps_all_acknowledged_records(operator: Operator) -> None:
     acknowledged: list[int] = []
-    steps, old = commands("Rotate the CA"), (operator.folder / "secure/ca.pem").read_text()
+    steps, old = commands("Rotate the CA"), (operator.directory / "secure/ca.pem").read_text()
     # Each block creates a new client, which picks up the current properties file.
     for first in range(0, len(steps), 2):
         with traffic(operator, acknowledged):
@@ -233,7 +235,7 @@ def test_ca_rotation_keeps_all_acknowledged_records(operator: Operator) -> None:
     with traffic(operator, acknowledged):
         operator.run(*restart_commands(2))
     assert stored(operator) == acknowledged
-    assert old.strip() not in (operator.folder / "secure/ca.pem").read_text()
+    assert old.strip() not in (operator.directory / "secure/ca.pem").read_text()
     operator.run("openssl verify -x509_strict -CAfile secure/ca.pem secure/node-1/keystore.pem")
 
 

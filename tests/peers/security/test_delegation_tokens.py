@@ -18,7 +18,7 @@ class Secure:
     """A broker that requires authentication, and a directory for client config files."""
 
     server: SecureBroker
-    folder: Path
+    directory: Path
     tools: Tools
 
     def config(self, user: str, password: str = "secret", *, is_token: bool = False) -> dict[str, str]:
@@ -33,7 +33,7 @@ class Secure:
 
     def java(self, tool: str, config: dict[str, str], *args: str, listener: str = "SASL_PLAINTEXT") -> Ran:
         """Run one of Kafka's tools with a client's configuration."""
-        file = self.folder / "client.properties"
+        file = self.directory / "client.properties"
         file.write_text("".join(f"{key}={value}\n" for key, value in config.items()))
         return self.tools.java(
             tool, "--bootstrap-server", self.server.at(listener), "--command-config", str(file), *args

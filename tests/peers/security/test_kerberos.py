@@ -146,7 +146,7 @@ def test_unrelated_login_errors_do_not_blame_the_keytab(
     realm.run("kadmin.local", stdin=f"addprinc -randkey -allow_tix locked\nktadd -k {keytab} locked\n")
     assert "is locked or has expired" in refusal(at, sasl_kerberos_keytab=keytab)
     assert "keytab" not in refusal(at, sasl_jaas_config=realm.jaas("stranger"))
-    monkeypatch.chdir(realm.folder)
+    monkeypatch.chdir(realm.directory)
     with sl.connect(at, **SASL, sasl_kerberos_keytab="alice.keytab") as client:
         monkeypatch.chdir(tmp_path)
         assert client.admin().create_delegation_token().owner == "User:alice"
@@ -193,7 +193,7 @@ def test_login_error_reports_missing_credentials(secure_strandline: SecureBroker
 def test_login_error_reports_an_unreachable_kdc(
     secure_strandline: SecureBroker, realm: Realm, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    lines = (realm.folder / "krb5.conf").read_text().splitlines()
+    lines = (realm.directory / "krb5.conf").read_text().splitlines()
     closed = [f"kdc = 127.0.0.1:{free_port()}" if "kdc = 127" in line else line for line in lines]
     (tmp_path / "krb5.conf").write_text("\n".join(closed))
     monkeypatch.setenv("KRB5_CONFIG", str(tmp_path / "krb5.conf"))
@@ -317,7 +317,7 @@ def test_process_exits_cleanly_while_a_login_waits_for_the_kdc(
     command = [sys.executable, "-c", SLOW_EXIT, secure_strandline.at("KERBEROS"), str(realm.keytab("alice"))]
     with socket.socket(type=socket.SOCK_DGRAM) as silent:
         silent.bind(("127.0.0.1", 0))
-        lines = (realm.folder / "krb5.conf").read_text().splitlines()
+        lines = (realm.directory / "krb5.conf").read_text().splitlines()
         changed = [f"kdc = 127.0.0.1:{silent.getsockname()[1]}" if "kdc = 127" in line else line for line in lines]
         (tmp_path / "krb5.conf").write_text("\n".join(changed))
         monkeypatch.setenv("KRB5_CONFIG", str(tmp_path / "krb5.conf"))

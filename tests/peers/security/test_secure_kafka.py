@@ -47,7 +47,9 @@ def test_trusted_certificates_load_from_every_format(kafka: SecureBroker) -> Non
     keys = kafka.keys
     pem = keys.pem("server")
     stores = [{"ssl_truststore_location": keys.trust("jks", "server", kind="JKS"), "ssl_truststore_password": STORE}]
-    stores += [{"ssl_truststore_location": keys.folder / "clients-of-server.pkcs12", "ssl_truststore_password": STORE}]
+    stores += [
+        {"ssl_truststore_location": keys.directory / "clients-of-server.pkcs12", "ssl_truststore_password": STORE}
+    ]
     stores += [{"ssl_ca_location": pem}, {"ssl_cafile": pem}, {"ssl_truststore_certificates": pem.read_text()}]
     for store in stores:
         assert_round_trip(kafka, "SSL", security_protocol="SSL", **store)
@@ -56,11 +58,11 @@ def test_trusted_certificates_load_from_every_format(kafka: SecureBroker) -> Non
 def test_client_certificate_loads_from_every_format(kafka: SecureBroker) -> None:
     keys = kafka.keys
     tls = {"security_protocol": "SSL", "ssl_ca_location": keys.pem("server")}
-    jks = keys.folder / "client.jks"
-    run("keytool", "-importkeystore", "-srckeystore", keys.folder / "client.pkcs12", "-destkeystore", jks,
+    jks = keys.directory / "client.jks"
+    run("keytool", "-importkeystore", "-srckeystore", keys.directory / "client.pkcs12", "-destkeystore", jks,
         "-srcstorepass", STORE, "-deststorepass", STORE, "-deststoretype", "JKS", "-noprompt")  # fmt: skip
     identities: list[dict[str, object]] = [
-        {"ssl_keystore_location": keys.folder / "client.pkcs12", "ssl_keystore_password": STORE},
+        {"ssl_keystore_location": keys.directory / "client.pkcs12", "ssl_keystore_password": STORE},
         {"ssl_keystore_location": jks, "ssl_keystore_password": STORE},
         {"ssl_certificate_location": keys.pem("client"), "ssl_key_location": keys.key("client")},
         {

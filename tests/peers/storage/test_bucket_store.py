@@ -143,10 +143,10 @@ def test_slow_uplink_uploads_a_table_without_repeating_requests(
     assert sorted(stored.to_pylist()) == sorted(values)
 
 
-def bytes_in(folder: Path) -> int:
+def bytes_in(directory: Path) -> int:
     """Return the total size of the files under a directory, tolerating concurrent deletions."""
     size = 0
-    for parent, _, names in os.walk(folder):
+    for parent, _, names in os.walk(directory):
         for name in names:
             with contextlib.suppress(FileNotFoundError):
                 size += Path(parent, name).stat().st_size

@@ -26,13 +26,13 @@ from support.topics import at, create, fill, wake_groups
 SMALL_INDEXES = {"log.index.size.max.bytes": "65536"}
 
 
-def listing(folder: Path) -> dict[str, tuple[int, int, str]]:
+def listing(directory: Path) -> dict[str, tuple[int, int, str]]:
     """Return the size, modification time and content hash of every entry under a directory."""
     found = {}
-    for path in sorted(folder.rglob("*")):
+    for path in sorted(directory.rglob("*")):
         stat = path.lstat()
         digest = hashlib.sha256(path.read_bytes()).hexdigest() if path.is_file() else "folder"
-        found[str(path.relative_to(folder))] = (stat.st_size, stat.st_mtime_ns, digest)
+        found[str(path.relative_to(directory))] = (stat.st_size, stat.st_mtime_ns, digest)
     return found
 
 
@@ -110,10 +110,10 @@ class Kept:
 
 
 @pytest.fixture(scope="module")
-def kept(folder: Path, tools: Tools) -> Kept:
+def kept(directory: Path, tools: Tools) -> Kept:
     """The data directory of a cleanly stopped Kafka broker, and a copy in the state that a kill would leave."""
-    kafka = start_kafka(folder / "data-dirs", SMALL_INDEXES)
-    killed = folder / "data-dirs" / "killed"
+    kafka = start_kafka(directory / "data-dirs", SMALL_INDEXES)
+    killed = directory / "data-dirs" / "killed"
     try:
         topics = populate_broker(kafka)
         with sl.connect(kafka.bootstrap) as client:

@@ -56,7 +56,7 @@ def test_segments_and_indexes_are_valid_for_both_tools(broker: Broker, tools: To
             "file-segments",
             batch(records, timestamp=TIME + n, producer_id=4243, producer_epoch=0, sequence=8 * n),
         )
-    folder = broker.data_dir / "file-segments-0"
+    directory = broker.data_dir / "file-segments-0"
     logs = files_of(broker, "file-segments", ".log")
     assert len(logs) >= 3, logs
     shown = [path.name for path in logs]
@@ -71,7 +71,7 @@ def test_segments_and_indexes_are_valid_for_both_tools(broker: Broker, tools: To
         [re.sub(r"(lastTimestamp|currentTxnFirstOffset): \S+", r"\1", line) for line in dump(tools, path)]
         for path in snapshots
     ]
-    epochs = (folder / "leader-epoch-checkpoint").read_text().split()
+    epochs = (directory / "leader-epoch-checkpoint").read_text().split()
     return [shown, [path.name for path in snapshots], producers, epochs]
 
 
@@ -101,9 +101,9 @@ def mask_volatile_fields(line: str) -> str:
     return re.sub(r"teller-[0-9a-f-]{36}", "teller-ID", line)
 
 
-def test_kafka_dump_tool_reads_our_metadata_snapshot(folder: Path, tools: Tools) -> None:
+def test_kafka_dump_tool_reads_our_metadata_snapshot(directory: Path, tools: Tools) -> None:
     """Use a dedicated broker with a short snapshot interval, so that a metadata snapshot is written promptly."""
-    ours = start_strandline(folder / "snapshot", {"metadata.log.max.snapshot.interval.ms": "200"})
+    ours = start_strandline(directory / "snapshot", {"metadata.log.max.snapshot.interval.ms": "200"})
     try:
         create(ours.bootstrap, "snapshot", 3, retention_ms="1234")
         home = ours.data_dir / "__cluster_metadata-0"

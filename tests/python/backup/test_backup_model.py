@@ -23,7 +23,19 @@ from pyiceberg.exceptions import ServiceUnavailableError
 import strandline as sl
 from strandline.types import Acl
 from support.backups import cluster_id, iso, run, segments, table, work
-from support.product_model import CONFIGS, MONTH, TABLES, UNORDERED, WEEK, Life, Record, Topic, World, rows_of, scanned
+from support.product_model import (
+    CONFIGS,
+    MONTH,
+    TABLES,
+    UNORDERED,
+    WEEK,
+    ClusterInstance,
+    Record,
+    Topic,
+    World,
+    rows_of,
+    scanned,
+)
 from support.soak import IS_SOAK, TIMES
 
 MAX_CLUSTERS = 3
@@ -33,7 +45,7 @@ SEEDS, STEPS = (10 * TIMES, 60) if IS_SOAK else (1, 22)
 
 class Backup(NamedTuple):
     path: Path
-    origin: Life
+    origin: ClusterInstance
     topics: dict[str, Topic]
     moments: list[int]
 
@@ -53,17 +65,17 @@ class Steps(World):
         super().__init__(directory, seed)
         self.backups: list[Backup] = []
 
-    def transact(self, incarnation: Life) -> None:
+    def transact(self, incarnation: ClusterInstance) -> None:
         with self.open_transaction(incarnation):
             pass
 
-    def commit(self, incarnation: Life) -> None:
+    def commit(self, incarnation: ClusterInstance) -> None:
         name = self.chance.choice(list(CONFIGS))
         ends = dict(enumerate(incarnation.cluster.topic(name).latest_offsets()))
         incarnation.cluster.admin().alter_offsets("readers", {(name, index): end for index, end in ends.items()})
         incarnation.topics[name].committed = ends
 
-    def accept(self, incarnation: Life) -> None:
+    def accept(self, incarnation: ClusterInstance) -> None:
         self.produce(incarnation)
         jobs = incarnation.topics["jobs"]
         waiting = jobs.records[jobs.finished[-1][1] if jobs.finished else 0 :]
@@ -72,30 +84,30 @@ class Steps(World):
         jobs.is_listed = True
         jobs.finished.append((incarnation.cluster.clock.timestamp, len(jobs.records)))
 
-    def process(self, incarnation: Life) -> None:
+    def process(self, incarnation: ClusterInstance) -> None:
         self.produce(incarnation)
         self.run_pipelines(incarnation)
 
-    def tier(self, _incarnation: Life) -> None:
+    def tier(self, _incarnation: ClusterInstance) -> None:
         """Tier all records in `orders` to the object store, and compact `accounts`."""
         self.tick(3)
 
-    def wait_a_month(self, incarnation: Life) -> None:
+    def wait_a_month(self, incarnation: ClusterInstance) -> None:
         self.produce(incarnation)
         self.tick(length=MONTH)
 
-    def delete_records(self, incarnation: Life) -> None:
+    def delete_records(self, incarnation: ClusterInstance) -> None:
         orders = incarnation.topics["orders"]
         if orders.records:
             first = self.chance.choice(orders.records)
             incarnation.cluster.admin().delete_records({("orders", first.partition): first.offset})
             orders.records = [r for r in orders.records if r.partition != first.partition or r.offset >= first.offset]
 
-    def configure(self, incarnation: Life) -> None:
+    def configure(self, incarnation: ClusterInstance) -> None:
         incarnation.topics["orders"].max_message_bytes = size = 1_000_000 + next(self.numbers)
         incarnation.cluster.admin().alter_configs(topic="orders", set={"max.message.bytes": size})
 
-    def recreate(self, incarnation: Life) -> None:
+    def recreate(self, incarnation: ClusterInstance) -> None:
         # A pipeline stops if its input topic is recreated.
         name = self.chance.choice([name for name in CONFIGS if name != "clicks"])
         incarnation.cluster.topic(name).delete()
@@ -103,20 +115,20 @@ class Steps(World):
         self.create(incarnation, name)
         self.produce(incarnation)
 
-    def kill(self, incarnation: Life) -> None:
+    def kill(self, incarnation: ClusterInstance) -> None:
         self.produce(incarnation)
         incarnation.cluster.brokers[0].kill()
         incarnation.cluster.brokers[0].start()
 
-    def lose_store(self, incarnation: Life) -> None:
+    def lose_store(self, incarnation: ClusterInstance) -> None:
         """Restart the clusters with an empty or outdated store, or temporarily unmount the store while they run."""
         kind, wrong, right = self.chance.choice(["empty", "older", "unmounted"]), self.path(), self.path()
         print(" ", kind)
         shutil.copytree(self.store, wrong, copy_function=os.link) if kind == "older" else wrong.mkdir()
-        for other in self.lives:
+        for other in self.instances:
             self.produce_everywhere(other)
         self.tick(3)
-        brokers = [other.cluster.brokers[0] for other in self.lives if kind != "unmounted"]
+        brokers = [other.cluster.brokers[0] for other in self.instances if kind != "unmounted"]
         for broker in brokers:
             self.chance.choice([broker.stop, broker.kill])()
         self.store.rename(right)
@@ -135,18 +147,18 @@ class Steps(World):
         self.check(incarnation)
         assert found in (None, sorted(incarnation.topics["orders"].rows)), "the table in the wrong store"
 
-    def fork(self, incarnation: Life) -> None:
+    def fork(self, incarnation: ClusterInstance) -> None:
         is_temporary = self.chance.random() < 0.5
         with self.open_transaction(incarnation) as topics:
             fork = incarnation.cluster.fork(None if is_temporary else self.path())
         self.add(fork, topics).is_temporary = is_temporary
 
-    def fetch_snapshot(self, incarnation: Life, path: Path) -> str:
+    def fetch_snapshot(self, incarnation: ClusterInstance, path: Path) -> str:
         """Take a snapshot over the Kafka protocol, and return its warnings."""
         with sl.connect(incarnation.cluster.bootstrap_servers) as client:
             return capture_warnings(lambda: client.snapshot(path))
 
-    def add_backup(self, incarnation: Life, path: Path, topics: dict[str, Topic], is_fetched: bool) -> None:
+    def add_backup(self, incarnation: ClusterInstance, path: Path, topics: dict[str, Topic], is_fetched: bool) -> None:
         stored = sl.open_log(path)
         for name, topic in topics.items():
             self.check_records(name, found := scanned(stored, name), topic)
@@ -156,7 +168,7 @@ class Steps(World):
                 topic.finished = [(0, count) for _, count in topic.finished[-1:]]
         self.backups.append(Backup(path, incarnation, topics, list(incarnation.moments)))
 
-    def snapshot(self, incarnation: Life) -> None:
+    def snapshot(self, incarnation: ClusterInstance) -> None:
         path, is_fetched = self.path(self.chance.choice(["", ".tar.zst"])), self.chance.random() < 0.3
         self.produce(incarnation)
         # Write these records to the origin's Iceberg table, because retention may delete them from the log.
@@ -170,7 +182,7 @@ class Steps(World):
         assert not notes, notes
         self.add_backup(incarnation, path, topics, is_fetched)
 
-    def snapshot_during_compaction(self, incarnation: Life) -> None:
+    def snapshot_during_compaction(self, incarnation: ClusterInstance) -> None:
         """Take a snapshot while keys are overwritten and compacted.
 
         The snapshot must reflect a single point in time.
@@ -188,7 +200,7 @@ class Steps(World):
         has_later = not set(scanned(sl.open_log(path), "accounts")) <= set(before["accounts"].records)
         self.add_backup(incarnation, path, copy.deepcopy(incarnation.topics) if has_later else before, is_fetched=True)
 
-    def snapshot_with_few_permissions(self, incarnation: Life) -> None:
+    def snapshot_with_few_permissions(self, incarnation: ClusterInstance) -> None:
         """Take a snapshot as a user who is denied some resources. The warnings must list everything that is omitted."""
         resources = [("CLUSTER", "kafka-cluster"), ("GROUP", "readers"), ("TOPIC", "jobs")]
         hidden, admin, path = (
@@ -221,7 +233,7 @@ class Steps(World):
             }
         assert all(is_included or name in notes for name, is_included in included.items()), (included, notes)
 
-    def restore(self, incarnation: Life, is_point_in_time: bool = False) -> None:
+    def restore(self, incarnation: ClusterInstance, is_point_in_time: bool = False) -> None:
         """Restore a random backup alongside the running clusters, in full or to a point in time."""
         if not self.backups:
             self.snapshot(incarnation)
@@ -241,7 +253,7 @@ class Steps(World):
         if not topics["jobs"].is_listed:
             self.accept(restored)
 
-    def restore_as_of(self, incarnation: Life) -> None:
+    def restore_as_of(self, incarnation: ClusterInstance) -> None:
         self.restore(incarnation, is_point_in_time=True)
 
     def cut(self, cluster: sl.Cluster, topics: dict[str, Topic], moment: int, notes: str) -> list[Record]:
@@ -272,7 +284,7 @@ class Steps(World):
             topics["accounts"].records = left
         return [*topics["sales"].records, *(row for row in topics["sales"].rows if self.sent_at[row.value] < moment)]
 
-    def restore_from_store(self, incarnation: Life) -> None:
+    def restore_from_store(self, incarnation: ClusterInstance) -> None:
         """Restore `orders` from the store, either alongside its cluster or as a replacement after losing every disk."""
         self.tick(3)
         origin, data = cluster_id(incarnation.cluster), self.path()
@@ -285,7 +297,7 @@ class Steps(World):
         orders.committed = {}
         self.add(cluster, {"orders": orders})
 
-    def mirror(self, incarnation: Life) -> None:
+    def mirror(self, incarnation: ClusterInstance) -> None:
         """Migrate to another cluster with a transaction open, killing the mirror and both brokers along the way."""
         with sl.Cluster(schema_registry=True, offsets_topic_num_partitions=2) as new:
             mirror = new.mirror(incarnation.cluster)
@@ -314,24 +326,24 @@ class Steps(World):
         self.accept(first)
         self.tick()
         for step in itertools.islice(order, steps):
-            incarnation = self.chance.choice(self.lives)
+            incarnation = self.chance.choice(self.instances)
             print(step.__name__, incarnation.cluster.data_dir)
             incarnation.moments.append(self.now - 1_000)
             step(incarnation)
             self.tick()
-            if len(self.lives) > MAX_CLUSTERS:
-                self.retire(self.chance.choice(self.lives))
+            if len(self.instances) > MAX_CLUSTERS:
+                self.retire(self.chance.choice(self.instances))
             # Check only a sample, because reads dominate the run time. Corruption persists, so a later check still
             # finds it.
-            others = [other for other in self.lives if other is not incarnation]
+            others = [other for other in self.instances if other is not incarnation]
             for other in [incarnation] * (not incarnation.is_closed) + self.chance.sample(others, min(len(others), 1)):
                 self.check(other)
-        for incarnation in self.lives:
+        for incarnation in self.instances:
             self.accept(incarnation)
             self.run_pipelines(incarnation)
         self.tick()
-        while self.lives:
-            self.retire(self.lives[0])
+        while self.instances:
+            self.retire(self.instances[0])
         assert not segments(self.store)
 
 
@@ -343,6 +355,6 @@ def test_forked_and_restored_clusters_match_model(seed: int, tmp_path: Path) -> 
     try:
         world.play(STEPS)
     finally:
-        for incarnation in world.lives:
+        for incarnation in world.instances:
             incarnation.cluster.close()
     shutil.rmtree(tmp_path)

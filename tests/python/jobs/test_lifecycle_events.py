@@ -78,7 +78,7 @@ class Site:
         until(f"the job has delivered {end} numbers", lambda: len(self.delivered()) >= end)
 
     def spawn(self) -> subprocess.Popen[bytes]:
-        file = self.kind.folder / "job.py"
+        file = self.kind.directory / "job.py"
         file.write_text(self.kind.program(self.cluster.bootstrap_servers))
         process = self.stack.enter_context(subprocess.Popen([strandline_binary(), "run", file], stdout=subprocess.PIPE))
         self.stack.callback(process.kill)

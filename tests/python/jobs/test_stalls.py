@@ -235,7 +235,7 @@ def test_a_sink_reconnects_to_a_frozen_server(
     monkeypatch.setattr("strandline._jobs.watchdog.BLOCKED_AFTER", 0.5)
     db = postgres.database()
     db("CREATE TABLE copy (n int)")
-    postmaster = int((postgres.folder / "data/postmaster.pid").read_text().split()[0])
+    postmaster = int((postgres.directory / "data/postmaster.pid").read_text().split()[0])
     with (
         cluster.sink("copy", "orders", f"{db.url}?connect_timeout=5", table="copy").start() as run,
         ExitStack() as frozen,

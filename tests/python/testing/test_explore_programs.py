@@ -316,8 +316,8 @@ def test_loss_is_reported_without_waiting_for_stuck_runs() -> None:
     assert [finding.result.verdict for finding in report.findings] == ["lost"], report
 
 
-def saves_outside(run: Run, folder: Path) -> None:
-    commits_first(Run(run.bootstrap_servers, folder))
+def saves_outside(run: Run, directory: Path) -> None:
+    commits_first(Run(run.bootstrap_servers, directory))
 
 
 @pytest.mark.parametrize("resets", [False, True])
@@ -334,7 +334,7 @@ def test_leftover_work_warns_and_callbacks_run_on_the_test_thread(tmp_path: Path
 
         options = {**OPTIONS, "outcome": outcome, "reset": reset if resets else None}
         report = explore(
-            partial(saves_outside, folder=tmp_path), schedule="kill-after:OffsetCommit:orders[0]@1", **options
+            partial(saves_outside, directory=tmp_path), schedule="kill-after:OffsetCommit:orders[0]@1", **options
         )
     assert len(report.findings) == resets
     assert any("before the program has started" in text for text in report.warnings) != resets

@@ -11,7 +11,7 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
-from strandline.explore import Run, _comparison as comparison, _judge as judge, _search as search, explore
+from strandline.explore import Run, _comparison as comparison, _search as search, _verdicts as verdicts, explore
 from strandline.explore._schedule import KINDS, Commit, Fault, Line, Nth, for_one_instance, name_of, parse
 from strandline.explore._server import takes_run
 from strandline.explore._story import Step, request_steps, story
@@ -76,9 +76,9 @@ def test_outcomes_are_multisets_of_any_plain_values() -> None:
         items: list[int]
 
     work = [{"a": [1], "b": 2}, Bill([1]), "x", "x"]
-    assert judge.without(work, ["x", Bill([1]), {"b": 2, "a": [1]}]) == ["x"]
+    assert verdicts.without(work, ["x", Bill([1]), {"b": 2, "a": [1]}]) == ["x"]
     with pytest.raises(TypeError, match="contains a bytearray"):
-        judge.without([bytearray()], [])
+        verdicts.without([bytearray()], [])
 
 
 @pytest.mark.parametrize(
@@ -89,23 +89,23 @@ def test_outcomes_are_multisets_of_any_plain_values() -> None:
         ("exactly_once", "a is lost; b and c are done more than once"),
     ],
 )
-def test_only_violations_of_the_expected_guarantee_are_reported(expect: judge.Expectation, summary: str) -> None:
-    assert judge.summarize(expect, ["a", "b", "c"], ["a"], ["b", "c", "c"]) == summary
-    assert judge.breaks(expect, ["a"], []) == (expect != "at_most_once")
-    assert judge.breaks(expect, [], ["b"]) == (expect != "at_least_once")
+def test_only_violations_of_the_expected_guarantee_are_reported(expect: verdicts.Expectation, summary: str) -> None:
+    assert verdicts.summarize(expect, ["a", "b", "c"], ["a"], ["b", "c", "c"]) == summary
+    assert verdicts.breaks(expect, ["a"], []) == (expect != "at_most_once")
+    assert verdicts.breaks(expect, [], ["b"]) == (expect != "at_least_once")
 
 
 def test_stuck_is_not_lost_and_an_unreached_point_is_not_clean() -> None:
-    assert judge.verdict_of(["a"], [], is_stuck=True, is_reached=True) == "stuck"
-    assert judge.verdict_of([], [], is_stuck=False, is_reached=False) == "not reached"
-    assert judge.verdict_of([], ["a"], is_stuck=False, is_reached=False) == "doubled"
+    assert verdicts.verdict_of(["a"], [], is_stuck=True, is_reached=True) == "stuck"
+    assert verdicts.verdict_of([], [], is_stuck=False, is_reached=False) == "not reached"
+    assert verdicts.verdict_of([], ["a"], is_stuck=False, is_reached=False) == "doubled"
 
 
 @pytest.mark.parametrize(
     ("work", "verdict"), [([1], "lost"), ([1, 1], "lost"), ([1, 3], "changed"), ([1, 2, 3], "doubled")]
 )
 def test_verdict_distinguishes_changed_from_lost_and_duplicated(work: list[object], verdict: str) -> None:
-    assert judge.verdict_of([1, 2], work, is_stuck=False, is_reached=True) == verdict
+    assert verdicts.verdict_of([1, 2], work, is_stuck=False, is_reached=True) == verdict
 
 
 def test_unreached_lines_are_reported_as_ranges() -> None:
@@ -141,8 +141,8 @@ def test_nan_equals_nan_in_an_outcome() -> None:
     def work() -> list[object]:
         return [float("nan"), {"tip": float("nan")}, (Decimal("nan"),), {float("nan")}, {float("nan"): 1}]
 
-    assert judge.without(work(), work()) == []
-    assert len(judge.without(work(), [0.0, {"tip": None}, "nan"])) == 5
+    assert verdicts.without(work(), work()) == []
+    assert len(verdicts.without(work(), [0.0, {"tip": None}, "nan"])) == 5
 
 
 def test_optional_parameter_receives_run_only_if_named_or_annotated() -> None:
@@ -194,17 +194,17 @@ def test_schedule_file_name_can_contain_a_plus() -> None:
 
 def test_items_of_a_table_outcome_are_its_rows() -> None:
     for table in (pd.DataFrame, pl.DataFrame, pa.table):
-        assert len(judge.without(*(judge.items_of(table({"id": ids})) for ids in ([1, 2, 3], [3])))) == 2
+        assert len(verdicts.without(*(verdicts.items_of(table({"id": ids})) for ids in ([1, 2, 3], [3])))) == 2
     for column in (pd.Series, pl.Series, pa.array, np.array, iter):
-        assert judge.items_of(column([1, 1])) == [1, 1]
-    assert judge.items_of(np.array([[1, 2]])) == [[1, 2]]
-    assert judge.items_of(pd.Series(["a", "a"], name="id").groupby(pd.Series([7, 7], name="n")).size()) == [(7, 2)]
+        assert verdicts.items_of(column([1, 1])) == [1, 1]
+    assert verdicts.items_of(np.array([[1, 2]])) == [[1, 2]]
+    assert verdicts.items_of(pd.Series(["a", "a"], name="id").groupby(pd.Series([7, 7], name="n")).size()) == [(7, 2)]
 
 
 @pytest.mark.parametrize("work", [None, 3, "ab", b"ab", bytearray(b"ab"), {"a": 1}, np.array("ab"), np.int64(3)])
 def test_non_collection_outcome_is_rejected(work: object) -> None:
     with pytest.raises(TypeError, match="it must return a list"):
-        judge.items_of(work)
+        verdicts.items_of(work)
 
 
 def test_async_done_callback_is_rejected() -> None:

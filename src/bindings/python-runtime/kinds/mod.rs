@@ -128,7 +128,7 @@ pub fn paths(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Vec<PathBuf>> {
 /// Returns the local path of a data directory or snapshot. URLs are rejected.
 pub fn local_path(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf> {
     let path = path(name, value)?;
-    strandline_config::rules::check_folder(name, &path).map_err(PyValueError::new_err)?;
+    strandline_config::rules::check_local_dir(name, &path).map_err(PyValueError::new_err)?;
     Ok(path)
 }
 

@@ -22,7 +22,7 @@ use strandline_scan::{
 };
 
 use super::NativeScan;
-use crate::columns::{columns, selects_unknown_column, misspelled, parse_schema, selects_field, with_field_value};
+use crate::columns::{columns, misspelled, parse_schema, selects_field, selects_unknown_column, with_field_value};
 use crate::group::GroupOffsets;
 use crate::origin::{TopicOrigin, layout};
 use crate::pins::RangeCheck;
@@ -241,8 +241,9 @@ pub(crate) fn resolve_scan<'py>(
         };
         // A requested field may be missing from the sample, or even from the scanned range, so widen the search step by
         // step.
-        let lacks_named =
-            |json: &Option<Schema>| inferred != SchemaOrigin::No && selects_unknown_column(json.as_ref(), columns.as_deref());
+        let lacks_named = |json: &Option<Schema>| {
+            inferred != SchemaOrigin::No && selects_unknown_column(json.as_ref(), columns.as_deref())
+        };
         if lacks_named(&json) && !follows {
             json = Some(fields_of(&scan, None)?);
         }

@@ -450,7 +450,7 @@ impl Cluster {
         let (brokers, source) = self.inner.get()?;
         if style == "schema-registry" {
             let url = self.schema_registry_url()?;
-            return access::registry_config(py, &url, &brokers.access, user, &brokers.folder_for_clients());
+            return access::registry_config(py, &url, &brokers.access, user, &brokers.client_files_dir());
         }
         let main = brokers.access.protocol;
         let protocol = protocol.map_or(Ok(main), |name| access::protocol_named(name, brokers.access.protocols()))?;

@@ -26,8 +26,8 @@ pub(super) fn authorize_new_topic(context: &RequestContext, key: &str, value: &s
         let message = format!("{key} is {value}: it must be the value that a fork or a restore has set");
         ApiError::new(ErrorCode::INVALID_CONFIG, message)
     };
-    for origin in TopicOrigin::parse(value).ok_or_else(invalid)?.lives() {
-        let dir = RemotePartitionDir::in_folder(&origin.folder, 0);
+    for origin in TopicOrigin::parse(value).ok_or_else(invalid)?.incarnations() {
+        let dir = RemotePartitionDir::from_topic_prefix(&origin.folder, 0);
         // With a deeper path, the last component might not be the topic's full name.
         let dir = dir.filter(|dir| !dir.cluster_id.contains('/')).ok_or_else(invalid)?;
         require(context, key, Operation::Read, &dir.topic)?;

@@ -29,13 +29,13 @@ use crate::{Broker, Connection, LocalNode};
 
 /// A broker component. A handler receives the component that its signature names.
 pub(super) trait RequestHandlerDependency {
-    fn of(broker: &Arc<Broker>) -> &Self;
+    fn from_broker(broker: &Arc<Broker>) -> &Self;
 }
 
 macro_rules! parts {
     ($broker:ident: $($part:ty => $field:expr,)+) => {
         $(impl RequestHandlerDependency for $part {
-            fn of($broker: &Arc<Broker>) -> &$part {
+            fn from_broker($broker: &Arc<Broker>) -> &$part {
                 $field
             }
         })+
@@ -100,7 +100,7 @@ impl RequestContext {
 
     /// Returns the broker component of type `P`.
     pub(super) fn part<P: RequestHandlerDependency>(&self) -> &P {
-        P::of(&self.broker)
+        P::from_broker(&self.broker)
     }
 
     /// Returns the authorizer for this request. `None` means that everything is allowed.

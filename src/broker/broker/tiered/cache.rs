@@ -144,7 +144,7 @@ impl RemoteSegmentCache {
     /// the range of offsets that the reader just received.
     pub(super) fn prepare_next(&self, segments: &[RemoteSegment], read: Range<Offset>, max_bytes: usize) {
         let [segment, later @ ..] = segments else { return };
-        if self.shared.files.is_folder() {
+        if self.shared.files.is_local_dir() {
             let is_sequence = read.start == segment.start || self.position(segment, read.start).is_some();
             match (self.position(segment, read.end), later.first()) {
                 _ if !is_sequence => {}
@@ -207,7 +207,7 @@ impl SegmentReader for RemoteSegmentCache {
         Box::pin(async move {
             let object = &segment.object;
             let start = range.start - range.start % CHUNK_BYTES;
-            if self.shared.files.is_folder()
+            if self.shared.files.is_local_dir()
                 && !self.has(object, start)
                 && let Some(bytes) = self.read_directory(segment, range.clone()).await?
             {

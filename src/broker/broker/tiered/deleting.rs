@@ -53,7 +53,7 @@ impl RemoteSegments {
     pub(crate) fn topics_deleted(&self, topics: Vec<(String, Uuid)>) {
         let directory = |(topic, topic_id): (String, Uuid)| {
             RemotePartitionDir { cluster_id: self.node.cluster_id.to_string(), topic, topic_id, partition: 0 }
-                .topic_folder()
+                .topic_prefix()
         };
         self.deleted.change(|directories| directories.extend(topics.iter().cloned().map(directory)));
         for (_, topic_id) in topics {
@@ -67,26 +67,28 @@ impl RemoteSegments {
     pub(super) async fn delete_topics(&self) {
         let directories: Vec<String> = self.deleted.directories.lock().iter().cloned().collect();
         let mut emptied = BTreeSet::new();
-        for folder in directories {
+        for prefix in directories {
             // Verify the store first, because the directory would also appear empty in the wrong store.
             let deleted = match self.checkpoint.confirm().await {
-                Ok(()) => self.files.delete_incarnation(&folder).await,
+                Ok(()) => self.files.delete_incarnation(&prefix).await,
                 Err(error) => Err(error),
             };
             if !matches!(deleted, Ok(0)) {
-                self.traffic.count(&folder, RemoteTransferDirection::Delete, deleted.as_ref().map(|_| 0).map_err(drop));
+                self.traffic.count(&prefix, RemoteTransferDirection::Delete, deleted.as_ref().map(|_| 0).map_err(drop));
             }
             match deleted {
                 // Finish only after a pass that deletes nothing, because a concurrent upload may have completed.
-                Ok(0) => _ = emptied.insert(folder),
-                Ok(objects) => tracing::info!(folder, objects, "deleted the remote segments of a deleted topic"),
+                Ok(0) => _ = emptied.insert(prefix),
+                Ok(objects) => {
+                    tracing::info!(folder = prefix, objects, "deleted the remote segments of a deleted topic")
+                }
                 Err(error) => {
-                    tracing::warn!(folder, %error, "could not delete the remote segments of a deleted topic yet");
+                    tracing::warn!(folder = prefix, %error, "could not delete the remote segments of a deleted topic yet");
                 }
             }
         }
         if !emptied.is_empty() {
-            self.deleted.change(|directories| directories.retain(|folder| !emptied.contains(folder)));
+            self.deleted.change(|directories| directories.retain(|prefix| !emptied.contains(prefix)));
         }
     }
 }

@@ -12,7 +12,7 @@ use strandline_log::fs::{FileSystem, FsyncMode, OpenMode, RemoteFs, read_file, r
 use super::{Fixture, URL, wait};
 
 const FILES: [&str; 5] = ["a", "b", "d/a", "d/b", "e/a"];
-const FOLDERS: [&str; 2] = ["d", "e"];
+const DIRS: [&str; 2] = ["d", "e"];
 
 #[derive(Debug, Clone)]
 enum Step {
@@ -21,9 +21,9 @@ enum Step {
     Cut(usize),
     Rename(usize, usize),
     Remove(usize),
-    MakeFolder(usize),
-    RenameFolder(usize),
-    RemoveFolder(usize),
+    CreateDir(usize),
+    RenameDir(usize),
+    RemoveDir(usize),
     /// Requests a round without waiting for it.
     Hurry,
     Store,
@@ -32,7 +32,7 @@ enum Step {
 
 fn step() -> impl Strategy<Value = Step> {
     let file = 0..FILES.len();
-    let folder = 0..FOLDERS.len();
+    let dir = 0..DIRS.len();
     let len = prop_oneof![8 => 0..100_usize, 4 => 1000..3000_usize, 2 => Just(140_000), 1 => Just(1_100_000)];
     prop_oneof![
         8 => (file.clone(), len.clone()).prop_map(|(file, len)| Step::Append(file, len)),
@@ -40,9 +40,9 @@ fn step() -> impl Strategy<Value = Step> {
         1 => file.clone().prop_map(Step::Cut),
         2 => (file.clone(), file.clone()).prop_map(|(from, to)| Step::Rename(from, to)),
         1 => file.prop_map(Step::Remove),
-        2 => folder.clone().prop_map(Step::MakeFolder),
-        1 => folder.clone().prop_map(Step::RenameFolder),
-        1 => folder.prop_map(Step::RemoveFolder),
+        2 => dir.clone().prop_map(Step::CreateDir),
+        1 => dir.clone().prop_map(Step::RenameDir),
+        1 => dir.prop_map(Step::RemoveDir),
         3 => Just(Step::Hurry),
         3 => Just(Step::Store),
         2 => Just(Step::Kill),
@@ -70,7 +70,7 @@ fn state(fs: &dyn FileSystem, dir: &Path) -> State {
 /// Applies one operation to the directory `root`. `number` is the fill byte, which distinguishes the writes.
 fn apply(fs: &dyn FileSystem, root: &Path, step: &Step, number: u8) -> io::Result<()> {
     let file = |index: usize| root.join(FILES[index]);
-    let folder = |index: usize| root.join(FOLDERS[index]);
+    let dir = |index: usize| root.join(DIRS[index]);
     let exists = |path: &Path| fs.stat(path).unwrap().is_some();
     match *step {
         // The in-memory file system does not check that the parent directory exists.
@@ -88,9 +88,9 @@ fn apply(fs: &dyn FileSystem, root: &Path, step: &Step, number: u8) -> io::Resul
         }
         Step::Rename(from, to) if from != to && exists(file(to).parent().unwrap()) => fs.rename(&file(from), &file(to)),
         Step::Remove(index) => fs.remove_file(&file(index)),
-        Step::MakeFolder(index) => fs.create_dir_all(&folder(index)),
-        Step::RenameFolder(index) if !exists(&folder(1 - index)) => fs.rename(&folder(index), &folder(1 - index)),
-        Step::RemoveFolder(index) if exists(&folder(index)) => fs.remove_dir_all(&folder(index)),
+        Step::CreateDir(index) => fs.create_dir_all(&dir(index)),
+        Step::RenameDir(index) if !exists(&dir(1 - index)) => fs.rename(&dir(index), &dir(1 - index)),
+        Step::RemoveDir(index) if exists(&dir(index)) => fs.remove_dir_all(&dir(index)),
         _ => Ok(()),
     }
 }

@@ -105,7 +105,7 @@ fn matches(pattern: &[u8], name: &[u8]) -> bool {
 /// use strandline_log::fs::faulty::{DiskFaultKind, DiskFault, DiskFaults};
 /// use strandline_log::fs::{FileSystem, OpenMode, memory::MemoryFs};
 /// let faults = DiskFaults::default();
-/// let disk = faults.of(Arc::new(MemoryFs::new()));
+/// let disk = faults.wrap(Arc::new(MemoryFs::new()));
 /// faults.set(vec![DiskFault { breakage: DiskFaultKind::Full, names: Some("*.log".to_owned()), times: Some(1) }]);
 /// assert!(disk.open(Path::new("/a/b.log"), OpenMode::Create).is_err());
 /// assert!(disk.open(Path::new("/a/b.log"), OpenMode::Create).is_ok());
@@ -134,7 +134,7 @@ enum DiskOperation {
 
 impl DiskFaults {
     /// Wraps the file system `under` so that it fails with these faults.
-    pub fn of(&self, under: SharedFs) -> SharedFs {
+    pub fn wrap(&self, under: SharedFs) -> SharedFs {
         Arc::new(FaultyFs { under, faults: self.clone() })
     }
 
@@ -395,7 +395,7 @@ mod tests {
 
     fn disk() -> (DiskFaults, SharedFs, Arc<dyn File>) {
         let faults = DiskFaults::default();
-        let disk = faults.of(Arc::new(MemoryFs::new()));
+        let disk = faults.wrap(Arc::new(MemoryFs::new()));
         disk.create_dir_all(Path::new("/data/flights-0")).unwrap();
         let file = disk.open(Path::new(PATH), OpenMode::Create).unwrap();
         file.write_at(0, &mut [IoSlice::new(b"good")]).unwrap();

@@ -152,7 +152,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let len = 2 * MAX_RESIDENT_BYTES;
         file.as_file().set_len(len as u64).unwrap();
-        let fs = ErrorReportingFs::of(DiskFaults::default().of(RealFs::shared()), |_, error| panic!("{error}"));
+        let fs = ErrorReportingFs::wrap(DiskFaults::default().wrap(RealFs::shared()), |_, error| panic!("{error}"));
         let map = fs.open(file.path(), OpenMode::Read).unwrap().map(len as u64).unwrap();
         // SAFETY: these bytes are written, and do not change while the slice is in use.
         assert_eq!(unsafe { map.sparse_slice(0, len) }.unwrap()[0], 0);

@@ -32,11 +32,11 @@ pub struct ErrorReportingFs {
 
 impl ErrorReportingFs {
     /// Calls `on_failure` for each failed read and write of `under`.
-    pub fn of(under: SharedFs, on_failure: impl Fn(&Path, &io::Error) + Send + Sync + 'static) -> SharedFs {
+    pub fn wrap(under: SharedFs, on_failure: impl Fn(&Path, &io::Error) + Send + Sync + 'static) -> SharedFs {
         Arc::new(ErrorReportingFs { under, on_failure: Arc::new(on_failure), disk_space: None })
     }
 
-    /// Like [`ErrorReportingFs::of`], but also enforces the reserve of `disk_space`.
+    /// Like [`ErrorReportingFs::wrap`], but also enforces the reserve of `disk_space`.
     pub fn with_disk_space(
         under: SharedFs,
         disk_space: Arc<DiskSpace>,

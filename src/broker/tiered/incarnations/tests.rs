@@ -23,7 +23,7 @@ fn new_incarnation(cluster_id: &str) -> RemotePartitionDir {
 
 fn origin(parent: &RemotePartitionDir, end: Offset, is_fork: bool) -> TopicOrigin {
     TopicOrigin {
-        folder: parent.topic_folder(),
+        folder: parent.topic_prefix(),
         epoch: 1,
         ends: Some(vec![end]),
         is_fork,
@@ -72,7 +72,7 @@ impl TestStore {
     }
 
     async fn delete(&self, name: &RemotePartitionDir) {
-        while self.files.delete_incarnation(&name.topic_folder()).await.unwrap() > 0 {}
+        while self.files.delete_incarnation(&name.topic_prefix()).await.unwrap() > 0 {}
     }
 
     async fn newest(&self) -> Result<Uuid, RemoteTopicLookupError> {

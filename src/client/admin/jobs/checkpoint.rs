@@ -103,11 +103,11 @@ fn legacy_positions(kind: &str, json: &Value) -> Option<JobSourceOffsets> {
         }
         "pipeline" => {
             let mut positions = JobSourceOffsets::new();
-            for (input, lanes) in json["windows"]["lanes"].as_object()? {
+            for (input, buffers) in json["windows"]["lanes"].as_object()? {
                 let topic = json["inputs"][input]["topic"].as_str()?;
                 let offsets = positions.entry(topic.to_owned()).or_default();
-                for (partition, lane) in lanes.as_object()? {
-                    offsets.insert(partition.parse().ok()?, lane["next"].as_i64()?);
+                for (partition, buffer) in buffers.as_object()? {
+                    offsets.insert(partition.parse().ok()?, buffer["next"].as_i64()?);
                 }
             }
             Some(positions)

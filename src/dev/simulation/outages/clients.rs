@@ -39,7 +39,10 @@ pub(super) struct Client {
 impl Client {
     pub(super) async fn connect(wires: &Arc<Wires>, node: NodeId) -> Client {
         let host = wires.addressing().address_of(node).to_string();
-        Client { wires: wires.clone(), stream: wires.of(CLIENTS).connect(&host, client_port(node)).await.unwrap() }
+        Client {
+            wires: wires.clone(),
+            stream: wires.transport_for(CLIENTS).connect(&host, client_port(node)).await.unwrap(),
+        }
     }
 
     async fn send<R: Request>(&mut self, request: &R) {

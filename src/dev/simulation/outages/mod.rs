@@ -65,7 +65,7 @@ fn node_settings(wires: &Arc<Wires>, id: NodeId, voter_ids: &[NodeId]) -> Broker
     }
     let voters: Vec<_> = voter_ids.iter().map(|id| format!("{id}@node-{id}:{}", controller_port(*id))).collect();
 
-    let settings = BrokerSettings::new().in_cluster("outages").with_transport(wires.of(id));
+    let settings = BrokerSettings::new().in_cluster("outages").with_transport(wires.transport_for(id));
     let mut settings = settings.with_file_system(Arc::new(MemoryFs::new()));
     settings.set("process.roles", &roles.join(","));
     settings.set("listeners", &listeners.join(","));

@@ -91,7 +91,7 @@ impl Wires {
     }
 
     /// Returns the transport of a node.
-    pub(super) fn of(self: &Arc<Self>, node: NodeId) -> SharedTransport {
+    pub(super) fn transport_for(self: &Arc<Self>, node: NodeId) -> SharedTransport {
         Arc::new(Interface { wires: self.clone(), node })
     }
 

@@ -28,7 +28,7 @@ impl Simulation {
         let mut open = Vec::new();
         let mut epochs = BTreeMap::new();
         let mut ends = BTreeMap::new();
-        for (broker, cut) in self.cluster.brokers.iter().zip(BrokerSnapshot::of_all(&managers)) {
+        for (broker, cut) in self.cluster.brokers.iter().zip(BrokerSnapshot::capture_all(&managers)) {
             let disk = broker.disk();
             for partition in cut.write(disk.as_ref(), Path::new(COPY), None, None).unwrap() {
                 epochs.insert(partition.id(), partition.leader_epoch);

@@ -155,12 +155,12 @@ fn check_distinct_columns(mut columns: impl Iterator<Item = usize>) -> Decoded {
     if columns.all(|index| seen.insert(index)) { Ok(()) } else { Err(MISFIT) }
 }
 
-/// Compiles a schema for a table's columns. The names of fields without a column are appended to `lacks`.
+/// Compiles a schema for a table's columns. The names of fields without a column are appended to `unmapped_fields`.
 pub(crate) fn whole(
     schema: &AvroSchema,
     fields: &Columns,
     cells: &mut [Cells],
-    lacks: &mut Vec<String>,
+    unmapped_fields: &mut Vec<String>,
 ) -> Decoded<Whole> {
     let targets = Targets::new(fields);
     let root = schema.root();
@@ -170,13 +170,13 @@ pub(crate) fn whole(
         let column = match (targets.branch(kind), kind) {
             (_, Kind::Null) => return Ok(Top::Skip(id)),
             (None, Kind::Record(_)) if !is_choice => {
-                return record(schema, id, &targets, cells, lacks).map(Top::Record);
+                return record(schema, id, &targets, cells, unmapped_fields).map(Top::Record);
             }
             (None, _) if !is_choice => targets.field(VALUE),
             (column, _) => column,
         };
         let Some(index) = column else {
-            lacks.push(if is_choice { branch_names(kind).0 } else { VALUE }.to_owned());
+            unmapped_fields.push(if is_choice { branch_names(kind).0 } else { VALUE }.to_owned());
             return Ok(Top::Skip(id));
         };
         Ok(Top::Column(index, compile(schema, id, &mut cells[index])?))
@@ -285,20 +285,20 @@ fn single(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Decoded<Read> {
         (Kind::Map(values), Store::Map(_, _, column)) => Read::Map(Box::new(compile(schema, *values, column)?)),
         (Kind::Record(_), Store::Struct(columns)) => {
             let DataType::Struct(fields) = &kind else { return Err(MISFIT) };
-            Read::Record(record(schema, id, &Targets::new(fields), columns, &mut cells.lacks)?)
+            Read::Record(record(schema, id, &Targets::new(fields), columns, &mut cells.unmapped_fields)?)
         }
         (_, Store::Text(_)) => Read::Json(id),
         _ => return Err(MISFIT),
     })
 }
 
-/// Compiles a record's fields. The names of fields without a column are appended to `lacks`.
+/// Compiles a record's fields. The names of fields without a column are appended to `unmapped_fields`.
 pub(crate) fn record(
     schema: &AvroSchema,
     id: TypeId,
     targets: &Targets<'_>,
     columns: &mut [Cells],
-    lacks: &mut Vec<String>,
+    unmapped_fields: &mut Vec<String>,
 ) -> Decoded<Fields> {
     let Kind::Record(record) = schema.kind(id) else { return Err("its schema is not a record") };
     let targets = targets.for_fields(record.fields.iter().map(|field| field.name.as_str()));
@@ -307,7 +307,7 @@ pub(crate) fn record(
         written.push(match targets.field(&field.name) {
             Some(index) => Ok((index, compile(schema, field.schema, &mut columns[index])?)),
             None => {
-                lacks.push(field.name.clone());
+                unmapped_fields.push(field.name.clone());
                 Err(field.schema)
             }
         });

@@ -152,7 +152,7 @@ impl Plan {
         schema: &AvroSchema,
         columns: &Fields,
         cells: &mut [Cells],
-        lacks: &mut Vec<String>,
+        unmapped_fields: &mut Vec<String>,
     ) -> Decoded<Plan> {
         let root = branches(schema, schema.root()).next().ok_or(NO_CHANGE)?;
         let Kind::Record(record) = schema.kind(root) else { return Err(NO_CHANGE) };
@@ -161,9 +161,10 @@ impl Plan {
         let mut row = |id: TypeId| -> Decoded<Option<Row>> {
             match branches(schema, id).collect::<Vec<_>>()[..] {
                 [] => Ok(None),
-                [record] => {
-                    Ok(Some(Row { record, fields: avro::plan::record(schema, record, &targets, cells, lacks)? }))
-                }
+                [record] => Ok(Some(Row {
+                    record,
+                    fields: avro::plan::record(schema, record, &targets, cells, unmapped_fields)?,
+                })),
                 _ => Err("its rows have several types"),
             }
         };
@@ -199,7 +200,7 @@ impl Plan {
         message: &Message,
         columns: &Fields,
         cells: &mut [Cells],
-        lacks: &mut Vec<String>,
+        unmapped_fields: &mut Vec<String>,
     ) -> Decoded<Plan> {
         fn find<'a>(message: &'a Message, name: &str) -> Option<&'a Field> {
             message.fields.iter().find(|field| field.name == name)
@@ -218,7 +219,7 @@ impl Plan {
         let [before, after, source] = ["before", "after", "source"].map(|field| number(message, field).unwrap_or(0));
         let time = inner("source").and_then(|(_, source)| number(source, "ts_ms")).unwrap_or(0);
         let own = MetadataColumns::find(columns);
-        let row = protobuf::plan::Plan::new(schema, (row_name, row), &Targets::new(columns), cells, lacks)?;
+        let row = protobuf::plan::Plan::new(schema, (row_name, row), &Targets::new(columns), cells, unmapped_fields)?;
         Ok(Plan::Protobuf { numbers: Numbers { before, after, operation, source, time }, row, own })
     }
 

@@ -103,7 +103,7 @@ impl ByNumber {
 }
 
 impl Plan {
-    /// Compiles a plan for decoding a message. The names of fields without a column are appended to `lacks`.
+    /// Compiles a plan for decoding a message. The names of fields without a column are appended to `unmapped_fields`.
     ///
     /// # Errors
     /// Fails if a column cannot store its field's values.
@@ -112,7 +112,7 @@ impl Plan {
         (scope, message): (&str, &Message),
         targets: &Targets<'_>,
         cells: &mut [Cells],
-        lacks: &mut Vec<String>,
+        unmapped_fields: &mut Vec<String>,
     ) -> Decoded<Plan> {
         let mut columns = Vec::new();
         let mut by_number = ByNumber::default();
@@ -128,7 +128,7 @@ impl Plan {
                 bits.get_or_insert_default().insert(number, 63 - oneof % 64);
             }
             let Some(index) = targets.field(&field.name) else {
-                lacks.push(field.name.clone());
+                unmapped_fields.push(field.name.clone());
                 continue;
             };
             let cells = &mut cells[index];
@@ -170,7 +170,7 @@ impl Plan {
     fn nested(schema: &ProtoSchema, name: &str, message: &Message, cells: &mut Cells) -> Decoded<Plan> {
         let DataType::Struct(fields) = cells.kind().clone() else { return Err(MISFIT) };
         let Store::Struct(columns) = &mut cells.store else { return Err(MISFIT) };
-        Plan::new(schema, (name, message), &Targets::new(&fields), columns, &mut cells.lacks)
+        Plan::new(schema, (name, message), &Targets::new(&fields), columns, &mut cells.unmapped_fields)
     }
 
     #[inline]

@@ -26,9 +26,9 @@ use strandline_store::Store;
 use strandline_tiered::RemotePartitionDir;
 
 use super::super::fill::{DataFileSet, FULL};
-use super::super::folder::{Result, TableDir, TableError};
 use super::super::table::{Change, Table, commit_name};
-use super::super::{BAD_FOLDER, folder_name};
+use super::super::table_dir::{Result, TableDir, TableError};
+use super::super::{BAD_DIR_SUFFIX, table_dir_name};
 use super::{Modes, TopicTables, columns, new_bad_table};
 
 /// A forked or restored topic whose tables inherit rows from its origin.
@@ -59,7 +59,7 @@ impl TopicTables {
         now: Timestamp,
     ) -> Result<()> {
         let Some((origin, from, earlier)) = newest_table(store, origin).await? else {
-            let table = self.table.folder().url();
+            let table = self.table.dir().url();
             tracing::warn!(table, "the store has no table of the origin: this one begins with the topic's records");
             return Ok(());
         };
@@ -78,15 +78,15 @@ impl TopicTables {
         if limits.ends.values().all(|end| *end == 0) {
             return Ok(());
         }
-        if let Some((own_folder, own)) = &mut self.bad {
+        if let Some((own_dir, own)) = &mut self.bad {
             let known = own.as_ref().map(|table| table.metadata.offsets()).filter(|known| !known.is_empty());
             if let Some(known) = known {
                 limits
                     .ends
                     .iter_mut()
                     .for_each(|(index, end)| *end = known.get(index).map_or(0, |known| *known.min(end)));
-            } else if let Some(earlier) = Table::open_if_exists(folder_of(store, &from, BAD_FOLDER)).await? {
-                let table = own.insert(Table::open(own_folder.clone(), |location| new_bad_table(location, now)).await?);
+            } else if let Some(earlier) = Table::open_if_exists(origin_table_dir(store, &from, BAD_DIR_SUFFIX)).await? {
+                let table = own.insert(Table::open(own_dir.clone(), |location| new_bad_table(location, now)).await?);
                 if !table.metadata.offsets().is_empty() {
                     return Err(TableError::Conflict);
                 }
@@ -98,19 +98,19 @@ impl TopicTables {
     }
 }
 
-fn folder_of(store: &Store, origin_dir: &RemotePartitionDir, suffix: &str) -> TableDir {
+fn origin_table_dir(store: &Store, origin_dir: &RemotePartitionDir, suffix: &str) -> TableDir {
     TableDir::new(
         store,
         &origin_dir.cluster_id,
-        &format!("{}{suffix}", folder_name(&origin_dir.topic, origin_dir.topic_id)),
+        &format!("{}{suffix}", table_dir_name(&origin_dir.topic, origin_dir.topic_id)),
     )
 }
 
 /// Finds the most recent ancestor topic whose table has read or inherited any rows, and returns it with that table.
 async fn newest_table(store: &Store, origin: TopicOrigin) -> Result<Option<(TopicOrigin, RemotePartitionDir, Table)>> {
     for origin in std::iter::successors(Some(origin), TopicOrigin::skipped) {
-        let Some(origin_dir) = RemotePartitionDir::in_folder(&origin.folder, 0) else { break };
-        let table = Table::open_if_exists(folder_of(store, &origin_dir, "")).await?;
+        let Some(origin_dir) = RemotePartitionDir::from_topic_prefix(&origin.dir, 0) else { break };
+        let table = Table::open_if_exists(origin_table_dir(store, &origin_dir, "")).await?;
         if let Some(table) = table.filter(|table| !table.metadata.offsets().is_empty()) {
             return Ok(Some((origin, origin_dir, table)));
         }
@@ -124,16 +124,16 @@ impl Table {
     async fn copy_rows(&mut self, from: &Table, limits: &RowLimits, shutdown: &Shutdown, now: Timestamp) -> Result<()> {
         let name = commit_name(self.next_version());
         let partitioning = self.metadata.partitioning();
-        let mut files = DataFileSet::new(self.folder().clone(), name.clone(), columns(&from.metadata), partitioning);
+        let mut files = DataFileSet::new(self.dir().clone(), name.clone(), columns(&from.metadata), partitioning);
         for entry in from.entries(&from.manifests()).await? {
-            let content = from.folder().get(&entry.file.path).await?;
+            let content = from.dir().get(&entry.file.path).await?;
             let schema = from.metadata.schema();
             let limits = limits.clone();
             let copying = shutdown.blocking(move || rows_before(content, &limits, schema, partitioning, FULL));
             for written in copying.await.ok_or(TableError::Stopping)?? {
                 let name = format!("data/{name}-{}.parquet", files.files.len());
-                self.folder().put(&name, written.bytes).await?;
-                files.files.push(DataFile { path: self.folder().url_of(&name), ..written.file });
+                self.dir().put(&name, written.bytes).await?;
+                files.files.push(DataFile { path: self.dir().url_of(&name), ..written.file });
             }
         }
         self.commit(Change::new(files, limits.ends.clone(), BTreeMap::new()), now).await

@@ -32,7 +32,9 @@ impl SearchResult {
         let ids = |which: usize| {
             let mut lists = ListBuilder::new(StringBuilder::new());
             for hit in hits() {
-                lists.append_option(groups.map(|groups| groups.of(hit)[which].clone().into_iter().map(Some)));
+                lists.append_option(
+                    groups.map(|groups| groups.split_by_progress(hit)[which].clone().into_iter().map(Some)),
+                );
             }
             column(lists.finish())
         };

@@ -16,7 +16,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_log::fs::read_file;
 use strandline_log::{ReadOnlyDataDir, ReadOnlyLog, StorageError, partition_metadata};
-use strandline_store::{ObjectStoreOptions, Store, folder_of};
+use strandline_store::{ObjectStoreOptions, Store, local_dir_from_url};
 use strandline_tiered::names::STORE_CHECKPOINT;
 use strandline_tiered::{RemotePartitionDir, RemoteSegmentStore};
 use tokio::runtime::Handle;
@@ -142,7 +142,7 @@ fn remote_parts(
     }
     let url = format!("{}/store", dir.root().display());
     // Opening the store would create its directory.
-    if folder_of(&url).is_some_and(|folder| !folder.exists()) {
+    if local_dir_from_url(&url).is_some_and(|store_dir| !store_dir.exists()) {
         return Ok(parts);
     }
     let files = RemoteSegmentStore::new(Store::open(&url, options).map_err(io::Error::other)?);

@@ -109,7 +109,7 @@ impl InputMode {
 }
 
 /// Creates a directory that only its owner can access.
-pub(crate) fn create_private_folder(path: &Path) -> io::Result<()> {
+pub(crate) fn create_private_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().mode(0o700).create(path)
 }
 

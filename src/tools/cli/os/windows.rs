@@ -117,7 +117,7 @@ fn set_mode(console: &impl AsRawHandle, mode: u32) -> io::Result<()> {
 }
 
 /// Creates a directory that inherits its parent's permissions.
-pub(crate) fn create_private_folder(path: &Path) -> io::Result<()> {
+pub(crate) fn create_private_dir(path: &Path) -> io::Result<()> {
     std::fs::create_dir(path)
 }
 

@@ -16,7 +16,7 @@ use strandline_config::tiered::TopicOrigin;
 use strandline_log::fs::{FileSystem, share_or_copy};
 use strandline_metadata::MetadataImage;
 use strandline_snapshot::CopyError;
-use strandline_store::{TABLES, tables_folder};
+use strandline_store::{TABLES, cluster_tables_dir};
 use strandline_tiered::topics::RemoteTopicLookupError;
 use strandline_tiered::{RemotePartitionDir, RemoteSegmentStore, RemoteStorageError};
 
@@ -70,8 +70,8 @@ impl Warehouses<'_> {
         let origins: Vec<TopicOrigin> = image.topics().filter_map(|topic| image.origin_of(&topic.name)).collect();
         let incarnations = origins
             .iter()
-            .flat_map(TopicOrigin::lives)
-            .filter_map(|incarnation| RemotePartitionDir::in_folder(&incarnation.folder, 0));
+            .flat_map(TopicOrigin::incarnations)
+            .filter_map(|incarnation| RemotePartitionDir::from_topic_prefix(&incarnation.folder, 0));
         let (mut clusters, mut ids): (BTreeSet<_>, BTreeSet<_>) =
             incarnations.map(|incarnation| (incarnation.cluster_id, incarnation.topic_id.to_string())).unzip();
         clusters.insert(self.origin.to_owned());
@@ -81,7 +81,7 @@ impl Warehouses<'_> {
 
     /// Shares the tables that `cluster` keeps for the topics with these ids.
     fn share_tables(&self, cluster: &str, ids: &BTreeSet<String>) -> io::Result<()> {
-        let tables = Path::new(TABLES).join(tables_folder(cluster));
+        let tables = Path::new(TABLES).join(cluster_tables_dir(cluster));
         for table in self.list(&tables)?.iter().filter(|table| ids.iter().any(|id| table.name.contains(id))) {
             // The original keeps committing, so share the metadata files first. Every file that they reference already
             // exists, and is picked up by the second pass.

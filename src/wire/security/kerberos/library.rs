@@ -87,7 +87,7 @@ macro_rules! functions {
         }
 
         impl GssApiLibrary {
-            fn of(file: GssHandle) -> Result<GssApiLibrary, String> {
+            fn from_handle(file: GssHandle) -> Result<GssApiLibrary, String> {
                 Ok(GssApiLibrary {$(
                     $name: {
                         let address = symbol(file, stringify!($name))?;
@@ -128,7 +128,7 @@ functions! {
 }
 
 fn open(name: &str) -> Result<GssApiLibrary, String> {
-    GssApiLibrary::of(load(name)?)
+    GssApiLibrary::from_handle(load(name)?)
 }
 
 static LOADED: OnceLock<GssApiLibrary> = OnceLock::new();

@@ -46,7 +46,7 @@ fn names(topic: &str, partitions: &[i32]) -> Vec<TopicPartition> {
 
 impl<M: GroupMembership> MemberHarness<M> {
     /// Creates a harness in which the member subscribes to topic `t`.
-    fn of(member: M) -> MemberHarness<M> {
+    fn from_member(member: M) -> MemberHarness<M> {
         let mut story = MemberHarness {
             member,
             now: Duration::from_secs(1_000),

@@ -265,7 +265,7 @@ struct World<M, C> {
 
 impl<M: GroupMembership, C: Coordinator> World<M, C> {
     fn new(seed: u64, member: M, coordinator: C, is_eager: bool) -> World<M, C> {
-        let MemberHarness { member, now, topics, view, .. } = MemberHarness::of(member);
+        let MemberHarness { member, now, topics, view, .. } = MemberHarness::from_member(member);
         World {
             member,
             coordinator,

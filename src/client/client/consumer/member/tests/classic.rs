@@ -12,7 +12,7 @@ const COOPERATIVE_STICKY: PartitionAssignor = PartitionAssignor::CooperativeStic
 const COOPERATIVE: (&str, &str) = ("partition.assignment.strategy", "cooperative-sticky");
 
 fn member(pairs: &[(&str, &str)]) -> Member {
-    MemberHarness::of(ClassicMember::new(settings(pairs)))
+    MemberHarness::from_member(ClassicMember::new(settings(pairs)))
 }
 
 /// Returns member `m` in generation 1, owning both partitions.

@@ -9,7 +9,7 @@ type Member = MemberHarness<ConsumerMember>;
 
 fn member(pairs: &[(&str, &str)]) -> Member {
     let pairs: Vec<_> = pairs.iter().copied().chain([("group.protocol", "consumer")]).collect();
-    MemberHarness::of(ConsumerMember::new(settings(&pairs), "id".to_owned()))
+    MemberHarness::from_member(ConsumerMember::new(settings(&pairs), "id".to_owned()))
 }
 
 /// Returns a member in epoch 3 that owns both partitions of `t` and has acknowledged them.

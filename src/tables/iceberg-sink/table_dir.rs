@@ -19,7 +19,7 @@ use object_store::path::Path;
 use object_store::{ObjectStoreExt, PutMode, PutPayload, WriteMultipart};
 use strandline_iceberg::IcebergError;
 use strandline_iceberg::metadata::TableMetadata;
-use strandline_store::{Store, TABLES, tables_folder};
+use strandline_store::{Store, TABLES, cluster_tables_dir};
 
 /// Multipart upload part size. Larger objects are uploaded in parts, because each request must complete within 30 s.
 const PART_BYTES: usize = 8 << 20;
@@ -84,13 +84,13 @@ pub(super) fn name_of(url: &str) -> &str {
 /// Returns the directory name as stored. On a local filesystem, only the last 255 bytes are kept, which include the
 /// topic id.
 pub(super) fn stored_name<'a>(store: &Store, name: &'a str) -> &'a str {
-    name.get(name.len().saturating_sub(255)..).filter(|_| store.is_folder()).unwrap_or(name)
+    name.get(name.len().saturating_sub(255)..).filter(|_| store.is_local_dir()).unwrap_or(name)
 }
 
 impl TableDir {
     /// Returns the table directory `name` in the given cluster.
     pub(super) fn new(store: &Store, cluster_id: &str, name: &str) -> TableDir {
-        let cluster = tables_folder(cluster_id);
+        let cluster = cluster_tables_dir(cluster_id);
         let name = stored_name(store, name);
         TableDir {
             store: store.clone(),
@@ -115,8 +115,8 @@ impl TableDir {
 
     /// Lists the names of a cluster's table directories.
     pub(super) async fn names(store: &Store, cluster_id: &str) -> Result<Vec<String>> {
-        let folder = store.root.clone().join(TABLES).join(tables_folder(cluster_id));
-        let found = store.objects().list_with_delimiter(Some(&folder)).await?;
+        let dir_path = store.root.clone().join(TABLES).join(cluster_tables_dir(cluster_id));
+        let found = store.objects().list_with_delimiter(Some(&dir_path)).await?;
         Ok(found.common_prefixes.iter().filter_map(|path| path.filename().map(str::to_owned)).collect())
     }
 
@@ -186,9 +186,9 @@ impl TableDir {
     pub(super) async fn delete_commit(&self, version: u64) -> Result<()> {
         let prefix = commit_prefix(version);
         for part in ["data", "metadata"] {
-            let folder = self.path(part);
-            let from = folder.clone().join(prefix.as_str());
-            let found: Vec<_> = self.store.objects().list_with_offset(Some(&folder), &from).try_collect().await?;
+            let dir_path = self.path(part);
+            let from = dir_path.clone().join(prefix.as_str());
+            let found: Vec<_> = self.store.objects().list_with_offset(Some(&dir_path), &from).try_collect().await?;
             let names = found.iter().filter_map(|object| object.location.filename());
             let own = names.filter(|name| name.starts_with(&prefix)).map(|name| format!("{part}/{name}"));
             self.delete(own.collect()).await;
@@ -202,8 +202,8 @@ impl TableDir {
             let name = path.filename()?.strip_prefix('v')?.strip_suffix(".metadata.json")?;
             name.parse::<u64>().ok()
         };
-        let folder = self.path("metadata");
-        let found: Vec<_> = self.store.objects().list(Some(&folder)).try_collect().await?;
+        let dir_path = self.path("metadata");
+        let found: Vec<_> = self.store.objects().list(Some(&dir_path)).try_collect().await?;
         let Some(newest) = found.iter().filter_map(|object| version(&object.location)).max() else { return Ok(None) };
         let bytes = self.get(&metadata_name(newest)).await?;
         Ok(Some((newest, TableMetadata::parse(&bytes)?)))
@@ -249,7 +249,7 @@ mod tests {
             [(&given, "old", "az://lake"), (&readable, "old", "az://lake"), (&readable, "new", "abfss://lake@shop")]
         {
             let table = open_table(TableDir::new(store, "c", name), KEY_VALUE, Default::default(), 0).await.unwrap();
-            assert_eq!(table.folder().url_of("x"), format!("{expected}/tables/c/{name}/x"));
+            assert_eq!(table.dir().url_of("x"), format!("{expected}/tables/c/{name}/x"));
         }
     }
 }

@@ -81,13 +81,13 @@ pub struct Reference {
     /// The offsets of the referenced records.
     pub offsets: Range<Offset>,
     /// The topic's key prefix in the object store.
-    pub folder: String,
+    pub prefix: String,
 }
 
 impl fmt::Display for Reference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Reference { partition, offsets: Range { start, end }, folder } = self;
-        write!(f, "the offsets {start} to {} of {partition} are only in the object store, in {folder}", end - 1)
+        let Reference { partition, offsets: Range { start, end }, prefix } = self;
+        write!(f, "the offsets {start} to {} of {partition} are only in the object store, in {prefix}", end - 1)
     }
 }
 
@@ -174,7 +174,7 @@ impl Manifest {
     }
 
     /// Returns the subdirectories that contain the snapshot's files.
-    pub(super) fn folders(&self) -> BTreeSet<&str> {
+    pub(super) fn subdirs(&self) -> BTreeSet<&str> {
         self.files.keys().filter_map(|name| Some(name.split_once('/')?.0)).collect()
     }
 
@@ -308,7 +308,7 @@ fn publish(workspace: &Workspace, is_private: bool) -> Result<(), CopyError> {
     let fs = workspace.fs();
     let path = workspace.path();
     if workspace.is_for_archive() {
-        archive::pack(fs, &workspace.folder(), &workspace.file())?;
+        archive::pack(fs, &workspace.snapshot_dir(), &workspace.file())?;
         workspace.keep_access(&workspace.file())?;
         if is_private {
             workspace.make_private(&workspace.file());
@@ -316,13 +316,13 @@ fn publish(workspace: &Workspace, is_private: bool) -> Result<(), CopyError> {
         return workspace.move_out(&workspace.file());
     }
     if check_free(fs, path)? {
-        workspace.keep_access(&workspace.folder())?;
+        workspace.keep_access(&workspace.snapshot_dir())?;
         workspace.set_aside()?;
     }
     if is_private {
-        workspace.make_private(&workspace.folder());
+        workspace.make_private(&workspace.snapshot_dir());
     }
-    workspace.move_out(&workspace.folder())
+    workspace.move_out(&workspace.snapshot_dir())
 }
 
 /// Checks that the directory `path` is missing, is empty, or contains only an older snapshot. Returns whether it
@@ -333,11 +333,11 @@ fn check_free(fs: &dyn FileSystem, path: &Path) -> Result<bool, CopyError> {
     }
     let text = read_file(fs, &path.join(MANIFEST), MAX_LEN).map_err(CopyError::file(path))?;
     let older = text.and_then(|text| serde_json::from_slice::<Manifest>(&text).ok());
-    let (files, folders) = older.as_ref().map(|older| (&older.files, older.folders())).unzip();
+    let (files, subdirs) = older.as_ref().map(|older| (&older.files, older.subdirs())).unzip();
     let is_listed = |name: &str| files.is_some_and(|files| name == MANIFEST || files.contains_key(name));
     let mut others = Vec::new();
     for entry in list(fs, path)? {
-        if folders.as_ref().is_some_and(|folders| folders.contains(entry.name.as_str())) {
+        if subdirs.as_ref().is_some_and(|subdirs| subdirs.contains(entry.name.as_str())) {
             let inside = list(fs, &path.join(&entry.name))?;
             others.extend(inside.into_iter().map(|file| format!("{}/{}", entry.name, file.name)));
         } else {
@@ -374,7 +374,7 @@ mod tests {
             fs.create_dir_all(Path::new("/")).unwrap();
             write(&fs, path, "old");
             let workspace = begin(&shared, path).unwrap();
-            write(&fs, &workspace.folder(), "new");
+            write(&fs, &workspace.snapshot_dir(), "new");
             fs.fail_at(Some(MemoryFsFault {
                 at: fs.operations() + step,
                 kind: io::ErrorKind::Other,

@@ -41,7 +41,7 @@ def with_time_parts(spec: ExportSpec, rows: pa.Table) -> pa.Table:
             rows = rows.append_column(part.name, _time_part(part, rows[column]))
         elif pa.types.is_nested(kind) or "binary" in str(kind):
             raise ValueError(f"partition_by names {column!r}, whose type {kind} cannot be a partition value")
-    if {*names} <= {*spec.folder_names}:
+    if {*names} <= {*spec.partition_columns}:
         raise ValueError("partition_by names all columns: at least one must remain for the files")
     return rows
 
@@ -60,7 +60,7 @@ def _time_part(part: TimePart, times: pa.ChunkedArray) -> pa.ChunkedArray:
     return pc.strftime(hours, "%Y-%m-%d-%H").take(pc.index_in(starts, hours))
 
 
-def folder_name(column: str, value: str | None, *, hive_paths: bool) -> str:
+def directory_name(column: str, value: str | None, *, hive_paths: bool) -> str:
     """Return the directory name for a value. Without `hive_paths`, spell it as earlier releases did."""
     return f"{_escaped(column, hive_paths)}={_NULL if value is None else _escaped(value, hive_paths)}"
 
@@ -79,7 +79,7 @@ def _escaped(text: str, hive_paths: bool) -> str:
 
 def misfits(spec: ExportSpec, rows: pa.Table, *, hive_paths: bool = True) -> Iterator[tuple[pa.ChunkedArray, str]]:
     """Yield a row mask and a reason for each partition value that cannot round-trip through a directory name."""
-    for column in spec.folder_names:
+    for column in spec.partition_columns:
         cells = rows[column]
         if "string" not in str(cells.type):
             continue
@@ -88,7 +88,7 @@ def misfits(spec: ExportSpec, rows: pa.Table, *, hive_paths: bool = True) -> Ite
             # deltalake percent-encodes every non-ASCII byte, and stores an empty string as null.
             name = f"{column}={quote(text, safe='')}"
             if spec.format == "parquet":
-                name = folder_name(column, text, hive_paths=hive_paths)
+                name = directory_name(column, text, hive_paths=hive_paths)
             if len(name.encode()) > _MAX_BYTES:
                 problem = TOO_LONG
             elif text == _NULL or (spec.format == "delta" and not text):
@@ -98,9 +98,9 @@ def misfits(spec: ExportSpec, rows: pa.Table, *, hive_paths: bool = True) -> Ite
             yield pc.equal(cells, text).fill_null(False), f"its {column} {problem}"
 
 
-def by_folder(spec: ExportSpec, rows: pa.Table, *, hive_paths: bool) -> Iterator[tuple[list[str], pa.Table]]:
+def by_directory(spec: ExportSpec, rows: pa.Table, *, hive_paths: bool) -> Iterator[tuple[list[str], pa.Table]]:
     """Yield each partition's path and its rows, in their original order and without the partition columns."""
-    names = spec.folder_names
+    names = spec.partition_columns
     if not names:
         yield [], rows
         return
@@ -114,5 +114,8 @@ def by_folder(spec: ExportSpec, rows: pa.Table, *, hive_paths: bool) -> Iterator
     value_strings = [groups[name].cast(pa.string()).to_pylist() for name in names]
     first = 0
     for count, *partition_values in zip(pc.list_value_length(numbers).to_pylist(), *value_strings, strict=True):
-        yield list(map(partial(folder_name, hive_paths=hive_paths), names, partition_values)), rows.slice(first, count)
+        yield (
+            list(map(partial(directory_name, hive_paths=hive_paths), names, partition_values)),
+            rows.slice(first, count),
+        )
         first += count
