@@ -2,6 +2,7 @@
 
 import os
 import random
+import sys
 from pathlib import Path
 
 _SEGMENT = "0" * 20
@@ -26,6 +27,9 @@ LOG_NAMES = [
         "partition.metadata.old",
     ),
 ]
+if sys.platform == "linux":
+    # A Latin-1 name, which is not valid UTF-8.
+    LOG_NAMES.append(os.fsdecode(b"r\xe9sum\xe9"))
 #: Names that resemble the objects in a store.
 OBJECT_NAMES = ["notes.txt", "7", "1-2-3-4", "0000000001-notes.parquet", "v1.json", "0000000001-0000000001.bak"]
 

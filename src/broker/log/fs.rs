@@ -63,7 +63,7 @@ pub enum OpenMode {
 /// A directory entry.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DirEntry {
-    /// The name without its directory. Names that are not UTF-8 are omitted, because the log never uses them.
+    /// The name without its directory. Invalid UTF-8 is replaced, so such a name never matches one of ours.
     pub name: String,
     /// Whether it is a directory.
     pub is_dir: bool,

@@ -318,7 +318,11 @@ impl Log {
     /// using its old directory.
     pub fn rename_dir(&mut self, to: PathBuf) -> Result<(), StorageError> {
         let fs = self.file_cache.fs().as_ref();
-        crate::ownership::move_log(fs, &self.dir, &to).map_err(StorageError::io("renaming", &self.dir))?;
+        if let Err(error) = crate::ownership::move_log(fs, &self.dir, &to) {
+            // If some files have moved, an append could recreate the active segment with a hole.
+            self.failed |= matches!(fs.stat(&to), Ok(Some(_)));
+            return Err(StorageError::io("renaming", &self.dir)(error));
+        }
         self.segments.iter().for_each(|segment| segment.set_dir(&to));
         self.dir = to;
         Ok(())

@@ -321,18 +321,8 @@ impl Cluster {
             }
             restore::restore(py, &settings, &from, &data_dir, NodeId::try_from(brokers).unwrap_or(NodeId::MAX))?;
         }
-        let starting = {
-            let listen = listen.to_owned();
-            let data_dir = data_dir.clone();
-            async move {
-                if brokers == 1 {
-                    return LocalCluster::alone(settings).await;
-                }
-                let (host, port) = listen.rsplit_once(':').unwrap_or((&listen, "0"));
-                let count = NodeId::try_from(brokers).unwrap_or(NodeId::MAX);
-                LocalCluster::start(&settings, count, (host, port.parse().unwrap_or(0)), &data_dir).await
-            }
-        };
+        let starting =
+            startup::start_brokers(settings, NodeId::try_from(brokers).unwrap_or(NodeId::MAX), listen, &data_dir);
         let started = Arc::new(runtime::wait(py, starting)?.map_err(|error| match error {
             // With a single broker, omit the broker ID from the message.
             LocalError::Start { source, .. } if brokers == 1 => errors::started(source.to_string(), &source),

@@ -1,11 +1,27 @@
-//! Checks that run after a cluster has started.
+//! Starts a cluster's brokers, and runs the checks that follow.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use pyo3::prelude::*;
-use strandline_cluster::BrokerSettings;
+use strandline_cluster::{BrokerSettings, LocalCluster, LocalError};
+use strandline_common::ids::NodeId;
 use strandline_python_names as names;
 use strandline_python_source::{ClusterSource, SourceHandle};
+
+/// Starts `count` brokers. A single broker takes its address and data directory from `settings`.
+pub(super) async fn start_brokers(
+    settings: BrokerSettings,
+    count: NodeId,
+    listen: &str,
+    data_dir: &Path,
+) -> Result<LocalCluster, LocalError> {
+    if count == 1 {
+        return LocalCluster::alone(settings).await;
+    }
+    let (host, port) = listen.rsplit_once(':').unwrap_or((listen, "0"));
+    LocalCluster::start(&settings, count, (host, port.parse().unwrap_or(0)), data_dir).await
+}
 
 /// Returns the data directories, unless the settings configure retention.
 pub(super) fn dirs_with_default_retention(settings: &BrokerSettings) -> Vec<String> {

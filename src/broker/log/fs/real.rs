@@ -74,10 +74,9 @@ impl FileSystem for RealFs {
         let mut entries = Vec::new();
         for entry in fs::read_dir(dir)? {
             let entry = entry?;
-            if let Ok(name) = entry.file_name().into_string() {
-                let file_type = entry.file_type()?;
-                entries.push(DirEntry { name, is_dir: file_type.is_dir(), is_link: file_type.is_symlink() });
-            }
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let file_type = entry.file_type()?;
+            entries.push(DirEntry { name, is_dir: file_type.is_dir(), is_link: file_type.is_symlink() });
         }
         Ok(entries)
     }

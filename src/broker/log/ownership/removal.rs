@@ -115,6 +115,7 @@ fn move_file(fs: &dyn FileSystem, from: &Path, to: &Path) -> io::Result<()> {
             let len = fs.stat(from)?.ok_or(io::ErrorKind::NotFound)?.len;
             copy_file(fs, from, to, len)?;
             fs.open(to, OpenMode::Create)?.sync()?;
+            fs.sync_dir(to.parent().unwrap_or(Path::new(".")))?;
             fs.remove_file(from)
         }
         renamed => renamed,

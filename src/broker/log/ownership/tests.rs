@@ -116,3 +116,18 @@ fn formatting_rejects_a_users_file_with_a_reserved_name() {
     check(".lock", b"4711").unwrap();
     check("model-checkpoint", b"mine").unwrap();
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_file_whose_name_is_not_utf8_survives_its_log() {
+    use std::os::unix::ffi::OsStrExt;
+
+    let dir = tempfile::tempdir().unwrap();
+    let foreign = dir.path().join(std::ffi::OsStr::from_bytes(b"r\xe9sum\xe9"));
+    std::fs::write(&foreign, "mine").unwrap();
+    std::fs::write(dir.path().join(SEGMENT), "").unwrap();
+
+    remove_log(&crate::fs::RealFs, dir.path()).unwrap();
+    assert!(foreign.exists());
+    assert!(!dir.path().join(SEGMENT).exists());
+}
