@@ -281,8 +281,8 @@ fn partition_column_accepts_any_integer_type() {
     assert_eq!(partitions(Arc::new(Int8Array::from(vec![Some(3), None]))), [Ok(3), Ok(-1)]);
     let out_of_range = |shown: &str| Err(format!("partition is {shown}: it must be from 0 to 2147483647"));
     let too_large = u64::MAX.to_string();
-    assert_eq!(partitions(Arc::new(UInt64Array::from(vec![1, u64::MAX]))), [Ok(1), plan_error(&too_large)]);
-    assert_eq!(partitions(Arc::new(Int64Array::from(vec![-5_000_000_000]))), [plan_error("-5000000000")]);
+    assert_eq!(partitions(Arc::new(UInt64Array::from(vec![1, u64::MAX]))), [Ok(1), out_of_range(&too_large)]);
+    assert_eq!(partitions(Arc::new(Int64Array::from(vec![-5_000_000_000]))), [out_of_range("-5000000000")]);
 }
 
 #[test]
