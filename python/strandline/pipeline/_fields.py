@@ -82,7 +82,7 @@ def moved_branches(kind: pa.DataType, prefix: str = "") -> Iterator[str]:
 def joined(known: pa.DataType, found: pa.DataType, fixed: pa.DataType | None = None, grows: bool = True) -> pa.DataType:
     """Return a type that can represent the values of both `known` and `found`.
 
-    Fields that have a non-null type in `fixed` keep their `known` type. If `grows` is false, structs gain no fields.
+    Leaf fields with a non-null type in `fixed` keep their `known` type. If `grows` is false, structs gain no fields.
     """
     if pa.types.is_null(known) or pa.types.is_null(found) or known == found:
         return found if pa.types.is_null(known) else known

@@ -146,7 +146,8 @@ class IdleTracker:
         }
         if all(status.is_quiet for status in upstream_status.values()):
             self.wall = min(targets.values())
-        # Advance only far enough to close the open windows, because older rows may still arrive.
+        # Unless the query wants empty windows, advance only far enough to close the open windows, because older rows
+        # may still arrive.
         closing = {name: windows.closing_clock(name) for name in windows.spec.rows}
         for key, target in targets.items():
             windows.move([key], target if windows.wants_empty else min(target, closing[key[0]]))

@@ -515,7 +515,7 @@ class WatermarkReader:
         self.next = 0
 
     def read(self) -> bool:
-        """Read new watermarks. Return whether they cover every visible record of the input."""
+        """Read new watermarks. Return `False` if some are written but not yet readable, as in an open transaction."""
         if self._is_denied:
             return True
         try:

@@ -92,7 +92,7 @@ class KeyedRows:
         return pc.less_equal(pc.add(rows[TIME], integer(self.ttl)), times).fill_null(FALSE)
 
     def advance(self, clock: int) -> None:
-        """Advance the event-time clock. Expired keys are swept once per `ttl`, so a row is visited at most twice."""
+        """Advance the event-time clock, and delete expired keys. The sweep runs at most once per `ttl`."""
         self.clock = max(self.clock, clock)
         if self.ttl is not None and self.clock >= self._swept_at + self.ttl:
             rows, self._swept_at = self.get(), self.clock

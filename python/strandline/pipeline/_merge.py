@@ -40,7 +40,10 @@ def ranked(rows: pa.Table, before: int = NEVER) -> pa.Table:
 
 
 def merged(tables: list[pa.Table], names: Collection[str] | None) -> pa.Table:
-    """Merge ranked tables, given in partition and offset order. Only the columns in `names` are copied."""
+    """Merge ranked tables, which are given in partition and offset order.
+
+    Only the columns in `names` are copied, unless `names` is `None` or matches no column.
+    """
     rows = concat(tables)
     columns = visible(rows).column_names
     wanted = rows.select([column for column in columns if names is None or column.lower() in names] or columns)
@@ -63,7 +66,7 @@ class _ReadAhead:
 class Merge:
     """Buffers read-ahead rows until they can be released in order.
 
-    They are not checkpointed: a restart rereads them.
+    The buffered rows are not checkpointed: a restart rereads them.
     """
 
     def __init__(self, state: dict[str, dict[str, int]]) -> None:

@@ -464,7 +464,10 @@ def _column_at(table: pa.Table, name: Path) -> Any:
 
 
 def _check_tombstones(spec: Spec, results: dict[str, pa.Table], is_exact: bool) -> None:
-    """Validate the `tombstones` column of each result. `is_exact` means that the query always returns these results."""
+    """Validate the `tombstones` column of each result.
+
+    `is_exact` means that the set of results is the same in every call, so one of them must contain the column.
+    """
     filled = {name: table for name, table in results.items() if table.num_rows or spec.sql is not None}
     marked = {
         name: marker for name, table in filled.items() if (marker := spec.tombstones_of(name)) in table.column_names

@@ -34,7 +34,7 @@ def _text_of(query: object) -> str:
         return query
     if isinstance(query, dict):
         return "\n\n".join(f"-- {result}\n{statement}" for result, statement in query.items())
-    # The repr of a callable object could contain its arguments.
+    # Avoid `repr`, because the repr of a callable object could expose its arguments.
     return f"Python function {getattr(query, '__qualname__', type(query).__name__)}"
 
 
@@ -71,7 +71,7 @@ class Runner(BaseRunner[PipelineStatus]):
         )
 
     def describe(self) -> Description:
-        """Return the inputs, outputs and query. Lookup tables are read in full for each call, so they have no lag."""
+        """Return the inputs, outputs and query. `table` inputs are read to the end before each call, so have no lag."""
         spec = self.spec
         partitions: dict[str, list[int]] = {table.topic: [] for table in spec.tables.values()}
         whole_topics = set()

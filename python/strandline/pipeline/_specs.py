@@ -282,7 +282,7 @@ class Spec:
         return self.output_schema.get(result) if is_by_topic(self.output_schema) else self.output_schema
 
     def inferred_format(self, result: str) -> str:
-        """Return the format to adapt a result's types to. With a declared schema, this is "json", which keeps them."""
+        """Return the format to adapt a result's types to. With a declared schema, return "json" (no adaptation)."""
         return "json" if self.schema_of(result) is not None else self.value_format or "json"
 
     def value_of(self, result: str, columns: list[str]) -> list[str]:

@@ -19,8 +19,8 @@ if TYPE_CHECKING:
 class KeptTable:
     """The latest row per key of a topic, with the same semantics as `Topic.latest`.
 
-    The table changes only by reading the topic, even if that is the pipeline's own output, so it always equals the
-    table that a restart would load.
+    The table changes only by reading the topic, even if that topic is the pipeline's own output, so it reflects only
+    committed records.
     """
 
     def __init__(self, reader: Reader) -> None:

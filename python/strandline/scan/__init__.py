@@ -51,9 +51,9 @@ _SPLIT_OFFSETS = 1_000_000
 class Scan(ScanConversions):
     """A lazy table over a fixed range of a topic's records, returned by `Topic.scan`.
 
-    Rows are ordered by partition, then by offset. You can read a scan repeatedly and get the same rows
-    each time. If retention has deleted some of them, reading warns and continues, or raises
-    `OffsetOutOfRangeError` if the scan has `strict=True`.
+    Rows are ordered by partition, then by offset. You can read a scan repeatedly, and each read covers the same
+    offsets. If retention has deleted some of them, reading warns and continues, or raises `OffsetOutOfRangeError` if
+    the scan has `strict=True`.
 
     A scan implements the Arrow PyCapsule interface, so `polars.DataFrame(scan)`, `pyarrow.table(scan)`
     and `duckdb.sql("SELECT * FROM scan")` all work directly. Conversion methods raise `ImportError` if
@@ -179,8 +179,8 @@ class Scan(ScanConversions):
     def count(self) -> int:
         """Count the records without decoding them.
 
-        The count comes from batch headers. Batches are decompressed only if the scan starts or ends at a
-        timestamp.
+        The count comes from batch headers. A batch is decompressed only if the scan starts or ends inside it, or
+        selects rows by timestamp.
 
         Returns
         -------

@@ -302,7 +302,7 @@ class ScanConversions:
     def write_parquet(self, path: PathName, *, progress: Progress | None = None, **options: Any) -> int:
         """Write the scan to a Parquet file, one row group (about 65,000 rows or 64 MB) at a time.
 
-        The write is atomic: if it fails, any existing file is left unchanged.
+        For a regular local file, the write is atomic: if it fails, any existing file is left unchanged.
 
         Parameters
         ----------

@@ -91,7 +91,7 @@ class ScanDataset(ds.Dataset):  # type: ignore[misc]  # pyarrow has no type stub
         return pa.Table.from_batches(taken, schema)
 
     def count_rows(self, filter: pc.Expression | None = None, **options: Any) -> int:
-        """Count the rows that match the filter. Without a filter, only batch headers are read."""
+        """Count the rows that match the filter. Without a filter, the count comes mostly from batch headers."""
         if filter is None:
             return self._scan.count()
         return sum(batch.num_rows for batch in self.to_batches([], filter, **options))

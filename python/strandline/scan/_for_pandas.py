@@ -32,7 +32,8 @@ def to_frame(table: pa.Table, **options: Any) -> pd.DataFrame:
     not depend on the values.
     """
     has_mapper = bool(options.get("types_mapper"))
-    # Top-level view columns are copied into pandas objects. Nested views, and views under a mapper, are unusable.
+    # pandas copies top-level view columns into its own objects, but cannot use nested views or views that a
+    # `types_mapper` keeps in Arrow.
     if has_mapper or any(not is_view(kind) and has(kind, is_view) for kind in table.schema.types):
         table = without_views(table)
     converted = {} if has_mapper else _convert_special_columns(table, "integer_object_nulls" not in options)
@@ -174,7 +175,7 @@ def _is_time(kind: pa.DataType) -> bool:
 
 
 def _convert_special_columns(table: pa.Table, exact: bool) -> dict[str, Any]:
-    """Convert the columns that pyarrow handles slowly or lossily. `exact` includes integer columns with nulls."""
+    """Convert the columns that pyarrow handles slowly or lossily. Integers with nulls count only if `exact`."""
     converted: dict[str, Any] = {}
     for name, column in zip(table.column_names, table.columns, strict=True):
         if exact and pa.types.is_integer(column.type) and column.null_count:

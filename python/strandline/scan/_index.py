@@ -131,7 +131,7 @@ class RowIndex:
         return self._native.needs_compaction()
 
     def compact(self, *, keep_tombstones: bool) -> None:
-        """Renumber the live rows from zero. Keep tombstones if they may hide a record in another partition."""
+        """Renumber the live rows from zero. Set `keep_tombstones` if a key may occur in several partitions."""
         self._native.compact(keep_tombstones)
 
 

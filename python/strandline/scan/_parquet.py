@@ -1,7 +1,7 @@
 """Implements `Scan.write_parquet`.
 
 A Parquet file is valid as soon as its footer is written, even if rows are missing. The data is therefore written to a
-temporary file, which is moved into place only when complete.
+temporary file, which is renamed or uploaded only when complete. Devices and pipes are written directly.
 """
 
 from __future__ import annotations

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 # A chunk of this size is sealed: it is never merged with another.
 _CHUNK_BYTES = 8 << 20
-# Chunks with fewer rows are always merged, because copying them is cheaper than visiting one more chunk.
+# Unsealed chunks with fewer rows are always merged, because copying them is cheaper than visiting one more chunk.
 _SMALL_ROWS = 1024
 
 

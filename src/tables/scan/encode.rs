@@ -1,5 +1,5 @@
-//! Converts the columns of a `RecordBatch` to keys, values, timestamps, partitions and headers, row by row. The bytes
-//! are not copied: they are borrowed from the columns until the producer has copied them into its batch.
+//! Converts the columns of a `RecordBatch` to keys, values, timestamps, partitions and headers, row by row. String and
+//! binary cells are borrowed from the columns until the producer copies them into its batch.
 
 use std::sync::Arc;
 
@@ -143,8 +143,8 @@ impl RowEncoder {
         self.count
     }
 
-    /// Passes the record for each row to `sink`, starting at row `start`, until `sink` returns `false`. Returns the
-    /// index of the row at which it stopped.
+    /// Passes the record for each row to `sink`, starting at row `start`. Returns the index of the row for which `sink`
+    /// returned `false`, or the row count if `sink` accepted every row.
     pub(super) fn each(
         &self,
         plan: &ArrowProducePlan,
@@ -285,7 +285,7 @@ impl BinaryColumnValues {
 }
 
 impl HeaderColumnValues {
-    /// Returns `None` if no row has headers.
+    /// Returns `None` if the column has the null type.
     fn new(column: &ArrayRef) -> Result<Option<HeaderColumnValues>, ArrowError> {
         let column = unpack(column)?;
         let (ends, nulls, pairs) = match column.data_type() {
@@ -399,7 +399,7 @@ fn integers(column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
     }
 }
 
-/// Converts a timestamp or date column to Unix milliseconds, and records in the plan whether precision was lost.
+/// Converts a time column to Unix milliseconds. If the plan has `only_timestamp`, flags any loss of precision there.
 fn millis(column: &ArrayRef, plan: &ArrowProducePlan) -> Result<Int64Array, ArrowError> {
     let flat = unpack(column)?;
     let per_second = match flat.data_type() {

@@ -1,7 +1,7 @@
 //! Casts a column to a type that the caller requests, without changing a value silently.
 //!
-//! Arrow's checked cast rejects overflow, but truncates fractions, times and decimals. So every cast is verified by
-//! casting the result back.
+//! Arrow's checked cast rejects overflow, but truncates fractions, times and decimals. A cast is therefore verified by
+//! casting the result back, except for casts to strings or bytes and casts that Arrow cannot reverse.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -42,8 +42,9 @@
 //! Each buffer covers only the chunk it came from, so an array keeps only that part of the memory map alive. The array
 //! stays valid even if the segment file, the topic or the broker is deleted.
 //!
-//! In the other direction, keys and values are borrowed from the columns until the producer has copied them into its
-//! batches. A `RecordBatch` is processed in slices, so that even a very large one needs little additional memory.
+//! In the other direction, string and binary cells are borrowed from the columns until the producer has copied them
+//! into its batches. A `RecordBatch` is processed in slices, so that even a very large one needs little additional
+//! memory.
 //!
 //! The values themselves are converted by the crates `columns` and `codecs`.
 

@@ -1,7 +1,7 @@
 //! Rows that a scan would have returned, but that retention or DeleteRecords has deleted.
 //!
-//! Deleted offsets are known exactly, but the timestamps of deleted records are not. A time range therefore counts as
-//! complete only if the log still contains a record from before the range.
+//! Deleted offsets are known exactly, but the timestamps of deleted records are not. Once a partition has lost records,
+//! a time range therefore counts as complete only if the log still contains a record from before the range.
 
 use std::fmt;
 use std::ops::Range;

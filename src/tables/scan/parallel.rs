@@ -68,8 +68,8 @@ impl PartitionBatchRange {
     }
 
     /// Keeps enough record batches to fill `room`, and returns the rest. A range with aborted transactions is never
-    /// split, because transaction markers affect the batches that follow them. A range is not split at a corrupt batch
-    /// either, so that the reader reports the corruption.
+    /// split, because transaction markers affect the batches that follow them. If a corrupt batch is reached before
+    /// `room` is full, the whole range is kept, so that decoding reports the corruption.
     pub(super) fn split_off(
         &mut self,
         room: &mut ParallelDecodeCapacity,

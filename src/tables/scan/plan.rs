@@ -103,8 +103,8 @@ pub struct ArrowProducePlan {
     /// The name of the timestamp column, if the key and value do not also store it. The `OnceLock` is set once a
     /// timestamp loses precision by truncation to milliseconds.
     pub(super) only_timestamp: Option<(String, OnceLock<()>)>,
-    /// A record column name, such as `timestamp`, that the default value includes alongside `value.<name>`. That column
-    /// takes the field name that the scanned `value.<name>` column originally had, which triggers a warning.
+    /// A record column name, such as `timestamp`, if the default value includes both that column and `value.<name>`.
+    /// This triggers a warning, because the record column then takes the original name of the `value.<name>` field.
     pub(super) hiding: Option<&'static str>,
     /// For values with an inferred schema: a warning about a column whose original types were lost when a scan read it
     /// as text.
@@ -361,7 +361,10 @@ fn object(
     Ok(KeyOrValueEncodingPlan::Object(Box::new(json_encoding_plan(what, &found)?)))
 }
 
-pub(super) fn json_encoding_plan(what: &str, columns: &[(usize, &Field)]) -> Result<JsonEncodingPlan, ArrowProduceError> {
+pub(super) fn json_encoding_plan(
+    what: &str,
+    columns: &[(usize, &Field)],
+) -> Result<JsonEncodingPlan, ArrowProduceError> {
     let style = if what == "key" { Style::Arrow } else { Style::Value };
     JsonEncodingPlan::new(columns, style).map_err(|(field, instead)| invalid_column(what, field, instead))
 }
@@ -448,7 +451,10 @@ fn is_headers(kind: &DataType) -> bool {
     let entries = if let DataType::Map(entries, _) = kind { Some(entries) } else { item_of(kind) };
     let Some(pairs) = entries.map(|entries| entries.data_type()) else { return kind.is_null() };
     let is_bytes = |field: &FieldRef| {
-        matches!(cell_conversion(field.data_type()), Some(CellToBytesConversion::Bytes(_) | CellToBytesConversion::Null))
+        matches!(
+            cell_conversion(field.data_type()),
+            Some(CellToBytesConversion::Bytes(_) | CellToBytesConversion::Null)
+        )
     };
     match (pairs, kind) {
         // A column of empty lists.

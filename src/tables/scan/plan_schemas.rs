@@ -14,7 +14,8 @@ use strandline_registry::client::{RegistryClient, RegistryError};
 
 use super::ArrowProduceError;
 use super::plan::{
-    ArrowProduceOptions, ArrowProducePlan, KeyOrValueColumnMapping, KeyOrValueEncodingPlan, json_encoding_plan, names_in_value,
+    ArrowProduceOptions, ArrowProducePlan, KeyOrValueColumnMapping, KeyOrValueEncodingPlan, json_encoding_plan,
+    names_in_value,
 };
 use super::source::SharedScanSource;
 use super::stored::newest_messages;
@@ -106,8 +107,8 @@ impl ArrowProducePlan {
     /// or is inferred from the columns and registered. For Protobuf, the topic's existing records in `source` determine
     /// the message type. `first` is the table's first batch, which reveals the all-null columns.
     ///
-    /// This is the only entry point to schema inference, whose results are frozen. Do not add inference rules for cases
-    /// that a declared schema solves.
+    /// This is the only entry point for inferring a schema when sending. The inference rules are frozen: do not add
+    /// rules for cases that a declared schema solves.
     ///
     /// # Errors
     /// [`ArrowProduceError::Registry`] if a registry request fails, and [`ArrowProduceError::Invalid`] for a column

@@ -1,8 +1,8 @@
 //! Reads a scan, batch by batch.
 //!
-//! JSON and schema-encoded values are decoded in parallel. The reader collects a few parts of the log per thread, waits
-//! until all of them are decoded, and returns them in order. As a result, no thread outlives a call, and memory usage
-//! is bounded.
+//! JSON and schema-encoded values are decoded in parallel, unless the scan has a limit. The reader collects a few parts
+//! of the log per thread, waits until all of them are decoded, and returns them in order. As a result, no decoding
+//! thread outlives a call, and memory usage is bounded.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -38,8 +38,8 @@ const BATCH_BYTES: usize = 32 << 20;
 const PART_BYTES: usize = 2 << 20;
 /// The number of parts collected per thread. More parts reduce the time that threads spend waiting for each other.
 const PARTS_PER_THREAD: usize = 4;
-/// The maximum number of fetched bytes collected for decoding. Together with one more chunk (8 MiB), the read-ahead (16
-/// MiB) and the sample cache (16 MiB), a remote scan buffers at most 64 MiB.
+/// The approximate maximum number of fetched bytes collected for decoding. Together with one more chunk (8 MiB), the
+/// read-ahead (16 MiB) and the sample cache (16 MiB), a remote scan buffers up to about 64 MiB.
 const REMOTE_BYTES: usize = 24 << 20;
 /// The number of bytes sampled to estimate the size of a scan.
 const ESTIMATE_BYTES: u64 = 4 << 20;

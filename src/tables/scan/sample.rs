@@ -1,7 +1,8 @@
 //! Chooses and reads the records from which formats and types are inferred.
 //!
-//! The key format, the value format and the fields are inferred in separate passes over the same sample. A remote source
-//! keeps the sampled rows, so that they are downloaded once even if their batches are too large to cache.
+//! The key format, the value format and the fields are inferred in separate passes over the same sample. A remote
+//! source keeps the sampled rows if they fit in `MAX_SAMPLE_BYTES`, so that they are downloaded once even if their
+//! batches are too large to cache.
 
 use std::sync::Arc;
 
@@ -66,7 +67,8 @@ impl TopicScan {
 
     /// Passes each non-null key or value to `visitor`, along with its schema ID header, if any.
     pub(crate) fn for_each_payload(&self, form: ColumnForm, visitor: SampleVisitor<'_>) -> Result<(), ScanError> {
-        let scan = self.with_shape(ScanSchema::from_columns(&[ScanColumn::Key, ScanColumn::Value, ScanColumn::Headers]))?;
+        let scan =
+            self.with_shape(ScanSchema::from_columns(&[ScanColumn::Key, ScanColumn::Value, ScanColumn::Headers]))?;
         let spec = scan.parts();
         let remote = self.source.as_remote();
         if let Some(sample) = remote.and_then(|remote| remote.sampled_rows()).filter(|sample| sample.spec == spec) {

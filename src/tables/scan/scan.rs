@@ -1,7 +1,8 @@
 //! A scan: a fixed set of offset ranges in a topic, which can be read repeatedly as record batches.
 //!
 //! A [`TopicScan`] consists of a source, offset ranges and columns. Its end offsets are fixed at creation, so every
-//! [`ScanReader`](super::ScanReader) returns the same rows, or reports that some were deleted. Partitions are read one
+//! [`ScanReader`](super::ScanReader) covers the same offsets. A reader reports rows that retention or DeleteRecords has
+//! deleted since, but notices rows removed by compaction only if the scan has a selection. Partitions are read one
 //! after another, each in offset order.
 
 use std::collections::BTreeMap;

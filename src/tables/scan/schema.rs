@@ -161,7 +161,7 @@ impl PrimitiveSerdeFormat {
 /// What to do with a record that cannot be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum DecodeErrorPolicy {
-    /// The scan fails with [`ScanError::Decode`].
+    /// The scan fails with [`ScanError::Decode`], or with [`ScanError::Field`] if a field does not match its type.
     #[default]
     Raise,
     /// The cell becomes null. If a JSON value is not an object, all of its fields become null.
@@ -203,7 +203,7 @@ pub struct ScanSchema {
     pub columns: Vec<(String, ScanColumn)>,
     /// The format of the key.
     pub key: PrimitiveSerdeFormat,
-    /// The format of the value, unless it is JSON.
+    /// The format of the value, unless the value is decoded into fields.
     pub value: PrimitiveSerdeFormat,
     /// The fields of JSON or schema-encoded values, or `None` if values are not decoded into fields.
     pub json: Option<SchemaRef>,

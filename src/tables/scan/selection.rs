@@ -10,8 +10,8 @@ use super::scan::TopicScan;
 use super::source::PartitionOffsetRange;
 use super::time_range::TimeRange;
 
-/// Selected offsets by partition, in ascending order. Each offset held a row when it was selected, so a missing row is
-/// an error.
+/// Selected offsets by partition, in ascending order. Each offset held a row when it was selected, so a reader treats a
+/// missing row as an error, unless its gap policy skips deleted offsets.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SelectedOffsetsByPartition(Arc<BTreeMap<i32, Vec<Offset>>>);
 

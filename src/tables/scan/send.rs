@@ -2,7 +2,7 @@
 //!
 //! Sending runs in time slices on the caller's thread, because the stream may execute arbitrary code, even in another
 //! language. Each call sends rows until its deadline, and the next call resumes from there. Delivery results are
-//! collected while later rows are sent, so memory usage is limited to the producer's `buffer.memory` plus one
+//! collected while later rows are sent, so memory usage stays near the producer's `buffer.memory` plus one
 //! `RecordBatch`.
 
 use std::fmt;

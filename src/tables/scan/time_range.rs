@@ -3,8 +3,8 @@
 //! A log is not sorted by time. The time index finds the first record at or after a given time, so no matching row
 //! precedes the start offset. However, an out-of-order record can appear anywhere after the end offset, and a batch
 //! header stores only the maximum timestamp. The rest of the log is therefore searched once, when the scan is created,
-//! and the scan is extended to the last record in the time range. Readers filter out the records that fall outside the
-//! time range.
+//! and the scan is extended to the last record in the time range. For a remote topic, that search has a byte limit by
+//! default. Readers filter out the records that fall outside the time range.
 
 use std::ops::Range;
 

@@ -6,7 +6,7 @@
 //!
 //! Without a consumer group, each partition starts at its given offset, and new partitions are read from their first
 //! record. With a group, the group assigns the partitions, and each starts at its committed offset, falling back to the
-//! given offset. A batch's offsets are not committed until the next batch is requested, so a batch is redelivered if
+//! given offset. Automatic commits cover a batch only once the next batch is requested, so a batch is redelivered if
 //! processing fails midway. Each partition's start offset is committed too, so that a restart skips nothing in a
 //! partition that has not yet received a record.
 //!
@@ -185,8 +185,8 @@ impl TopicTailReader {
     /// none. Also returns `None` when a rebalance event is pending or the end offsets are reached.
     ///
     /// # Errors
-    /// Fails if polling the consumer fails, the topic was deleted, or a record cannot be decoded. A decode error is
-    /// returned again by every later call.
+    /// Fails if polling the consumer fails, the topic was deleted, or a record cannot be decoded. An undecodable record
+    /// stays buffered, so later calls fail again until it is dropped, for example by a seek.
     pub fn next(&mut self, timeout: Option<Duration>) -> BoxFuture<'_, Result<Option<RecordBatch>, ScanError>> {
         Box::pin(async move {
             self.is_at_end = false;

@@ -21,8 +21,8 @@ use crate::source::{PartitionCursor, PartitionOffsetRange, RawRecordBatches};
 const PART_BYTES: u64 = 8 << 20;
 /// The maximum number of requests in flight.
 const MAX_IN_FLIGHT: usize = 4;
-/// The capacity in bytes of the pool of free buffers, which lives until the partition is finished. All parts behind a
-/// record batch are freed together, and allocating new memory for the next parts would cost more than reading them.
+/// The capacity in bytes of the pool of free buffers, which lives as long as the cursor. The parts that an Arrow record
+/// batch refers to are freed together, and allocating new buffers would cost more than reading into them.
 const BUFFER_POOL_BYTES: usize = 128 << 20;
 
 /// A byte range of a segment. `B` is either the bytes or the pending request for them.

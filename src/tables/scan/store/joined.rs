@@ -40,7 +40,7 @@ impl ObjectStoreThenBrokerSource {
         ObjectStoreThenBrokerSource { brokers, files, runtime }
     }
 
-    /// Checks that the store contains the topic's tiered records, if there are any.
+    /// Checks that the store contains the tiered records of the first partition that has any.
     ///
     /// # Errors
     /// [`ScanError::Store`] with the reason that a scan would fall back to the brokers. Also fails if a broker request
