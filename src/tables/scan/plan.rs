@@ -103,8 +103,8 @@ pub struct ArrowProducePlan {
     /// The name of the timestamp column, if the key and value do not also store it. The `OnceLock` is set once a
     /// timestamp loses precision by truncation to milliseconds.
     pub(super) only_timestamp: Option<(String, OnceLock<()>)>,
-    /// A record column name, such as `timestamp`, that the default value includes alongside `value.<name>`. That column
-    /// takes the field name that the scanned `value.<name>` column originally had, which triggers a warning.
+    /// A record column name, such as `timestamp`, if the default value includes both that column and `value.<name>`.
+    /// This triggers a warning, because the record column then takes the original name of the `value.<name>` field.
     pub(super) hiding: Option<&'static str>,
     /// For values with an inferred schema: a warning about a column whose original types were lost when a scan read it
     /// as text.

@@ -1,7 +1,8 @@
 //! Chooses and reads the records from which formats and types are inferred.
 //!
-//! The key format, the value format and the fields are inferred in separate passes over the same sample. A remote source
-//! keeps the sampled rows, so that they are downloaded once even if their batches are too large to cache.
+//! The key format, the value format and the fields are inferred in separate passes over the same sample. A remote
+//! source keeps the sampled rows if they fit in `MAX_SAMPLE_BYTES`, so that they are downloaded once even if their
+//! batches are too large to cache.
 
 use std::sync::Arc;
 
