@@ -235,7 +235,7 @@ pub fn make<'py>(
             PyValueError::new_err(format!("max_wait is {seconds}: it must be a non-negative number of seconds"))
         })?,
     };
-    let ResolvedScan { scan, auto, lacks_fields, columns, least, member_offsets, .. } =
+    let ResolvedScan { scan, auto, lacks_fields, columns, least, member_offsets, start_group, .. } =
         scan::resolve_scan(py, &TopicOrigin::Cluster(source), topic, given)?;
     let mut parts: TopicScanSpec = scan.parts();
     for range in &mut parts.ranges {
@@ -268,6 +268,13 @@ pub fn make<'py>(
             let warning = format!(
                 "stop_at_end returns no records from topic {topic:?}, because a stream starts at the end by default: \
                  pass start=\"earliest\" to read the existing records"
+            );
+            runtime::log::now(py, runtime::log::Level::Warning, &warning)?;
+        }
+        if start_group.is_some() && group_id.is_none() {
+            let warning = format!(
+                "this stream of topic {topic:?} starts at a group's offsets but never commits them, so the next run repeats \
+                 its rows: pass group_id= instead of start=committed(...)"
             );
             runtime::log::now(py, runtime::log::Level::Warning, &warning)?;
         }
