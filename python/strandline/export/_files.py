@@ -19,6 +19,9 @@ from strandline._strandline import NativeObjects
 if TYPE_CHECKING:
     from strandline.export._specs import ExportSpec
 
+# Enough of a Parquet file's end to include its writer's name, which only a few bytes per column follow.
+_FOOTER_BYTES = 1 << 16
+
 
 class Files(Protocol):
     """A directory. File names are relative to it, and use `/` as the separator."""
@@ -73,12 +76,15 @@ class LocalFiles:
         _sync_directory(path.parent)
 
     def is_parquet(self, name: str) -> bool:
-        """Return whether `name` is a regular file that starts like a Parquet file. An export writes nothing else."""
+        """Return whether `name` is a regular Parquet file that pyarrow has written, as an export's files are."""
         path = self._root / name
         if path.is_symlink() or not path.is_file():
             return False
         with suppress(FileNotFoundError), path.open("rb") as file:
-            return file.read(4) == b"PAR1"
+            size = file.seek(0, os.SEEK_END)
+            file.seek(max(0, size - _FOOTER_BYTES))
+            footer = file.read()
+            return footer.endswith(b"PAR1") and b"parquet-cpp-arrow" in footer
         return False
 
     def _check_spelling(self, name: str) -> None:

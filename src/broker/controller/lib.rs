@@ -420,7 +420,14 @@ impl Controller {
 
     /// Returns whether this node has applied the topic's deletion since startup.
     pub fn has_deleted(&self, topic_id: Uuid) -> bool {
-        self.core.state.deleted.lock().contains(&topic_id)
+        self.core.state.deleted.lock().contains_key(&topic_id)
+    }
+
+    /// Returns the name and partition count of a topic that exists, or that [`Controller::has_deleted`].
+    pub fn topic_layout(&self, topic_id: Uuid) -> Option<(String, usize)> {
+        let current =
+            self.read(|image| image.topic_by_id(topic_id).map(|topic| (topic.name.clone(), topic.partitions.len())));
+        current.or_else(|| self.core.state.deleted.lock().get(&topic_id).cloned())
     }
 
     /// Subscribes to all records applied after this call. The first message is [`MetadataUpdate::Snapshot`], which

@@ -3,7 +3,7 @@
 //! Entries are applied one at a time under the image's write lock. Subscribers receive each entry's records in order,
 //! after they have been applied. A snapshot from the leader replaces the whole image.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::sync::Arc;
 use strandline_common::ids::Uuid;
 
@@ -51,8 +51,8 @@ pub(super) struct AppliedMetadataState {
     pub(super) applied: watch::Sender<Option<LogId>>,
     /// Notified when a snapshot is due.
     pub(super) snapshot_due: Notify,
-    /// The IDs of the first [`MAX_DELETED`] topics deleted since startup.
-    pub(super) deleted: Mutex<HashSet<Uuid>>,
+    /// The name and partition count of the first [`MAX_DELETED`] topics deleted since startup, by topic ID.
+    pub(super) deleted: Mutex<HashMap<Uuid, (String, usize)>>,
 }
 
 #[derive(Debug, Clone)]
@@ -114,13 +114,15 @@ impl AppliedMetadataState {
                 let records = MetadataLog::records_of(entry)?;
                 let mut image = self.image.write();
                 for (offset, record) in (offset..).zip(records.iter()) {
-                    image.apply(record).map_err(|source| ControllerError::Image { offset, source })?;
-                    if let MetadataRecord::RemoveTopic(removed) = record {
+                    if let MetadataRecord::RemoveTopic(removed) = record
+                        && let Some(topic) = image.topic_by_id(removed.topic_id)
+                    {
                         let mut deleted = self.deleted.lock();
                         if deleted.len() < MAX_DELETED {
-                            deleted.insert(removed.topic_id);
+                            deleted.insert(topic.id, (topic.name.clone(), topic.partitions.len()));
                         }
                     }
+                    image.apply(record).map_err(|source| ControllerError::Image { offset, source })?;
                 }
                 if !is_no_op(&records) {
                     outcome = RaftApplyOutcome::Applied;

@@ -239,7 +239,7 @@ impl LogDir {
             if split_suffix(name).is_some() {
                 self.notes.push(format!("{name} is ignored"));
             } else if partition.is_none() || !is_vacant() {
-                self.notes.push(format!("ignoring {name}: not a partition directory"));
+                tracing::info!("ignoring {name}: not a partition directory");
             }
         }
         Ok(partitions)
@@ -428,6 +428,12 @@ impl LogDir {
             now,
         };
         ownership::check_available(self.fs(), &options.dir, Some(topic_id))?;
+        // Records that the broker did not find at startup are a user's copy, unless the path links to another disk.
+        let is_link = matches!(self.fs().read_link(&options.dir), Ok(Some(_)));
+        if !is_link && self.holds_records(&options.partition).unwrap_or(false) {
+            let text = "a new partition needs this name, but the directory contains records: move it out of the data directory";
+            return Err(StorageError::Foreign { path: options.dir, text: text.to_owned() });
+        }
         let (log, _) = Log::open(options)?;
         log.set_topic_id(topic_id)?;
         Ok(log)
@@ -609,13 +615,14 @@ mod tests {
         let flights = TopicPartition::new("my-flights", 12);
         dir.create_log(flights.clone(), id, LogConfig::default(), 0).unwrap();
         let mut other = dir.create_log(TopicPartition::new("other", 0), id, LogConfig::default(), 0).unwrap();
-        std::fs::create_dir(root.path().join("flights-3-stray")).unwrap();
+        let stray = format!("flights-3.{}-stray", "0".repeat(32));
+        std::fs::create_dir(root.path().join(&stray)).unwrap();
         std::fs::create_dir(root.path().join("lost+found")).unwrap();
         let deleted = dir.delete_log(&mut other).unwrap();
         drop((deleted, other, dir));
         let mut dir = open(root.path()).unwrap();
         assert_eq!(dir.partitions().unwrap(), std::slice::from_ref(&flights));
-        assert_eq!(dir.take_notes(), ["ignoring flights-3-stray: not a partition directory"]);
+        assert_eq!(dir.take_notes(), [format!("{stray} is ignored")]);
         assert_eq!(dir.topic_id(&flights).unwrap(), Some(id));
         assert_eq!(std::fs::read_dir(root.path()).unwrap().count(), 4, "the deleted one is gone");
     }

@@ -48,16 +48,35 @@ impl ReplicaManager {
         is_doubtful && self.deferred.lock().as_mut().map(|deferred| deferred.insert(spec.id.clone())).is_some()
     }
 
-    /// Deletes the unopened and stray directories whose topic ID `is_deleted` accepts.
+    /// Forgets the unopened directories for whose name and topic ID `is_copy` returns `true`. The user has copied a
+    /// partition to such a directory, so it is neither served, renamed nor deleted.
     ///
     /// # Errors
     /// File system errors.
-    pub fn remove_deleted(&self, is_deleted: impl Fn(Uuid) -> bool) -> Result<(), StorageError> {
+    pub fn ignore_copies(&self, is_copy: impl Fn(&TopicPartition, Uuid) -> bool) -> Result<(), StorageError> {
+        let closed: Vec<TopicPartition> = self.closed.lock().iter().cloned().collect();
+        for id in &closed {
+            if self.dir.topic_id(id)?.is_some_and(|topic_id| is_copy(id, topic_id)) && self.closed.lock().remove(id) {
+                let path = self.dir.path_of(id);
+                tracing::warn!(
+                    "ignoring {}, a copy of another partition: move it out of the data directory",
+                    path.display()
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the unopened and stray directories whose partition and topic ID `is_deleted` accepts.
+    ///
+    /// # Errors
+    /// File system errors.
+    pub fn remove_deleted(&self, is_deleted: impl Fn(&TopicPartition, Uuid) -> bool) -> Result<(), StorageError> {
         let closed: Vec<TopicPartition> = self.closed.lock().iter().cloned().collect();
         let mut removed = BTreeSet::new();
         for id in &closed {
             let _claim = self.openings.claim(id);
-            if self.dir.topic_id(id)?.is_some_and(&is_deleted)
+            if self.dir.topic_id(id)?.is_some_and(|topic_id| is_deleted(id, topic_id))
                 && !self.has_two_topic_ids(id)?
                 && self.closed.lock().remove(id)
             {
@@ -70,7 +89,10 @@ impl ReplicaManager {
             }
         }
         for path in self.dir.strays()? {
-            if partition_metadata::read(self.dir.file_cache().fs().as_ref(), &path)?.is_some_and(&is_deleted) {
+            let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+            let id = ownership::split_suffix(name).and_then(|(original, _)| ownership::parse_partition(original));
+            let topic_id = partition_metadata::read(self.dir.file_cache().fs().as_ref(), &path)?;
+            if id.zip(topic_id).is_some_and(|(id, topic_id)| is_deleted(&id, topic_id)) {
                 self.dir.remove_log_dir(&path)?;
             }
         }

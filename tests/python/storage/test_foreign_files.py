@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 from collections.abc import Callable
 from pathlib import Path
 
@@ -269,3 +270,20 @@ def test_health_check_never_advises_deleting_a_renamed_user_directory(tmp_path: 
     assert f"in {tmp_path}/unknown-0.{UNIQUE}-stray (1 in all): remove" in removable
     assert f"{renamed} (was sales-2024)" in kept
     assert "remove" not in kept
+
+
+def test_copy_of_a_partition_outlives_its_topic(tmp_path: Path) -> None:
+    copies = [tmp_path / name for name in ("orders-1", "orders-2024", "backup-0")]
+    with sl.Cluster(tmp_path) as cluster:
+        send(cluster)
+        for copy in copies:
+            shutil.copytree(tmp_path / "orders-0", copy)
+    with sl.Cluster(tmp_path) as cluster:
+        cluster.create_topic("backup")
+        with cluster.producer(retries=0) as producer, pytest.raises(KafkaError):
+            producer.send("backup", "rejected").result()
+        cluster.admin().delete_topic("orders")
+
+    sl.Cluster(tmp_path).close()
+    assert not (tmp_path / "orders-0").exists()
+    assert [(copy / FIRST_SEGMENT).exists() for copy in copies] == [True] * 3

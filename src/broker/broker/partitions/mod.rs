@@ -228,7 +228,13 @@ impl LocalPartitions {
         let replicas = self.replicas.clone();
         let metadata = self.metadata.clone();
         let cleanup = self.node.shutdown.blocking(move || {
-            replicas.remove_deleted(|topic_id| metadata.controller.has_deleted(topic_id))?;
+            let is_copy = |id: &TopicPartition, topic_id| {
+                let Some((name, count)) = metadata.controller.topic_layout(topic_id) else { return false };
+                *id.topic != *name || usize::try_from(id.partition).is_ok_and(|index| index >= count)
+            };
+            replicas.ignore_copies(is_copy)?;
+            replicas
+                .remove_deleted(|id, topic_id| metadata.controller.has_deleted(topic_id) && !is_copy(id, topic_id))?;
             replicas.set_strays_aside(|id, topic_id| {
                 metadata
                     .read(|image| image.topic(&id.topic).is_some_and(|topic| topic_id.is_none_or(|id| id == topic.id)))
