@@ -1,5 +1,5 @@
-# Builds, tests and measures this repository: see `make help`. It needs Rust >= 1.95 and Python >= 3.11. Each target creates
-# what it needs inside the checkout; only `make setup` installs system packages.
+# Build, test and benchmark targets: see `make help`. Requires Rust >= 1.95 and Python >= 3.11. Each target installs its
+# dependencies inside the checkout; only `make setup` installs system packages.
 
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
@@ -7,16 +7,16 @@ SHELL := bash
 .DEFAULT_GOAL := help
 .PHONY: help prerequisites demo develop test test-fast test-docs test-binaries test-rust test-python test-oldest test-portable test-peers test-postgres soak setup peers verify doc docs fix lock bench bench-micro fuzz corpus notebooks pictures clean
 
-# On Windows, only the steps of a release work: `make wheel binary` in Git's bash.
+# On Windows, only the release targets work: run `make wheel binary` in Git Bash.
 EXE := $(if $(filter Windows_NT,$(OS)),.exe)
 PYTHON ?= $(if $(EXE),python,python3)
-# All cargo commands share one target folder, so that nothing is compiled twice.
+# All cargo commands share one target directory, so that nothing is compiled twice.
 export CARGO_TARGET_DIR ?= $(CURDIR)/target
 # In CI, cargo must not change the lock file.
 LOCKED := $(if $(CI),--locked)
-# The virtual environment here does not depend on one that the caller's shell has activated.
+# Ignore any virtual environment that is active in the caller's shell.
 unexport VIRTUAL_ENV CONDA_PREFIX
-# pip compiles no module in advance, so Python must keep those that it compiles.
+# pip runs with --no-compile, so Python must cache bytecode on first import.
 unexport PYTHONDONTWRITEBYTECODE
 
 COMMA := ,
@@ -31,20 +31,20 @@ DUCKDB := $(VENV)/.duckdb/.complete
 OLD_PYTEST := $(VENV)/.oldest-pytest/.complete
 PYTEST_ASYNCIO := $(VENV)/.pytest-asyncio/.complete
 CONSTRAINTS := packaging/constraints
-# pip's options for the versions in one constraints file, including those in isolated build environments.
+# The pip options that apply a constraints file. Isolated build environments are pinned too.
 pinned = --constraint $(CONSTRAINTS)/$(1).txt --build-constraint $(CONSTRAINTS)/venv.txt
-# All crates, with the features that let the tests and their wheel share what is compiled.
+# All crates, with the features that let the Rust tests and the test wheel share build artifacts.
 ALL := --workspace --features test-util
 RUST_SOURCES := Cargo.toml Cargo.lock pyproject.toml $(shell find src -type f)
 PYTHON_SOURCES := $(shell find python -type f -not -name '*.pyc' -not -name '*.so')
 # Huge pages make rustc faster. This is set only for builds, because other programs with jemalloc read it too.
 FAST_RUSTC := $(if $(wildcard /sys/kernel/mm/transparent_hugepage),MALLOC_CONF=thp:always$(COMMA)metadata_thp:always)
 PY := python tests notebooks packaging
-# The site cuts off longer lines of the examples.
+# The documentation site truncates longer lines in code examples.
 EXAMPLES := --line-length 88 README.md docs
 # `cargo fmt` does not find these files, because the API table declares their modules.
 API_FILES = src/wire/protocol/messages/*.rs src/broker/broker/handlers/*.rs
-# The commit of the last release, whose binary the rolling upgrade starts from.
+# The commit of the last release. The rolling upgrade test starts from its binary.
 RELEASE := 71847e5
 RELEASED := $(CARGO_TARGET_DIR)/released/strandline-$(RELEASE)
 MIRROR_MAKER := .peers/mirror-maker/.complete
@@ -52,8 +52,8 @@ OLD_KAFKA := .peers/old-kafka/.complete
 RUST_REPORT := $(CARGO_TARGET_DIR)/test-rust.log
 WHOLE_REPORT := $(CARGO_TARGET_DIR)/test-rust-whole.log
 
-# Runs the Python tests that match a marker expression: JOBS at once, except those that need the machine alone. The
-# faulthandler ends a worker that stands still with the GIL, which pytest-timeout cannot interrupt.
+# Runs the Python tests that match a marker expression in JOBS workers, excluding tests that need an idle machine.
+# faulthandler kills a worker that hangs while holding the GIL, which pytest-timeout cannot interrupt.
 JOBS ?= 3
 TIMEOUT := 300
 PYTEST = STRANDLINE_BIN=$${STRANDLINE_BIN-$(CURDIR)/$(BIN)/strandline} STRANDLINE_RELEASED_BIN=$(RELEASED) $(BIN)/python -m pytest \
@@ -77,7 +77,7 @@ develop: prerequisites $(TOOLS) ## install the package in editable mode, so that
 test-fast: prerequisites $(TOOLS) $(INSTALLED) ## test the main path of every feature that needs no external server, in about two minutes
 	$(call pytest,not peer and not long) @tests/fast.txt
 
-# Python's tests often wait, so Rust's run meanwhile, and report at the end. The trap lets Ctrl-C end a background job.
+# The Python tests often wait, so the Rust tests run concurrently and report last. The trap lets Ctrl-C stop the background job.
 test: prerequisites $(TOOLS) $(INSTALLED) $(DUCKDB) $(OLD_PYTEST) $(PYTEST_ASYNCIO) test-binaries ## run the tests that need only Rust and Python
 	@(trap - INT; exec $(MAKE) test-rust RUST_TEST_THREADS=1 STRANDLINE_TIMES=0.3 SKIP='--skip a_thousand_brokers_on_disk') >$(RUST_REPORT) 2>&1 & \
 	python=passed; $(MAKE) --no-print-directory --silent test-python || python=FAILED; \
@@ -85,8 +85,8 @@ test: prerequisites $(TOOLS) $(INSTALLED) $(DUCKDB) $(OLD_PYTEST) $(PYTEST_ASYNC
 	echo "make test: Python tests $$python, Rust tests $$rust in $$((SECONDS / 60)) min $$((SECONDS % 60)) s (Rust log: $(RUST_REPORT))"; \
 	[ $$python = passed ] && [ $$rust = passed ]
 
-# The seed is fixed, so that a failure can be repeated. The tests of whole behaviours mostly wait, so the others run meanwhile.
-# Their report comes last, so that the lines of the two runs are not mixed. The trap lets Ctrl-C end the background job.
+# The seed is fixed, so that failures are reproducible. The integration tests mostly wait, so they run in the background
+# during the unit tests. Their output is printed last to avoid interleaving. The trap lets Ctrl-C stop the background job.
 test-rust: export RUST_TEST_THREADS ?= 3
 test-rust: export PROPTEST_RNG_SEED ?= 1
 test-rust: export STRANDLINE_PANIC_LOG = $(abspath $(CARGO_TARGET_DIR))/test-rust-panics.log
@@ -115,14 +115,14 @@ test-peers: TIMEOUT := 900
 test-peers: $(INSTALLED) $(DUCKDB) $(VENV)/.spark $(RELEASED) peers ## run the tests that need Java, Go, kcat, Chromium, Kerberos, PostgreSQL or an S3 server
 	$(call pytest,peer and not long)
 
-# The oldest PostgreSQL that a capture supports, and the newest.
+# The oldest and newest PostgreSQL versions that change data capture supports.
 POSTGRES_VERSIONS := 14 18
 test-postgres: TIMEOUT := 900
 test-postgres: $(INSTALLED) peers ## run the capture and sink tests with the oldest and newest PostgreSQL, from conda-forge
 	for version in $(POSTGRES_VERSIONS); do packaging/install.sh postgres $$version; \
 	  PG_BIN=$(CURDIR)/$(VENV)/.postgres-$$version/bin $(call pytest,peer) tests/peers/postgres; done
 
-# TIMES is the factor for seeds and cases. A step that fails ends no other.
+# TIMES multiplies the number of seeds and cases. A failed step does not stop the remaining steps.
 TIMES ?= 5
 # Each run explores new seeds.
 soak: export STRANDLINE_FIRST_SEED := $(or $(STRANDLINE_FIRST_SEED),$(shell echo $$((RANDOM * 32768 + RANDOM))))
@@ -141,7 +141,7 @@ setup: ## install the system packages for test-peers with apt-get, as root; WINE
 peers: $(TOOLS) ## install Apache Kafka, franz-go, Kerberos and SeaweedFS inside the checkout
 	packaging/install.sh peers
 
-# These targets name single parts of the two above.
+# Aliases for individual parts of `setup` and `peers`.
 engines franz-go kerberos: peers $(DUCKDB)
 kcat chromium: setup
 wine: WINE := 1
@@ -217,7 +217,7 @@ $(BUILDER): pyproject.toml $(wildcard $(CONSTRAINTS)/*.txt)
 	@echo "Preparing the virtual environment in $(VENV)"
 	@PYTHON=$(PYTHON) packaging/install.sh venv && touch $@
 
-# Each of these files stands for the dependency group of its name in pyproject.toml.
+# Each stamp file records that the pyproject.toml dependency group of the same name is installed.
 $(addprefix $(VENV)/.,spark big-data notebooks docs): $(TOOLS)
 $(addprefix $(VENV)/.,dev spark big-data notebooks docs cross uv): $(VENV)/.%: $(BUILDER)
 	@echo "Installing the dependency group $*"
@@ -227,17 +227,17 @@ $(DUCKDB): $(BUILDER)
 	@echo "Installing the dependency group duckdb-iceberg"
 	@$(BIN)/python -m pip install -q --upgrade --no-warn-conflicts $(call pinned,duckdb-iceberg) --target $(@D) --group duckdb-iceberg && touch $@
 
-# These groups have other versions of packages in the virtual environment, so each has a folder of its own.
+# These groups conflict with the versions in the virtual environment, so each is installed in a separate directory.
 $(OLD_PYTEST) $(VENV)/.oldest/.complete: $(VENV)/.%/.complete: $(BUILDER)
 	@echo "Installing the dependency group $*"
 	@$(BIN)/python -m pip install -q --upgrade --no-warn-conflicts --no-compile $(call pinned,$*) --target $(@D) --group $* && touch $@
 
-# pytest loads every installed plugin, so this one has a separate directory that only its own test uses.
+# pytest loads every installed plugin, so pytest-asyncio is installed in a separate directory that only one test uses.
 $(PYTEST_ASYNCIO): $(BUILDER)
 	@$(BIN)/python -m pip install -q --upgrade --no-deps --no-compile $(call pinned,venv) --target $(@D) --group pytest-asyncio && touch $@
 
-# This is README's `pip install`, for the tests and the demo. Without optimization, it shares what is compiled with the Rust
-# tests. WHEEL=pip tests the optimized wheel. It is installed at once, so compressing it would only take time.
+# The README's `pip install`, for the tests and the demo. The unoptimized build shares artifacts with the Rust tests;
+# WHEEL=pip selects the optimized build. The wheel is installed immediately, so it is not compressed.
 $(INSTALLED): BUILD_ARGS := $(LOCKED) --compression-method stored --profile $(or $(WHEEL),dev --features test-util)
 $(INSTALLED): PACKAGE := $(if $(wildcard $(EDITABLE)),--editable) '.[frames,demo]'
 $(INSTALLED): $(BUILDER) $(RUST_SOURCES) $(if $(wildcard $(EDITABLE)),,$(PYTHON_SOURCES)) | prerequisites

@@ -1,4 +1,4 @@
-# The plain binary as a broker that takes the variables of the image apache/kafka. From the repository's root:
+# A broker image that accepts the environment variables of the apache/kafka image. Build it from the repository root:
 #
 #   docker build -f packaging/Dockerfile -t strandline .
 
@@ -16,11 +16,11 @@ RUN apt-get update \
 COPY --from=build /source/target/release/strandline /usr/local/bin/
 COPY --from=build /source/LICENSE* /usr/share/doc/strandline/
 USER 1000
-# KAFKA_LOG_DIRS overrides it.
+# KAFKA_LOG_DIRS takes precedence over this default.
 ENV KAFKA_LOG_DIR=/var/lib/kafka/data
 VOLUME /var/lib/kafka/data
 EXPOSE 9092 9404
-# After a kill, the check of the logs may take minutes. The first success ends the start period.
+# Log recovery after a crash may take minutes. The first successful check ends the start period.
 HEALTHCHECK --interval=5s --timeout=3s --start-period=10m \
     CMD ["curl", "--fail", "--silent", "http://127.0.0.1:9404/readyz"]
 ENTRYPOINT ["strandline"]

@@ -1,4 +1,4 @@
-"""Fails if README cannot be the project's page on PyPI, where relative links are dead and there is no checkout."""
+"""Checks that the README works as the PyPI project page, where relative links break and there is no checkout."""
 
 import re
 import sys
@@ -8,7 +8,7 @@ ROOT = Path(__file__).resolve().parents[1]
 
 
 def problems(readme: str, project: str) -> list[str]:
-    """Return what is wrong with the texts of README and of pyproject.toml."""
+    """Return the problems in the contents of README.md and pyproject.toml."""
     links = re.findall(r"\]\((?!https?:|#)([^)]+)\)", readme)
     found = [f"README.md links to {link}: it must be an absolute URL" for link in links]
     if not re.search(r"pip install '?strandline", readme):

@@ -3,7 +3,7 @@
 
 x-node: &node
   build: {context: .., dockerfile: packaging/Dockerfile}
-  # A node hands its partitions over before it stops.
+  # A node transfers leadership of its partitions before it stops.
   stop_grace_period: 1m
 
 x-settings: &settings

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Installs what the targets of the Makefile need. Only `system` installs anything outside the checkout.
+# Installs the dependencies of the Makefile's targets. Only `system` installs anything outside the checkout.
 #
-#   install.sh venv                  the virtual environment, with what builds a wheel
-#   install.sh package ARGUMENTS     this package, with pip, showing the progress of the build
+#   install.sh venv                  the virtual environment, with the tools that build a wheel
+#   install.sh package ARGUMENTS     this package, with pip, showing build progress
 #   install.sh released COMMIT FILE  the binary of an earlier commit
-#   install.sh peers                 Apache Kafka, franz-go, Kerberos and SeaweedFS, as far as this machine can install them
+#   install.sh peers                 Apache Kafka, franz-go, Kerberos and SeaweedFS, where their installers are available
 #   install.sh postgres VERSION      that version of PostgreSQL
 #   install.sh kubernetes            kube-apiserver and etcd
 #   install.sh system [wine]         Debian's packages
@@ -37,7 +37,7 @@ released() {
   local commit=$1 file=$2
   rm -rf "$file.src" && mkdir -p "$file.src"
   git archive "$commit" | tar -x -m -C "$file.src"
-  # With a version of their own, its crates share the target folder and the compiled dependencies with those of this checkout.
+  # A distinct version lets the release's crates share the target directory and compiled dependencies with this checkout.
   sed -i "s/^version = \"\(.*\)\"/version = \"\1-$commit\"/" "$file.src/Cargo.toml"
   # Sharing also requires the same profiles.
   sed -i '/^\[profile\.dev\]/,$d' "$file.src/Cargo.toml"
@@ -47,7 +47,7 @@ released() {
   rm -r "$file.src"
 }
 
-# Installs a package of conda-forge in a folder, unless one of its programs is there or on the PATH.
+# Installs a conda-forge package in a directory, unless the given program is already there or on the PATH.
 from_conda() {
   local program=$1 folder=$2 package=$3
   if has "$program" || [ -x "$folder/bin/$program" ] || [ -x "$folder/sbin/$program" ]; then return; fi
@@ -72,11 +72,11 @@ kafka() {
       -DincludeGroupIds=io.delta,io.unitycatalog -DoutputDirectory="$PWD/.peers/delta-spark"
     touch .peers/delta-spark/.complete
   fi
-  # The archive of parsed classes halves the time in which a JVM starts.
+  # A class data sharing archive halves JVM startup time.
   [ "$CARGO_TARGET_DIR/peers.jsa" -nt .peers/lib/.complete ] || PYTHONPATH=tests $bin/python -m support.classes
 }
 
-# Debian's package would start a server, and conda-forge's lacks the tool. So only this file of the package is unpacked.
+# Installing Debian's package would start a server, and conda-forge's package omits promtool, so extract only that binary.
 unpack_promtool() {
   local folder=.venv/.prometheus
   if has promtool || [ -x $folder/bin/promtool ]; then return; fi
@@ -134,7 +134,7 @@ system() {
   for package in "${packages[@]}"; do
     [ "$(dpkg-query -W -f '${db:Status-Status}' "$package" 2>/dev/null)" = installed ] || missing+=("$package")
   done
-  # `peers` downloads that package, for which apt needs its lists.
+  # `peers` downloads the prometheus package, which requires apt's package lists.
   if [ ${#missing[@]} = 0 ] && apt-cache show prometheus >/dev/null 2>&1; then return; fi
   echo "setup: installing these system packages with apt-get: ${missing[*]}"
   if [ "$(id -u)" != 0 ]; then

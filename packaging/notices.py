@@ -1,4 +1,4 @@
-"""Prints the licence notices of the crates that are linked into the wheel and the binary, each text once."""
+"""Prints the license notices of the crates that are linked into the wheel and the binary, without duplicates."""
 
 import json
 import re
@@ -10,12 +10,12 @@ from pathlib import Path
 from typing import Any
 
 NOTICE = re.compile(r"(?i)(licen[cs]e|notice|copying|copyright)(?!.*\.(rs|py|c|h|toml)$)")
-# The Python package's crate depends on all that the binary does.
+# The extension module's dependencies include all of the binary's dependencies.
 ROOT = "strandline-python"
 
 
 def linked_crates() -> Iterator[dict[str, Any]]:
-    """Yield the crates of other projects that the root needs on any system, without those for tests and builds."""
+    """Yield the root crate's third-party dependencies on all platforms, excluding dev and build dependencies."""
     command = ["cargo", "metadata", "--locked", "--format-version", "1"]
     packages = json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)["packages"]
     command = ["cargo", "tree", "--locked", "--package", ROOT, "--target", "all", "--edges", "normal,no-proc-macro"]
@@ -25,7 +25,7 @@ def linked_crates() -> Iterator[dict[str, Any]]:
 
 
 def notices(crate: dict[str, Any]) -> list[str]:
-    """Return the notices in a crate, also those of the C libraries in it. Without any, return what its manifest has."""
+    """Return a crate's notices, including those of bundled C libraries. Fall back to its manifest metadata."""
     files = sorted(path for path in Path(crate["manifest_path"]).parent.rglob("*") if NOTICE.match(path.name))
     texts = [path.read_text("utf-8", "replace").strip() for path in files if path.is_file()]
     authors = ", ".join(crate["authors"]) or "its authors"
@@ -33,7 +33,7 @@ def notices(crate: dict[str, Any]) -> list[str]:
 
 
 def main() -> None:
-    """Print each text after the crates that have it."""
+    """Print each notice after the names of the crates that it applies to."""
     crates_of: dict[str, list[str]] = defaultdict(list)
     for crate in linked_crates():
         for text in dict.fromkeys(notices(crate)):

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks the tools that a build needs, and prints one line with the fix for each that is missing or outdated.
+# Checks the tools that a build needs, and prints a one-line fix for each missing or outdated tool.
 set -uo pipefail
 cd "${0%/*}/.." || exit
 

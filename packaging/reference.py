@@ -22,7 +22,7 @@ logging.getLogger("mkdocs.plugins").addHandler(FailOnWarning(logging.WARNING))
 
 
 class Reference(griffe.Extension):
-    """Shows each class as a program sees it, without the private bases that the stub needs for type checkers."""
+    """Shows each class as users see it, without the private bases that the stub needs for type checkers."""
 
     def on_class(self, *, cls: griffe.Class, **_: object) -> None:
         """Copy method docstrings from private base classes, and show `__new__` as the constructor."""
@@ -79,7 +79,7 @@ def allow_unpacked_options(owner: griffe.Class | griffe.Function) -> None:
 
 
 def begin_with_example(cls: griffe.Class) -> None:
-    """Move the example of a class before its parameters. A class without one gets that of its module."""
+    """Move a class's example before its parameters. A class without an example uses its module's example."""
     if not cls.docstring:
         return
     sections = cls.docstring.parsed
@@ -94,14 +94,14 @@ def begin_with_example(cls: griffe.Class) -> None:
 
 
 def fence_examples(owner: griffe.Object) -> None:
-    """Mark the examples outside the section "Examples" as code, because `>>>` begins a quotation in Markdown."""
+    """Mark examples outside the "Examples" section as code, because `>>>` starts a blockquote in Markdown."""
     for section in owner.docstring.parsed if owner.docstring else []:
         if isinstance(section, griffe.DocstringSectionText):
             section.value = re.sub(EXAMPLE, r"```pycon\n\g<0>\n```", section.value)
 
 
 def follow_signature(owner: griffe.Class | griffe.Function) -> None:
-    """Give each described parameter the type and the default of the signature.
+    """Copy each documented parameter's type and default from the signature.
 
     griffe takes them from the docstring, in which it mistakes the first of several choices for the default.
     """
@@ -112,7 +112,7 @@ def follow_signature(owner: griffe.Class | griffe.Function) -> None:
 
 
 def follow_parameter(owner: griffe.Class | griffe.Function, described: griffe.DocstringParameter) -> None:
-    """Show the default of the signature. If that is `None` or there is none, the text says what the docstring names."""
+    """Show the signature's default. If it is `None` or missing, describe the docstring's default in the text."""
     name = described.name.lstrip("*")
     described.value = None
     if name in owner.parameters:

@@ -1,4 +1,4 @@
-# The targets that build, try and check what is published. The Makefile at the root includes this file.
+# Targets that build, test and check the release artifacts. The root Makefile includes this file.
 
 .PHONY: wheels wheel-windows wheel sdist binary notices licenses advisories workflows macos windows
 
@@ -10,9 +10,9 @@ MINGW := x86_64-pc-windows-gnu
 
 PACKED = --profile $(PROFILE) --compression-level 9
 MANYLINUX = $(PACKED) --zig --compatibility manylinux2014 --interpreter python3.11 --out dist
-# `pip` builds in less time, for wheels that are not published.
+# PROFILE=pip builds faster, for wheels that are not published.
 PROFILE ?= release
-# dist/ may have files of earlier versions.
+# dist/ may still contain files from earlier versions.
 newest = "$$(ls -t dist/$(1) | head -n 1)"
 WITH_RUST_FOR := PATH="$(CURDIR)/$(BIN):$$PATH" tests/wheels/with_rust_for.sh
 
@@ -29,7 +29,7 @@ wheel-windows: $(BUILDER) notices ## build the Windows wheel with MinGW in dist/
 	$(WITH_RUST_FOR) $(MINGW) maturin build $(LOCKED) $(PACKED) --target $(MINGW) --out dist
 	PYTHON=$(BIN)/python tests/wheels/try_windows.sh $(call newest,strandline-*-win_amd64.whl)
 
-# The steps of a release, each for the system that it runs on. On Linux, zig links against an old C library.
+# The release steps, which build for the host platform. On Linux, zig links against an old glibc.
 HOST := $(shell rustc -vV 2>/dev/null | sed -n 's/^host: //p')
 PORTABLE := $(if $(findstring linux-gnu,$(HOST)),--zig --compatibility manylinux2014,$(if $(findstring musl,$(HOST)),--compatibility musllinux_1_2))
 TRY := $(PYTHON) tests/wheels/try_installed.py
@@ -46,7 +46,7 @@ VERSION = $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
 BUILD := $(if $(findstring --zig,$(PORTABLE)),cargo-zigbuild zigbuild --target $(HOST).2.17,cargo build --target $(HOST))
 BUILT := $(CARGO_TARGET_DIR)/$(HOST)/$(PROFILE)
 
-# Only Python and Visual Studio bring the C runtime to Windows, so the binary contains it.
+# Windows does not include the C runtime (Python and Visual Studio install it), so the binary links it statically.
 binary: export CARGO_TARGET_X86_64_PC_WINDOWS_MSVC_RUSTFLAGS := -C target-feature=+crt-static
 binary: $(if $(findstring --zig,$(PORTABLE)),$(CROSS)) notices ## package the standalone binary for this platform in dist/
 	PATH="$$PWD/$(BIN):$$PATH" $(BUILD) --locked --profile $(PROFILE) --bin strandline

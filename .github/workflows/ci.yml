@@ -18,7 +18,7 @@ jobs:
     steps:
       - run: apt-get update && apt-get install -y --no-install-recommends python3-venv openjdk-17-jdk-headless maven
       - run: rustup component add clippy rustfmt
-      # The rolling upgrade builds the last release from the history.
+      # The rolling upgrade test builds the last release from the Git history.
       - uses: actions/checkout@v7
         with:
           fetch-depth: 0

@@ -32,8 +32,8 @@ jobs:
             command: >-
               micromamba create -q -y -p "$PWD/.peers/python" -c conda-forge python=3.14 &&
               make test-python PYTHON=.peers/python/bin/python
-          # The pinned tools of the tests need Python 3.11, so the oldest Python runs a shorter program.
-          - name: each Python from the oldest on
+          # The pinned test tools require Python 3.11, so this job runs only a smoke test on each version.
+          - name: every supported Python
             command: make wheel PROFILE=pip && tests/wheels/try_pythons.sh dist/*.whl
     steps:
       - run: apt-get update && apt-get install -y --no-install-recommends python3-venv valgrind

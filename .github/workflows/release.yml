@@ -1,4 +1,4 @@
-# A tag such as v1.2.3 builds and tries everything, and then publishes it. A start by hand publishes nothing.
+# A tag such as v1.2.3 builds, tests and publishes every artifact. A manual run publishes nothing.
 # See docs/development/releases.md.
 name: Release
 
@@ -29,12 +29,12 @@ jobs:
     runs-on: ubuntu-24.04
     steps:
       - uses: actions/checkout@v7
-      - name: The tag has the version of Cargo.toml
+      - name: Check that the tag matches the version in Cargo.toml
         if: github.event_name == 'push'
         run: grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - run: rustup toolchain install --profile minimal "$RUSTUP_TOOLCHAIN"
       - run: make sdist
-      - name: The page for PyPI is ready
+      - name: Check that the README works as the PyPI project page
         if: ${{ !cancelled() }}
         run: python3 packaging/check_page.py
       - uses: actions/upload-artifact@v7
@@ -59,7 +59,7 @@ jobs:
         with:
           python-version: "3.x"
           check-latest: true
-      - name: The newest Python takes the wheel too
+      - name: Test the wheel on the newest Python
         run: python tests/wheels/try_installed.py dist/*.whl
       - uses: actions/upload-artifact@v7
         with:
@@ -88,7 +88,7 @@ jobs:
         with:
           python-version: "3.x"
           check-latest: true
-      - name: The newest Python takes the wheel too
+      - name: Test the wheel on the newest Python
         run: python tests/wheels/try_installed.py dist/*.whl
       - uses: actions/upload-artifact@v7
         with:
@@ -107,7 +107,7 @@ jobs:
     runs-on: ${{ matrix.os }}
     steps:
       - uses: actions/checkout@v7
-      # Not as the job's container, because actions do not run in Alpine on ARM64.
+      # Alpine cannot be the job container, because JavaScript actions do not run in Alpine on ARM64.
       - run: >-
           docker run --rm --volume "$PWD:/source" --workdir /source "rust:$RUSTUP_TOOLCHAIN-alpine"
           sh -c 'apk add bash build-base patchelf python3 && make wheel'
@@ -122,7 +122,7 @@ jobs:
       - uses: actions/checkout@v7
       - run: docker build -f packaging/Dockerfile -t strandline .
       - run: docker run --detach --name broker strandline
-      - name: The container becomes healthy, and returns a record
+      - name: Wait for the health check, then produce and consume a record
         timeout-minutes: 5
         run: |
           until [ "$(docker inspect --format '{{.State.Health.Status}}' broker)" = healthy ]; do sleep 1; done
@@ -152,7 +152,7 @@ jobs:
           path: binaries
       - uses: pypa/gh-action-pypi-publish@release/v1
         with:
-          # So that the job can be run again if its last step has failed.
+          # Allows rerunning the job if its last step fails.
           skip-existing: true
       - run: >-
           gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --generate-notes
