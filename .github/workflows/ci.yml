@@ -13,8 +13,15 @@ jobs:
   run:
     runs-on: ubuntu-24.04
     # `make setup` installs Debian's packages, and needs root.
-    container: rust:1.95-bookworm
-    timeout-minutes: 60
+    container:
+      image: rust:1.95-bookworm
+      # The fault tests create network and mount namespaces, which Docker allows only in a privileged container. The
+      # process tests need an init process that reaps orphans, and Chromium needs more than 64 MB of shared memory.
+      options: --privileged --init --shm-size 2g
+      # The page cache tests need temporary files on a disk file system rather than on overlayfs.
+      volumes: [/tmp]
+    # Twice the slowest run observed on two cores with an empty cache.
+    timeout-minutes: 130
     steps:
       - run: apt-get update && apt-get install -y --no-install-recommends python3-venv openjdk-17-jdk-headless maven
       - run: rustup component add clippy rustfmt
@@ -34,7 +41,7 @@ jobs:
   windows:
     runs-on: ubuntu-24.04
     container: rust:1.95-bookworm
-    timeout-minutes: 20
+    timeout-minutes: 30
     steps:
       - uses: actions/checkout@v7
       - run: make windows

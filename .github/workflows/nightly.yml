@@ -12,8 +12,13 @@ jobs:
   run:
     name: ${{ matrix.name }}
     runs-on: ubuntu-24.04
-    container: rust:1.95-bookworm
-    timeout-minutes: 300
+    # See ci.yml for the container's options.
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init --shm-size 2g
+      volumes: [/tmp]
+    # The maximum for a GitHub-hosted runner.
+    timeout-minutes: 360
     strategy:
       fail-fast: false
       matrix:
