@@ -38,9 +38,8 @@ released() {
   rm -rf "$file.src" && mkdir -p "$file.src"
   git archive "$commit" | tar -x -m -C "$file.src"
   # A distinct version lets the release's crates share the target directory and compiled dependencies with this checkout.
-  sed -i "s/^version = \"\(.*\)\"/version = \"\1-$commit\"/" "$file.src/Cargo.toml"
   # Sharing also requires the same profiles.
-  sed -i '/^\[profile\.dev\]/,$d' "$file.src/Cargo.toml"
+  git show "$commit:Cargo.toml" | sed -e "s/^version = \"\(.*\)\"/version = \"\1-$commit\"/" -e '/^\[profile\.dev\]/,$d' >"$file.src/Cargo.toml"
   sed -n '/^\[profile\.dev\]/,$p' Cargo.toml >>"$file.src/Cargo.toml"
   (cd "$file.src" && CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false cargo build --features test-util --bin strandline)
   mv "$CARGO_TARGET_DIR/debug/strandline" "$file"
@@ -147,5 +146,5 @@ system() {
 
 case ${1:-} in
   venv | package | released | peers | postgres | kubernetes | system) "$@" ;;
-  *) sed -n '2,10s/^# \?//p' packaging/install.sh >&2 && exit 2 ;;
+  *) sed -En '2,10s/^# ?//p' packaging/install.sh >&2 && exit 2 ;;
 esac
