@@ -56,8 +56,11 @@ WHOLE_REPORT := $(CARGO_TARGET_DIR)/test-rust-whole.log
 # faulthandler kills a worker that hangs while holding the GIL, which pytest-timeout cannot interrupt.
 JOBS ?= 3
 TIMEOUT := 300
+# The time budgets in seconds, for one Python test and one Rust test binary. Slower ones are listed, but do not fail.
+BUDGET := 10
+RUST_BUDGET := 60
 PYTEST = STRANDLINE_BIN=$${STRANDLINE_BIN-$(CURDIR)/$(BIN)/strandline} STRANDLINE_RELEASED_BIN=$(RELEASED) $(BIN)/python -m pytest \
-	--durations 10 --timeout $(TIMEOUT) -o faulthandler_timeout=$$(($(TIMEOUT) + 30)) -o faulthandler_exit_on_timeout=true
+	--budget=$(BUDGET) --timeout $(TIMEOUT) -o faulthandler_timeout=$$(($(TIMEOUT) + 30)) -o faulthandler_exit_on_timeout=true
 pytest = $(PYTEST) -m '($(1)) and not alone' --numprocesses $(JOBS) --dist loadfile
 
 help: ## list the targets
@@ -82,6 +85,8 @@ test: prerequisites $(TOOLS) $(INSTALLED) $(DUCKDB) $(OLD_PYTEST) $(PYTEST_ASYNC
 	@(trap - INT; exec $(MAKE) test-rust RUST_TEST_THREADS=1 STRANDLINE_TIMES=0.3 SKIP='--skip a_thousand_brokers_on_disk') >$(RUST_REPORT) 2>&1 & \
 	python=passed; $(MAKE) --no-print-directory --silent test-python || python=FAILED; \
 	rust=passed; wait $$! || { rust=FAILED; sed '/ ok$$/d' $(RUST_REPORT); sed -n '/ FAILED$$/p' $(RUST_REPORT); }; \
+	awk '/^ *Running / { binary = $$0; sub(/^ *Running /, "", binary) } /^test result:/ && $$(NF) + 0 > $(RUST_BUDGET) \
+	  { print "Rust test binary over the budget of $(RUST_BUDGET) s: " $$(NF) "  " binary }' $(RUST_REPORT); \
 	echo "make test: Python tests $$python, Rust tests $$rust in $$((SECONDS / 60)) min $$((SECONDS % 60)) s (Rust log: $(RUST_REPORT))"; \
 	[ $$python = passed ] && [ $$rust = passed ]
 
@@ -102,6 +107,7 @@ test-binaries:
 test-python: $(TOOLS) $(INSTALLED) $(DUCKDB) $(OLD_PYTEST) $(PYTEST_ASYNCIO) ## run the Python tests, and compare the broker with Kafka's stored transcripts
 	$(call pytest,not peer and not long and not docs)
 
+test-docs: BUDGET := 60
 test-docs: $(TOOLS) $(INSTALLED) ## check the built site, the notebooks, the type stub and the types of the examples
 	$(call pytest,docs and not peer and not long)
 
@@ -112,12 +118,14 @@ test-portable: ## run the log and store tests with the portable (non-Linux) file
 	cargo test $(LOCKED) -p strandline-log -p strandline-store --features portable,strandline-log/test-util
 
 test-peers: TIMEOUT := 900
+test-peers: BUDGET := 60
 test-peers: $(INSTALLED) $(DUCKDB) $(VENV)/.spark $(RELEASED) peers ## run the tests that need Java, Go, kcat, Chromium, Kerberos, PostgreSQL or an S3 server
 	$(call pytest,peer and not long)
 
 # The oldest and newest PostgreSQL versions that change data capture supports.
 POSTGRES_VERSIONS := 14 18
 test-postgres: TIMEOUT := 900
+test-postgres: BUDGET := 60
 test-postgres: $(INSTALLED) peers ## run the capture and sink tests with the oldest and newest PostgreSQL, from conda-forge
 	for version in $(POSTGRES_VERSIONS); do packaging/install.sh postgres $$version; \
 	  PG_BIN=$(CURDIR)/$(VENV)/.postgres-$$version/bin $(call pytest,peer) tests/peers/postgres; done
@@ -128,6 +136,7 @@ TIMES ?= 5
 soak: export STRANDLINE_FIRST_SEED := $(or $(STRANDLINE_FIRST_SEED),$(shell echo $$((RANDOM * 32768 + RANDOM))))
 soak: export STRANDLINE_TIMES = $(TIMES)
 soak: TIMEOUT := 7200
+soak: BUDGET := 600
 soak: $(INSTALLED) $(DUCKDB) $(VENV)/.big-data $(RELEASED) $(MIRROR_MAKER) $(OLD_KAFKA) peers ## run the tests that are too long for CI: more seeds, longer faults, other platforms
 	@echo "soak: to repeat these seeds, run make soak TIMES=$(TIMES) STRANDLINE_FIRST_SEED=$$STRANDLINE_FIRST_SEED"
 	status=0; packaging/install.sh kubernetes || status=1; \

@@ -4,7 +4,8 @@ A test that starts a peer (third-party software) must be marked `peer`, so that 
 With `CI=true` on Linux, a skipped test fails, so that a missing peer or a forgotten variable cannot silently disable a
 test.
 
-Durations are written to `test-durations.tsv` in the target directory, slowest first.
+Durations are written to `test-durations.tsv` in the target directory, slowest first. With `--budget`, the summary
+lists the tests that took longer.
 """
 
 import gc
@@ -87,6 +88,11 @@ FIRST = (
     ("python/docs/test_notebooks.py",),
 )
 RANKS = {f"tests/{file}": rank for rank, files in enumerate(FIRST) for file in files}
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    """Add the time budget option."""
+    parser.addoption("--budget", type=float, metavar="SECONDS", help="list the tests that take longer than SECONDS")
 
 
 def pytest_configure() -> None:
@@ -201,13 +207,30 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> object:
 
 @pytest.hookimpl(trylast=True)
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Merge this run's test durations into those recorded by earlier runs."""
+    """List the tests that exceed the budget, and record all durations."""
     durations: dict[str, float] = defaultdict(float)
     for report in (report for reports in terminalreporter.stats.values() for report in reports):
         if isinstance(report, pytest.TestReport):
             durations[report.nodeid] += report.duration
     if not durations:
         return
+
+    budget = terminalreporter.config.getoption("budget")
+    if budget is not None:
+        _list_over_budget(terminalreporter, durations, budget)
+    _record_durations(durations)
+
+
+def _list_over_budget(terminal: pytest.TerminalReporter, durations: dict[str, float], budget: float) -> None:
+    """Print the slow tests. They do not fail, because durations depend on the machine and its load."""
+    over_budget = [(seconds, test) for test, seconds in durations.items() if seconds > budget]
+    terminal.write_sep("=", f"tests over the budget of {budget:g} s: {len(over_budget)}")
+    for seconds, test in sorted(over_budget, reverse=True):
+        terminal.write_line(f"{seconds:6.1f} s  {test}")
+
+
+def _record_durations(durations: dict[str, float]) -> None:
+    """Merge this run's test durations into those recorded by earlier runs."""
     path = TARGET / "test-durations.tsv"
     rows = (line.split("\t", 1) for line in path.read_text().splitlines()) if path.exists() else ()
     previous = {test: float(seconds) for seconds, test in rows}

@@ -32,6 +32,14 @@ def pytest_in(directory: Path, *args: str, **variables: str) -> str:
     return subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False).stdout
 
 
+def run_examples(directory: Path, source: str, *args: str, **variables: str) -> str:
+    """Run the tests in `source` with this project's hooks, and return pytest's output."""
+    shutil.copy(TESTS / "conftest.py", directory)
+    (directory / "test_examples.py").write_text(source)
+    options = ["-o", "markers=peer\nlong\nmatrix", "-o", f"pythonpath={TESTS}", "-p", "no:hypothesispytest"]
+    return pytest_in(directory, *options, *args, CARGO_TARGET_DIR=str(directory), **variables)
+
+
 def test_the_targets_select_every_test_of_every_file() -> None:
     selections = re.findall(r"\$\(call pytest,([^)]*)\)", (ROOT / "Makefile").read_text(encoding="utf-8"))
     assert selections, "the Makefile has no `$(call pytest,MARKERS)`"
@@ -84,11 +92,7 @@ def test_is_switched_off():
 
 @pytest.mark.parametrize("ci", ["", "true"])
 def test_peer_tests_require_marker_and_skips_fail_in_ci(tmp_path: Path, ci: str) -> None:
-    shutil.copy(TESTS / "conftest.py", tmp_path)
-    (tmp_path / "test_examples.py").write_text(EXAMPLES)
-    output = pytest_in(
-        tmp_path, "-vv", "-o", "markers=peer", "-o", f"pythonpath={TESTS}", CI=ci, CARGO_TARGET_DIR=str(tmp_path)
-    )
+    output = run_examples(tmp_path, EXAMPLES, "-vv", CI=ci)
     is_strict = ci and sys.platform == "linux"
     assert dict(re.findall(r"^test_examples\.py::test_(\w+) ([A-Z]+)", output, re.MULTILINE)) == {
         "starts_a_peer_without_the_marker": "FAILED",
@@ -98,3 +102,11 @@ def test_peer_tests_require_marker_and_skips_fail_in_ci(tmp_path: Path, ci: str)
         "is_switched_off": "ERROR" if is_strict else "SKIPPED",
     }, output
     assert "a test that starts java must have the marker `peer`" in output
+
+
+@pytest.mark.parametrize(("budget", "over_budget"), [("0", 1), ("1000", 0)])
+def test_a_test_over_the_budget_is_listed_but_passes(tmp_path: Path, budget: str, over_budget: int) -> None:
+    output = run_examples(tmp_path, "def test_example(): pass", f"--budget={budget}")
+    assert f"tests over the budget of {budget} s: {over_budget}" in output
+    assert output.count("s  test_examples.py::test_example") == over_budget
+    assert "1 passed" in output
