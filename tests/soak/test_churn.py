@@ -6,6 +6,7 @@ number of rounds, and takes longer.
 
 import os
 import statistics
+import sys
 import threading
 import time
 from pathlib import Path
@@ -56,6 +57,7 @@ def one_round(cluster: sl.Cluster, name: str) -> None:
     admin.delete_topic(name)
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 def test_memory_and_open_files_level_off(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     # Use one malloc arena: glibc's per-thread arenas each grow for twenty minutes, which looks like a leak.
     monkeypatch.setenv("MALLOC_ARENA_MAX", "1")

@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import os
+import sys
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -159,6 +160,7 @@ def anonymous_rss(pid: int | None) -> int:
     return 1024 * int(status.partition("RssAnon:")[2].split()[0])
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 @pytest.mark.long
 def test_compacting_and_scanning_a_gigabyte_bounds_memory_and_cache(
     s3: Seaweed, proxy: StoreProxy, url: str, tmp_path: Path

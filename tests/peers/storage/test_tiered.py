@@ -118,6 +118,7 @@ print(memory("VmHWM:") - before, rows)
 """
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 @pytest.mark.long
 def test_reading_tiered_records_uses_bounded_memory_and_disk(s3: Seaweed, tmp_path: Path) -> None:
     url, count, cache = "s3://bucket/large", 600, 40 << 20

@@ -10,6 +10,8 @@ import textwrap
 
 import pytest
 
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc and glibc's allocator statistics")
+
 BEGIN = """
     import asyncio, ctypes, gc, os, pickle, sys, threading, time
     from pathlib import Path

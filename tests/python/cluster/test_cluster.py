@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import sys
 import threading
 from pathlib import Path
 
@@ -140,6 +141,7 @@ def test_a_producer_keeps_its_cluster_alive() -> None:
     producer.close()
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 @pytest.mark.soak
 def test_repeated_clusters_leak_no_files_or_threads() -> None:
     def live() -> None:

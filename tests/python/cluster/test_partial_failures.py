@@ -1,6 +1,7 @@
 """Brokers with a network partition, a slow or hung disk, or a skewed clock."""
 
 import os
+import sys
 import time
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection
@@ -25,6 +26,9 @@ HOUR_MS = 3_600_000
 
 @pytest.fixture
 def hardware(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FaultyHardware:
+    if sys.platform != "linux":
+        pytest.skip("injects faults with LD_PRELOAD")
+
     hardware = FaultyHardware(tmp_path)
     monkeypatch.setenv("LD_PRELOAD", str(hardware.library))
     return hardware

@@ -59,6 +59,7 @@ def test_each_broker_is_a_process() -> None:
     assert [broker.exit_code for broker in cluster.brokers] == [0] * 3
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 def test_pause_and_resume_stop_and_continue_the_process() -> None:
     with sl.Cluster(isolation="process") as cluster:
         [broker] = cluster.brokers
@@ -87,6 +88,7 @@ def test_restarted_broker_is_a_new_process_on_the_same_port() -> None:
         cluster.create_topic("t")
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="waits on a pidfd")
 def test_an_unexpected_exit_of_a_broker_is_reported() -> None:
     with sl.Cluster(
         brokers=3, isolation="process", broker_session_timeout_ms=2000, broker_heartbeat_interval_ms=500
@@ -141,6 +143,7 @@ ENDS = {
 }
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="waits on a pidfd")
 @pytest.mark.parametrize(("end", "code"), ENDS.values(), ids=ENDS.keys())
 def test_brokers_exit_with_their_parent(end: str, code: int) -> None:
     script = textwrap.dedent(PARENT) + end

@@ -4,6 +4,7 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, contextmanager
@@ -191,6 +192,9 @@ def switch(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     If the path is a file, each sync takes 200 ms. If it is a directory, syncs hang. Creating the path with a `-PID`
     suffix makes only that process's syncs hang.
     """
+    if sys.platform != "linux":
+        pytest.skip("injects faults with LD_PRELOAD")
+
     # Rust links with `cc`, so it is available on every machine that builds the wheel.
     switch, library = tmp_path / "slow", tmp_path / "slow.so"
     command = ["cc", "-shared", "-fPIC", f'-DSWITCH="{switch}"', "-x", "c", "-", "-o", str(library)]

@@ -3,6 +3,7 @@
 import gc
 import itertools
 import os
+import sys
 import threading
 from collections.abc import Callable
 
@@ -309,6 +310,7 @@ def test_a_dropped_stream_leaves_its_group(cluster: sl.Cluster, topic: sl.Topic,
         assert len(cluster.admin().describe_groups([group])[0].members) == 1
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 def test_nothing_is_left_of_closed_clusters(topic: sl.Topic) -> None:
     def files() -> int:
         return len(os.listdir("/proc/self/fd"))
