@@ -126,7 +126,10 @@ def side_by_side(scenario: Scenario) -> Callable[..., None]:
 
 
 def side_by_side_in_soak(scenario: Scenario) -> Callable[..., None]:
-    """Like `side_by_side`, but run the slow Apache Kafka test only in `make soak`."""
+    """Like `side_by_side`, but run the Apache Kafka test only in `make soak`.
+
+    Use this if the scenario does not use our client. Its Apache Kafka test then only verifies the stored transcript.
+    """
     return _as_tests(scenario, pytest.mark.peer, pytest.mark.long)
 
 

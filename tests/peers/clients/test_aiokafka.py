@@ -8,7 +8,7 @@ from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
 from aiokafka.admin import AIOKafkaAdminClient, NewTopic
 from aiokafka.errors import KafkaError
 
-from support.compare import Transcript, side_by_side
+from support.compare import Transcript, side_by_side_in_soak
 from support.topics import create, fill, until_applied
 from support.waiting import until
 
@@ -26,7 +26,7 @@ async def outcome(call: Coroutine[Any, Any, Any]) -> Any:
         return type(error).__name__
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_every_codec_there_and_back(bootstrap: str) -> Transcript:
     async def play() -> Transcript:
         found = {}
@@ -50,7 +50,7 @@ def test_every_codec_there_and_back(bootstrap: str) -> Transcript:
     return run(play)
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_a_group_joins_commits_and_leaves(bootstrap: str) -> Transcript:
     async def play() -> Transcript:
         topic = create(bootstrap, "ai-group", 4)
@@ -93,7 +93,7 @@ def test_a_group_joins_commits_and_leaves(bootstrap: str) -> Transcript:
     return run(play)
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_offsets_times_and_seeks(bootstrap: str) -> Transcript:
     async def play() -> Transcript:
         topic = create(bootstrap, "ai-times", 1)
@@ -117,7 +117,7 @@ def test_offsets_times_and_seeks(bootstrap: str) -> Transcript:
     return run(play)
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_the_admin_client(bootstrap: str) -> Transcript:
     async def play() -> Transcript:
         admin = AIOKafkaAdminClient(bootstrap_servers=bootstrap)

@@ -11,7 +11,7 @@ from confluent_kafka import (
     TopicPartition,
 )
 
-from support.compare import Transcript, side_by_side
+from support.compare import Transcript, side_by_side_in_soak
 from support.topics import at, create, fill
 
 CODECS = ("none", "gzip", "snappy", "lz4", "zstd")
@@ -49,7 +49,7 @@ def failure(error: KafkaException) -> list[object]:
     return [error.args[0].name(), error.args[0].str()]
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_every_codec_there_and_back(bootstrap: str) -> Transcript:
     found = {}
     for codec in CODECS:
@@ -84,7 +84,7 @@ def test_every_codec_there_and_back(bootstrap: str) -> Transcript:
     return found
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_a_topic_with_its_own_compression_type(bootstrap: str) -> Transcript:
     found = {}
     for codec in ("uncompressed", "gzip", "snappy", "lz4", "zstd"):
@@ -98,7 +98,7 @@ def test_a_topic_with_its_own_compression_type(bootstrap: str) -> Transcript:
     return found
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_keys_values_and_headers_of_every_kind(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "cf-kinds")
     producer = Producer(at(bootstrap))
@@ -112,7 +112,7 @@ def test_keys_values_and_headers_of_every_kind(bootstrap: str) -> Transcript:
     return [fields(message) for message in read(bootstrap, topic, 6)]
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_timestamps_of_both_types(bootstrap: str) -> Transcript:
     found = {}
     for kind in ("CreateTime", "LogAppendTime"):
@@ -127,7 +127,7 @@ def test_timestamps_of_both_types(bootstrap: str) -> Transcript:
     return found
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_offsets_for_times_and_watermarks(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "cf-times", 2)
     fill(bootstrap, topic, 100)
@@ -144,7 +144,7 @@ def test_offsets_for_times_and_watermarks(bootstrap: str) -> Transcript:
     return found
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_metadata_answers(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "cf-metadata", 3)
     producer = Producer({**at(bootstrap), "allow.auto.create.topics": False})
@@ -161,7 +161,7 @@ def test_metadata_answers(bootstrap: str) -> Transcript:
     }
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_producing_to_a_missing_topic_creates_it(bootstrap: str) -> Transcript:
     delivered: list[object] = []
     producer = Producer(at(bootstrap))
@@ -173,7 +173,7 @@ def test_producing_to_a_missing_topic_creates_it(bootstrap: str) -> Transcript:
     return [delivered, partitions, [fields(m) for m in read(bootstrap, "cf-by-itself", 1)]]
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_records_that_are_refused(bootstrap: str) -> Transcript:
     delivered: dict[str, object] = {}
 
@@ -208,7 +208,7 @@ def test_records_that_are_refused(bootstrap: str) -> Transcript:
     return delivered
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_a_consumer_starts_at_the_given_position(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "cf-start")
     fill(bootstrap, topic, 20)
@@ -230,7 +230,7 @@ def test_a_consumer_starts_at_the_given_position(bootstrap: str) -> Transcript:
     return found
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_small_fetches_return_all_records(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "cf-fetch", segment_bytes="1048576")
     producer = Producer({**at(bootstrap), "batch.size": 4000, "linger.ms": 1})

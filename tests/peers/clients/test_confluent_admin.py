@@ -18,7 +18,7 @@ from confluent_kafka.admin import (
     OffsetSpec,
 )
 
-from support.compare import Transcript, side_by_side
+from support.compare import Transcript, side_by_side_in_soak
 from support.polling import settled
 from support.topics import at, create, fill
 
@@ -39,7 +39,7 @@ def outcome(call: Callable[[], dict[Any, Any]]) -> object:
     return found
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_common_mistakes_have_the_words_that_programs_match(bootstrap: str) -> Transcript:
     admin = AdminClient(at(bootstrap))
     admin.create_topics([NewTopic("ca.words", 2, 1)])["ca.words"].result(60)
@@ -63,7 +63,7 @@ def test_common_mistakes_have_the_words_that_programs_match(bootstrap: str) -> T
     return {words: words in error or error for words, error in errors.items()}
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_topics_are_created_described_grown_and_deleted(bootstrap: str) -> Transcript:
     admin = AdminClient(at(bootstrap))
 
@@ -93,7 +93,7 @@ def test_topics_are_created_described_grown_and_deleted(bootstrap: str) -> Trans
     return found
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_invalid_topics_are_refused(bootstrap: str) -> Transcript:
     admin = AdminClient(at(bootstrap))
 
@@ -147,7 +147,7 @@ KEYS = (
 )
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_configs_of_a_topic_are_described_and_changed(bootstrap: str) -> Transcript:
     admin = AdminClient(at(bootstrap))
     topic = create(bootstrap, "ca-configs", retention_ms="86400000", cleanup_policy="delete")
@@ -185,7 +185,7 @@ def test_configs_of_a_topic_are_described_and_changed(bootstrap: str) -> Transcr
     return found
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_configs_of_the_broker_are_described(bootstrap: str) -> Transcript:
     admin = AdminClient(at(bootstrap))
     node = str(next(iter(admin.list_topics(timeout=60).brokers)))
@@ -234,7 +234,7 @@ THROTTLED_REPLICAS = (
 )
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_throttled_replicas_are_pairs_or_all(bootstrap: str) -> Transcript:
     admin = AdminClient(at(bootstrap))
     topic = create(bootstrap, "ca-throttled")
@@ -268,7 +268,7 @@ def test_throttled_replicas_are_pairs_or_all(bootstrap: str) -> Transcript:
     return found
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_the_rate_of_throttled_replicas_is_set_while_a_broker_runs(bootstrap: str) -> Transcript:
     admin = AdminClient(at(bootstrap))
     node = str(next(iter(admin.list_topics(timeout=60).brokers)))
@@ -300,7 +300,7 @@ def test_the_rate_of_throttled_replicas_is_set_while_a_broker_runs(bootstrap: st
     return found
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_offsets_are_listed_and_records_deleted(bootstrap: str) -> Transcript:
     admin = AdminClient(at(bootstrap))
     topic = create(bootstrap, "ca-records", 2)
@@ -335,7 +335,7 @@ def test_offsets_are_listed_and_records_deleted(bootstrap: str) -> Transcript:
     return found
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_topics_and_cluster_are_described(bootstrap: str) -> Transcript:
     admin = AdminClient(at(bootstrap))
     create(bootstrap, "ca-described", 2)

@@ -6,7 +6,7 @@ from typing import Any
 from confluent_kafka import Consumer, ConsumerGroupState, ConsumerGroupTopicPartitions, KafkaException, TopicPartition
 from confluent_kafka.admin import AdminClient
 
-from support.compare import Transcript, side_by_side
+from support.compare import Transcript, side_by_side_in_soak
 from support.groups import shares, until_shared
 from support.topics import at, create, fill
 
@@ -23,7 +23,7 @@ def member(bootstrap: str, group: str, **settings: object) -> Consumer:
     return Consumer({**base, **settings})
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_three_consumers_join_and_leave(bootstrap: str) -> Transcript:
     found: dict[str, object] = {}
     for strategy in ("range", "roundrobin", "cooperative-sticky"):
@@ -50,7 +50,7 @@ def test_three_consumers_join_and_leave(bootstrap: str) -> Transcript:
     return found
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_committed_offsets_are_stored(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "cg-commit", 2)
     fill(bootstrap, topic, 10)
@@ -84,7 +84,7 @@ def test_committed_offsets_are_stored(bootstrap: str) -> Transcript:
     return found
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_a_static_member_gets_its_partitions_back(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "cg-static", 4)
     settings = {"partition.assignment.strategy": "range"}
@@ -106,7 +106,7 @@ def test_a_static_member_gets_its_partitions_back(bootstrap: str) -> Transcript:
     return [before == after, moves]
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_a_subscription_by_pattern_finds_new_topics(bootstrap: str) -> Transcript:
     create(bootstrap, "cgp-one", 1)
     consumer = member(bootstrap, "cg-pattern", **{"topic.metadata.refresh.interval.ms": 500})
@@ -127,7 +127,7 @@ def result(call: Callable[[], Any]) -> Any:
         return error.args[0].name()
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_groups_are_listed_described_and_deleted(bootstrap: str) -> Transcript:
     admin = AdminClient(at(bootstrap))
     topic = create(bootstrap, "cg-admin", 2)

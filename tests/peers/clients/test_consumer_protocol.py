@@ -4,7 +4,7 @@ import re
 
 from confluent_kafka import Consumer, TopicPartition
 
-from support.compare import Transcript, side_by_side
+from support.compare import Transcript, side_by_side_in_soak
 from support.groups import poll_until, shares, until_shared
 from support.tools import Tools
 from support.topics import at, create, fill
@@ -23,7 +23,7 @@ def member(bootstrap: str, group: str, **settings: object) -> Consumer:
     return Consumer({**base, **settings})
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_three_consumers_share_a_topic(bootstrap: str) -> Transcript:
     found: dict[str, object] = {}
     for assignor in ("uniform", "range"):
@@ -44,7 +44,7 @@ def test_three_consumers_share_a_topic(bootstrap: str) -> Transcript:
     return found
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_the_next_consumer_continues_after_the_last_commit(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "new-commit", 1)
     fill(bootstrap, topic, 10)
@@ -67,7 +67,7 @@ def test_the_next_consumer_continues_after_the_last_commit(bootstrap: str) -> Tr
     return {"read": read, "committed": committed}
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_members_change_their_protocol_one_by_one(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "new-change", 6)
     read: set[tuple[int, int]] = set()
@@ -103,7 +103,7 @@ def test_members_change_their_protocol_one_by_one(bootstrap: str) -> Transcript:
     return {"read": len(read)}
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_kafkas_tools_read_and_describe_a_group(bootstrap: str, tools: Tools) -> Transcript:
     topic = create(bootstrap, "new-tools", 2)
     fill(bootstrap, topic, 10)

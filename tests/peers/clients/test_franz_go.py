@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from support.compare import Transcript, side_by_side
+from support.compare import Transcript, side_by_side_in_soak
 from support.tools import Tools
 from support.topics import create, fill
 
@@ -61,7 +61,7 @@ class Group:
             member.wait()
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_members_join_die_pause_and_leave(bootstrap: str, tools: Tools, franz_go: Path) -> Transcript:
     topic = create(bootstrap, "franz", PARTITIONS)
     configs = "consumer.session.timeout.ms=2000,consumer.heartbeat.interval.ms=200"

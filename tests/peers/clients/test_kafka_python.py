@@ -9,7 +9,7 @@ from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import NewTopic
 from kafka.errors import KafkaError
 
-from support.compare import Transcript, side_by_side
+from support.compare import Transcript, side_by_side_in_soak
 from support.topics import create, fill, until_applied
 from support.waiting import until
 
@@ -41,7 +41,7 @@ def settle(consumers: list[KafkaConsumer], shares: list[int]) -> None:
         list(pool.map(poll, consumers))
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_every_codec_there_and_back(bootstrap: str) -> Transcript:
     found = {}
     for codec in (None, "gzip", "snappy", "lz4", "zstd"):
@@ -66,7 +66,7 @@ def test_every_codec_there_and_back(bootstrap: str) -> Transcript:
     return found
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_offsets_and_times(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "kp-times", 2)
     fill(bootstrap, topic, 20)
@@ -88,7 +88,7 @@ def test_offsets_and_times(bootstrap: str) -> Transcript:
     return found
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_a_group_of_three(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "kp-group", 6)
     fill(bootstrap, topic, 10)
@@ -124,7 +124,7 @@ def test_a_group_of_three(bootstrap: str) -> Transcript:
     return [read, committed]
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_the_admin_client(bootstrap: str) -> Transcript:
     admin = KafkaAdminClient(bootstrap_servers=bootstrap)
     consumer = KafkaConsumer(bootstrap_servers=bootstrap, group_id="kp-admin", enable_auto_commit=False)
@@ -147,7 +147,7 @@ def test_the_admin_client(bootstrap: str) -> Transcript:
     return found
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_records_that_are_refused(bootstrap: str) -> Transcript:
     small = create(bootstrap, "kp-small", max_message_bytes="1000")
     compacted = create(bootstrap, "kp-compacted", cleanup_policy="compact")

@@ -8,7 +8,7 @@ import pytest
 from confluent_kafka import Consumer, Producer
 from confluent_kafka.admin import AdminClient
 
-from support.compare import Transcript, side_by_side
+from support.compare import Transcript, side_by_side_in_soak
 from support.soak import TIMES
 from support.tools import Tools, result
 from support.topics import at, create
@@ -75,7 +75,7 @@ def run_word_counts(bootstrap: str, tools: Tools) -> dict[str, dict[str, list[in
 
 
 @pytest.mark.soak
-@side_by_side
+@side_by_side_in_soak
 def test_killed_word_counts_count_each_word_as_guaranteed(bootstrap: str, tools: Tools, side: str) -> Transcript:
     # The killed process's tasks are reassigned only after its session expires. Apache Kafka needs a longer timeout: on
     # a busy machine it can evict a live member after 1.5 s, which shuts down the application.

@@ -2,12 +2,12 @@
 
 import json
 
-from support.compare import Transcript, side_by_side
+from support.compare import Transcript, side_by_side_in_soak
 from support.tools import Tools
 from support.topics import create, fill
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_metadata_is_listed(bootstrap: str, tools: Tools) -> Transcript:
     topic = create(bootstrap, "kc-list", 2)
     metadata = json.loads(tools.kcat("-b", bootstrap, "-L", "-J", "-t", topic).ok().out)
@@ -18,7 +18,7 @@ def test_metadata_is_listed(bootstrap: str, tools: Tools) -> Transcript:
     ]
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_produced_records_are_consumed(bootstrap: str, tools: Tools) -> Transcript:
     found = {}
     for codec in ("none", "gzip", "snappy", "lz4", "zstd"):
@@ -32,7 +32,7 @@ def test_produced_records_are_consumed(bootstrap: str, tools: Tools) -> Transcri
     return found
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_a_consumer_starts_at_the_given_offset(bootstrap: str, tools: Tools) -> Transcript:
     topic = create(bootstrap, "kc-where")
     fill(bootstrap, topic, 20)
@@ -49,7 +49,7 @@ def test_a_consumer_starts_at_the_given_offset(bootstrap: str, tools: Tools) -> 
     }
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_offsets_are_queried(bootstrap: str, tools: Tools) -> Transcript:
     topic = create(bootstrap, "kc-query")
     fill(bootstrap, topic, 20)
@@ -59,7 +59,7 @@ def test_offsets_are_queried(bootstrap: str, tools: Tools) -> Transcript:
     return [*found, tools.kcat("-b", bootstrap, "-Q", "-t", "kc-query-none:0:-1").code]
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_a_group_consumes(bootstrap: str, tools: Tools) -> Transcript:
     topic = create(bootstrap, "kc-group", 2)
     fill(bootstrap, topic, 20)

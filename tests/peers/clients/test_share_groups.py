@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from confluent_kafka import ShareConsumer
 
 import strandline as sl
-from support.compare import Transcript, side_by_side
+from support.compare import Transcript, side_by_side, side_by_side_in_soak
 from support.scans import plain
 from support.tools import Tools, result
 from support.topics import at, create, fill, until_applied
@@ -32,7 +32,7 @@ def member(bootstrap: str, tools: Tools, name: str, *steps: str, **configs: obje
     return tools.java("ShareMember", bootstrap, name, name, pairs, *steps).ok().lines
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_javas_share_consumer(bootstrap: str, tools: Tools) -> Transcript:
     explicit = {"share_acknowledgement_mode": "explicit"}
     implicit = begin(bootstrap, "share-implicit")
@@ -60,7 +60,7 @@ def test_javas_share_consumer(bootstrap: str, tools: Tools) -> Transcript:
     }
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_kafkas_tools_for_share_groups(bootstrap: str, tools: Tools) -> Transcript:
     name = create(bootstrap, "share-tools")
     fill(bootstrap, name, 6)
@@ -91,7 +91,7 @@ def test_kafkas_tools_for_share_groups(bootstrap: str, tools: Tools) -> Transcri
     return {**found, "listed": name in listed}
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_librdkafkas_share_consumers_share_a_partition(bootstrap: str) -> Transcript:
     name = begin(bootstrap, "share-confluent", 200)
     values: list[bytes] = []

@@ -10,7 +10,7 @@ from confluent_kafka import Consumer, KafkaException, TopicPartition
 from kafka import KafkaProducer
 
 import strandline as sl
-from support.compare import Transcript, side_by_side
+from support.compare import Transcript, side_by_side, side_by_side_in_soak
 from support.topics import at, create, fill
 from support.transactions import transactional, until_complete, values
 
@@ -21,7 +21,7 @@ def values_by_isolation(bootstrap: str, topic: str, *transactional_ids: str) -> 
     return {level: values(bootstrap, topic, level) for level in ("read_committed", "read_uncommitted")}
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_librdkafka_commits_and_aborts(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "txn-rd", 2)
     producer = transactional(bootstrap, "txn-rd")
@@ -53,7 +53,7 @@ def test_librdkafka_commits_and_aborts(bootstrap: str) -> Transcript:
     return found
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_offsets_are_committed_with_the_records(bootstrap: str) -> Transcript:
     source, target = create(bootstrap, "txn-in"), create(bootstrap, "txn-out")
     fill(bootstrap, source, 20)
@@ -83,7 +83,7 @@ def test_offsets_are_committed_with_the_records(bootstrap: str) -> Transcript:
     return [found, values_by_isolation(bootstrap, target, "txn-copy")]
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_aiokafka_and_kafka_python(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "txn-py")
 

@@ -3,7 +3,7 @@
 import time
 
 from support import wire
-from support.compare import Transcript, side_by_side
+from support.compare import Transcript, side_by_side_in_soak
 from support.topics import create, fill, wake_groups
 from support.wire import Connection, Reader, array, ask, batch, i8, i16, i32, i64, record, request, string
 
@@ -21,7 +21,7 @@ def api_versions(version: int) -> bytes:
     return request(wire.API_VERSIONS, version, body, flexible=version >= 3)
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_api_versions_of_every_version(bootstrap: str) -> Transcript:
     found = {}
     for version in range(5):
@@ -47,7 +47,7 @@ def test_api_versions_of_every_version(bootstrap: str) -> Transcript:
     return found
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_api_versions_of_an_unknown_version(bootstrap: str) -> Transcript:
     reply = ask(bootstrap, request(wire.API_VERSIONS, 99, b"whatever", flexible=True))
     assert isinstance(reply, bytes), reply
@@ -57,13 +57,13 @@ def test_api_versions_of_an_unknown_version(bootstrap: str) -> Transcript:
     return [head, keys, len(reader.data)]
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_api_versions_refuses_an_invalid_software_name(bootstrap: str) -> Transcript:
     body = wire.compact("-?-") + wire.compact("1.0") + b"\0"
     return leading_fields(ask(bootstrap, request(wire.API_VERSIONS, 3, body, flexible=True)), "i16")
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_unsupported_api_keys_and_versions(bootstrap: str) -> Transcript:
     return {
         "unknown key": ask(bootstrap, request(999, 0)),
@@ -77,7 +77,7 @@ def test_unsupported_api_keys_and_versions(bootstrap: str) -> Transcript:
     }
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_produce_in_versions_0_to_2(bootstrap: str) -> Transcript:
     create(bootstrap, "wire-old")
     found = {}
@@ -88,7 +88,7 @@ def test_produce_in_versions_0_to_2(bootstrap: str) -> Transcript:
     return found
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_invalid_frames(bootstrap: str) -> Transcript:
     def raw(data: bytes, *, end: bool = False) -> object:
         with Connection(bootstrap) as connection:
@@ -110,7 +110,7 @@ def test_invalid_frames(bootstrap: str) -> Transcript:
     }
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_bodies_that_do_not_parse(bootstrap: str) -> Transcript:
     bad = i16(3) + b"a\xff\xfe"
     cut = i16(5) + b"\xf0\x9f\x8c\xc3z"  # two truncated UTF-8 sequences
@@ -152,7 +152,7 @@ def test_bodies_that_do_not_parse(bootstrap: str) -> Transcript:
     }
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_batches_that_are_damaged(bootstrap: str) -> Transcript:
     create(bootstrap, "wire-batch")
     one = [record(0, b"k", b"v")]
@@ -200,7 +200,7 @@ def test_batches_that_are_damaged(bootstrap: str) -> Transcript:
     return found
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_produce_to_missing_topics_and_partitions(bootstrap: str) -> Transcript:
     create(bootstrap, "wire-where", 2)
     wake_groups(bootstrap)
@@ -223,7 +223,7 @@ def test_produce_to_missing_topics_and_partitions(bootstrap: str) -> Transcript:
     }
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_sequences_of_an_idempotent_producer(bootstrap: str) -> Transcript:
     create(bootstrap, "wire-sequence")
     error = -1
@@ -255,7 +255,7 @@ def test_sequences_of_an_idempotent_producer(bootstrap: str) -> Transcript:
     return found
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_pipelined_requests_are_answered_in_their_order(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "wire-pipeline")
     wait = i32(-1) + i32(400) + i32(1) + i32(1 << 20) + i8(0)
@@ -269,7 +269,7 @@ def test_pipelined_requests_are_answered_in_their_order(bootstrap: str) -> Trans
         return [leading_fields(connection.read()) for _ in range(31)]
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_produce_without_acks_is_not_answered(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "wire-silent")
     good, bad = batch([record(0, None, b"v")]), batch([record(0, None, b"v")], crc=1)
@@ -285,7 +285,7 @@ def test_produce_without_acks_is_not_answered(bootstrap: str) -> Transcript:
     return found
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_fetch_at_its_edges(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "wire-fetch")
     fill(bootstrap, topic, 10)
@@ -342,7 +342,7 @@ def test_fetch_at_its_edges(bootstrap: str) -> Transcript:
     }
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_list_offsets_at_its_edges(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "wire-offsets")
     fill(bootstrap, topic, 10)
@@ -375,7 +375,7 @@ def test_list_offsets_at_its_edges(bootstrap: str) -> Transcript:
     }
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_create_topics_with_invalid_arguments(bootstrap: str) -> Transcript:
     wake_groups(bootstrap)
 

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 
 from support.brokers import Broker
-from support.compare import Transcript, side_by_side
+from support.compare import Transcript, side_by_side_in_soak
 from support.log_files import TIME, dump, files_of
 from support.polling import settled
 from support.tools import Tools
@@ -55,7 +55,7 @@ LOG = [[(f"k{m}", f"v{n}.{m}") for m in range(n % 7, 40, 1 + n % 5)] for n in ra
 SETTINGS = {"cleanup_policy": "compact", "segment_ms": "1000", "min_cleanable_dirty_ratio": "0.01"}
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_the_same_records_survive(broker: Broker, tools: Tools) -> Transcript:
     transcript: list[object] = []
     for codec in ("none", "zstd"):
@@ -80,7 +80,7 @@ def test_the_same_records_survive(broker: Broker, tools: Tools) -> Transcript:
     return transcript
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_tombstones_are_removed_after_delete_retention_ms(broker: Broker, tools: Tools) -> Transcript:
     topic = create(broker.bootstrap, "compacted-tombs", delete_retention_ms="0", **SETTINGS)
     start: list[list[tuple[str, str | None]]] = [

@@ -4,7 +4,7 @@ import polars as pl
 from confluent_kafka import Producer
 
 import strandline as sl
-from support.compare import Transcript, side_by_side
+from support.compare import Transcript, side_by_side_in_soak
 from support.polling import settled
 from support.tools import Tools
 from support.topics import applied
@@ -20,7 +20,7 @@ def by_name(answer: tuple[int, list[str]], header: str = "") -> tuple[int, list[
     return code, lines[: starts[0] if starts else None] + [line for block in sorted(blocks) for line in block]
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_client_metrics_command(bootstrap: str, tools: Tools) -> Transcript:
     def subscriptions(*args: str) -> tuple[int, list[str]]:
         return applied(bootstrap, tools, "client-metrics", *args)

@@ -5,12 +5,12 @@ import re
 import threading
 from pathlib import Path
 
-from support.compare import Transcript, side_by_side
+from support.compare import Transcript, side_by_side_in_soak
 from support.tools import Ran, Tools, result
 from support.topics import applied, create, fill
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_topic_command(bootstrap: str, tools: Tools) -> Transcript:
     def topics(*args: str) -> tuple[int, list[str]]:
         return applied(bootstrap, tools, "topics", *args)
@@ -40,7 +40,7 @@ def test_topic_command(bootstrap: str, tools: Tools) -> Transcript:
     return found
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_config_command(bootstrap: str, tools: Tools) -> Transcript:
     create(bootstrap, "jc")
 
@@ -70,7 +70,7 @@ def test_config_command(bootstrap: str, tools: Tools) -> Transcript:
     }
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_log_levels_are_changed(bootstrap: str, tools: Tools) -> Transcript:
     def configs(*args: str) -> tuple[int, list[str]]:
         loggers = ("--entity-type", "broker-loggers", "--entity-name", "1")
@@ -90,7 +90,7 @@ def test_log_levels_are_changed(bootstrap: str, tools: Tools) -> Transcript:
     }
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_console_producer_and_consumer(bootstrap: str, tools: Tools) -> Transcript:
     found = {}
     for codec in ("none", "gzip", "snappy", "lz4", "zstd"):
@@ -129,7 +129,7 @@ def test_console_producer_and_consumer(bootstrap: str, tools: Tools) -> Transcri
     return found
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_performance_tools(bootstrap: str, tools: Tools) -> Transcript:
     create(bootstrap, "jperf", 3)
     produced = tools.java(
@@ -149,7 +149,7 @@ def test_performance_tools(bootstrap: str, tools: Tools) -> Transcript:
     ]
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_verifiable_tools(bootstrap: str, tools: Tools) -> Transcript:
     create(bootstrap, "jver", 2)
     produced = tools.java_alone(
@@ -180,7 +180,7 @@ def test_verifiable_tools(bootstrap: str, tools: Tools) -> Transcript:
     ]
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_consumer_group_command(bootstrap: str, tools: Tools) -> Transcript:
     topic = create(bootstrap, "jg", 2)
     fill(bootstrap, topic, 30)
@@ -220,7 +220,7 @@ def test_consumer_group_command(bootstrap: str, tools: Tools) -> Transcript:
     }
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_consumer_group_command_while_one_consumes(bootstrap: str, tools: Tools) -> Transcript:
     topic = create(bootstrap, "jg-live", 2)
     fill(bootstrap, topic, 5)
@@ -252,7 +252,7 @@ def test_consumer_group_command_while_one_consumes(bootstrap: str, tools: Tools)
     return found
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_get_offsets_and_delete_records(bootstrap: str, tools: Tools) -> Transcript:
     topic = create(bootstrap, "jo", 2)
     fill(bootstrap, topic, 30)
@@ -282,7 +282,7 @@ def test_get_offsets_and_delete_records(bootstrap: str, tools: Tools) -> Transcr
     }
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_log_dirs_command(bootstrap: str, tools: Tools) -> Transcript:
     topic = create(bootstrap, "jl", 2)
     fill(bootstrap, topic, 10)
@@ -304,7 +304,7 @@ def test_log_dirs_command(bootstrap: str, tools: Tools) -> Transcript:
     ]
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_metadata_quorum_command(bootstrap: str, tools: Tools) -> Transcript:
     def quorum(*args: str) -> Ran:
         return tools.java("metadata-quorum", "--bootstrap-server", bootstrap, *args)
@@ -327,7 +327,7 @@ def test_metadata_quorum_command(bootstrap: str, tools: Tools) -> Transcript:
     ]
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_api_versions_command(bootstrap: str, tools: Tools) -> Transcript:
     ran = tools.java("api-versions", "--bootstrap-server", bootstrap).ok()
     ranges = dict(re.findall(r"^\s*(\w+)\(\d+\): (.*?) \[usable", ran.out, re.MULTILINE))

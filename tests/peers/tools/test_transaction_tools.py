@@ -4,7 +4,7 @@ import itertools
 import re
 
 from support.brokers import Broker
-from support.compare import Transcript, side_by_side
+from support.compare import Transcript, side_by_side_in_soak
 from support.log_files import dump, files_of
 from support.tools import Tools
 from support.topics import create, fill
@@ -13,7 +13,7 @@ from support.transactions import transactional, until_complete, values
 RECORDS = 600
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_a_killed_copier_copies_each_record_once(bootstrap: str, tools: Tools) -> Transcript:
     source, target = create(bootstrap, "copier-in"), create(bootstrap, "copier-out")
     fill(bootstrap, source, RECORDS)
@@ -34,7 +34,7 @@ def test_a_killed_copier_copies_each_record_once(bootstrap: str, tools: Tools) -
     return copied == [f"v{n}" for n in range(RECORDS)]
 
 
-@side_by_side
+@side_by_side_in_soak
 def test_the_dump_tool_reads_markers_and_the_log_of_transactions(broker: Broker, tools: Tools) -> Transcript:
     topic = create(broker.bootstrap, "txn-dump")
     producer = transactional(broker.bootstrap, "txn-dump")
