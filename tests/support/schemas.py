@@ -15,14 +15,16 @@ import fastavro
 from google.protobuf import descriptor_pb2, descriptor_pool, duration_pb2, message_factory, timestamp_pb2
 
 import strandline as sl
-from support.soak import TIMES
+from support.soak import IS_SOAK, TIMES
 
 OWN_COLUMNS = ["partition", "offset", "timestamp", "key", "headers"]
 _NUMBERS = itertools.count()
 
 
-def seeds(count: int) -> range:
-    """Return the seeds for a property test. Soak runs use more seeds."""
+def seeds(count: int, *, in_ci: int | None = None) -> range:
+    """Return `count` seeds for a property test, or only `in_ci` outside soak runs. Soak runs use more seeds."""
+    if in_ci is not None and not IS_SOAK:
+        return range(in_ci)
     return range(count * TIMES)
 
 

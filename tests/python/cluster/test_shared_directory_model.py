@@ -11,7 +11,7 @@ import pytest
 
 import strandline as sl
 from support.sharing import Sharer
-from support.soak import TIMES
+from support.soak import IS_SOAK, TIMES
 from support.waiting import until
 
 pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="needs fork, and renames open directories")
@@ -122,7 +122,7 @@ class Model:
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize("seed", range(2 * TIMES))
+@pytest.mark.parametrize("seed", range(2 * TIMES if IS_SOAK else 1))
 def test_every_acknowledged_record_is_read_once(tmp_path: Path, seed: int) -> None:
     with ExitStack() as stack:
         model = Model(seed, tmp_path, stack)

@@ -7,7 +7,7 @@ are the keys of `Kind.stops`.
 
 import subprocess
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from contextlib import ExitStack, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
@@ -100,22 +100,27 @@ class Site:
         assert self.delivered() == list(range(end))
 
 
-def kind_param(kind: type[jobs.Kind], *, always: bool = False) -> object:
+def kind_param(kind: type[jobs.Kind], *, soak_only: Container[type[jobs.Kind]] = jobs.LONG) -> object:
     marks = [pytest.mark.peer] if kind.needs_postgres else []
-    if kind in jobs.LONG and not always:
+    if kind in soak_only:
         marks.append(pytest.mark.long)
     return pytest.param(kind, id=kind.__name__, marks=marks)
 
 
-def except_for(*kinds: type[jobs.Kind]) -> pytest.MarkDecorator:
-    """Parametrize a test over every job kind except `kinds`."""
-    return pytest.mark.parametrize(
-        "site", [kind_param(kind) for kind in jobs.KINDS if not issubclass(kind, kinds)], indirect=True
-    )
+def except_for(*kinds: type[jobs.Kind], in_ci: Container[type[jobs.Kind]] | None = None) -> pytest.MarkDecorator:
+    """Parametrize a test over every job kind except `kinds`. If `in_ci` is given, the others run in `make soak`."""
+    soak_only = jobs.LONG if in_ci is None else [kind for kind in jobs.KINDS if kind not in in_ci]
+    params = [kind_param(kind, soak_only=soak_only) for kind in jobs.KINDS if not issubclass(kind, kinds)]
+    return pytest.mark.parametrize("site", params, indirect=True)
+
+
+def in_ci(*kinds: type[jobs.Kind]) -> pytest.MarkDecorator:
+    """Parametrize a test over every job kind, but run only `kinds` outside `make soak`."""
+    return except_for(in_ci=kinds)
 
 
 #: Runs a test for every kind of job, including those that otherwise run only in `make soak`.
-every_kind = pytest.mark.parametrize("site", [kind_param(kind, always=True) for kind in jobs.KINDS], indirect=True)
+every_kind = in_ci(*jobs.KINDS)
 
 
 @pytest.fixture(params=map(kind_param, jobs.KINDS))
@@ -134,6 +139,7 @@ def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Site]:
             site.check_deletion()
 
 
+@in_ci(jobs.Pipeline, jobs.View, jobs.DeltaExport, jobs.Mirror, jobs.Sink, jobs.Capture)
 def test_status_without_a_run(site: Site) -> None:
     job = site.kind.job(site.cluster)
     site.feed(10, 13)
@@ -190,6 +196,8 @@ def test_broker_restart(site: Site) -> None:
     site.check_next_run(30)
 
 
+# CI runs one kind for each dependency, plus an export.
+@in_ci(jobs.Pipeline, jobs.DeltaExport, jobs.Mirror, jobs.Sink, jobs.Capture)
 def test_dependency_stops_answering(
     site: Site, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -208,6 +216,8 @@ def test_dependency_stops_answering(
     site.check_next_run(20)
 
 
+# The broker recovers from the bucket, which is the same for every kind. `test_broker_restart` covers the jobs' part.
+@in_ci(jobs.Pipeline, jobs.ParquetExport, jobs.Capture)
 def test_lost_machine(site: Site) -> None:
     # The data directory is in a bucket, and killing the broker erases all of its local state.
     test_broker_restart(site)
@@ -305,7 +315,9 @@ def test_failover(site: Site) -> None:
 
 
 # A mirror leaves no job on the second site that the first site could interfere with.
-@except_for(jobs.Mirror)
+@except_for(
+    jobs.Mirror, in_ci=[jobs.Pipeline, jobs.View, jobs.ParquetExport, jobs.DeltaExport, jobs.Sink, jobs.Capture]
+)
 @pytest.mark.filterwarnings("ignore:.*continues after a failover")
 def test_old_site_returns(site: Site) -> None:
     old = site.cluster

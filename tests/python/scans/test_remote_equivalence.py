@@ -43,7 +43,7 @@ def write_history(cluster: sl.Cluster, topic: sl.Topic, dice: random.Random) -> 
 
 # The random `end` offset may exceed the log, or include offsets that compaction has removed.
 @pytest.mark.filterwarnings("ignore:end offset .* is out of range for history", "ignore:topic history is compacted")
-@pytest.mark.parametrize("seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 20))])
+@pytest.mark.parametrize("seed", [*range(2), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 20))])
 def test_remote_and_local_scans_agree(seed: int) -> None:
     dice = random.Random(seed)
     with sl.Cluster(clock="manual") as cluster, sl.connect(cluster.bootstrap_servers) as client:

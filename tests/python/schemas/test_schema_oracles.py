@@ -149,7 +149,7 @@ def without_branches(kind: Any, cell: Any) -> Any:
     return cell
 
 
-@pytest.mark.parametrize("seed", seeds(25))
+@pytest.mark.parametrize("seed", seeds(25, in_ci=10))
 @pytest.mark.soak
 def test_evolving_avro_schemas_read_and_write_like_fastavro(new: Callable[[], Subject], seed: int) -> None:
     rng, names, topic = random.Random(seed), itertools.count(), new()
@@ -235,7 +235,7 @@ def as_row(message: Any) -> Any:
     return {field.name: cell(field, getattr(message, field.name)) for field in message.DESCRIPTOR.fields}
 
 
-@pytest.mark.parametrize("seed", seeds(25))
+@pytest.mark.parametrize("seed", seeds(25, in_ci=10))
 @pytest.mark.soak
 def test_protobuf_is_stored_read_and_written_like_google_protobuf(new: Callable[[], Subject], seed: int) -> None:
     rng, keys, topic = random.Random(seed), itertools.count(), new()
@@ -277,7 +277,7 @@ def holds(cell: Any, value: Any) -> bool:
     return bool(cell == value and isinstance(cell, bool) == isinstance(value, bool))
 
 
-@pytest.mark.parametrize("seed", seeds(10))
+@pytest.mark.parametrize("seed", seeds(10, in_ci=5))
 @pytest.mark.parametrize("form", ["json", "schema", "debezium"])
 @pytest.mark.soak
 @pytest.mark.filterwarnings("ignore:column .* has mixed types")

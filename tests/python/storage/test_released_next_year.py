@@ -27,11 +27,11 @@ with sl.Cluster(log_message_timestamp_type="LogAppendTime") as cluster, cluster.
 """
 
 
-def without_older_releases() -> str:
-    """Return a `-k` expression that excludes every release but the last."""
+def last_release_data_dirs() -> str:
+    """Return a `-k` expression that selects the last release's data directories."""
     makefile = (ROOT / "Makefile").read_text()
-    older = [name for name in EXPECTED if f"RELEASE := {name}" not in makefile]
-    return f"not ({' or '.join(older)})"
+    [release] = [name for name in EXPECTED if f"RELEASE := {name}" in makefile]
+    return f"test_data_dirs and {release}"
 
 
 @pytest.mark.parametrize("releases", ["last", pytest.param("all", marks=pytest.mark.long)])
@@ -48,6 +48,6 @@ def test_released_data_opens_a_year_from_now(releases: str, tmp_path: Path) -> N
     next_year = int(time.time()) + YEAR
     assert int(python("-c", PRINT_BROKER_TIME)) >= next_year
 
-    selection = without_older_releases() if releases == "last" else ""
+    selection = last_release_data_dirs() if releases == "last" else ""
     # With the default base directory, pytest would consider the directories of concurrent runs stale and delete them.
     python("-m", "pytest", "-q", "-p", "no:cacheprovider", f"--basetemp={tmp_path / 'run'}", "-k", selection, *TESTS)

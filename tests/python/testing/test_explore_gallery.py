@@ -1,6 +1,6 @@
 """The explorer finds the bug in each `gallery` program, and reports none in the fixed versions.
 
-`make test` explores half of the programs and their fixed versions, each with one kind of fault. In `make soak`,
+`make test` explores some of the programs and their fixed versions, each with one kind of fault. In `make soak`,
 STRANDLINE_TIMES sets how many times each program is explored with all faults. This command runs ten rounds and prints a
 line for each program:
 
@@ -95,12 +95,12 @@ def check_cleared(report: Report) -> None:
     ("name", "kind"),
     [
         ("no_idempotence", "lose"),
-        ("buffered_writes", "kill"),
+        pytest.param("buffered_writes", "kill", marks=pytest.mark.long),
         ("check_then_write", "zombie"),
         ("commit_before_flush", "hold"),
         ("commit_before_work", "kill-after"),
         ("unchecked_delivery", "refuse"),
-        ("auto_commit_left_on", "stall"),
+        pytest.param("auto_commit_left_on", "stall", marks=pytest.mark.long),
         ("close_after_error", "raise"),
         ("running_total", "hold"),
     ],
