@@ -1,4 +1,4 @@
-"""Shared pytest hooks: peer and skip rules, test file ordering, and duration tracking.
+"""Shared pytest hooks: peer and skip rules, matrix sampling, test file ordering, and duration tracking.
 
 A test that starts a peer (third-party software) must be marked `peer`, so that `make test` needs only Rust and Python.
 With `CI=true` on Linux, a skipped test fails, so that a missing peer or a forgotten variable cannot silently disable a
@@ -14,7 +14,7 @@ import signal
 import sys
 import tempfile
 import uuid
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Generator
 from pathlib import Path
 from typing import Any
@@ -54,6 +54,24 @@ FIRST = (
         "peers/storage/test_export_store.py",
         "peers/storage/test_bucket_store.py",
     ),
+    (
+        "peers/clients/test_async.py",
+        "peers/clients/test_invalid_records.py",
+        "peers/clients/test_share_groups.py",
+        "peers/clients/test_transactions.py",
+        "peers/scans/test_pipelines.py",
+        "peers/scans/test_scan.py",
+        "peers/scans/test_splits.py",
+        "peers/scans/test_stream.py",
+        "peers/scans/test_tables.py",
+        "peers/scans/test_views_and_exports.py",
+        "peers/storage/test_segment_files.py",
+        "peers/tools/test_console.py",
+        "peers/tools/test_doctor.py",
+        "peers/postgres/test_postgres_jobs.py",
+        "peers/postgres/test_postgres_model.py",
+    ),
+    ("python/jobs/test_lifecycle_events.py",),
     ("peers/cluster/test_network_and_disk_faults.py",),
     ("peers/cluster/test_operating_procedures.py",),
     ("soak/test_upgrade.py",),
@@ -179,8 +197,43 @@ def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest
     return _fail_if_skipped_in_ci((yield))
 
 
+def _parameter_values(cell: pytest.Item) -> list[tuple[str, int]]:
+    """Return the name and identity of each argument of a parametrized test. The values may be unhashable."""
+    return [(name, id(value)) for name, value in cell.callspec.params.items()]
+
+
+def _redundant_cells(cells: list[pytest.Item]) -> list[pytest.Item]:
+    """Return the cells that remain after picking a small, balanced set that uses every value of every parameter."""
+    remaining = list(cells)
+    uses: Counter[tuple[str, int]] = Counter()
+
+    def use_counts(cell: pytest.Item) -> list[int]:
+        return sorted(uses[value] for value in _parameter_values(cell))
+
+    while remaining:
+        least_used = min(remaining, key=use_counts)
+        if 0 not in use_counts(least_used):
+            break
+        uses.update(_parameter_values(least_used))
+        remaining.remove(least_used)
+    return remaining
+
+
+def _sample_matrices(items: list[pytest.Item]) -> None:
+    """Mark the redundant cells of each `matrix` test as `long`."""
+    matrices: dict[str, list[pytest.Item]] = defaultdict(list)
+    for item in items:
+        if item.get_closest_marker("matrix") and not item.get_closest_marker("long"):
+            matrices[item.nodeid.partition("[")[0]].append(item)
+
+    for cells in matrices.values():
+        for cell in _redundant_cells(cells):
+            cell.add_marker(pytest.mark.long)
+
+
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Run the slowest files first, so that no worker is still running a slow file after the others have finished."""
+    """Add markers before `-m` selects tests. Run the slowest files first, so that the workers finish together."""
+    _sample_matrices(items)
     for item in items:
         if item.get_closest_marker("peer"):
             # Third-party libraries emit their own warnings. A test's own markers are applied later, so they override

@@ -110,3 +110,19 @@ def test_a_test_over_the_budget_is_listed_but_passes(tmp_path: Path, budget: str
     assert f"tests over the budget of {budget} s: {over_budget}" in output
     assert output.count("s  test_examples.py::test_example") == over_budget
     assert "1 passed" in output
+
+
+MATRIX = """
+import pytest
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("letter", ["a", "b"])
+@pytest.mark.parametrize("number", [1, 2, 3, 4])
+def test_cell(letter, number):
+    pass
+"""
+
+
+def test_a_matrix_runs_every_parameter_value_outside_soak(tmp_path: Path) -> None:
+    output = run_examples(tmp_path, MATRIX, "--collect-only", "-m", "not long")
+    assert re.findall(r"test_cell\[(.*)]", output) == ["1-a", "2-b", "3-a", "4-b"]

@@ -51,6 +51,7 @@ def create_topic_after_kill(admin: AdminClient, topic: str) -> None:
     raise AssertionError("the second request went to the killed broker as well")
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("isolation", ["thread", "process"])
 @pytest.mark.parametrize("broker_to_use", [other_broker_address, controller_address])
 def test_admin_client_survives_killing_the_active_controller(

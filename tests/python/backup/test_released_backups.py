@@ -83,6 +83,7 @@ def test_restore_caps_group_offsets_and_hides_uncommitted_records(tmp_path: Path
         assert [message.key for message in read(cluster, "ledger")] == [b"committed", b"plain", *[b"new"] * 3]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("is_forked", [False, True])
 @pytest.mark.parametrize("version", versions_with("rights"))
 def test_transactions_users_and_groups_are_kept(version: str, tmp_path: Path, is_forked: bool) -> None:

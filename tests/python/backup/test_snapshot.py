@@ -47,6 +47,7 @@ def original() -> sl.Cluster:
     return cluster
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("name", ["copy", "copy.tar.zst"])
 @pytest.mark.parametrize("through_client", [False, True])
 def test_cluster_starts_from_snapshot(original: sl.Cluster, tmp_path: Path, name: str, through_client: bool) -> None:

@@ -19,6 +19,7 @@ def values(cluster: sl.Cluster, topic: str) -> list[int]:
     return [int(message.value or b"") for message in consumer]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("whose", ["leader", "follower"])
 def test_broker_shuts_down_on_disk_failure_without_data_loss(three: sl.Cluster, whose: str) -> None:
     three.create_topic("t", replication_factor=3, min_insync_replicas=2)
@@ -49,6 +50,7 @@ def test_broker_shuts_down_on_disk_failure_without_data_loss(three: sl.Cluster, 
     assert partition.log_ends == dict.fromkeys(partition.replicas, 41)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("whose", ["leader", "follower"])
 def test_broker_with_full_disk_stays_up_while_others_accept_writes(three: sl.Cluster, whose: str) -> None:
     three.create_topic("t", replication_factor=3, min_insync_replicas=2)
@@ -99,6 +101,7 @@ def test_cluster_survives_disk_failure_on_active_controller(three: sl.Cluster) -
     three.create_topic("u", replication_factor=2)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("whose", ["leader", "follower"])
 def test_broker_shuts_down_on_read_failure_without_data_loss(three: sl.Cluster, whose: str) -> None:
     three.create_topic("t", replication_factor=3, min_insync_replicas=2)

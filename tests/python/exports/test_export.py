@@ -108,6 +108,7 @@ def test_export_never_infers_a_schema(lake: Lake) -> None:
     assert lake.column("value") == ['{"n":1}']
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("value_format", ["avro", "protobuf"])
 def test_a_new_optional_field_in_the_registry_is_a_new_column(lake: Lake, value_format: str) -> None:
     first = pa.schema({"n": pa.int64()})

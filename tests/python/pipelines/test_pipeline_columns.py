@@ -68,6 +68,7 @@ def discounts(events: pd.DataFrame) -> Any:
     return events.loc[events.off.notna(), ["off"]]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("query", ["SELECT off FROM events WHERE off > 0", discounts])
 @pytest.mark.parametrize("value", ["json", "schema"])
 def test_query_can_use_field_first_seen_in_a_later_micro_batch(cluster: sl.Cluster, query: Any, value: str) -> None:
@@ -159,6 +160,7 @@ def select_x_pandas(events: pd.DataFrame) -> Any:
     return events[["x"]]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("query", ["SELECT x FROM events", select_x_polars, select_x_pandas])
 @pytest.mark.parametrize(
     ("form", "cells"),
@@ -235,6 +237,7 @@ def run_per_cell(
     return out
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("form", ["avro", "json-schema"])
 @pytest.mark.parametrize("query", ["SELECT x FROM events", select_x_polars, select_x_pandas])
 @pytest.mark.parametrize(
@@ -255,6 +258,7 @@ def test_whole_number_floats_need_no_new_schema_version(cluster: sl.Cluster, for
     assert ([row["x"]["a"] for row in out.rows()], out.latest()["version"]) == ([0, 1], 1)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("form", ["avro", "json-schema", "protobuf"])
 @pytest.mark.parametrize("query", ["SELECT x FROM events", select_x_polars, select_x_pandas])
 def test_fully_compatible_output_accepts_nulls_and_empty_lists(cluster: sl.Cluster, query: Any, form: str) -> None:

@@ -69,6 +69,7 @@ def test_window_end_is_added_only_if_the_query_uses_it(query: Any) -> None:
     assert every.column_names == ["ts", "window_start"]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("zone", ["Europe/Berlin", "Europe/London", "America/Sao_Paulo", "Asia/Kathmandu"])
 @pytest.mark.parametrize(("window", "unit"), [("1d", "day"), ("1w", "week"), ("3 months", "quarter")])
 def test_calendar_windows_match_duckdb_date_trunc(zone: str, window: str, unit: str) -> None:

@@ -25,6 +25,7 @@ def run(cluster: sl.Cluster, name: str, query: str = "SELECT n FROM t", **option
     return table[0].to_pylist() if table.num_rows else []
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("form", ["avro", "protobuf"])
 @pytest.mark.parametrize("options", [{}, {"value_format": "auto"}, {"schema": {"n": pa.int64()}}], ids=[*"abc"])
 def test_registry_format_is_detected_without_options(cluster: sl.Cluster, form: Any, options: Any) -> None:

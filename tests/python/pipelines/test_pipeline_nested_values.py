@@ -111,6 +111,7 @@ def test_pandas_receives_nested_nanosecond_values_as_timestamps() -> None:
     assert job.apply({"events": pa.table({"x": cells})}, frame="polars").item() == str(NANOS)
 
 
+@pytest.mark.matrix
 @pytest.mark.filterwarnings("ignore:field .* is text", "ignore:column .* objects of mixed types")
 @pytest.mark.parametrize("form", ["avro", "protobuf"])
 @pytest.mark.parametrize(
@@ -208,6 +209,7 @@ def in_polars(events: pl.DataFrame) -> Any:
     return events.select("n", "x")
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("query", ["SELECT n, x FROM events", in_pandas, in_polars])
 @pytest.mark.parametrize(
     ("empty", "full"),
@@ -231,6 +233,7 @@ def test_untyped_value_gets_protobuf_field_and_accepts_any_later_type(
         assert cluster.topic("out").to_pyarrow(value_format="schema")["x"].to_pylist() == cells
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("form", ["avro", "json-schema"])
 @pytest.mark.parametrize("second", [[Decimal("1.10")], [Decimal("2.00")], [0, Decimal("1.10")], [0, 0.5]], ids=str)
 def test_decimals_and_floats_both_promote_integer_output(cluster: sl.Cluster, form: str, second: list[Any]) -> None:

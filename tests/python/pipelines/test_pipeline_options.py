@@ -53,6 +53,7 @@ def test_start_resolves_latest_offsets_before_returning(cluster: sl.Cluster) -> 
     assert run(cluster, window=None) == [1]
 
 
+@pytest.mark.matrix
 @pytest.mark.filterwarnings("ignore:start is offset 2")
 @pytest.mark.parametrize("by_reset", [False, True])
 @pytest.mark.parametrize("kind", ["time", "offset", "list", "dict"])
@@ -130,6 +131,7 @@ def test_columns_can_rename_headers_and_reports_missing_columns(cluster: sl.Clus
         run(cluster, inputs={"events": sl.rows("in", columns=["w"])}, window=None)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("field", ["window_start", "timestamp"])
 @pytest.mark.parametrize("is_listed", [False, True])
 def test_time_option_uses_the_same_column_name_as_the_query(cluster: sl.Cluster, field: str, is_listed: bool) -> None:

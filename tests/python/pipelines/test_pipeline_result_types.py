@@ -89,6 +89,7 @@ def test_sql_literal_does_not_pin_decimal_precision(
     assert decoded(cluster) == expected
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("form", ["avro", "protobuf"])
 @pytest.mark.parametrize("column", ["x * 1", "x * 1.0", "sum(x)", "max(x)", "round(x, 2)", "abs(x)", "x + n - 1"])
 def test_arithmetic_on_nulls_does_not_pin_the_output_type(cluster: sl.Cluster, form: str, column: str) -> None:
@@ -121,6 +122,7 @@ def test_indexing_a_null_list_does_not_pin_the_output_type(cluster: sl.Cluster, 
     assert decoded(cluster) == [None, 7]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("form", ["avro", "protobuf", "json-schema"])
 @pytest.mark.parametrize("cells", [[{}, None, {"a": 1}], [[{}], [{"a": 1}]], [{"b": {}}, {"b": {"a": 1}}]], ids=str)
 def test_an_empty_object_reaches_the_next_pipeline(cluster: sl.Cluster, form: str, cells: list[Any]) -> None:

@@ -106,6 +106,7 @@ BUDGETS = {
 }
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("budget", BUDGETS.values(), ids=BUDGETS)
 def test_a_call_stays_within_its_budget(events: tuple[str, int], link: Link, remote: sl.Client, budget: Budget) -> None:
     name, partitions = events

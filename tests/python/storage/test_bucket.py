@@ -142,6 +142,7 @@ def test_multiple_brokers_and_unrelated_files_are_rejected(url: str, store: Path
     assert [file.name for file in store.iterdir()] == ["notes.txt"]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("name", ["backup", "backup.tar.zst"])
 def test_bucket_supports_restore_fork_and_snapshot(
     url: str, tmp_path: Path, name: str, isolation: Literal["thread", "process"]

@@ -173,6 +173,7 @@ def test_numbers_and_strings_stay_distinct_under_a_json_schema(new: New) -> None
     assert found == [{"name": "5", "any": '"5"'}, {"name_long": 5, "any": "5"}, {"any": '{"a":"b c"}'}]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("form", ["avro", "protobuf", "json-schema"])
 @pytest.mark.parametrize("is_nested", [False, True])
 @pytest.mark.parametrize(

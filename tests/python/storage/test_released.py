@@ -51,6 +51,7 @@ def content(cluster: sl.Cluster) -> dict[str, Any]:
     return {"topics": topics, "groups": groups}
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("version", sorted(EXPECTED))
 @pytest.mark.parametrize(("name", "brokers"), [("one", 1), ("three", 3)])
 def test_data_dirs_of_released_versions_are_read_completely(
@@ -99,6 +100,7 @@ def test_a_pipeline_of_a_released_version_continues_its_open_window(version: str
         assert amounts.to_pylist() == expected["table"]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("version", versions_with("jobs"))
 @pytest.mark.parametrize("moves", [False, True])
 def test_jobs_from_a_released_version_resume(version: str, moves: bool, tmp_path: Path) -> None:

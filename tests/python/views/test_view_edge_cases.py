@@ -116,6 +116,7 @@ def test_a_view_waits_for_a_missing_topic_and_for_its_first_record(cluster: sl.C
         assert live.to_polars().rows() == [("a", 5, 5)]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "later",
     [order("a", 0.5), order("a", "many"), {**order("a", 1), "tip": 2}, order(7, 1), {**order("a", 1), "note": [1]}],  # type: ignore[arg-type]
