@@ -142,6 +142,7 @@ soak: $(INSTALLED) $(DUCKDB) $(VENV)/.big-data $(RELEASED) $(MIRROR_MAKER) $(OLD
 	status=0; packaging/install.sh kubernetes || status=1; \
 	$(call pytest,long or soak) || status=1; $(PYTEST) -m alone || status=1; \
 	PROPTEST_CASES=$$((128 * $(TIMES))) $(MAKE) --no-print-directory test-rust PROPTEST_RNG_SEED=$$STRANDLINE_FIRST_SEED || status=1; \
+	$(CHECK_WITHOUT_TEST_UTIL) --no-default-features || status=1; \
 	$(MAKE) --no-print-directory --keep-going doc macos windows test-portable test-postgres licenses workflows || status=1; exit $$status
 
 setup: ## install the system packages for test-peers with apt-get, as root; WINE=1 adds those for wheel-windows
@@ -156,15 +157,17 @@ kcat chromium: setup
 wine: WINE := 1
 wine: setup
 
-verify: $(TOOLS) ## check formatting, lints, Python types, import layers, feature sets and the fuzz targets' lock file
+# Type-checks the binary and the extension module as users build them. `make soak` adds --no-default-features.
+CHECK_WITHOUT_TEST_UTIL = $(FAST_RUSTC) PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo check $(LOCKED) -p strandline -p strandline-python
+
+verify: $(TOOLS) ## check formatting, lints, Python types, import layers, the default features and the fuzz targets' lock file
 	cargo fmt --check && rustfmt --edition 2024 --check $(API_FILES)
 	cargo update -q --workspace --locked --manifest-path tests/fuzz/Cargo.toml
 	$(BIN)/ruff format --check $(PY) && $(BIN)/ruff check $(PY)
 	$(BIN)/ruff format --check $(EXAMPLES)
 	PYTHONPATH=python $(BIN)/lint-imports --no-cache
 	$(FAST_RUSTC) PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo clippy $(LOCKED) $(ALL) --all-targets -- -D warnings
-	for features in '' --no-default-features; do \
-	  $(FAST_RUSTC) PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo check $(LOCKED) -p strandline -p strandline-python $$features; done
+	$(CHECK_WITHOUT_TEST_UTIL)
 	$(BIN)/mypy --strict python/strandline python/strandline_command python/pytest_strandline python/pyspark_strandline
 
 doc: $(BUILDER) ## build the Rust API documentation, and check its links
