@@ -17,7 +17,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from report import publish, table
 
-from support.apart import unshare_command
+from support.apart import way_in
 from support.nodes import Kafka, Node, Ours
 from support.outages import measure, python_clients
 
@@ -62,7 +62,7 @@ def main() -> None:
     rows = []
     for fault in FAULTS:
         for broker in BROKERS:
-            output = subprocess.check_output([*unshare_command(), sys.executable, __file__, "--one", broker, fault])
+            output = subprocess.check_output([*way_in(), sys.executable, __file__, "--one", broker, fault])
             rows.append(row(broker, fault, json.loads(output)))
     publish("failover", table(["Leader fault", "Broker", *COLUMNS], rows), write=options.write)
 

@@ -42,7 +42,7 @@ def run(*command: str) -> None:
 
 
 @functools.cache
-def unshare_command() -> list[str]:
+def way_in() -> list[str]:
     """Return an `unshare` command that can create the namespaces on this machine, or raise `Missing`."""
     reasons = [f"there is no {name}" for name in ("ip", "unshare", "nsenter") if shutil.which(name) is None]
     for unshare in [] if reasons else [UNSHARE, [*UNSHARE, *AS_ROOT]]:
@@ -77,7 +77,7 @@ def apart(test: Callable[..., None]) -> Callable[..., None]:
             f"--basetemp={tmp_path / 'in'}",
         ]
         ran = subprocess.run(
-            [*unshare_command(), *command, name],
+            [*way_in(), *command, name],
             cwd=ROOT,
             env={**os.environ, INSIDE: "1"},
             stdout=subprocess.PIPE,
