@@ -92,7 +92,7 @@ def data_dir_outputs() -> list[object]:
     ]
 
 
-def testing_notebook_outputs() -> list[object]:
+def container_notebook_outputs() -> list[object]:
     return [
         "running",
         "'1 passed'",
@@ -131,7 +131,7 @@ def postgres_outputs() -> list[object]:
 # Expected cell outputs for each notebook, because a notebook can run without errors and still show wrong results.
 SHOWN = {
     "tour": tour_outputs,
-    "replace_your_kafka_container": testing_notebook_outputs,
+    "replace_your_kafka_container": container_notebook_outputs,
     "explore_a_data_dir": data_dir_outputs,
 }
 SHOWN["pipeline"] = pipeline_outputs
