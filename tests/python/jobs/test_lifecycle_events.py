@@ -139,7 +139,6 @@ def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Site]:
             site.check_deletion()
 
 
-@in_ci(jobs.Pipeline, jobs.View, jobs.DeltaExport, jobs.Mirror, jobs.Sink, jobs.Capture)
 def test_status_without_a_run(site: Site) -> None:
     job = site.kind.job(site.cluster)
     site.feed(10, 13)

@@ -5,6 +5,7 @@ import os
 import random
 import subprocess
 import sys
+from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
@@ -138,8 +139,15 @@ PARTS = {
 OBSTACLES = [(part, text) for part, (_, texts) in PARTS.items() for text in texts]
 
 
+def generated_query_seeds() -> Iterator[object]:
+    """Yield an odd seed for each obstacle, and as many even seeds for incremental queries. CI runs four even seeds."""
+    for seed in range(2 * len(OBSTACLES) * TIMES):
+        is_repetition = seed % 2 == 0 and seed >= 8
+        yield pytest.param(seed, marks=pytest.mark.long if is_repetition else ())
+
+
 @pytest.mark.soak
-@pytest.mark.parametrize("seed", range(2 * len(OBSTACLES) * TIMES))
+@pytest.mark.parametrize("seed", list(generated_query_seeds()))
 def test_generated_queries_have_the_expected_mode_and_result(cluster: sl.Cluster, seed: int) -> None:
     rng = random.Random(seed)
     parts = {part: rng.choice(allowed) for part, (allowed, _) in PARTS.items()}
