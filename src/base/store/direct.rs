@@ -10,7 +10,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use strandline_common::os::{FileExt, sync_dir};
+use strandline_common::os::{FileExt, sync_all, sync_dir};
 
 /// A multiple of the block size of usual disks.
 const ALIGNMENT: usize = 4096;
@@ -32,7 +32,7 @@ fn create_folder(folder: &Path) -> io::Result<()> {
 
 /// Makes a new file survive a power loss, with its name.
 pub(super) fn sync(file: &File, path: &Path) -> io::Result<()> {
-    file.sync_all()?;
+    sync_all(file)?;
     path.parent().map_or(Ok(()), sync_dir)
 }
 

@@ -66,6 +66,16 @@ pub fn sync_dir(dir: &Path) -> io::Result<()> {
     opened?.sync_all()
 }
 
+/// Flushes a file's data and metadata to stable storage.
+pub fn sync_all(file: &File) -> io::Result<()> {
+    file.sync_all()
+}
+
+/// Flushes a file's data to stable storage.
+pub fn sync_data(file: &File) -> io::Result<()> {
+    file.sync_data()
+}
+
 /// Returns a path as text, with `/` between its parts.
 pub fn with_slashes(path: &Path) -> Cow<'_, str> {
     path.to_string_lossy().replace('\\', "/").into()

@@ -25,6 +25,8 @@ const LISTEN_BACKLOG: u32 = i32::MAX.unsigned_abs();
 /// Bounds the kernel memory of a client that stops reading. Unlike a fixed send buffer, it does not limit the bytes in flight.
 #[cfg(target_os = "linux")]
 const MAX_UNSENT_BYTES: u32 = 128 << 10;
+/// How long to wait for a local connection that tests whether a port has a listener.
+const LISTENER_PROBE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The TCP transport.
 #[derive(Debug, Default, Clone, Copy)]
@@ -89,16 +91,47 @@ async fn bind(host: &str, port: u16) -> io::Result<TcpListener> {
     Err(last_error)
 }
 
+/// Listens on an address that no other socket listens on, even if the port has connections in TIME_WAIT.
+///
+/// That is what `SO_REUSEADDR` means on Linux. On Windows it is the default, and the option would let another process take
+/// over the port. On macOS the option is required, but also allows a specific address beside a wildcard listener.
 fn listen(address: SocketAddr) -> io::Result<TcpListener> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    if cfg!(unix) {
-        // On Windows, this option would let another process take over the port.
+    let socket = new_socket(address)?;
+    if cfg!(target_os = "linux") {
         socket.set_reuseaddr(true)?;
-    } else if address.ip() == Ipv6Addr::UNSPECIFIED {
+    }
+
+    match socket.bind(address) {
+        Err(error)
+            if cfg!(all(unix, not(target_os = "linux")))
+                && error.kind() == io::ErrorKind::AddrInUse
+                && !has_listener(address) =>
+        {
+            socket.set_reuseaddr(true)?;
+            socket.bind(address)?;
+        }
+        bound => bound?,
+    }
+    socket.listen(LISTEN_BACKLOG)
+}
+
+fn new_socket(address: SocketAddr) -> io::Result<TcpSocket> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    if cfg!(windows) && address.ip() == Ipv6Addr::UNSPECIFIED {
         SockRef::from(&socket).set_only_v6(false)?;
     }
-    socket.bind(address)?;
-    socket.listen(LISTEN_BACKLOG)
+    Ok(socket)
+}
+
+/// Returns whether a local address accepts connections. A wildcard address is probed through loopback.
+fn has_listener(address: SocketAddr) -> bool {
+    let accepts = |target: SocketAddr| std::net::TcpStream::connect_timeout(&target, LISTENER_PROBE_TIMEOUT).is_ok();
+    if !address.ip().is_unspecified() {
+        return accepts(address);
+    }
+
+    let port = address.port();
+    accepts((Ipv4Addr::LOCALHOST, port).into()) || (address.is_ipv6() && accepts((Ipv6Addr::LOCALHOST, port).into()))
 }
 
 #[derive(Debug)]
@@ -108,7 +141,28 @@ struct TcpAcceptor {
 }
 
 impl TcpAcceptor {
-    async fn accept_connection(&self) -> io::Result<(TcpConnection, SocketAddr)> {
+    /// Returns the next connection, after `configure` has set its socket options. Skips connections that the client has
+    /// already reset, because they are not failures of the listener.
+    async fn accept_connection(
+        &self,
+        configure: impl Fn(TcpStream) -> io::Result<TcpConnection>,
+    ) -> io::Result<(TcpConnection, SocketAddr)> {
+        loop {
+            let (socket, peer) = match self.accept_socket().await {
+                Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => continue,
+                accepted => accepted?,
+            };
+            match configure(socket) {
+                // On macOS, `setsockopt` returns EINVAL for a connection that has been reset.
+                Err(error) if matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::ConnectionReset) => {
+                    tracing::debug!(%peer, %error, "connection reset before it was accepted");
+                }
+                configured => return Ok((configured?, peer)),
+            }
+        }
+    }
+
+    async fn accept_socket(&self) -> io::Result<(TcpStream, SocketAddr)> {
         let (socket, mut peer) = self.listener.accept().await?;
         #[cfg(target_os = "linux")]
         if let Err(error) = SockRef::from(&socket).set_tcp_notsent_lowat(MAX_UNSENT_BYTES) {
@@ -118,7 +172,7 @@ impl TcpAcceptor {
 
         // A socket for both families reports IPv4 addresses as IPv4-mapped IPv6 addresses.
         peer.set_ip(peer.ip().to_canonical());
-        Ok((TcpConnection::new(socket)?, peer))
+        Ok((socket, peer))
     }
 }
 
@@ -134,7 +188,7 @@ impl TransportListener for TcpAcceptor {
 
     fn accept(&self) -> IoFuture<'_, (BoxStream, SocketAddr)> {
         Box::pin(async move {
-            let (connection, peer) = self.accept_connection().await?;
+            let (connection, peer) = self.accept_connection(TcpConnection::new).await?;
             Ok(((self.wrap)(connection), peer))
         })
     }
@@ -237,12 +291,48 @@ mod tests {
     }
 
     #[tokio::test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "other systems round the buffer size differently")]
     async fn accepted_connections_have_the_limited_send_buffer() {
         let acceptor = acceptor();
         acceptor.limit_send_buffer(50_000).unwrap();
         let _client = TcpTransport.connect("127.0.0.1", acceptor.local_addr().unwrap().port()).await.unwrap();
-        let (connection, _) = acceptor.accept_connection().await.unwrap();
+        let (connection, _) = acceptor.accept_connection(TcpConnection::new).await.unwrap();
         // Linux doubles the given size to account for its own overhead.
         assert_eq!(SockRef::from(&connection.socket).send_buffer_size().unwrap(), 100_000);
+    }
+
+    #[tokio::test]
+    async fn a_connection_that_was_reset_before_its_options_are_set_is_skipped() {
+        let acceptor = acceptor();
+        let address = acceptor.local_addr().unwrap();
+        let reset_client = TcpStream::connect(address).await.unwrap();
+        let next_client = TcpStream::connect(address).await.unwrap();
+
+        let configure_like_macos = |socket: TcpStream| {
+            if socket.peer_addr()? == reset_client.local_addr()? {
+                return Err(io::ErrorKind::InvalidInput.into());
+            }
+            TcpConnection::new(socket)
+        };
+        let (_, peer) = acceptor.accept_connection(configure_like_macos).await.unwrap();
+        assert_eq!(peer, next_client.local_addr().unwrap());
+    }
+
+    #[tokio::test]
+    async fn a_specific_address_is_rejected_beside_a_wildcard_listener() {
+        let wildcard = listen((Ipv4Addr::UNSPECIFIED, 0).into()).unwrap();
+        let wildcard_address = wildcard.local_addr().unwrap();
+        let specific_address = SocketAddr::from((Ipv4Addr::LOCALHOST, wildcard_address.port()));
+
+        assert!(has_listener(wildcard_address));
+        assert!(has_listener(specific_address));
+        assert_eq!(listen(specific_address).unwrap_err().kind(), io::ErrorKind::AddrInUse);
+    }
+
+    #[tokio::test]
+    async fn a_bound_socket_that_does_not_listen_is_not_a_listener() {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+        assert!(!has_listener(socket.local_addr().unwrap()));
     }
 }

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use strandline_common::blocking::in_place;
-use strandline_common::os::{CloseOnFork, FileExt, sync_dir};
+use strandline_common::os::{CloseOnFork, FileExt, sync_data, sync_dir};
 #[cfg(unix)]
 use unix as system;
 #[cfg(windows)]
@@ -251,7 +251,7 @@ impl File for RealFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        in_place(|| self.file.sync_data())
+        in_place(|| sync_data(&self.file))
     }
 
     fn map(&self, len: u64) -> io::Result<Arc<dyn MappedFile>> {
