@@ -189,6 +189,7 @@ fn corrupt_batches_are_rejected_with_the_same_codes_as_kafka() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
 fn large_announced_frames_allocate_little_memory() {
     alone("hostile_frames::large_announced_frames_allocate_little_memory", || {
         let runtime = Runtime::new().unwrap();
@@ -239,6 +240,7 @@ fn duplicate_resources_in_a_request_are_deduplicated() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
 fn parallel_decompression_bombs_stay_within_the_memory_limit() {
     alone("hostile_frames::parallel_decompression_bombs_stay_within_the_memory_limit", || {
         const BOMBS: usize = 6;

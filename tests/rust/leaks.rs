@@ -12,8 +12,13 @@ use crate::wire::{Wire, batch};
 
 /// The total number of brokers. The first `WARM_UP` run before the baseline measurement, to fill pools and allocator
 /// arenas.
-const BROKERS: usize = 1000;
-const WARM_UP: usize = 100;
+const BROKERS: u64 = 1000;
+const WARM_UP: u64 = 100;
+
+/// Returns how many brokers to start. `make test` starts 30% of [`BROKERS`], and `make soak` no more than all of them.
+fn broker_count() -> u64 {
+    strandline_common::soak::seeds("STRANDLINE_BROKERS", BROKERS).clamp(3 * WARM_UP, BROKERS)
+}
 
 fn runtime() -> Runtime {
     // Limit the blocking threads. Otherwise tokio keeps its peak number of them, which makes the thread count unstable.
@@ -43,8 +48,9 @@ fn start_use_and_stop(runtime: &Runtime, settings: BrokerSettings) {
 /// Starts and stops many brokers, and checks that resource usage has not grown since the warm-up.
 fn assert_no_leaks(mut settings: impl FnMut() -> (BrokerSettings, Option<tempfile::TempDir>)) {
     let runtime = runtime();
+    let brokers = broker_count();
     let mut before = None;
-    for count in 0..BROKERS {
+    for count in 0..brokers {
         if count == WARM_UP {
             before = Some(ResourceUsage::now());
         }
@@ -53,16 +59,18 @@ fn assert_no_leaks(mut settings: impl FnMut() -> (BrokerSettings, Option<tempfil
         drop(dir);
     }
     let (before, after) = (before.unwrap(), ResourceUsage::now());
-    println!("after {WARM_UP}: {before:?}\nafter {BROKERS}: {after:?}");
-    // The number of blocking threads varies a little. 900 brokers that leak a thread each would exceed this limit.
+    println!("after {WARM_UP}: {before:?}\nafter {brokers}: {after:?}");
+    // The number of blocking threads varies a little. Leaking one thread per broker would exceed this limit.
     assert!(after.threads <= before.threads + 8, "threads: {before:?}, {after:?}");
     assert!(after.files <= before.files, "files: {before:?}, {after:?}");
-    // The number of allocator arenas varies. 900 brokers that leak a map or 10 KiB each would exceed these limits.
+    // The number of allocator arenas varies. Leaking one map per broker would exceed these limits, and so would 10 KiB
+    // per broker in a full run.
     assert!(after.maps <= before.maps + 50, "maps: {before:?}, {after:?}");
     assert!(after.resident_kib <= before.resident_kib + 8 * 1024, "memory: {before:?}, {after:?}");
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
 fn a_thousand_brokers_on_disk_leave_nothing_behind() {
     alone("leaks::a_thousand_brokers_on_disk_leave_nothing_behind", || {
         assert_no_leaks(|| {
@@ -73,6 +81,7 @@ fn a_thousand_brokers_on_disk_leave_nothing_behind() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
 fn a_thousand_brokers_in_memory_leave_nothing_behind() {
     alone("leaks::a_thousand_brokers_in_memory_leave_nothing_behind", || {
         assert_no_leaks(|| (settings("/data").with_file_system(Arc::new(MemoryFs::new())), None));

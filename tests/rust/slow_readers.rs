@@ -60,6 +60,7 @@ fn flood(wire: &mut Wire, request: &[u8]) {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
 fn unread_responses_cost_little_memory() {
     alone("slow_readers::unread_responses_cost_little_memory", || {
         let runtime = Runtime::new().unwrap();

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 use strandline_common::log_levels::{PARTS, logger_of};
 
@@ -15,6 +16,9 @@ use super::source_parser::Source;
 
 /// The maximum length of a file, including its tests.
 const MAX_LINES: usize = 700;
+
+/// The files in `src`, parsed once for all tests.
+static SOURCES: LazyLock<Vec<Source>> = LazyLock::new(|| read("src"));
 
 /// Paths that only certain files may use.
 struct Restriction {
@@ -108,9 +112,9 @@ const GROUPS: [&str; 9] = ["base", "wire", "formats", "broker", "client", "table
 
 /// Returns the name of each crate, with the position of its group in [`GROUPS`].
 fn crates() -> BTreeMap<String, usize> {
-    let roots = read("src").into_iter().filter(|source| source.file.ends_with("/lib.rs") && source.module.len() == 1);
+    let roots = SOURCES.iter().filter(|source| source.file.ends_with("/lib.rs") && source.module.len() == 1);
     let group_of = |file: &str| GROUPS.iter().position(|group| file.split('/').nth(1) == Some(group));
-    let entry = |root: Source| (root.module[0].clone(), group_of(&root.file).expect(&root.file));
+    let entry = |root: &Source| (root.module[0].clone(), group_of(&root.file).expect(&root.file));
     roots.map(entry).collect()
 }
 
@@ -257,7 +261,7 @@ fn logger_list_matches_the_modules_that_log() {
         !is_subscriber(source) && source.paths.iter().any(|path| !path.in_tests && path.parts[0] == "tracing")
     };
     let logger = |source: &Source| logger_of(&format!("strandline_{}", source.module.join("::").replace('-', "_")));
-    let loggers: Vec<String> = read("src").iter().filter(|source| logs(source)).map(logger).collect();
+    let loggers: Vec<String> = SOURCES.iter().filter(|source| logs(source)).map(logger).collect();
     let parts: BTreeSet<&str> = loggers.iter().filter_map(|logger| logger.split("::").nth(1)).collect();
     assert_eq!(parts, PARTS.iter().copied().chain(["source"]).collect(), "common::log_levels::PARTS");
 }
@@ -265,8 +269,8 @@ fn logger_list_matches_the_modules_that_log() {
 #[test]
 fn every_source_file_follows_the_rules() {
     let mut violations = Vec::new();
-    for source in read("src") {
-        check_rules(&source, &mut violations);
+    for source in SOURCES.iter() {
+        check_rules(source, &mut violations);
     }
     for source in read("tests").iter().filter(|source| source.lines > MAX_LINES || !source.text.starts_with("//!")) {
         violations.push(format!("{}:1: over {MAX_LINES} lines, or does not open with `//!`", source.file));

@@ -125,6 +125,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
     #[allow(unsafe_code)]
     fn pages_are_unmapped_after_their_readers_are_done() {
         let mut file = tempfile::NamedTempFile::new().unwrap();
@@ -144,6 +145,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
     #[allow(unsafe_code)]
     fn a_sparse_slice_through_the_wrappers_of_a_broker_unmaps_nothing() {
         use crate::fs::{OpenMode, RealFs, faulty::DiskFaults, watched::ErrorReportingFs};
