@@ -74,8 +74,8 @@ workflows: $(CHECKERS) ## check the workflows in .github
 $(CHECKERS):
 	micromamba create -q -y -p $(dir $@) -c conda-forge actionlint=1.7.12 cargo-deny=0.19.0
 
-macos: $(CROSS) ## check that all code compiles for macOS
-	CARGO_TARGET_DIR=$(CARGO_TARGET_DIR)/macos $(WITH_RUST_FOR) $(APPLE) cargo-zigbuild check $(LOCKED) --workspace --target $(APPLE)
+macos: $(CROSS) ## check that all code, including the tests, compiles for macOS
+	CARGO_TARGET_DIR=$(CARGO_TARGET_DIR)/macos $(WITH_RUST_FOR) $(APPLE) cargo-zigbuild check $(LOCKED) $(ALL) --all-targets --target $(APPLE)
 
 windows: ## check that all code compiles for Windows
 	$(WITH_RUST_FOR) $(MSVC) cargo check $(LOCKED) --workspace --target $(MSVC) --config tests/wheels/no_c.toml
