@@ -11,7 +11,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use strandline_common::os::{FileExt, sync_dir};
+use strandline_common::os::{FileExt, sync_all, sync_dir};
 
 /// A multiple of the block size of common disks.
 const ALIGNMENT: usize = 4096;
@@ -33,7 +33,7 @@ fn create_dir_synced(dir: &Path) -> io::Result<()> {
 
 /// Fsyncs a new file and its parent directory, so that the file survives a power loss.
 pub(super) fn sync(file: &File, path: &Path) -> io::Result<()> {
-    file.sync_all()?;
+    sync_all(file)?;
     path.parent().map_or(Ok(()), sync_dir)
 }
 

@@ -127,6 +127,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
     #[allow(unsafe_code)]
     fn pages_are_unmapped_after_their_readers_are_done() {
         let mut file = tempfile::NamedTempFile::new().unwrap();
@@ -146,6 +147,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
     #[allow(unsafe_code)]
     fn sparse_slice_through_fs_wrappers_unmaps_nothing() {
         use crate::fs::{OpenMode, RealFs, faulty::DiskFaults, watched::ErrorReportingFs};
