@@ -34,6 +34,14 @@ def test_stop_at_end_explains_the_default_start(twenty: sl.Topic, caplog: pytest
     assert 'pass start="earliest"' in caplog.text
 
 
+def test_stop_at_end_warns_that_a_committed_start_is_not_committed(
+    twenty: sl.Topic, caplog: pytest.LogCaptureFixture
+) -> None:
+    with twenty.stream(sl.committed(twenty.name), stop_at_end=True) as stream:
+        assert sum(batch.num_rows for batch in stream) == 20
+    assert "pass group_id=" in caplog.text
+
+
 def test_group_positions_include_quiet_partitions(twenty: sl.Topic, producer: sl.Producer) -> None:
     twenty.scan(sl.committed(twenty.name)).commit()
     with twenty.stream("earliest", group_id=twenty.name, max_wait=0) as stream:

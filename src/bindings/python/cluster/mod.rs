@@ -25,7 +25,7 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple};
 use strandline_cluster::temporary::TemporaryDir;
-use strandline_cluster::{BrokerSettings, ClusterAccess, ClusterSecurity, LocalCluster, LocalError, metrics_table};
+use strandline_cluster::{BrokerSettings, ClusterAccess, ClusterSecurity, LocalError, metrics_table};
 use strandline_common::ids::NodeId;
 use strandline_config::bucket;
 use strandline_config::listener::SecurityProtocol;
