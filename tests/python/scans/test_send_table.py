@@ -219,11 +219,11 @@ def test_table_larger_than_buffer_memory_is_sent_completely(cluster: sl.Cluster,
 
 
 def batch_sizes(
-    topic_config: dict[str, Any], producer_config: dict[str, Any], *, may_describe: bool = True
+    topic_config: dict[str, Any], producer_config: dict[str, Any], *, may_describe: bool = True, **broker_config: Any
 ) -> list[int]:
     """Send a large table, and return the total value size of each produced batch."""
     values = [b"%01000d" % number for number in range(8_000)]
-    with sl.Cluster() as cluster:
+    with sl.Cluster(**broker_config) as cluster:
         topic, broker = cluster.create_topic("large", num_partitions=1, **topic_config), cluster.brokers[0]
         if not may_describe:
             broker.fail_requests("DescribeConfigs", error="TOPIC_AUTHORIZATION_FAILED", times=100)
@@ -266,9 +266,11 @@ def test_acknowledged_batches_grow_within_topic_size_limit(limit: int, least: in
 
 @pytest.mark.parametrize(("limit", "grown"), [(1_000_000, 247_000), (200_000, 49_000)])
 def test_acknowledged_batches_grow_to_a_quarter_of_the_limit(limit: int, grown: int) -> None:
-    # No batch waits for an in-flight slot, so few are merged. Merging 16-record batches cannot produce these sizes.
-    producer = {"acks": 1, "max_in_flight_requests_per_connection": 1000}
-    assert grown in batch_sizes({"max_message_bytes": limit}, producer)
+    # After a slow response, the producer could merge every grown batch with its neighbors. It never merges batches if
+    # the broker's request limit is less than twice `max_request_size`.
+    producer = {"acks": 1, "max_request_size": 1_048_576}
+    sizes = batch_sizes({"max_message_bytes": limit}, producer, socket_request_max_bytes=2_000_000)
+    assert max(sizes) == grown
 
 
 @pytest.mark.parametrize("acks", ["all", 0])
