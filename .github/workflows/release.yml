@@ -33,10 +33,8 @@ jobs:
         if: github.event_name == 'push'
         run: grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - run: rustup toolchain install --profile minimal "$RUSTUP_TOOLCHAIN"
+      - run: python3 packaging/pypi_page.py
       - run: make sdist
-      - name: Check that the README works as the PyPI project page
-        if: ${{ !cancelled() }}
-        run: python3 packaging/check_page.py
       - uses: actions/upload-artifact@v7
         with:
           name: python-sdist
@@ -54,6 +52,7 @@ jobs:
         with:
           python-version: "3.11"
       - run: rustup toolchain install --profile minimal "$RUSTUP_TOOLCHAIN"
+      - run: python packaging/pypi_page.py
       - run: make wheel binary
       - uses: actions/setup-python@v6
         with:
@@ -83,6 +82,7 @@ jobs:
           python-version: "3.11"
       - run: choco install make --yes --no-progress
       - run: rustup toolchain install --profile minimal "$RUSTUP_TOOLCHAIN"
+      - run: python packaging/pypi_page.py
       - run: make wheel binary
       - uses: actions/setup-python@v6
         with:
@@ -107,6 +107,7 @@ jobs:
     runs-on: ${{ matrix.os }}
     steps:
       - uses: actions/checkout@v7
+      - run: python3 packaging/pypi_page.py
       # Alpine cannot be the job container, because JavaScript actions do not run in Alpine on ARM64.
       - run: >-
           docker run --rm --volume "$PWD:/source" --workdir /source "rust:$RUSTUP_TOOLCHAIN-alpine"
