@@ -30,6 +30,9 @@ TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target")
 # Hide the developer's own AWS profiles from the tests.
 os.environ.update(AWS_CONFIG_FILE=os.devnull, AWS_SHARED_CREDENTIALS_FILE=os.devnull)
 
+# Importing NumPy starts an OpenBLAS thread for each core, and these threads spin in every subprocess.
+os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
+
 # Debug builds append every unexpected panic in a task or request to this file, even from a child process.
 PANIC_LOG = Path(tempfile.gettempdir(), f"panics-{uuid.uuid4()}.log")
 os.environ["STRANDLINE_PANIC_LOG"] = str(PANIC_LOG)
