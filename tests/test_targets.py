@@ -36,8 +36,9 @@ def run_examples(directory: Path, source: str, *args: str, **variables: str) -> 
     """Run the tests in `source` with this project's hooks, and return pytest's output."""
     shutil.copy(TESTS / "conftest.py", directory)
     (directory / "test_examples.py").write_text(source)
-    options = ["-o", "markers=peer\nlong\nmatrix", "-o", f"pythonpath={TESTS}", "-p", "no:hypothesispytest"]
-    return pytest_in(directory, *options, *args, CARGO_TARGET_DIR=str(directory), **variables)
+    options = ["-o", "markers=peer\nlong\nmatrix", "-o", f"pythonpath={TESTS}"]
+    variables |= {"CARGO_TARGET_DIR": str(directory), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    return pytest_in(directory, *options, *args, **variables)
 
 
 def test_the_targets_select_every_test_of_every_file() -> None:
@@ -55,10 +56,12 @@ def test_wheel_scripts_run_every_wheel_test_file() -> None:
 
 
 def test_no_test_is_skipped_by_environment_variable() -> None:
+    sources = {path: path.read_text(encoding="utf-8") for path in [*files(), *(TESTS / "support").glob("*.py")]}
+    sources_with_skips = {path: source for path, source in sources.items() if "mark.skip" in source}
     found = [
         f"{path.relative_to(ROOT)}:{node.lineno}"
-        for path in [*files(), *(TESTS / "support").glob("*.py")]
-        for node in ast.walk(ast.parse(path.read_text(encoding="utf-8")))
+        for path, source in sources_with_skips.items()
+        for node in ast.walk(ast.parse(source))
         if isinstance(node, ast.Call) and re.search(r"\bmark\.skip(if)?$", ast.unparse(node.func))
         if re.search(r"environ|getenv|IS_SOAK|TIMES", ast.unparse(node))
     ]

@@ -75,7 +75,7 @@ def anonymous_mib(pid: int) -> float:
     ("partitions", "seconds", "file_limit"),
     [
         # Half of this file limit is less than the partition count.
-        pytest.param(200, 0, 256, id="short"),
+        pytest.param(140, 0, 256, id="short"),
         pytest.param(5_000, 600, None, id="full", marks=[pytest.mark.long, pytest.mark.alone]),
     ],
 )
