@@ -14,7 +14,7 @@ import pytest
 
 import strandline as sl
 from support.backups import run, segments, settings, tier, work
-from support.released import EXPECTED, NO_EXPIRY, unpack, versions_with
+from support.released import EXPECTED, NO_EXPIRY, sampled_versions, unpack, versions_with
 
 
 def read(cluster: sl.Cluster, topic: str) -> list[sl.Message]:
@@ -27,7 +27,7 @@ def digest(cluster: sl.Cluster, topic: str) -> list[Any]:
     return [len(rows), hashlib.sha256(repr(rows).encode()).hexdigest()]
 
 
-@pytest.mark.parametrize("version", versions_with("more"))
+@pytest.mark.parametrize("version", sampled_versions("more", oldest="format-1-tiered"))
 def test_remote_segments_are_read_and_restored(version: str, tmp_path: Path) -> None:
     unpack(version, "more", tmp_path)
     store, expected = tmp_path / "store", EXPECTED[version]["more"]

@@ -4,6 +4,7 @@
 """
 
 import hashlib
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +15,7 @@ import pytest
 
 import strandline as sl
 from support.backups import settings
-from support.released import EXPECTED, NO_EXPIRY, unpack, versions_with
+from support.released import EXPECTED, LAST_RELEASE, NO_EXPIRY, sampled_versions, unpack, versions_with
 
 
 def digest(messages: list[sl.Message]) -> list[Any]:
@@ -51,9 +52,14 @@ def content(cluster: sl.Cluster) -> dict[str, Any]:
     return {"topics": topics, "groups": groups}
 
 
-@pytest.mark.matrix
-@pytest.mark.parametrize("version", sorted(EXPECTED))
-@pytest.mark.parametrize(("name", "brokers"), [("one", 1), ("three", 3)])
+def data_dirs() -> Iterator[object]:
+    """Yield every data directory. CI opens each single broker's, and the first and last three-broker clusters'."""
+    for version in sorted(EXPECTED):
+        yield pytest.param("one", 1, version)
+        yield pytest.param("three", 3, version, marks=() if version in ("format-1", LAST_RELEASE) else pytest.mark.long)
+
+
+@pytest.mark.parametrize(("name", "brokers", "version"), list(data_dirs()))
 def test_data_dirs_of_released_versions_are_read_completely(
     version: str, name: str, brokers: int, tmp_path: Path
 ) -> None:
@@ -79,7 +85,7 @@ def test_bucket_data_from_a_released_version_is_read_completely(version: str, tm
             assert content(cluster) == EXPECTED[version]["one"]
 
 
-@pytest.mark.parametrize("version", versions_with("later"))
+@pytest.mark.parametrize("version", sampled_versions("later", oldest="441a07b"))
 def test_a_pipeline_of_a_released_version_continues_its_open_window(version: str, tmp_path: Path) -> None:
     # The released version read the first 50 orders, 7 of which are in an open window.
     unpack(version, "later", tmp_path)
@@ -141,7 +147,7 @@ def test_jobs_from_a_released_version_resume(version: str, moves: bool, tmp_path
         assert texts(copy, "orders", ["offset", "n"]) == sorted(expected["copy"])
 
 
-@pytest.mark.parametrize("version", versions_with("views"))
+@pytest.mark.parametrize("version", sampled_versions("views", oldest="54639d9"))
 def test_views_and_exports_of_a_released_version_resume(version: str, tmp_path: Path) -> None:
     # The release has processed the first 50 orders.
     unpack(version, "views", tmp_path)

@@ -10,7 +10,7 @@ import pytest
 
 from support import ROOT
 from support.hardware import shifted_clock
-from support.released import EXPECTED
+from support.released import LAST_RELEASE
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="shifts the clock with LD_PRELOAD")
 
@@ -27,13 +27,6 @@ with sl.Cluster(log_message_timestamp_type="LogAppendTime") as cluster, cluster.
 """
 
 
-def last_release_data_dirs() -> str:
-    """Return a `-k` expression that selects the last release's data directories."""
-    makefile = (ROOT / "Makefile").read_text()
-    [release] = [name for name in EXPECTED if f"RELEASE := {name}" in makefile]
-    return f"test_data_dirs and {release}"
-
-
 @pytest.mark.parametrize("releases", ["last", pytest.param("all", marks=pytest.mark.long)])
 def test_released_data_opens_a_year_from_now(releases: str, tmp_path: Path) -> None:
     environment = {**os.environ, "LD_PRELOAD": str(shifted_clock(tmp_path, YEAR)), "CARGO_TARGET_DIR": str(tmp_path)}
@@ -48,6 +41,6 @@ def test_released_data_opens_a_year_from_now(releases: str, tmp_path: Path) -> N
     next_year = int(time.time()) + YEAR
     assert int(python("-c", PRINT_BROKER_TIME)) >= next_year
 
-    selection = last_release_data_dirs() if releases == "last" else ""
+    selection = f"test_data_dirs and {LAST_RELEASE}" if releases == "last" else ""
     # With the default base directory, pytest would consider the directories of concurrent runs stale and delete them.
     python("-m", "pytest", "-q", "-p", "no:cacheprovider", f"--basetemp={tmp_path / 'run'}", "-k", selection, *TESTS)
