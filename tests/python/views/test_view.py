@@ -13,6 +13,7 @@ import strandline as sl
 from strandline._jobs import service
 from strandline.view._pace import Pace
 from support.brokers import strandline_binary
+from support.soak import sample
 from support.views import put, rows, stepped
 from support.waiting import until
 
@@ -66,7 +67,9 @@ def test_every_duckdb_type_round_trips_through_a_view(cluster: sl.Cluster) -> No
 
 
 @pytest.mark.usefixtures("orders")
-@pytest.mark.parametrize("value_format", ["json", "json-schema", "avro", "protobuf"])
+@pytest.mark.parametrize(
+    "value_format", sample(["json", "json-schema", "avro", "protobuf"], in_ci=["json", "protobuf"])
+)
 def test_restart_writes_only_rows_that_differ_from_the_topic(cluster: sl.Cluster, value_format: Any) -> None:
     def run(query: str, key: str = "customer") -> int:
         written = cluster.view("v", query, key=key, value_format=value_format).run(until="latest").written

@@ -5,7 +5,7 @@ import os
 import random
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
@@ -17,7 +17,7 @@ from pyarrow import parquet
 import strandline as sl
 from strandline._jobs.log import StateLog
 from support.pipelines import CrashError, settle
-from support.soak import TIMES
+from support.soak import TIMES, sample
 from support.views import put, rows, stepped
 
 STEPS = 12 if TIMES > 1 else 6
@@ -74,8 +74,9 @@ def change(
         producer.send("other", "")
 
 
+# CI runs an aggregate, a fully refreshed join and an incrementally refreshed join.
 @pytest.mark.soak
-@pytest.mark.parametrize("seed", range(len(QUERIES) * TIMES))
+@pytest.mark.parametrize("seed", sample(range(len(QUERIES) * TIMES), in_ci=[0, 2, 3]))
 def test_view_matches_sql_under_random_changes_aborts_and_crashes(
     cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
@@ -140,9 +141,9 @@ OBSTACLES = [(part, text) for part, (_, texts) in PARTS.items() for text in text
 
 
 def generated_query_seeds() -> Iterator[object]:
-    """Yield an odd seed for each obstacle, and as many even seeds for incremental queries. CI runs four even seeds."""
+    """Yield an odd seed for each obstacle, and as many even seeds for incremental queries. CI runs two even seeds."""
     for seed in range(2 * len(OBSTACLES) * TIMES):
-        is_repetition = seed % 2 == 0 and seed >= 8
+        is_repetition = seed % 2 == 0 and seed >= 4
         yield pytest.param(seed, marks=pytest.mark.long if is_repetition else ())
 
 
@@ -244,14 +245,28 @@ LOOSER = {
 }
 
 
-def test_tpch_views_match_sql_under_inserts_and_deletes(cluster: sl.Cluster, tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("query_numbers", "min_changed"),
+    [
+        # An aggregate, a join with a limit, a correlated subquery and an outer join.
+        pytest.param([1, 3, 4, 13], 4, id="four"),
+        pytest.param(range(1, 23), 15, id="all", marks=pytest.mark.long),
+    ],
+)
+def test_tpch_views_match_sql_under_inserts_and_deletes(
+    cluster: sl.Cluster, tmp_path: Path, query_numbers: Collection[int], min_changed: int
+) -> None:
     environment = {**os.environ, "PYTHONPATH": str(Path(sys.prefix) / ".duckdb")}
     printed = subprocess.run(
         [sys.executable, "-c", TPCH], cwd=tmp_path, env=environment, stdout=subprocess.PIPE, check=True
     )
-    tables = {file.stem: parquet.read_table(file) for file in tmp_path.glob("*.parquet")}
-    for name, table in tables.items():
-        tables[name] = table.select([column for column in table.column_names if column.encode() in printed.stdout])
+    queries = {number: query for number, query in json.loads(printed.stdout).items() if int(number) in query_numbers}
+    all_sql = "".join(queries.values())
+    tables = {}
+    for file in tmp_path.glob("*.parquet"):
+        table = parquet.read_table(file)
+        if columns := [column for column in table.column_names if column in all_sql]:
+            tables[file.stem] = table.select(columns)
     rng = random.Random(1)
 
     def send(share: float, deleted_share: float) -> None:
@@ -282,12 +297,12 @@ def test_tpch_views_match_sql_under_inserts_and_deletes(cluster: sl.Cluster, tmp
     with ExitStack() as stack:
         views = {}
         inputs = scans()
-        for number, query in json.loads(printed.stdout).items():
+        for number, query in queries.items():
             for strict, loose in LOOSER.items():
                 query = query.replace(strict, loose)
             view = cluster.view(f"q{number}", query, key=KEYS.get(int(number)), **inputs)
             views[number, query] = stack.enter_context(stepped(view))
-        assert len(views) == 22
+        assert len(views) == len(query_numbers)
         for turn in range(2):
             if turn:
                 send(0.25, 0.5)
@@ -300,4 +315,4 @@ def test_tpch_views_match_sql_under_inserts_and_deletes(cluster: sl.Cluster, tmp
                 expected = cluster.sql(query, **used)
                 assert (found.columns, found.types) == (expected.columns, expected.types), number
                 assert rounded(found) == rounded(expected), number
-    assert len(changed) >= 15
+    assert len(changed) >= min_changed
