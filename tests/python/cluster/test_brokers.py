@@ -7,6 +7,7 @@ import pytest
 
 import strandline as sl
 from support import wire
+from support.soak import sample
 
 Isolation: TypeAlias = Literal["thread", "process"]
 
@@ -41,6 +42,7 @@ def test_topic_is_replicated_to_three_brokers(three: sl.Cluster) -> None:
     assert three.topic("t").scan().count() == 10
 
 
+@pytest.mark.parametrize("isolation", sample(["thread", "process"], in_ci=["process"]))
 def test_killing_any_broker_loses_nothing(three: sl.Cluster) -> None:
     three.create_topic("t", replication_factor=3)
     sent = 0
@@ -60,6 +62,7 @@ def test_killing_any_broker_loses_nothing(three: sl.Cluster) -> None:
     assert values(three, "t") == list(range(sent))
 
 
+@pytest.mark.parametrize("isolation", sample(["thread", "process"], in_ci=["thread"]))
 def test_rolling_restart_causes_no_producer_errors(three: sl.Cluster) -> None:
     three.create_topic("t", replication_factor=3)
     with three.producer(acks="all") as producer:
@@ -72,6 +75,7 @@ def test_rolling_restart_causes_no_producer_errors(three: sl.Cluster) -> None:
     assert values(three, "t") == list(range(30))
 
 
+@pytest.mark.parametrize("isolation", sample(["thread", "process"], in_ci=["process"]))
 def test_group_keeps_committed_offsets_when_coordinator_is_killed(three: sl.Cluster) -> None:
     three.create_topic("t", replication_factor=3)
     with three.producer(acks="all") as producer:
@@ -94,6 +98,7 @@ def test_group_keeps_committed_offsets_when_coordinator_is_killed(three: sl.Clus
         three.wait_healthy()
 
 
+@pytest.mark.parametrize("isolation", sample(["thread", "process"], in_ci=["thread"]))
 def test_an_isolated_leader_is_replaced(three: sl.Cluster) -> None:
     three.create_topic("t", replication_factor=3, min_insync_replicas=2)
     isolated = three.wait_leader("t")
@@ -142,6 +147,7 @@ def test_records_after_expired_delivery_are_written_exactly_once(three: sl.Clust
     assert values(three, "t") == [0, 1, 2, 3]
 
 
+@pytest.mark.parametrize("isolation", sample(["thread", "process"], in_ci=["thread"]))
 def test_replication_survives_slow_lossy_and_one_way_links(three: sl.Cluster) -> None:
     three.create_topic("t", replication_factor=3)
     leader = three.wait_leader("t")

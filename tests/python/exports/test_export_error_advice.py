@@ -18,6 +18,7 @@ BY_CITY = {"schema": WITH_CITY, "partition_by": "city"}
 REQUIRED_CITY = pa.schema([("n", pa.int64()), pa.field("city", pa.string(), nullable=False)])
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("rejects", [False, True])
 @pytest.mark.parametrize(
     ("record", "options", "advice", "corrected"),

@@ -29,6 +29,7 @@ def tiny_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("strandline.export._reader.MICRO_BATCH_BYTES", 1)
 
 
+@pytest.mark.matrix
 @each_reset
 def test_a_new_cluster_does_not_duplicate_rows(lake: Lake, argument: str) -> None:
     lake.send([1])
@@ -51,6 +52,7 @@ def test_a_new_cluster_with_additional_records_does_not_duplicate_rows(lake: Lak
     assert lake.column() == [1]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "change", [{"schema": {"n": pa.float64()}}, {"partition_by": sl.day("timestamp")}], ids=["type", "partitioning"]
 )
@@ -81,6 +83,7 @@ def test_a_new_cluster_appends_other_records_with_a_warning(table: Lake, caplog:
     assert table.column() == [1, 2]
 
 
+@pytest.mark.matrix
 @each_reset
 def test_recovery_from_expired_records(lake: Lake, argument: str) -> None:
     lake.send([0, 1])
@@ -92,6 +95,7 @@ def test_recovery_from_expired_records(lake: Lake, argument: str) -> None:
     assert lake.column() == ([0, 1, 3, 4] if argument == "start" else [1, 3, 4])
 
 
+@pytest.mark.matrix
 @each_reset
 def test_recovery_from_a_recreated_topic(lake: Lake, argument: str) -> None:
     lake.send([1])
@@ -103,6 +107,7 @@ def test_recovery_from_a_recreated_topic(lake: Lake, argument: str) -> None:
     assert lake.column() == ([1, 2] if argument == "start" else [2])
 
 
+@pytest.mark.matrix
 @each_reset
 @pytest.mark.parametrize("later", [[], [3, 4]])
 def test_recovery_when_the_target_is_ahead_of_a_fork(lake: Lake, later: list[int], argument: str) -> None:
@@ -323,6 +328,7 @@ def test_clearing_another_exports_table_logs_how_to_undo(table: Lake, caplog: py
     assert table.column() == [1]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("has_empty_run", [False, True])
 @pytest.mark.parametrize("start", [None, "latest"])
 def test_reset_without_clear_does_not_allow_key_change(table: Lake, start: Any, has_empty_run: bool) -> None:

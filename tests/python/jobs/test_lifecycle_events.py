@@ -4,6 +4,9 @@ Each test starts with a job that has delivered the numbers 0 to 9, and triggers 
 later numbers exactly once (apart from those lost in a failover), or fail with the error in `Kind.stops`, whose keys are
 the test names without `test_`. Except for mirrors, `Site.catch_up` checks the published status, and the job is deleted
 at teardown.
+
+CI runs the kill, fencing and failover events for every kind. The kinds take turns in the other events, and `make soak`
+runs the remaining combinations.
 """
 
 import subprocess
@@ -120,8 +123,9 @@ def in_ci(*kinds: type[jobs.Kind]) -> pytest.MarkDecorator:
     return except_for(in_ci=kinds)
 
 
-#: Runs a test for every kind of job, including those that otherwise run only in `make soak`.
-every_kind = in_ci(*jobs.KINDS)
+POSTGRES_KINDS = [kind for kind in jobs.KINDS if kind.needs_postgres]
+#: The kinds that use PostgreSQL, except those that run only a subset of the events outside `make soak`.
+MAIN_POSTGRES_KINDS = [kind for kind in POSTGRES_KINDS if kind not in jobs.LONG]
 
 
 @pytest.fixture(params=map(kind_param, jobs.KINDS))
@@ -140,6 +144,7 @@ def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Site]:
             site.check_deletion()
 
 
+@in_ci(jobs.Pipeline, jobs.Mirror, jobs.ViewExport, *MAIN_POSTGRES_KINDS)
 def test_status_without_a_run(site: Site) -> None:
     job = site.kind.job(site.cluster)
     site.feed(10, 13)
@@ -186,6 +191,7 @@ def test_second_process(site: Site) -> None:
     site.check_next_run(20)
 
 
+@in_ci(jobs.Pipeline, jobs.DeltaExport, jobs.Mirror, *MAIN_POSTGRES_KINDS)
 def test_broker_restart(site: Site) -> None:
     with sl.connect(site.cluster.bootstrap_servers) as client, site.kind.job(client).start():
         site.feed(10, 20)
@@ -227,7 +233,7 @@ def test_lost_machine(site: Site) -> None:
     site.check_next_run(35)
 
 
-@every_kind
+@in_ci(jobs.View, jobs.ParquetExport, jobs.Mirror, *POSTGRES_KINDS)
 def test_fork(site: Site) -> None:
     site.feed(10, 15)
     site.move_to(site.cluster.fork())
@@ -235,7 +241,7 @@ def test_fork(site: Site) -> None:
     site.check_next_run(20)
 
 
-@every_kind
+@in_ci(jobs.Pipeline, jobs.DeltaExport, jobs.ViewExport, *POSTGRES_KINDS)
 def test_restore(site: Site, tmp_path: Path) -> None:
     site.feed(10, 15)
     site.cluster.snapshot(tmp_path / "backup")
@@ -244,6 +250,7 @@ def test_restore(site: Site, tmp_path: Path) -> None:
     site.check_next_run(20)
 
 
+@in_ci(jobs.View, jobs.ParquetExport, jobs.Mirror, *MAIN_POSTGRES_KINDS)
 def test_promote(site: Site) -> None:
     site.feed(10, 15)
     old = site.cluster
@@ -283,7 +290,7 @@ def test_promote_without_describe_configs(site: Site) -> None:
     site.check_next_run(15)
 
 
-@every_kind
+@in_ci(*jobs.KINDS)
 def test_failover(site: Site) -> None:
     old = site.cluster
     new = sl.Cluster()

@@ -18,6 +18,7 @@ import strandline as sl
 from strandline._jobs import service
 from support import soak
 from support.pipelines import TIMES, copy, pipeline, run, send, written
+from support.soak import sample
 from support.waiting import until
 
 
@@ -272,6 +273,7 @@ def test_killing_the_process_loses_and_duplicates_no_rows(cluster: sl.Cluster, t
 
 
 @pytest.mark.soak
+@pytest.mark.parametrize("isolation", sample(["thread", "process"], in_ci=["process"]))
 def test_killing_one_of_three_brokers_loses_and_duplicates_no_rows(three: sl.Cluster) -> None:
     three.create_topic("in", replication_factor=3)
     times = list(range(0, 30_000 * soak.TIMES + 1, 100))

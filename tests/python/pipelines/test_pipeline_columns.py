@@ -12,6 +12,7 @@ import pytest
 import strandline as sl
 from support.pipelines import pipeline, written
 from support.schemas import Subject, record
+from support.soak import sample
 
 INFERRED = {"events": sl.rows("in", time="ts")}
 
@@ -197,6 +198,7 @@ def test_a_record_that_becomes_a_union_is_reported(
     assert f"read its values from {path}Card, {path}Cash" in caplog.text
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("query", ["SELECT x FROM events", select_x_polars, select_x_pandas])
 @pytest.mark.parametrize(
     ("form", "first", "later"), [("protobuf", None, "a"), ("protobuf", [], ["a"]), ("json", {}, {"a": 1})], ids=str
@@ -275,7 +277,7 @@ def test_fully_compatible_output_accepts_first_non_null_value(cluster: sl.Cluste
     assert [row["x"] for row in out.rows()] == [None, None, cell, None]
 
 
-@pytest.mark.parametrize("form", ["avro", "json-schema", "protobuf"])
+@pytest.mark.parametrize("form", sample(["avro", "json-schema", "protobuf"], in_ci=["protobuf"]))
 def test_all_null_column_reaches_the_downstream_pipeline(cluster: sl.Cluster, form: str) -> None:
     rows = [{"id": 1, "x": cell} for cell in (None, 5)]
     for row in rows:
@@ -326,6 +328,7 @@ MAPS = {
 }
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("form", MAPS)
 @pytest.mark.parametrize("query", ["SELECT x FROM events", select_x_polars])
 def test_map_does_not_inherit_keys_from_earlier_rows(cluster: sl.Cluster, query: Any, form: str) -> None:

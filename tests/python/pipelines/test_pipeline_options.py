@@ -204,6 +204,7 @@ def test_rejected_row_keeps_its_unparsed_time_string(cluster: sl.Cluster) -> Non
     ]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("value", ["json", "schema"])
 @pytest.mark.parametrize("window", [None, "1s"])
 def test_undecodable_first_record_is_rejected(cluster: sl.Cluster, value: str, window: str | None) -> None:

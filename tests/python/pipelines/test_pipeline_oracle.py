@@ -20,7 +20,7 @@ from strandline.pipeline._micro_batch import MicroBatchLoop
 from strandline.pipeline._runner import Runner
 from strandline.pipeline._writer import MicroBatchWriter
 from support.pipelines import CrashError, settle
-from support.soak import TIMES
+from support.soak import TIMES, sample
 from support.waiting import until
 
 SEEDS = range(TIMES)
@@ -135,7 +135,7 @@ def rows_of(table: Any, columns: list[str]) -> Counter[tuple[Any, ...]]:
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize("job", JOBS)
+@pytest.mark.parametrize("job", sample(JOBS, in_ci=["window", "join"]))
 @pytest.mark.parametrize("seed", SEEDS)
 def test_output_matches_oracle_under_random_crashes_and_batch_sizes(
     own: sl.Cluster, monkeypatch: pytest.MonkeyPatch, job: str, seed: int
@@ -214,7 +214,7 @@ STATEFUL_JOBS: dict[str, tuple[Any, dict[str, Any], int, str]] = {
 }
 
 
-@pytest.mark.parametrize("job", STATEFUL_JOBS)
+@pytest.mark.parametrize("job", sample(STATEFUL_JOBS, in_ci=["longest", "overlapping", "ttl"]))
 @pytest.mark.parametrize("seed", SEEDS)
 def test_state_sessions_and_overlapping_windows_match_oracle(
     own: sl.Cluster, monkeypatch: pytest.MonkeyPatch, job: str, seed: int

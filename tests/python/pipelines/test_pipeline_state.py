@@ -343,6 +343,7 @@ def test_status_names_the_partition_the_pipeline_waits_for(own: sl.Cluster, capl
         assert runner.status.waits_for.startswith("later rows of in-0")
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("key", ["id", "who"])
 @pytest.mark.parametrize("has_users_first", [False, True])
 def test_run_warns_if_lookup_by_key_hides_state_rows_from_the_query(

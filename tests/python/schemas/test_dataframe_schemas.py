@@ -73,6 +73,7 @@ def test_a_value_outside_a_declared_type_is_an_invalid_record(cluster: sl.Cluste
     assert topic.to_pyarrow()["value"][1].as_py() in error.values()
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("dtype", ["float32", "float64"])
 @pytest.mark.parametrize("items", ["float", "double", ["null", "float"], ["double", "null"], ["float", "double"]])
 def test_bulk_vector_encoding_matches_per_item_encoding(cluster: sl.Cluster, dtype: str, items: Any) -> None:

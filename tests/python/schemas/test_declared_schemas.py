@@ -24,6 +24,7 @@ from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
 import strandline as sl
 from support.schemas import Subject, avro, logical, record
+from support.soak import sample
 
 FORMATS: list[Any] = ["json", "json-schema", "avro", "protobuf"]
 UTC = dt.timezone.utc
@@ -406,7 +407,7 @@ class Total:
     total: float | None
 
 
-@pytest.mark.parametrize("form", FORMATS[1:])
+@pytest.mark.parametrize("form", sample(FORMATS[1:], in_ci=["avro"]))
 def test_each_output_of_a_pipeline_keeps_its_declared_schema(new: New, form: Any) -> None:
     source, sums, counts = new(), new(), new()
     queries = {

@@ -253,6 +253,7 @@ def test_bytes_dict_keys_in_pandas_are_decoded_as_utf8(topic: Subject, form: str
     assert topic.messages()[0].value.endswith('{"x":{"a":[{"é":1}]}}'.encode())
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "place", [lambda cell: {"zip": cell}, lambda cell: [cell], lambda cell: [{"to": {"zip": cell}}]]
 )

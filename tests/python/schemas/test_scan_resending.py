@@ -41,6 +41,7 @@ def check_sent_back(topic: Subject, form: str, *, polars: bool = False) -> None:
     assert [message.value for message in topic.messages()] == before * 2
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("polars", [False, True])
 @pytest.mark.parametrize(
     ("schema", "values"),
@@ -139,6 +140,7 @@ def test_protobuf_json_name_collision_is_rejected(topic: Subject, field: str) ->
     assert topic.latest()["version"] == 1
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("form", ["avro", "json-schema"])
 @pytest.mark.parametrize(
     ("first", "later"),

@@ -12,6 +12,7 @@ from support.waiting import until
 from .helpers import KINDS, fail, fill, reader, work
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize(("messages", "retries", "warnings"), [(1, 2, 1), (12, 0, 10)])
 def test_first_exceptions_are_rate_limited_warnings_with_a_traceback(

@@ -23,7 +23,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 import strandline as sl
 from strandline._workers import ledger, pool
 from strandline.queue import _runner as jobs
-from support.soak import IS_SOAK, TIMES
+from support.soak import IS_SOAK, TIMES, sample
 
 PACKAGE = str(Path(sl.__file__).parent)
 FILES = {str(file) for file in Path(PACKAGE, "_workers").glob("*.py") if file.stem not in ("__init__", "loops")}
@@ -257,14 +257,14 @@ pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 
 @pytest.mark.soak
 @pytest.mark.timeout(3000 if IS_SOAK else 300)
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", sample(KINDS, in_ci=["async process", "run"]))
 def test_invariants_hold_after_random_stops(cluster: sl.Cluster, kind: str) -> None:
     explore(cluster, kind, 8 * TIMES if IS_SOAK else 4)
 
 
 @pytest.mark.soak
 @pytest.mark.timeout(3000 if IS_SOAK else 300)
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", sample(KINDS, in_ci=["process", "async run"]))
 def test_invariants_hold_after_an_interrupt_at_each_line(cluster: sl.Cluster, kind: str) -> None:
     # With asyncio, the entire worker loop (about 500 lines) runs in the calling thread.
     step = 1 if IS_SOAK else 11 if kind.startswith("async") else 5
