@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use object_store::ObjectStore;
-use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
-use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
+use object_store::azure::{AzureConfigKey, AzureCredential, MicrosoftAzure, MicrosoftAzureBuilder};
+use object_store::gcp::{GcpCredential, GoogleCloudStorage, GoogleCloudStorageBuilder, GoogleConfigKey};
 
 use super::aws::S3Client;
 use super::http::StoreHttpConnector;
 use super::settings::{AZURE, CloudClientSettings, GOOGLE, S3};
-use super::{ObjectStoreOptions, OpenStoreError};
+use super::tokens::ReplaceableTokens;
+use super::{ObjectStoreOptions, OpenStoreError, gcloud};
 
 /// The supported cloud object stores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,6 +26,8 @@ pub(super) struct CloudClient {
     pub(super) objects: Arc<dyn ObjectStore>,
     pub(super) options: ObjectStoreOptions,
     pub(super) s3: Option<Arc<S3Client>>,
+    /// The path of the `gcloud` login file, if the client uses one that no option names as application credentials.
+    pub(super) gcloud_login: Option<String>,
 }
 
 impl CloudProvider {
@@ -71,41 +74,84 @@ impl CloudProvider {
     /// Creates a client. Sends no request.
     pub(super) fn client(self, url: &str, options: &ObjectStoreOptions) -> Result<CloudClient, OpenStoreError> {
         use_ring();
-        let refused = |source| OpenStoreError::Refused { url: url.to_owned(), source };
         let mut s3 = None;
+        let mut gcloud_login = None;
         let objects: Arc<dyn ObjectStore> = match self {
             CloudProvider::S3 => s3.insert(Arc::new(S3Client::new(url, options)?)).objects.clone(),
             CloudProvider::Google => {
-                let settings = GOOGLE.settings(url, options)?;
-                options.check_keys(has_google_credentials(&settings), url, "google_service_account")?;
-                let mut builder = GoogleCloudStorageBuilder::new()
-                    .with_url(url)
-                    .with_retry(options.retries())
-                    .with_client_options(options.client_options())
-                    .with_http_connector(StoreHttpConnector::new(options, None));
-                for (key, value) in settings.iter() {
-                    builder = builder.with_config(key, value);
+                let mut settings = GOOGLE.settings(url, options)?;
+                gcloud_login = match has_google_credentials(&settings) {
+                    true => gcloud::user_login_given_as_service_account(&settings),
+                    false => gcloud::login_file(options),
+                };
+                if let Some(path) = &gcloud_login {
+                    settings.set(GoogleConfigKey::ServiceAccount, "");
+                    settings.set(GoogleConfigKey::ApplicationCredentials, path);
                 }
-                Arc::new(builder.build().map_err(refused)?)
+                Arc::new(google_client(url, options, &settings)?)
             }
-            CloudProvider::Azure => {
-                let settings = AZURE.settings(url, options)?;
-                let names = "azure_storage_account_name and azure_storage_account_key (or azure_client_id, \
-                             azure_tenant_id and azure_client_secret)";
-                options.check_keys(has_azure_credentials(&settings), url, names)?;
-                let mut builder = MicrosoftAzureBuilder::new()
-                    .with_url(url)
-                    .with_retry(options.retries())
-                    .with_client_options(options.client_options())
-                    .with_http_connector(StoreHttpConnector::new(options, None));
-                for (key, value) in settings.iter() {
-                    builder = builder.with_config(key, value);
-                }
-                Arc::new(builder.build().map_err(refused)?)
-            }
+            CloudProvider::Azure => Arc::new(azure_client(url, options)?),
         };
-        Ok(CloudClient { objects, options: options.clone(), s3 })
+        Ok(CloudClient { objects, options: options.clone(), s3, gcloud_login })
     }
+}
+
+fn google_client(
+    url: &str,
+    options: &ObjectStoreOptions,
+    settings: &CloudClientSettings<GoogleConfigKey>,
+) -> Result<GoogleCloudStorage, OpenStoreError> {
+    let no_keys = |advice| OpenStoreError::NoKeys { url: url.to_owned(), advice };
+    options.check_keys(has_google_credentials(settings), "google_service_account").map_err(|advice| {
+        no_keys(format!(
+            "{advice}. You can also run `gcloud auth application-default login`, or set GOOGLE_APPLICATION_CREDENTIALS"
+        ))
+    })?;
+    let mut builder = GoogleCloudStorageBuilder::new()
+        .with_url(url)
+        .with_retry(options.retries())
+        .with_client_options(options.client_options())
+        .with_http_connector(StoreHttpConnector::new(options));
+    for (key, value) in settings.iter() {
+        builder = builder.with_config(key, value);
+    }
+
+    // The user may never have named this file, and the errors of `object_store` omit its path.
+    let refused = |source| {
+        let url = match settings.get(GoogleConfigKey::ApplicationCredentials) {
+            Some(path) => format!("{url}, with the credentials in {path}"),
+            None => url.to_owned(),
+        };
+        OpenStoreError::Refused { url, source }
+    };
+    let template = builder.clone();
+    let create = move || Ok(template.clone().build()?.credentials().clone());
+    let tokens = ReplaceableTokens::<GcpCredential>::new(create).map_err(refused)?;
+    let connector = StoreHttpConnector::new(options).with_credentials(tokens.clone());
+    builder.with_credentials(tokens).with_http_connector(connector).build().map_err(refused)
+}
+
+fn azure_client(url: &str, options: &ObjectStoreOptions) -> Result<MicrosoftAzure, OpenStoreError> {
+    let settings = AZURE.settings(url, options)?;
+    let names = "azure_storage_account_name and azure_storage_account_key (or azure_client_id, azure_tenant_id and \
+                 azure_client_secret)";
+    let no_keys = |advice| OpenStoreError::NoKeys { url: url.to_owned(), advice };
+    options.check_keys(has_azure_credentials(&settings), names).map_err(no_keys)?;
+    let mut builder = MicrosoftAzureBuilder::new()
+        .with_url(url)
+        .with_retry(options.retries())
+        .with_client_options(options.client_options())
+        .with_http_connector(StoreHttpConnector::new(options));
+    for (key, value) in settings.iter() {
+        builder = builder.with_config(key, value);
+    }
+
+    let refused = |source| OpenStoreError::Refused { url: url.to_owned(), source };
+    let template = builder.clone();
+    let create = move || Ok(template.clone().build()?.credentials().clone());
+    let tokens = ReplaceableTokens::<AzureCredential>::new(create).map_err(refused)?;
+    let connector = StoreHttpConnector::new(options).with_credentials(tokens.clone());
+    builder.with_credentials(tokens).with_http_connector(connector).build().map_err(refused)
 }
 
 /// Returns whether `object_store` can use these settings without falling back to instance metadata.

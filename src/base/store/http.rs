@@ -1,6 +1,9 @@
-//! Observes the HTTP status of responses, which the errors of `object_store` only expose as text.
+//! Observes the HTTP status of responses, which the errors of `object_store` only expose as text, and repeats a
+//! rejected request once with new credentials.
 
 use std::error::Error;
+use std::fmt;
+use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use object_store::ClientOptions;
@@ -9,7 +12,6 @@ use object_store::client::{
 };
 
 use crate::ObjectStoreOptions;
-use crate::aws::RefreshingCredentials;
 
 /// Why a request failed, for a store that was opened [without retries](ObjectStoreOptions::without_retries).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,6 +30,8 @@ impl StoreRequestFailure {
         let causes = || std::iter::successors(error.source(), |&cause| cause.source());
         if causes().any(|cause| cause.is::<StoreUnavailableError>()) {
             StoreRequestFailure::Unavailable
+        } else if causes().any(|cause| cause.is::<WrongRegionError>()) {
+            StoreRequestFailure::Rejected
         } else if causes().any(|cause| cause.is::<HttpError>()) {
             StoreRequestFailure::Unreachable
         } else {
@@ -40,16 +44,53 @@ impl StoreRequestFailure {
 #[error("status {0}")]
 struct StoreUnavailableError(String);
 
+#[derive(Debug, thiserror::Error)]
+enum WrongRegionError {
+    #[error("the bucket is in region {actual}, not {configured}: set the option aws_region={actual}")]
+    Known { configured: String, actual: String },
+    #[error("the bucket is not in region {configured} (status 301): set the option aws_region to the bucket's region")]
+    Unknown { configured: String },
+}
+
+/// Replaces credentials that the store has rejected.
+pub(crate) trait RequestReauthorizer: fmt::Debug + Send + Sync {
+    /// Returns the request with new credentials, or `None` if there are no others.
+    fn reauthorize(&self, rejected: HttpRequest) -> BoxFuture<'_, Option<HttpRequest>>;
+}
+
 /// Creates the HTTP clients of a store.
 #[derive(Debug, Clone)]
 pub(crate) struct StoreHttpConnector {
     caller_retries: bool,
-    credentials: Option<RefreshingCredentials>,
+    credentials: Option<Arc<dyn RequestReauthorizer>>,
+    /// The region that requests are signed for, if the store is S3.
+    region: Option<String>,
 }
 
 impl StoreHttpConnector {
-    pub(crate) fn new(options: &ObjectStoreOptions, credentials: Option<RefreshingCredentials>) -> StoreHttpConnector {
-        StoreHttpConnector { caller_retries: options.retries().max_retries == 0, credentials }
+    pub(crate) fn new(options: &ObjectStoreOptions) -> StoreHttpConnector {
+        StoreHttpConnector { caller_retries: options.retries().max_retries == 0, credentials: None, region: None }
+    }
+
+    pub(crate) fn with_credentials(self, credentials: Arc<dyn RequestReauthorizer>) -> StoreHttpConnector {
+        StoreHttpConnector { credentials: Some(credentials), ..self }
+    }
+
+    pub(crate) fn with_region(self, region: Option<&str>) -> StoreHttpConnector {
+        StoreHttpConnector { region: region.map(str::to_owned), ..self }
+    }
+
+    /// Returns an error if S3 responded that the bucket is in another region.
+    fn check_region(&self, response: &HttpResponse) -> Result<(), HttpError> {
+        let status = response.status().as_u16();
+        let (301 | 400, Some(configured)) = (status, self.region.clone()) else { return Ok(()) };
+        let actual = response.headers().get("x-amz-bucket-region").and_then(|region| region.to_str().ok());
+        let cause = match actual {
+            Some(actual) if actual != configured => WrongRegionError::Known { configured, actual: actual.to_owned() },
+            None if status == 301 => WrongRegionError::Unknown { configured },
+            _ => return Ok(()),
+        };
+        Err(HttpError::new(HttpErrorKind::Unknown, cause))
     }
 }
 
@@ -66,6 +107,22 @@ struct StatusCheckingHttpService {
     connector: StoreHttpConnector,
 }
 
+impl StatusCheckingHttpService {
+    /// Sends a request, and repeats it once if the store rejects credentials that can be replaced.
+    async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let response = self.client.execute(request.clone()).await?;
+        self.connector.check_region(&response)?;
+        // S3 reports an expired session token with status 400.
+        if matches!(response.status().as_u16(), 400 | 401 | 403)
+            && let Some(credentials) = &self.connector.credentials
+            && let Some(reauthorized) = credentials.reauthorize(request).await
+        {
+            return self.client.execute(reauthorized).await;
+        }
+        Ok(response)
+    }
+}
+
 impl HttpService for StatusCheckingHttpService {
     fn call<'a, 'b>(&'a self, request: HttpRequest) -> BoxFuture<'b, Result<HttpResponse, HttpError>>
     where
@@ -73,17 +130,12 @@ impl HttpService for StatusCheckingHttpService {
         Self: 'b,
     {
         Box::pin(async move {
-            let response = self.client.execute(request).await?;
+            let response = self.send(request).await?;
             let status = response.status();
-            match status.as_u16() {
-                // S3 reports an expired session token with status 400.
-                400 | 401 | 403 => self.connector.credentials.iter().for_each(RefreshingCredentials::rejected),
-                408 | 429 | 500 | 502..=504 if self.connector.caller_retries => {
-                    let body = response.into_body().bytes().await?;
-                    let cause = StoreUnavailableError(format!("{status}: {}", String::from_utf8_lossy(&body)));
-                    return Err(HttpError::new(HttpErrorKind::Unknown, cause));
-                }
-                _ => {}
+            if self.connector.caller_retries && matches!(status.as_u16(), 408 | 429 | 500 | 502..=504) {
+                let body = response.into_body().bytes().await?;
+                let cause = StoreUnavailableError(format!("{status}: {}", String::from_utf8_lossy(&body)));
+                return Err(HttpError::new(HttpErrorKind::Unknown, cause));
             }
             Ok(response)
         })

@@ -12,10 +12,12 @@ mod cloud;
 mod direct;
 #[cfg(any(test, feature = "test-util"))]
 pub mod faulty;
+mod gcloud;
 mod http;
 mod options;
 mod read;
 mod settings;
+mod tokens;
 mod upload;
 
 use std::collections::BTreeMap;
@@ -216,8 +218,19 @@ impl Store {
         if let Some(s3) = s3 {
             return s3.resolved_options().await;
         }
-        let given = client.read().options.given();
-        Ok(given.into_iter().map(|(name, value)| (name.to_ascii_lowercase(), value)).collect())
+        let client = client.read();
+        let given = client.options.given().into_iter();
+        let mut options: BTreeMap<_, _> = given.map(|(name, value)| (name.to_ascii_lowercase(), value)).collect();
+        if let Some(path) = &client.gcloud_login {
+            options.retain(|name, _| !CloudProvider::Google.is_credential(name));
+            options.insert("google_application_credentials".to_owned(), path.clone());
+        }
+        Ok(options)
+    }
+
+    /// Returns whether the `timeout` option is set, in which case the HTTP client limits each request.
+    pub fn has_request_timeout(&self) -> bool {
+        matches!(&self.backend, ObjectStoreBackend::Cloud(_, client) if client.read().options.has_request_timeout())
     }
 
     /// Returns whether the store is a local directory, in which case the operating system caches reads.

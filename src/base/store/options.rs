@@ -89,10 +89,15 @@ impl ObjectStoreOptions {
         ObjectStoreOptions { without_retries: true, ..self }
     }
 
+    /// Returns whether the `timeout` option is set.
+    pub(super) fn has_request_timeout(&self) -> bool {
+        self.given.iter().any(|(name, value)| is_request_timeout(name) && !value.is_empty())
+    }
+
     /// Returns the client's retry policy.
     pub(super) fn retries(&self) -> RetryConfig {
         let mut default = RetryConfig::default();
-        if !self.given.keys().any(|name| is_request_timeout(name)) {
+        if !self.has_request_timeout() {
             default.retry_timeout = RETRY_TIMEOUT;
         }
         if self.without_retries { RetryConfig { max_retries: 0, ..default } } else { default }
@@ -149,15 +154,14 @@ impl ObjectStoreOptions {
         options
     }
 
-    /// Checks that a store has credentials, or may use instance metadata.
-    pub(super) fn check_keys(&self, has_keys: bool, url: &str, names: &str) -> Result<(), OpenStoreError> {
+    /// Checks that a store has credentials, or may use instance metadata. The error says how to provide them.
+    pub(super) fn check_keys(&self, has_keys: bool, names: &str) -> Result<(), String> {
         if has_keys || self.allows_machine_identity() {
             return Ok(());
         }
-        let advice = format!(
+        Err(format!(
             "set {names} as options or environment variables, or set machine_identity=true to use instance metadata"
-        );
-        Err(OpenStoreError::NoKeys { url: url.to_owned(), advice })
+        ))
     }
 }
 

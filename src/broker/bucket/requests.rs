@@ -1,13 +1,14 @@
 //! Sends the protocol's requests to an object store, with retries, timeouts and a limit on concurrent transfers.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::path::Path;
-use object_store::{Error, ObjectStoreExt, PutMode, PutPayload};
+use object_store::{Error, ObjectMeta, ObjectStoreExt, PutMode, PutPayload};
 use parking_lot::Mutex;
 use strandline_common::clock::SharedClock;
 use strandline_store::{Store, StoreRequestFailure};
@@ -21,8 +22,10 @@ use crate::transfer_limiter::{InFlightTransfer, SLOWEST_RATE, TransferLimiter, t
 
 /// How often the deadline of a slow transfer is recomputed.
 const RECHECK: Duration = Duration::from_secs(1);
-/// The nominal transfer size that sets the timeout of a listing or a bulk delete, which may need several pages.
-const PAGES: u64 = 16 * SLOWEST_RATE;
+/// The nominal transfer size that sets the timeout of a bulk delete, which may need several requests.
+const BULK_DELETE_LEN: u64 = 16 * SLOWEST_RATE;
+/// How long a listing may wait for its next page. In a versioned bucket, the store skips every delete marker first.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The initial and maximum retry backoff.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(25), Duration::from_secs(1));
 /// A request with [`RetryPolicy::Brief`] fails after this many attempts or this much time, whichever comes first.
@@ -38,6 +41,15 @@ pub(crate) enum RetryPolicy {
     Startup(Duration),
     /// Retry for this long, after which the broker stops.
     Until(Duration),
+}
+
+/// What determines the timeout of an attempt.
+#[derive(Clone, Copy)]
+enum AttemptLimit<'a> {
+    /// A transfer of this many bytes, which also determines its share of the limiter.
+    Transfer(Option<&'a TransferLimiter>, u64),
+    /// A listing, which continues for as long as this count of listed objects increases.
+    Listing(&'a AtomicUsize),
 }
 
 /// The failed attempts of one request.
@@ -124,14 +136,8 @@ impl RetryingStoreClient {
         parts.map(|part| part.as_ref().to_owned()).collect::<Vec<_>>().join("/")
     }
 
-    /// Retries `request` until it succeeds or the retry policy is exhausted. `len` is the transfer size, which
-    /// determines the timeout and the share of `limiter` that each attempt uses.
-    async fn with_retries<T, F>(
-        &self,
-        limiter: Option<&TransferLimiter>,
-        len: u64,
-        request: impl Fn() -> F,
-    ) -> Result<T, BucketErrorKind>
+    /// Retries `request` until it succeeds or the retry policy is exhausted.
+    async fn with_retries<T, F>(&self, limit: AttemptLimit<'_>, request: impl Fn() -> F) -> Result<T, BucketErrorKind>
     where
         F: Future<Output = Result<T, Error>>,
     {
@@ -140,16 +146,16 @@ impl RetryingStoreClient {
         let mut first_started = None;
         let mut _trouble = None;
         loop {
-            let transfer = match limiter {
-                Some(limiter) => Some(limiter.admit(len).await),
-                None => None,
+            let transfer = match limit {
+                AttemptLimit::Transfer(Some(limiter), len) => Some(limiter.admit(len).await),
+                _ => None,
             };
             let store = self.store();
             let started = self.clock.monotonic();
             let result = tokio::select! {
                 biased;
                 result = request() => result.map_err(|error| (StoreRequestFailure::classify(&error), describe(&error))),
-                waited = self.time_out(transfer.as_ref(), len, started) => {
+                waited = self.time_out(transfer.as_ref(), limit, started), if !store.has_request_timeout() => {
                     Err((StoreRequestFailure::Unreachable, format!("the store did not respond within {} s", waited.as_secs())))
                 }
             };
@@ -193,8 +199,22 @@ impl RetryingStoreClient {
     }
 
     /// Waits until an attempt has timed out, and returns its duration.
-    async fn time_out(&self, transfer: Option<&InFlightTransfer<'_>>, len: u64, started: Duration) -> Duration {
-        self.clock.sleep(time_for(len)).await;
+    async fn time_out(
+        &self,
+        transfer: Option<&InFlightTransfer<'_>>,
+        limit: AttemptLimit<'_>,
+        started: Duration,
+    ) -> Duration {
+        match limit {
+            AttemptLimit::Transfer(_, len) => self.clock.sleep(time_for(len)).await,
+            AttemptLimit::Listing(listed) => loop {
+                let before = listed.load(Ordering::Relaxed);
+                self.clock.sleep(PAGE_TIMEOUT).await;
+                if listed.load(Ordering::Relaxed) == before {
+                    break;
+                }
+            },
+        }
         while transfer.is_some_and(|transfer| self.clock.monotonic() < transfer.deadline(started)) {
             self.clock.sleep(RECHECK).await;
         }
@@ -203,6 +223,12 @@ impl RetryingStoreClient {
 
     fn store(&self) -> Arc<Store> {
         self.clients.current()
+    }
+
+    /// Lists the objects under `prefix`, and counts them in `listed`.
+    fn listing<'a>(&self, prefix: &Path, listed: &'a AtomicUsize) -> BoxStream<'a, Result<ObjectMeta, Error>> {
+        let objects = self.store().objects().list(Some(prefix));
+        objects.inspect_ok(move |_| _ = listed.fetch_add(1, Ordering::Relaxed)).boxed()
     }
 
     async fn write(&self, path: &Path, bytes: &Bytes) -> Result<(), Error> {
@@ -235,13 +261,14 @@ impl ObjectStoreOperations for RetryingStoreClient {
                 Err(error) => Err(error),
             }
         };
-        Box::pin(self.with_retries(Some(&self.downloads).filter(|_| len > 0), len, get))
+        Box::pin(self.with_retries(AttemptLimit::Transfer(Some(&self.downloads).filter(|_| len > 0), len), get))
     }
 
     fn put(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreFuture<'_, ()> {
         Box::pin(async move {
             let path = self.path(&object.to_string());
-            self.with_retries(Some(&self.uploads), bytes.len() as u64, || self.write(&path, &bytes)).await
+            let limit = AttemptLimit::Transfer(Some(&self.uploads), bytes.len() as u64);
+            self.with_retries(limit, || self.write(&path, &bytes)).await
         })
     }
 
@@ -255,17 +282,16 @@ impl ObjectStoreOperations for RetryingStoreClient {
                     Err(error) => Err(error),
                 }
             };
-            self.with_retries(None, 0, create).await
+            self.with_retries(AttemptLimit::Transfer(None, 0), create).await
         })
     }
 
     fn list(&self, prefix: &'static str) -> ObjectStoreFuture<'_, Vec<(ObjectName, u64)>> {
         Box::pin(async move {
             let path = self.path(prefix);
-            let list = || self.store().objects().list(Some(&path)).try_collect::<Vec<_>>();
-            // The journal fits in one page, and listing it is the first request at startup, so use the short timeout.
-            let len = if prefix == crate::names::JOURNAL { 0 } else { PAGES };
-            let listed = self.with_retries(None, len, list).await?;
+            let count = AtomicUsize::new(0);
+            let list = || self.listing(&path, &count).try_collect::<Vec<_>>();
+            let listed = self.with_retries(AttemptLimit::Listing(&count), list).await?;
             Ok(listed
                 .iter()
                 .filter_map(|object| Some((ObjectName::parse(&self.name(&object.location))?, object.size)))
@@ -274,18 +300,22 @@ impl ObjectStoreOperations for RetryingStoreClient {
     }
 
     fn any_object(&self) -> ObjectStoreFuture<'_, Option<String>> {
-        let list = || async {
-            let mut listed = self.store().objects().list(Some(&self.root));
-            while let Some(object) = listed.try_next().await? {
-                // Cloud consoles represent a directory as an empty object with the directory's name.
-                let name = self.name(&object.location);
-                if object.location != self.root && !name.split('/').any(strandline_log::ownership::is_system_entry) {
-                    return Ok(Some(name));
+        Box::pin(async move {
+            let count = AtomicUsize::new(0);
+            let list = || async {
+                let mut listed = self.listing(&self.root, &count);
+                while let Some(object) = listed.try_next().await? {
+                    // Cloud consoles represent a directory as an empty object with the directory's name.
+                    let name = self.name(&object.location);
+                    if object.location != self.root && !name.split('/').any(strandline_log::ownership::is_system_entry)
+                    {
+                        return Ok(Some(name));
+                    }
                 }
-            }
-            Ok(None)
-        };
-        Box::pin(self.with_retries(None, 0, list))
+                Ok(None)
+            };
+            self.with_retries(AttemptLimit::Listing(&count), list).await
+        })
     }
 
     fn delete(&self, objects: Vec<ObjectName>) -> ObjectStoreFuture<'_, ()> {
@@ -302,7 +332,7 @@ impl ObjectStoreOperations for RetryingStoreClient {
                     }
                     Ok(())
                 };
-                self.with_retries(None, PAGES, delete).await?;
+                self.with_retries(AttemptLimit::Transfer(None, BULK_DELETE_LEN), delete).await?;
             }
             Ok(())
         })

@@ -4,6 +4,7 @@ mod container;
 mod process;
 mod profile;
 mod refresh;
+mod signing;
 mod source;
 
 use std::collections::BTreeMap;
@@ -16,10 +17,10 @@ use strandline_common::clock::SystemClock;
 
 use crate::http::StoreHttpConnector;
 use crate::settings::{CloudClientSettings, S3};
+use crate::tokens::ReplaceableTokens;
 use crate::{ObjectStoreOptions, OpenStoreError};
 use profile::AwsConfigPaths;
-pub(crate) use refresh::RefreshingCredentials;
-use refresh::{CredentialReloadPolicy, LoadedCredentials};
+use refresh::{CredentialReloadPolicy, LoadedCredentials, RefreshingCredentials};
 use source::CredentialSource;
 
 /// An S3 client, with the settings that it was built from.
@@ -85,18 +86,28 @@ impl S3Client {
         settings.set_default(Key::Region, Some(&region));
         set_china_endpoints(&mut settings, url);
 
+        let refused = |source| OpenStoreError::Refused { url: url.to_owned(), source };
         let mut builder = AmazonS3Builder::new()
             .with_url(url)
             .with_retry(options.retries())
             .with_client_options(options.client_options())
-            .with_http_connector(StoreHttpConnector::new(options, provider.clone()));
+            .with_http_connector(StoreHttpConnector::new(options));
         for (key, value) in settings.iter() {
             builder = builder.with_config(key, value);
         }
+        let mut connector = StoreHttpConnector::new(options).with_region(settings.get(Key::Region));
         if let Some(provider) = provider {
-            builder = builder.with_credentials(Arc::new(provider));
+            let provider = Arc::new(provider);
+            builder = builder.with_credentials(provider.clone());
+            connector = connector.with_credentials(provider);
+        } else if !matches!(source, CredentialSource::Anonymous) {
+            let template = builder.clone();
+            let create = move || Ok(template.clone().build()?.credentials().clone());
+            let tokens = ReplaceableTokens::<AwsCredential>::new(create).map_err(refused)?;
+            builder = builder.with_credentials(tokens.clone());
+            connector = connector.with_credentials(tokens);
         }
-        let objects = builder.build().map_err(|source| OpenStoreError::Refused { url: url.to_owned(), source })?;
+        let objects = builder.with_http_connector(connector).build().map_err(refused)?;
         Ok(S3Client { objects: Arc::new(objects), settings, source })
     }
 

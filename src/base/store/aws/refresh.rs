@@ -6,10 +6,14 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use object_store::CredentialProvider;
 use object_store::aws::AwsCredential;
+use object_store::client::HttpRequest;
 use parking_lot::Mutex;
 use strandline_common::clock::SharedClock;
 use strandline_common::datetime;
 use strandline_common::ids::Timestamp;
+
+use crate::http::RequestReauthorizer;
+use crate::tokens::RequestCredential;
 
 /// How long before their expiry credentials are reloaded. Short-lived ones are reloaded halfway through.
 const MARGIN_MS: i64 = 5 * 60_000;
@@ -47,7 +51,7 @@ pub(super) enum CredentialReloadPolicy {
 
 /// A credential provider for `object_store`. Clones share the cache.
 #[derive(Clone)]
-pub(crate) struct RefreshingCredentials {
+pub(super) struct RefreshingCredentials {
     /// Locked during a load, which may block.
     load: Arc<Mutex<dyn FnMut() -> Result<LoadedCredentials, String> + Send>>,
     cache: Arc<Mutex<CredentialCache>>,
@@ -108,7 +112,7 @@ impl RefreshingCredentials {
     }
 
     /// Records that the store has rejected a request, possibly because of its credentials.
-    pub(crate) fn rejected(&self) {
+    fn rejected(&self) {
         let mut cache = self.cache.lock();
         cache.reload_at = cache.reload_at.min(cache.loaded_at + BACKOFF_MS);
     }
@@ -163,6 +167,18 @@ impl CredentialProvider for RefreshingCredentials {
             }
             current
                 .map_err(|reason| object_store::Error::Unauthenticated { path: "S3".to_owned(), source: reason.into() })
+        })
+    }
+}
+
+impl RequestReauthorizer for RefreshingCredentials {
+    fn reauthorize(&self, rejected: HttpRequest) -> BoxFuture<'_, Option<HttpRequest>> {
+        Box::pin(async move {
+            self.rejected();
+            // `refresh` logs a failed reload, and waits for one that a concurrent request has started.
+            let provider = self.clone();
+            let credential = tokio::task::spawn_blocking(move || provider.refresh()).await.ok()?.ok()?;
+            if credential.is_used_by(&rejected) { None } else { credential.authorize(rejected) }
         })
     }
 }

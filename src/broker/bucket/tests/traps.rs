@@ -186,6 +186,17 @@ fn store_outage_fails_startup_and_stops_broker_after_timeout() {
 }
 
 #[test]
+fn startup_waits_30_seconds_for_a_listing() {
+    let mut site = Fixture::new();
+    site.faulty.set(|_, _| InjectedStoreFault::Hangs);
+    let (error, _) = with_fast_clock(&mut site, |site| site.try_open().unwrap_err().to_string());
+
+    let (_, waited) = error.split_once("did not respond within ").unwrap();
+    let seconds: u64 = waited.split(' ').next().unwrap().parse().unwrap();
+    assert!(seconds >= 30, "{error}");
+}
+
+#[test]
 fn reader_warns_that_unfinished_takeover_may_drop_last_round() {
     let mut site = Fixture::new();
     store(&site.open(), "log", b"first").unwrap();
