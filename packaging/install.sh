@@ -123,7 +123,7 @@ kubernetes() {
 }
 
 system() {
-  local packages=(curl kcat openssl libsasl2-modules-gssapi-mit chromium chromium-driver postgresql iproute2 procps) missing=()
+  local packages=(curl kcat openssl libsasl2-modules-gssapi-mit chromium chromium-driver postgresql iproute2 procps openssh-client openssh-server) missing=()
   has java || packages+=(default-jdk-headless)
   has mvn || packages+=(maven)
   [ "${1:-}" != wine ] || packages+=(wine wine64 gcc-mingw-w64-x86-64-win32)

@@ -7,7 +7,7 @@
 //! | a key of another kind of client, such as a producer key passed to a consumer | a notice |
 //! | a schema registry setting | passed to the schema registry client |
 //! | a setting for other software, such as serializers or interceptors | a notice |
-//! | an unsupported setting that would change behavior, such as a proxy | an error that explains why |
+//! | an unsupported setting that would change behavior, such as `ssl.crlfile` | an error that explains why |
 //! | a misspelled key | an error that suggests the correct name |
 //! | any other name | a notice, or an error if the settings were written for this client alone |
 
@@ -160,7 +160,6 @@ const REJECTED: &[(&str, &[&str], &str)] = &[
     ("consumer.timeout.ms", &["inf"], "iteration does not time out: use stop_at_end, or poll with a timeout"),
     ("ssl.crl.location", &[], "certificate revocation lists are not supported"),
     ("ssl.crlfile", &[], "certificate revocation lists are not supported"),
-    ("socks5.proxy", &[], "connections through a proxy are not supported"),
 ];
 
 /// Normalizes settings for a client of type `scope`. [`ConfigScope::Client`] accepts the keys of every client type.
@@ -334,7 +333,7 @@ mod tests {
         for (name, value, expected) in [
             ("max.poll.record", "5", "did you mean max.poll.records?"),
             ("ssl.truststore.path", "x", "is not a valid setting"),
-            ("socks5.proxy", "a:1", "proxy are not supported"),
+            ("ssl.crlfile", "a.crl", "revocation lists are not supported"),
             ("enable.auto.offset.store", "False", "enable.auto.commit=false"),
         ] {
             let error = adopted(ConfigScope::Consumer, &[(name, value)]).unwrap_err();

@@ -6,7 +6,7 @@ use SupportLevel::{Honoured, NoEffect};
 use ValidRange::{Any, AtLeast, Between, NonEmpty, OneOf, OneOfIgnoringCase, OneOfOrPrefix, SpecialOrBetween};
 
 use super::key::{SupportLevel, ValidRange, keys, not_yet};
-use super::value::{Bool, Bytes, Class, Int, IntMs, KIB, List, LongBytes, MIB, MINUTE, Ms, SECOND, Text};
+use super::value::{Bool, Bytes, Class, Int, IntMs, KIB, List, LongBytes, MIB, MINUTE, Ms, Password, SECOND, Text};
 
 const SYSTEM_BUFFERS: SupportLevel = NoEffect("the operating system chooses the buffer size");
 const NO_METRICS: SupportLevel = NoEffect("the client does not collect these metrics");
@@ -44,6 +44,9 @@ keys! {
     /// Maximum connection timeout after repeated failures.
     SOCKET_CONNECTION_SETUP_TIMEOUT_MAX_MS: Ms = "socket.connection.setup.timeout.max.ms", (30 * SECOND), Any, Medium,
         NoEffect("every attempt uses socket.connection.setup.timeout.ms");
+    /// SOCKS5 proxy for all connections to brokers, token endpoints and the schema registry, as
+    /// `socks5://[user:password@]host:port`. The proxy resolves host names.
+    SOCKS5_PROXY: Option<Password> = "socks5.proxy", (null), Any, Low, Honoured;
     /// Socket send buffer size.
     SEND_BUFFER_BYTES: Bytes = "send.buffer.bytes", (128 * KIB), AtLeast(-1), Medium, SYSTEM_BUFFERS;
     /// Socket receive buffer size.

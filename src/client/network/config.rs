@@ -12,6 +12,7 @@ use strandline_connection::ConnectionOptions;
 use strandline_connection::{ClientError, Result};
 use strandline_record::{Codec, Compression};
 use strandline_security::ClientSecurity;
+use strandline_security::socks5::Socks5Proxy;
 
 use strandline_connection::ConnectionFactory;
 
@@ -104,7 +105,7 @@ impl NetworkConfig {
     /// Reads the connection settings from any client's configuration, and loads the certificates they refer to.
     ///
     /// # Errors
-    /// [`ClientError::Invalid`] for a server that is not `host:port`, or for unusable TLS or SASL settings.
+    /// [`ClientError::Invalid`] for a server that is not `host:port`, or for unusable TLS, SASL or proxy settings.
     pub fn new(connector: &ConnectionFactory, values: &ConfigValues) -> Result<NetworkConfig> {
         let bootstrap = values
             .get(client::BOOTSTRAP_SERVERS)
@@ -122,6 +123,8 @@ impl NetworkConfig {
         let mechanism = values.get(security::SASL_MECHANISM);
         let keys = SecurityConfigReader::of_client(values);
         let security = ClientSecurity::from_config(protocol, &mechanism, &keys, connector.tokens.clone());
+        let proxy = Socks5Proxy::parse(&values.get(client::SOCKS5_PROXY).unwrap_or_default());
+        let security = security.and_then(|security| Ok(ClientSecurity { proxy: proxy?, ..security }));
         let client_id = values.get(client::CLIENT_ID);
         Ok(NetworkConfig {
             bootstrap,

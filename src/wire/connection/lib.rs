@@ -20,9 +20,11 @@ mod login;
 mod node_dialer;
 mod probe;
 mod progress;
+mod proxy;
 mod read;
 mod requirements;
 mod resolver;
+mod stage;
 #[cfg(any(test, feature = "test-util"))]
 pub mod testing;
 
@@ -54,6 +56,7 @@ use login::{Reauthentication, renew};
 pub use node_dialer::NodeDialer;
 pub use progress::TransferProgress;
 use read::{is_other_server, read};
+pub use stage::ConnectStage;
 
 /// The configuration of a connection.
 #[derive(Debug, Clone)]
@@ -127,38 +130,6 @@ enum RequestCompletionSender {
 
 type InFlightRequests = Mutex<VecDeque<(i32, oneshot::Sender<Bytes>)>>;
 
-/// The stage that a connection attempt has reached.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Default)]
-pub enum ConnectStage {
-    /// The broker has not accepted the connection yet.
-    #[default]
-    Connecting,
-    /// The broker has accepted the connection, and the TLS handshake is in progress.
-    Handshaking,
-    /// Waiting for the response to the initial ApiVersions request.
-    Asking,
-    /// SASL authentication is in progress.
-    LoggingIn,
-}
-
-impl ConnectStage {
-    /// Describes a broker that stops responding at this stage, with the likely cause, for use in an error message.
-    pub fn silence(self) -> &'static str {
-        match self {
-            ConnectStage::Connecting => "it has not responded yet",
-            ConnectStage::Handshaking => {
-                "it accepted the connection but did not respond to the TLS handshake: check that the broker is \
-                 responsive and that this port uses TLS"
-            }
-            ConnectStage::LoggingIn => "it did not respond to the authentication request",
-            ConnectStage::Asking => {
-                "it accepted the connection but did not respond: check that it is a responsive Kafka broker, and \
-                 whether it requires TLS"
-            }
-        }
-    }
-}
-
 impl Connection {
     /// Connects to `host:port` and requests the broker's API versions.
     ///
@@ -185,6 +156,14 @@ impl Connection {
         options: ConnectionOptions,
         on_progress: &'a (dyn Fn(ConnectStage) + Sync),
     ) -> BoxFuture<'a, Result<Arc<Connection>>> {
+        if let Some(proxy) = &connector.security.proxy {
+            return Box::pin(async move {
+                let stream =
+                    connector.connect_through(proxy, (host, port), options.connect_timeout, on_progress).await?;
+                let connected = Box::pin(std::future::ready(Ok(stream)));
+                Connection::establish(connector, (host, port), connected, None, options, on_progress).await
+            });
+        }
         let connecting = Box::pin(async move { connector.transport.connect(host, port).await });
         Connection::establish(connector, (host, port), connecting, None, options, on_progress)
     }

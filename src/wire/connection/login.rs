@@ -117,7 +117,7 @@ impl Connection {
         }
         let host = self.address().rsplit_once(':').map_or(&**self.address(), |(host, _)| host);
         let (mut exchange, mut message) = login
-            .begin(host, &self.connector.transport, &self.connector.clock)
+            .begin(host, &self.connector.http_transport(), &self.connector.clock)
             .await
             .map_err(|error| match error.retriable {
                 true => ClientError::disconnected(self.address(), error.message),

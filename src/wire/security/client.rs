@@ -15,6 +15,7 @@ use super::http::HttpUrl;
 use super::jaas::{self, JaasLoginModule};
 use super::kerberos::KerberosInitiator;
 use super::sasl::{SaslClientExchange, SaslMechanism, oauthbearer, plain, scram};
+use super::socks5::Socks5Proxy;
 use super::tls::{TlsClient, TlsSettings};
 use super::token::{OAuthTokenCache, OAuthTokenEndpoint, OAuthTokenError, OAuthTokenSource, UnsignedTokenSource};
 use super::{Secret, SecurityConfigError};
@@ -26,6 +27,8 @@ pub struct ClientSecurity {
     pub tls: Option<TlsClient>,
     /// The SASL mechanism and credentials, if SASL is enabled.
     pub login: Option<Arc<SaslClientLogin>>,
+    /// The proxy for all connections, if `socks5.proxy` is set.
+    pub proxy: Option<Socks5Proxy>,
 }
 
 impl ClientSecurity {
@@ -46,7 +49,7 @@ impl ClientSecurity {
             false => None,
         };
         let login = protocol.has_login().then(|| SaslClientLogin::from_config(mechanism, keys, tokens)).transpose()?;
-        Ok(ClientSecurity { tls, login: login.map(Arc::new) })
+        Ok(ClientSecurity { tls, login: login.map(Arc::new), proxy: None })
     }
 }
 

@@ -17,6 +17,7 @@
 //! | [`delegation`] | delegation tokens: their HMACs and passwords |
 //! | [`jaas`] | parses `sasl.jaas.config` |
 //! | [`token`] | OAUTHBEARER tokens, from the application or from a token endpoint ([`http`]) |
+//! | [`socks5`] | connections through a SOCKS5 proxy |
 //! | [`client`] | a client's settings, read from its configuration |
 //! | [`listener`] | a listener's settings, and the TLS handshake of its connections |
 //! | [`authorization`] | authenticates HTTP requests |
@@ -50,6 +51,7 @@ mod reloading;
 pub mod rewritten;
 pub mod sasl;
 pub mod session;
+pub mod socks5;
 mod store;
 mod store_cache;
 pub mod tls;

@@ -56,7 +56,11 @@ fn to(values: &ConfigValues, name: &str, mechanism: &str) -> Result<ClientSecuri
         .then(|| SaslClientLogin::from_config(mechanism, &keys, None))
         .transpose()
         .map_err(named)?;
-    Ok(ClientSecurity { tls: tls.map(|settings| TlsClient::unchecked(settings, true)), login: login.map(Arc::new) })
+    Ok(ClientSecurity {
+        tls: tls.map(|settings| TlsClient::unchecked(settings, true)),
+        login: login.map(Arc::new),
+        proxy: None,
+    })
 }
 
 /// Checks that the certificates and keys for connections to other nodes could be read.

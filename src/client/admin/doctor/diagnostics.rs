@@ -221,6 +221,9 @@ impl ConnectivityFailure {
         match error {
             ClientError::Timeout { .. } => ConnectivityFailure::Silent(stage),
             ClientError::Tls { cause, .. } => ConnectivityFailure::Tls(cause.clone()),
+            ClientError::Disconnected { cause, .. } if stage == ConnectStage::ReachingProxy => {
+                ConnectivityFailure::Other(cause.clone())
+            }
             // There is no `io::ErrorKind` for DNS failures, so match on the message.
             ClientError::Disconnected { cause, .. } if cause.contains("lookup address") => ConnectivityFailure::Unresolved,
             ClientError::Disconnected { kind: Some(io::ErrorKind::ConnectionRefused), .. } => ConnectivityFailure::Refused,

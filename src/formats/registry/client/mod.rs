@@ -129,6 +129,10 @@ impl fmt::Debug for RegistryClient {
 impl RegistryClient {
     /// Creates a client. The first request opens the first connection.
     pub fn new(settings: Settings, transport: SharedTransport, clock: SharedClock) -> RegistryClient {
+        let transport = match &settings.socks5_proxy {
+            Some(proxy) => proxy.transport(transport, clock.clone()),
+            None => transport,
+        };
         let connections = HttpPool::new(transport.clone(), clock.clone());
         RegistryClient {
             settings,

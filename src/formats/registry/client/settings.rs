@@ -30,6 +30,7 @@ use strandline_config::adopt::is_for_registry;
 use strandline_config::security::{self as key, SecurityConfigReader};
 use strandline_config::{ConfigScope, ConfigValues};
 use strandline_security::http::{HttpProxy, HttpUrl};
+use strandline_security::socks5::Socks5Proxy;
 use strandline_security::tls::{TlsClient, TlsSettings};
 use strandline_security::token::OAuthTokenCache;
 use strandline_security::{Secret, SecurityConfigError, jaas};
@@ -157,6 +158,8 @@ pub struct Settings {
     pub tokens: Option<Arc<OAuthTokenCache>>,
     /// The proxy for all requests.
     pub proxy: Option<HttpProxy>,
+    /// The Kafka client's SOCKS5 proxy, which carries all connections, including those to `proxy`.
+    pub socks5_proxy: Option<Socks5Proxy>,
     /// The request timeout.
     pub timeout: Duration,
     /// The retry policy.
@@ -253,6 +256,8 @@ if url.contains('@') {
         let subjects = strategy("value.subject.name.strategy")?;
         let key_subjects = strategy("key.subject.name.strategy")?;
         let registers = keys.get("auto.register.schemas").is_none_or(|text| !text.trim().eq_ignore_ascii_case("false"));
+        let socks5_proxy = kafka.iter().rfind(|(key, _)| key.replace('_', ".") == "socks5.proxy");
+        let socks5_proxy = Socks5Proxy::parse(socks5_proxy.map_or("", |(_, value)| value.as_str()))?;
         Ok(Some(Settings {
             urls,
             headers,
@@ -262,6 +267,7 @@ if url.contains('@') {
             registers,
             tokens,
             proxy,
+            socks5_proxy,
             timeout,
             retries,
             notices,
