@@ -141,6 +141,7 @@ nav:
       - reference/python/errors.md
       - strandline.testing: reference/python/testing.md
       - strandline.explore: reference/python/explore.md
+      - strandline.prometheus: reference/python/prometheus.md
       - reference/python/aliases.md
       - Classes:
           - Admin: reference/python/admin.md

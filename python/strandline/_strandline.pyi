@@ -153,6 +153,7 @@ __all__ = [
     "_after_fork",
     "_at_exit",
     "_called_names",
+    "_client_metric_table",
     "_commit_soon",
     "_error_table",
     "_first_misfit",
@@ -285,6 +286,7 @@ def open_log(data_dir: PathName, cluster_id: str | None = None, **options: str) 
     """
 
 def _called_names() -> list[tuple[str, str]]: ...
+def _client_metric_table() -> list[tuple[str, str, str]]: ...
 def _error_table() -> list[tuple[int, str, bool, str]]: ...
 def _after_fork() -> None: ...
 def _at_exit() -> None: ...
@@ -2678,6 +2680,26 @@ class Client(_Connected):
 class _Producers:
     """Docstrings shared by `Producer` and `AsyncProducer`."""
 
+    def metrics(self) -> dict[str, float]:
+        """Return the producer's metrics, under the Java client's names.
+
+        This method makes no request, and any thread can call it.
+
+        Returns
+        -------
+        dict
+            Values by metric name. Averages and maximums cover the last 30 to 60 seconds, and are NaN if
+            there was no request.
+
+        Examples
+        --------
+        >>> import strandline as sl
+        >>> with sl.Cluster() as cluster, cluster.producer() as producer:
+        ...     _ = producer.send("orders", "tea").result()
+        ...     producer.metrics()["record-send-total"]
+        1
+        """
+    def _client_id(self) -> str: ...
     def flush(self, *args: Any, **kwargs: Any) -> Any:
         """Send all buffered records immediately and wait until each succeeds or fails.
 
@@ -3838,6 +3860,29 @@ class _Consumers:
         """Return the subscribed topics, or the topics that currently match the subscribed pattern."""
     def assignment(self) -> list[TopicPartition]:
         """Return the currently assigned partitions."""
+    def metrics(self) -> dict[str, Any]:
+        """Return the consumer's metrics, under the Java client's names.
+
+        This method makes no request. Any thread can call it, even while another thread polls.
+
+        Returns
+        -------
+        dict
+            Values by metric name. `"records-lag"` is a dict from `TopicPartition` to lag. Averages and
+            maximums of times cover the last 30 to 60 seconds, and are NaN if there was no request.
+
+        Examples
+        --------
+        >>> import strandline as sl
+        >>> with sl.Cluster() as cluster, cluster.producer() as producer:
+        ...     for order in ("tea", "cake"):
+        ...         _ = producer.send("orders", order).result()
+        ...     with cluster.consumer("orders", start="earliest") as consumer:
+        ...         _ = next(consumer)
+        ...         consumer.metrics()["records-lag"]
+        {TopicPartition(topic='orders', partition=0): 1}
+        """
+    def _client_id(self) -> str: ...
     def seek(self, partition: Partition, offset: int) -> None:
         """Seek to an offset in a partition.
 

@@ -10,6 +10,7 @@ use super::value::{Bool, Bytes, Class, Int, IntMs, KIB, List, LongBytes, MIB, MI
 
 const SYSTEM_BUFFERS: SupportLevel = NoEffect("the operating system chooses the buffer size");
 const NO_METRICS: SupportLevel = NoEffect("the client does not collect these metrics");
+const FIXED_WINDOW: SupportLevel = NoEffect("metrics always use two samples of 30 seconds");
 const BOOTSTRAPS: SupportLevel = NoEffect("the client tries the bootstrap servers whenever no other broker answers");
 /// Why keys that name Java interceptors or metric reporters have no effect.
 const OBSERVERS: &str = "Java classes are not loaded";
@@ -72,11 +73,11 @@ keys! {
     /// Whether to push client metrics when the broker requests them.
     ENABLE_METRICS_PUSH: Bool = "enable.metrics.push", (true), Any, Low, NO_METRICS;
     /// Number of samples per metric.
-    METRICS_NUM_SAMPLES: Int = "metrics.num.samples", (2), AtLeast(1), Low, NO_METRICS;
+    METRICS_NUM_SAMPLES: Int = "metrics.num.samples", (2), AtLeast(1), Low, FIXED_WINDOW;
     /// Level of detail for metrics.
     METRICS_RECORDING_LEVEL: Text = "metrics.recording.level", ("INFO"), OneOf(&["INFO", "DEBUG", "TRACE"]), Low, NO_METRICS;
     /// Duration of each metric sample.
-    METRICS_SAMPLE_WINDOW_MS: Ms = "metrics.sample.window.ms", (30 * SECOND), AtLeast(0), Low, NO_METRICS;
+    METRICS_SAMPLE_WINDOW_MS: Ms = "metrics.sample.window.ms", (30 * SECOND), AtLeast(0), Low, FIXED_WINDOW;
 }
 
 not_yet! {

@@ -8,6 +8,7 @@ pub mod consumer;
 mod declared;
 pub mod delivery;
 pub mod message;
+mod metrics;
 mod objects;
 pub mod producer;
 mod producer_state;
@@ -24,6 +25,7 @@ use pyo3::prelude::*;
 /// Adds the classes to the extension module. This must happen here, because a class's deallocation code is compiled in
 /// the crate that registers the class, at that crate's optimization level.
 pub fn add_classes(module: &Bound<'_, PyModule>) -> PyResult<()> {
+    module.add_function(wrap_pyfunction!(metrics::_client_metric_table, module)?)?;
     module.add_function(wrap_pyfunction!(send_table::_first_misfit, module)?)?;
     module.add_class::<async_delivery::AsyncDelivery>()?;
     module.add_class::<consumer::AsyncConsumer>()?;

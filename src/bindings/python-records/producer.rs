@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple};
+use strandline_client::metrics::PRODUCER;
 use strandline_client::producer::{Producer as Sender, ProducerBacklog, ProducerRecord, ProducerTrySendError};
 use strandline_config::ConfigScope;
 use strandline_network::preconnect;
@@ -265,7 +266,32 @@ faces! {
             }))
         }
     }
-    plain {}
+    plain {
+        /// Return the producer's metrics, under the Java client's names.
+        ///
+        /// This method makes no request, and any thread can call it.
+        ///
+        /// Returns
+        /// -------
+        /// dict
+        ///     Values by metric name. Averages and maximums cover the last 30 to 60 seconds, and are NaN if
+        ///     there was no request.
+        ///
+        /// Examples
+        /// --------
+        /// >>> import strandline as sl
+        /// >>> with sl.Cluster() as cluster, cluster.producer() as producer:
+        /// ...     _ = producer.send("orders", "tea").result()
+        /// ...     producer.metrics()["record-send-total"]
+        /// 1
+        fn metrics(&self, py) -> Py<PyDict> {
+            crate::metrics::to_dict(py, PRODUCER, &self.inner()?.sender().metrics())
+        }
+
+        fn _client_id(&self, py) -> String {
+            Ok(self.inner()?.sender().network().config().client_id.clone())
+        }
+    }
     Producer {
         #[new]
         #[pyo3(signature = (bootstrap_servers=None, *, config=None, **configs))]

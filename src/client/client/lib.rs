@@ -5,13 +5,15 @@
 //! | collecting and sending records | [`producer`] |
 //! | assigning, fetching and committing partitions | [`consumer`] |
 //! | taking records one by one | [`queue`] |
+//! | the metrics of producers and consumers | [`metrics`] |
 //!
-//! All three use [`strandline_network`] to reach the brokers. Every record passes through this crate, so it is always
+//! All clients use [`strandline_network`] to reach the brokers. Every record passes through this crate, so it is always
 //! compiled with optimizations. Cluster management clients belong in [`strandline_admin`].
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 pub mod consumer;
+pub mod metrics;
 pub mod producer;
 pub mod queue;
 

@@ -19,6 +19,8 @@ pub(crate) struct Buffer {
     batches: VecDeque<Arc<MessageBatch>>,
     /// The index of the next message in the first batch.
     next: usize,
+    /// The number of messages returned to Python so far.
+    pub(crate) returned: u64,
     /// Rebalances that were not passed to the callbacks yet.
     pub(crate) events: VecDeque<RebalanceEvent>,
     /// The partitions in which the application has called seek. `process` does not skip any of their messages.
@@ -39,6 +41,7 @@ impl Buffer {
         if !self.in_progress.last().is_some_and(|(last, _)| Arc::ptr_eq(last, batch)) {
             self.in_progress.push((batch.clone(), self.next));
         }
+        self.returned += 1;
         self.next += 1;
         if self.next >= batch.len() {
             self.next = 0;

@@ -7,13 +7,14 @@
 //! | `inner` | the state behind both classes |
 //! | `buffer` | buffered and in-progress messages |
 //! | `reading`, `seeks`, `closing` | polling and iteration, seeks, and shutdown |
-//! | `positioning` | the methods that seek, pause and resume |
+//! | `positioning`, `metrics` | the methods that seek, pause and resume, and that read metrics |
 //! | `shared` | functions used by both classes |
 //! | `process` | `process`: the native part of `strandline/_workers/process.py` |
 
 mod buffer;
 mod closing;
 mod inner;
+mod metrics;
 mod positioning;
 mod process;
 mod reading;
@@ -169,6 +170,7 @@ impl ConsumerSpec<'_, '_> {
         let reader = Reader::new(source.connector()?, &values).map_err(errors::client)?;
         let inner = Arc::new(Inner {
             api_timeout: reader.config().api_timeout,
+            metrics: reader.metrics(),
             reader: tokio::sync::Mutex::new(reader),
             buffer: Mutex::default(),
             callbacks: Mutex::default(),

@@ -74,12 +74,15 @@ impl Consumer {
             return;
         }
         let network = self.network.clone();
+        let metrics = self.metrics();
+        let started_at = self.now();
         self.network.spawn(async move {
             let _commit_guard = commit_guard;
             let committed = match member {
                 Some(member) => member.commit_once(&committer, &offsets).await,
                 None => offsets::commit_once(&network, &committer, &offsets).await,
             };
+            metrics.record_commit(started_at, &committed);
             // The next commit includes these offsets, so only repeated failures are logged.
             let subject = format!("auto-commit for group {}", committer.group);
             match committed {
@@ -193,6 +196,7 @@ impl Consumer {
         let config = self.config.clone();
         let assignment = self.assignment.clone();
         let commit_lock = self.committing.clone();
+        let metrics = self.metrics();
         async move {
             let (committer, member) = committing?;
             let mut saved_metadata = commit_lock.lock().await;
@@ -205,10 +209,15 @@ impl Consumer {
                 }
                 None => with_saved_metadata(assignment.lock().positions(), &saved_metadata),
             };
-            match member {
+            let started_at = network.connector().clock.monotonic();
+            let committed = match member {
                 Some(member) => member.commit(committer, &offsets, config.api_timeout).await,
                 None => offsets::commit(&network, &committer, &offsets, config.api_timeout).await,
+            };
+            if !offsets.is_empty() {
+                metrics.record_commit(started_at, &committed);
             }
+            committed
         }
     }
 }

@@ -24,6 +24,7 @@ use tokio::sync::Notify;
 
 use super::batch::{FetchDecodeOptions, FetchedPartition};
 use super::fetch_size::FetchSizeEstimate;
+use super::metrics::ConsumerMetrics;
 use super::session::{FetchSession, FetchSessionRequest, PartitionFetchParams, Watermarks};
 use super::subscription::Assignment;
 use crate::{ClientError, Result};
@@ -39,6 +40,7 @@ pub(super) struct Fetcher {
     pub(super) assignment: Arc<Mutex<Assignment>>,
     /// Wakes the caller.
     pub(super) arrived: Arc<Notify>,
+    pub(super) metrics: Arc<ConsumerMetrics>,
     sessions: Arc<Mutex<HashMap<NodeId, FetchSession>>>,
     sizes: Arc<Mutex<HashMap<NodeId, FetchSizeEstimate>>>,
     busy: Arc<Mutex<HashSet<NodeId>>>,
@@ -64,7 +66,8 @@ impl Fetcher {
         let sessions = Arc::default();
         let busy = Arc::default();
         let refreshing = Arc::default();
-        Fetcher { network, config, assignment, arrived, sessions, sizes: Arc::default(), busy, refreshing }
+        let metrics = Arc::new(ConsumerMetrics::new(assignment.clone(), network.clone(), config.read_committed));
+        Fetcher { network, config, assignment, arrived, metrics, sessions, sizes: Arc::default(), busy, refreshing }
     }
 
     pub(super) fn now(&self) -> Duration {
@@ -225,6 +228,7 @@ impl Fetcher {
         let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
         let bytes = partitions.filter_map(|partition| partition.records.as_ref()).map(|records| records.len()).sum();
         self.sizes.lock().entry(node).or_default().record_response(bytes, self.now().saturating_sub(sent_at));
+        self.metrics.record_fetch(sent_at, bytes, response.throttle_time_ms);
         self.sessions.lock().entry(node).or_default().answered(response.error_code, response.session_id);
         match response.error_code {
             ErrorCode::NONE => Ok(response),

@@ -13,6 +13,7 @@
 //! | `group` | the task that sends a member's requests |
 //! | `rebalance` | advancing the membership on each poll |
 //! | `commit` | explicit, periodic and pre-revoke offset commits |
+//! | `metrics` | counters and lag: [`ConsumerMetrics`] |
 //! | [`assignor`] | partition assignment strategies |
 //! | `protocol` | encoding of subscriptions and assignments |
 //!
@@ -30,6 +31,7 @@ mod idle;
 mod locate;
 #[doc(hidden)]
 pub mod member;
+mod metrics;
 mod positions;
 mod protocol;
 mod rebalance;
@@ -58,6 +60,7 @@ use commit::PreRevokeCommitTask;
 use fetcher::Fetcher;
 use group::GroupMembershipDriver;
 use idle::ConsumerIdleTracker;
+pub use metrics::ConsumerMetrics;
 use rebalance::ConsumerPollGuard;
 use subscription::{Assignment, ConsumerPosition, Subscription};
 
@@ -163,6 +166,11 @@ impl Consumer {
     /// Returns the consumer's network client.
     pub fn network(&self) -> &Arc<NetworkClient> {
         &self.network
+    }
+
+    /// Returns the consumer's metrics.
+    pub fn metrics(&self) -> Arc<ConsumerMetrics> {
+        self.fetcher.metrics.clone()
     }
 
     fn now(&self) -> Duration {

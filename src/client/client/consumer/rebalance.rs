@@ -84,7 +84,10 @@ impl Consumer {
             let mut assignment = self.assignment.lock();
             for event in &events {
                 match event {
-                    RebalanceEvent::Assigned(names) => names.iter().for_each(|name| assignment.add(name.clone())),
+                    RebalanceEvent::Assigned(names) => {
+                        names.iter().for_each(|name| assignment.add(name.clone()));
+                        self.fetcher.metrics.record_rebalance();
+                    }
                     RebalanceEvent::Revoked(names) => self.revoked.clone_from(names),
                     RebalanceEvent::Lost(names) => names.iter().for_each(|name| assignment.remove(name)),
                 }

@@ -25,6 +25,7 @@ use super::failures::UnreportedSendFailures;
 use super::partition_queue::{CompressionRatio, UnsentBatch, UnsentBatchQueue};
 use super::partitioner::{StickyPartitioner, draw, partition_of_key};
 use crate::ClientError;
+use crate::metrics::{ProducerCounters, ProducerSnapshot};
 
 /// Why a record was not accepted.
 #[derive(Debug)]
@@ -63,6 +64,7 @@ pub struct RecordAccumulator {
     /// All incomplete batches, which a flush waits for.
     incomplete: Mutex<HashMap<usize, Arc<BatchDeliveryHandle>>>,
     pub(super) failures: Mutex<UnreportedSendFailures>,
+    pub(super) counters: Mutex<ProducerCounters>,
     /// Set if the producer has a transactional id.
     pub transactions: Option<Arc<TransactionManager>>,
 }
@@ -109,6 +111,7 @@ impl RecordAccumulator {
             stopped: Shutdown::new(),
             incomplete: Mutex::default(),
             failures: Mutex::default(),
+            counters: Mutex::default(),
             transactions,
         }
     }
@@ -309,6 +312,7 @@ impl RecordAccumulator {
             transactions.pass(|transaction| transaction.shut_down(self.closed_error()));
         }
         self.stopped.begin();
+        self.counters.lock().requests_in_flight = 0;
         self.memory.freed.notify_waiters();
         let error = self.closed_error();
         let incomplete = std::mem::take(&mut *self.incomplete.lock());
@@ -320,12 +324,22 @@ impl RecordAccumulator {
 
     /// Queues a failed batch for the next failure report.
     pub(crate) fn note_failed(&self, batch: Arc<BatchDeliveryHandle>) {
+        self.counters.lock().records_failed += u64::from(batch.records());
         let mut failures = self.failures.lock();
         if failures.is_empty() {
             // The sender has to schedule the report.
             self.wake.notify_one();
         }
         failures.push(self.clock.monotonic(), batch);
+    }
+
+    pub(super) fn metrics(&self) -> ProducerSnapshot {
+        ProducerSnapshot {
+            now: self.clock.monotonic(),
+            counters: *self.counters.lock(),
+            buffer_limit: self.memory.limit as u64,
+            buffer_used: self.memory.used.load(Ordering::Acquire) as u64,
+        }
     }
 
     /// Returns the number of incomplete records in each topic.

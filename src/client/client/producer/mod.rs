@@ -47,6 +47,7 @@ use strandline_config::ConfigValues;
 use strandline_record::Header;
 use tokio::task::{AbortHandle, JoinHandle};
 
+use crate::metrics::ProducerSnapshot;
 use crate::{ClientError, ConnectionFactory, Result};
 use accumulator::{RecordAccumulator, RecordAppendRejection};
 pub use bulk::BulkProducer;
@@ -143,6 +144,11 @@ impl Producer {
     /// Returns the producer's network client.
     pub fn network(&self) -> &Arc<NetworkClient> {
         &self.network
+    }
+
+    /// Returns a snapshot for reading the [producer's metrics](crate::metrics::PRODUCER).
+    pub fn metrics(&self) -> ProducerSnapshot {
+        self.accumulator.metrics()
     }
 
     /// Accepts a record if that is possible without blocking.
@@ -380,6 +386,7 @@ impl Producer {
     #[cold]
     fn refused(&self, error: ClientError) -> ClientError {
         if !matches!(error, ClientError::Invalid(_)) {
+            self.accumulator.counters.lock().records_failed += 1;
             self.note_refused(&error);
         }
         error

@@ -52,7 +52,7 @@ pub struct InFlightBatch {
     /// The topic id, or [`Uuid::ZERO`] with brokers before Kafka 2.8.
     topic_id: Uuid,
     /// When the batch was sent.
-    at: Duration,
+    pub(super) at: Duration,
     pub(crate) sealed: SealedBatch,
 }
 

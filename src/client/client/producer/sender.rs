@@ -185,6 +185,7 @@ impl ProducerSender {
     fn send(&mut self, now: Duration, outgoing: OutgoingProduceRequest) {
         let node = outgoing.node;
         self.brokers.sent(node, now);
+        self.count_request(now, &outgoing.sent);
         let posted = self.post(&outgoing);
         let sent = outgoing.sent;
         match posted {
@@ -196,6 +197,33 @@ impl ProducerSender {
                 }));
             }
             Err(error) => self.produced(now, node, sent, Err(error)),
+        }
+    }
+
+    fn count_request(&self, now: Duration, batches: &[InFlightBatch]) {
+        let mut counters = self.accumulator.counters.lock();
+        counters.requests += 1;
+        counters.requests_in_flight += 1;
+        for InFlightBatch { sealed, .. } in batches {
+            let records = u64::from(sealed.count.unsigned_abs());
+            counters.records_sent += records;
+            if sealed.attempts > 1 {
+                counters.records_retried += records;
+            }
+            counters.bytes_sent += sealed.bytes.len() as u64;
+            counters.batch_size.record(now, sealed.bytes.len() as f64);
+        }
+    }
+
+    fn count_response(&self, now: Duration, batches: &[InFlightBatch], answer: &Result<ProduceResponse>) {
+        let mut counters = self.accumulator.counters.lock();
+        counters.requests_in_flight = counters.requests_in_flight.saturating_sub(1);
+        // With `acks=0`, there is no response to measure.
+        if let (Ok(response), Some(batch)) = (answer, batches.first())
+            && self.config.acks != 0
+        {
+            counters.latency.record_latency(now, batch.at);
+            counters.throttle_time.record(now, f64::from(response.throttle_time_ms.max(0)));
         }
     }
 
@@ -254,6 +282,7 @@ impl ProducerSender {
     }
 
     fn produced(&mut self, now: Duration, node: NodeId, sent: Vec<InFlightBatch>, answer: Result<ProduceResponse>) {
+        self.count_response(now, &sent, &answer);
         self.brokers.answered(&self.network, node, now, answer.as_ref().err());
         let is_doubtful = match &answer {
             Err(error) => error.wants_metadata(),

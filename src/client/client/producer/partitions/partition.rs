@@ -69,13 +69,13 @@ type BatchOrderKey = (u64, u32);
 pub(crate) struct SealedBatch {
     pub(crate) delivery: Arc<BatchDeliveryHandle>,
     pub(crate) bytes: Bytes,
-    pub(super) count: i32,
+    pub(crate) count: i32,
     /// The monotonic time at which the first record was appended.
     pub(super) created: Duration,
     /// The bytes of buffer memory reserved for the batch.
     pub(super) reserved: usize,
     /// The number of times the batch has been sent.
-    pub(super) attempts: u32,
+    pub(crate) attempts: u32,
     /// Whether the batch may already be in the log, because an attempt got no response or an inconclusive one.
     pub(super) may_be_written: bool,
     order: BatchOrderKey,
