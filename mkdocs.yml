@@ -142,6 +142,7 @@ nav:
       - strandline.testing: reference/python/testing.md
       - strandline.explore: reference/python/explore.md
       - strandline.prometheus: reference/python/prometheus.md
+      - strandline.opentelemetry: reference/python/opentelemetry.md
       - reference/python/aliases.md
       - Classes:
           - Admin: reference/python/admin.md

@@ -10,9 +10,21 @@ import inspect
 from concurrent.futures import Future
 from functools import partial
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from strandline._strandline import Delivery
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from contextlib import AbstractContextManager
+
+
+class _Tracing:
+    #: Opens the span in which a handler processes a message. Set by `strandline.opentelemetry`.
+    span: Callable[[Any], AbstractContextManager[None]] | None = None
+
+
+TRACING = _Tracing()
 
 
 class WrongHandler(BaseException):
@@ -53,6 +65,23 @@ def check(handler: Any, *, is_async: bool) -> None:
     except TypeError as error:
         error_message = f"handler {handler!r} cannot be called with one message: {error}"
         raise TypeError(error_message) from None
+
+
+def traced(handler: Callable[[Any], object], *, is_async: bool) -> Callable[[Any], object]:
+    """Return a handler that runs in each message's span, or `handler` itself if tracing is off."""
+    span = TRACING.span
+    if span is None:
+        return handler
+
+    def handle(message: Any) -> None:
+        with span(message):
+            wait_for(handler(message))
+
+    async def handle_async(message: Any) -> None:
+        with span(message):
+            await await_for(handler(message))
+
+    return handle_async if is_async else handle
 
 
 def wait_for(result: object) -> None:

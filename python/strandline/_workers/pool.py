@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeVar
 
 from strandline._base.clock import monotonic
 from strandline._workers.control import CURRENT, TICK, complete
-from strandline._workers.handlers import WrongHandler, await_for, check, wait_for
+from strandline._workers.handlers import WrongHandler, await_for, check, traced, wait_for
 from strandline._workers.reporting import FailureLog, location
 from strandline._workers.schedule import M, Schedule
 
@@ -250,7 +250,8 @@ class Threads(Pool[M]):
 
     def _work(self) -> None:
         CURRENT.set(self.control)
-        handler, outcomes = self.rules.handler, self.outcomes
+        handler = traced(self.rules.handler, is_async=False)
+        outcomes = self.outcomes
         task, is_done = None, None
         while (task := self._next(task, is_done)) is not None:
             message = task.message
@@ -395,6 +396,7 @@ class Tasks(Pool[M]):
         task = None
         try:
             CURRENT.set(self.control)
+            handler = traced(self.rules.handler, is_async=True)
             schedule, suspended = self.schedule, monotonic()
             while not self.control.is_stopping:
                 now = monotonic()
@@ -407,7 +409,7 @@ class Tasks(Pool[M]):
                     suspended = monotonic()
                 else:
                     was_alone = task is schedule.alone
-                    is_done = await self._try(task)
+                    is_done = await self._try(task, handler)
                     self._end(task, is_done)
                     if is_done is None or was_alone:
                         self._idle.ring_all()
@@ -420,13 +422,13 @@ class Tasks(Pool[M]):
             if task is not None:
                 self.schedule.running.discard(task)
 
-    async def _try(self, task: Task[M]) -> bool | None:
+    async def _try(self, task: Task[M], handler: Callable[[Any], object]) -> bool | None:
         message = task.message
         CURRENT_MESSAGE.set(message)
         if task is self.schedule.alone:
             await self.outcomes.isolate()
         try:
-            await await_for(self.rules.handler(message))
+            await await_for(handler(message))
         except BaseException as error:  # it may belong to the message
             if isinstance(error, asyncio.CancelledError):
                 await self._after_cancellation()

@@ -40,6 +40,8 @@ struct Iteration {
     watcher: Option<Py<PyAny>>,
     /// Whether a `for` loop over a stored iterator exited without an exception while this message was current.
     has_left: bool,
+    /// The `LoopSpan` from `opentelemetry/_loops.py`, if the loop is traced.
+    span: Option<Py<PyAny>>,
 }
 
 impl Current {
@@ -49,6 +51,15 @@ impl Current {
         let before = turn.job.replace(job.clone_ref(py));
         drop(turn);
         drop(before);
+        self.trace(py, Some(job));
+    }
+
+    /// Ends the previous message's span, and starts one for `job`.
+    fn trace(&self, py: Python<'_>, job: Option<&Py<QueueMessage>>) {
+        let span = self.0.lock().span.as_ref().map(|span| span.clone_ref(py));
+        if let Some(Err(error)) = span.map(|span| span.call_method1(py, "switch", (job,))) {
+            handle_drop_error(py, error);
+        }
     }
 
     /// Starts the next iteration. In implicit mode, accepts the previous message unless the loop body acknowledged it.
@@ -56,6 +67,7 @@ impl Current {
     /// # Errors
     /// Fails in explicit mode if the previous message was not acknowledged.
     pub(super) fn turn(&self, py: Python<'_>, queue: &NativeQueue) -> PyResult<()> {
+        self.trace(py, None);
         match (self.take_undecided(), queue.is_explicit) {
             (None, true) => Ok(()),
             (Some(job), true) => {
@@ -235,6 +247,10 @@ impl NativeQueueMessages {
 
 #[pymethods]
 impl NativeQueueMessages {
+    fn _trace(&self, span: Py<PyAny>) {
+        let _former = self.place.current().0.lock().span.replace(span);
+    }
+
     fn __iter__(&self, py: Python<'_>) -> Self {
         NativeQueueMessages { queue: self.queue.clone_ref(py), place: self.place.share() }
     }
@@ -262,6 +278,10 @@ impl NativeAsyncQueueMessages {
 
 #[pymethods]
 impl NativeAsyncQueueMessages {
+    fn _trace(&self, span: Py<PyAny>) {
+        let _former = self.place.current().0.lock().span.replace(span);
+    }
+
     fn __aiter__(&self, py: Python<'_>) -> Self {
         NativeAsyncQueueMessages { queue: self.queue.clone_ref(py), place: self.place.share() }
     }
