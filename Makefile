@@ -5,7 +5,7 @@ SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DELETE_ON_ERROR:
 .DEFAULT_GOAL := help
-.PHONY: help prerequisites demo develop test test-fast test-docs test-binaries test-rust test-python test-oldest test-portable test-peers test-postgres soak setup peers verify doc docs fix lock bench bench-micro fuzz corpus notebooks pictures clean
+.PHONY: help prerequisites demo develop test test-fast test-docs test-binaries test-rust test-python test-oldest test-portable test-peers test-postgres test-free-threaded soak setup peers verify doc docs fix lock bench bench-micro fuzz corpus notebooks pictures clean
 
 # On Windows, only the steps of a release work: `make wheel binary` in Git's bash.
 EXE := $(if $(filter Windows_NT,$(OS)),.exe)
@@ -122,6 +122,19 @@ test-postgres: $(INSTALLED) peers ## run the capture and sink tests with the old
 	for version in $(POSTGRES_VERSIONS); do packaging/install.sh postgres $$version; \
 	  PG_BIN=$(CURDIR)/$(VENV)/.postgres-$$version/bin $(call pytest,peer) tests/peers/postgres; done
 
+# PYTHON_GIL=0 keeps other libraries from enabling the GIL. Tests that need polars or DuckDB are skipped, even in CI.
+# Python warns about every fork of a process with threads, which several tests do on purpose. With
+# context-aware warnings, `pytest.warns` would miss those from background threads.
+FREE_THREADED := $(VENV)/.free-threaded/bin
+test-free-threaded: ## run the client, scan and fixture tests on free-threaded Python, from conda-forge
+	packaging/install.sh free_threaded
+	$(FREE_THREADED)/python -m pip install -q --no-compile $(call pinned,venv) --group free-threaded . \
+	  -C build-args='$(LOCKED) --compression-method stored --profile dev --features test-util'
+	CI= PYTHON_GIL=0 PYTHON_CONTEXT_AWARE_WARNINGS=0 PYTHONPATH=tests PYTHONWARNINGS='ignore:This process:DeprecationWarning' \
+	  STRANDLINE_BIN=$(CURDIR)/$(FREE_THREADED)/strandline $(FREE_THREADED)/python -m pytest \
+	  -p support.free_threaded -m 'not peer and not long and not alone and not docs' --numprocesses $(JOBS) --dist loadfile \
+	  tests/python/clients tests/python/scans tests/python/testing/test_pytest_plugin.py tests/python/testing/test_named_topics.py
+
 # TIMES is the factor for seeds and cases. A step that fails ends no other.
 TIMES ?= 5
 # Each run explores new seeds.
@@ -133,7 +146,7 @@ soak: $(INSTALLED) $(DUCKDB) $(VENV)/.big-data $(VENV)/.dagster $(RELEASED) $(MI
 	status=0; packaging/install.sh kubernetes || status=1; \
 	$(call pytest,long or soak) || status=1; $(PYTEST) -m alone || status=1; \
 	PROPTEST_CASES=$$((128 * $(TIMES))) $(MAKE) --no-print-directory test-rust PROPTEST_RNG_SEED=$$STRANDLINE_FIRST_SEED || status=1; \
-	$(MAKE) --no-print-directory --keep-going doc macos windows test-portable test-postgres licenses workflows || status=1; exit $$status
+	$(MAKE) --no-print-directory --keep-going doc macos windows test-portable test-postgres test-free-threaded licenses workflows || status=1; exit $$status
 
 setup: ## install the system packages for test-peers with apt-get, as root; WINE=1 adds those for wheel-windows
 	packaging/install.sh system $(if $(WINE),wine)

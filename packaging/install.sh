@@ -7,6 +7,7 @@
 #   install.sh peers                 Apache Kafka, franz-go, Kerberos and SeaweedFS, as far as this machine can install them
 #   install.sh postgres VERSION      that version of PostgreSQL
 #   install.sh kubernetes            kube-apiserver and etcd
+#   install.sh free_threaded         a free-threaded Python
 #   install.sh system [wine]         Debian's packages
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -122,6 +123,16 @@ kubernetes() {
   fi
 }
 
+free_threaded() {
+  local folder=.venv/.free-threaded
+  if [ -x $folder/bin/python ]; then return; fi
+  if ! has micromamba; then
+    echo "free_threaded: the interpreter comes from conda-forge, so install micromamba" >&2
+    exit 1
+  fi
+  micromamba create -q -y -p "$PWD/$folder" -c conda-forge python-freethreading=3.14 pip >/dev/null
+}
+
 system() {
   local packages=(curl kcat openssl libsasl2-modules-gssapi-mit chromium chromium-driver postgresql iproute2 procps openssh-client openssh-server) missing=()
   has java || packages+=(default-jdk-headless)
@@ -146,6 +157,6 @@ system() {
 }
 
 case ${1:-} in
-  venv | package | released | peers | postgres | kubernetes | system) "$@" ;;
-  *) sed -n '2,10s/^# \?//p' packaging/install.sh >&2 && exit 2 ;;
+  venv | package | released | peers | postgres | kubernetes | free_threaded | system) "$@" ;;
+  *) sed -n '2,11s/^# \?//p' packaging/install.sh >&2 && exit 2 ;;
 esac

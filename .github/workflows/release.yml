@@ -70,6 +70,24 @@ jobs:
           name: binary-${{ matrix.os }}
           path: dist/*.tar.gz
 
+  free-threaded:
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [ubuntu-24.04, ubuntu-24.04-arm, macos-15]
+    runs-on: ${{ matrix.os }}
+    steps:
+      - uses: actions/checkout@v7
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.14t"
+      - run: rustup toolchain install --profile minimal "$RUSTUP_TOOLCHAIN"
+      - run: make wheel
+      - uses: actions/upload-artifact@v7
+        with:
+          name: python-free-threaded-${{ matrix.os }}
+          path: dist/*.whl
+
   windows:
     runs-on: windows-2025
     defaults:
@@ -133,7 +151,7 @@ jobs:
 
   publish:
     if: github.event_name == 'push'
-    needs: [ci, crates, sdist, native, windows, musl, image]
+    needs: [ci, crates, sdist, native, free-threaded, windows, musl, image]
     runs-on: ubuntu-24.04
     environment: pypi
     permissions:

@@ -11,6 +11,7 @@ import threading
 import weakref
 from typing import TYPE_CHECKING, Any
 
+from strandline._base.system import can_inspect_other_threads
 from strandline._strandline import _at_exit
 
 if TYPE_CHECKING:
@@ -27,7 +28,9 @@ _TASK_ENDS: weakref.WeakKeyDictionary[asyncio.Task[Any], TaskEnd] = weakref.Weak
 def watch_exit(frames: dict[int, FrameType]) -> None:
     """Prepare a process that has a client for exit. `frames` maps thread IDs to their current frames."""
     global _program
-    frame = frames.get(threading.main_thread().ident or 0)
+    main = threading.main_thread()
+    is_readable = threading.current_thread() is main or can_inspect_other_threads()
+    frame = frames.get(main.ident or 0) if is_readable else None
     while frame is not None:
         _program, frame = frame, frame.f_back
     if "multiprocessing.util" in sys.modules:

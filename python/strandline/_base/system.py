@@ -1,4 +1,4 @@
-"""Fork hooks and file locks, which differ between Unix and Windows."""
+"""Fork hooks, file locks and threading rules, which differ between platforms."""
 
 from __future__ import annotations
 
@@ -45,3 +45,8 @@ else:
         with path.open("w") as file:
             fcntl.flock(file, fcntl.LOCK_EX)
             yield
+
+
+def can_inspect_other_threads() -> bool:
+    """Return whether another thread's frames can be read. Without the GIL, doing so can crash the interpreter."""
+    return bool(getattr(sys, "_is_gil_enabled", lambda: True)())

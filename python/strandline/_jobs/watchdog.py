@@ -13,6 +13,8 @@ import threading
 import traceback
 from typing import NamedTuple
 
+from strandline._base.system import can_inspect_other_threads
+
 BLOCKED_AFTER = 30.0
 STALL_TIMEOUT = 300.0
 
@@ -126,6 +128,8 @@ class Watchdog:
 
 def _awaited_by(thread_id: int) -> str:
     """Infer what a thread is waiting for from its stack, which covers every call at no cost to a healthy job."""
+    if not can_inspect_other_threads():
+        return "a broker or another service"
     awaited = "a broker or the schema registry"
     if (innermost := sys._current_frames().get(thread_id)) is not None:
         for frame, _ in traceback.walk_stack(innermost):

@@ -87,7 +87,8 @@ fn write_short<const N: usize>(text: &[u8], out: &mut Vec<u8>) -> bool {
 #[allow(unsafe_code)]
 fn next_entry(dict: &Bound<'_, PyDict>, position: &mut ffi::Py_ssize_t) -> Option<[*mut ffi::PyObject; 2]> {
     let [mut key, mut value] = [std::ptr::null_mut(); 2];
-    // SAFETY: the dict is alive, this thread holds the GIL, and `PyDict_Next` checks the bounds of the position.
+    // SAFETY: the dict is alive, no other thread can modify it (see `Writer::dict`), and `PyDict_Next` checks the
+    // bounds of the position.
     let found = unsafe { ffi::PyDict_Next(dict.as_ptr(), position, &mut key, &mut value) };
     (found != 0).then_some([key, value])
 }
@@ -102,13 +103,13 @@ impl Writer {
     /// Appends a value at nesting level `depth`.
     #[inline(always)]
     fn value(&mut self, value: &Bound<'_, PyAny>, depth: usize) -> PyResult<()> {
-        // SAFETY: `value` keeps the object alive, and proves that this thread holds the GIL.
+        // SAFETY: `value` keeps the object alive, and proves that this thread is attached to the interpreter.
         if unsafe { self.scalar(value.as_ptr()) } { Ok(()) } else { self.compound(value, depth) }
     }
 
     /// Appends an exact `str` that is valid Unicode, or returns false.
     ///
-    /// SAFETY: the caller must keep the object alive and hold the GIL.
+    /// SAFETY: the caller must keep the object alive and be attached to the interpreter.
     #[inline(always)]
     unsafe fn text(&mut self, object: *mut ffi::PyObject) -> bool {
         // SAFETY: the object is alive, and owns the `len` bytes of UTF-8 that Python returns for it.
@@ -130,7 +131,7 @@ impl Writer {
 
     /// Appends a scalar of an exact built-in type, or returns false. No Python code has run if it returns true.
     ///
-    /// SAFETY: the caller must keep the object alive and hold the GIL.
+    /// SAFETY: the caller must keep the object alive and be attached to the interpreter.
     #[inline(always)]
     unsafe fn scalar(&mut self, object: *mut ffi::PyObject) -> bool {
         // SAFETY: the object is alive, and each conversion follows a check of its exact type.
@@ -162,6 +163,9 @@ impl Writer {
     /// Appends a dict. Scalars are read through borrowed pointers, because in the stable ABI each reference count update
     /// is a function call.
     fn dict(&mut self, dict: &Bound<'_, PyDict>, depth: usize) -> PyResult<()> {
+        // Without the GIL, another thread could free an entry while it is borrowed, so read from a private copy.
+        #[cfg(Py_GIL_DISABLED)]
+        let dict = &dict.copy()?;
         let len = dict.len();
         let changed = || PyRuntimeError::new_err("dictionary changed size while it was being serialized");
         let mut position = 0;

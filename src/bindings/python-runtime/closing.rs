@@ -153,8 +153,13 @@ pub fn watch_exit(py: Python<'_>) -> PyResult<()> {
 /// collection while holding the thread list lock, which deadlocks if a thread starts concurrently (CPython's
 /// gh-106883). No bytecode runs here, so no other thread can observe the paused collector.
 fn current_frames(py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
-    let gc = py.import("gc")?;
     let sys = py.import("sys")?;
+    // Without the GIL, two threads that pause the collector could leave it disabled.
+    if py.version_info() >= (3, 12) {
+        return sys.call_method0("_current_frames");
+    }
+
+    let gc = py.import("gc")?;
     let was_enabled = gc.call_method0("isenabled")?.is_truthy()?;
     gc.call_method0("disable")?;
     let frames = sys.call_method0("_current_frames");

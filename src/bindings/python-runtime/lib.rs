@@ -11,6 +11,11 @@
 //!
 //! Never hold a Rust lock while Python code can run, which includes creating any object or exception. The garbage
 //! collector may hand the GIL to another thread, which deadlocks if it then waits for that lock.
+//!
+//! On a free-threaded Python, "with the GIL" means attached to the interpreter, which excludes no other thread. Shared
+//! state therefore needs its own lock, and another thread's dict or list may change at any time. The rule above still
+//! applies, because the collector waits for every attached thread. So does `os.fork()`, so a child never inherits a
+//! lock that is taken only while attached.
 
 pub mod arg;
 pub mod awaitable;

@@ -29,7 +29,7 @@ use std::io::Write;
 use pyo3::prelude::*;
 
 /// The contents of `strandline._strandline`.
-#[pymodule]
+#[pymodule(gil_used = false)]
 mod _strandline {
     use pyo3::prelude::*;
 

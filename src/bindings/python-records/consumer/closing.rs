@@ -131,11 +131,22 @@ impl Close for Inner {
             return Ok(None);
         }
         runtime::handlers::end_interrupted_waits(py);
+
+        // Claim the callback before waking a reading thread, whose own close would otherwise not wait for it.
+        let is_revoke_due = self.is_revoke_due();
+        if is_revoke_due && self.revoking.send_replace(Revoking::Running) == Revoking::Running {
+            return Ok(None);
+        }
         // At interpreter exit, avoid raising errors in other threads, unless `on_revoke` needs the consumer.
-        if cause != CloseCause::Exit || self.is_revoke_due() {
+        if cause != CloseCause::Exit || is_revoke_due {
             self.stop_reading();
         }
-        self.last_callback(py, cause)
+
+        let callback = self.last_callback(py, cause);
+        if is_revoke_due && !matches!(callback, Ok(Some(_))) {
+            self.revoking.send_replace(Revoking::Idle);
+        }
+        callback
     }
 
     fn close(self: Arc<Self>, timeout: Duration) -> CloseFuture {
