@@ -141,6 +141,8 @@ nav:
       - reference/python/errors.md
       - strandline.testing: reference/python/testing.md
       - strandline.explore: reference/python/explore.md
+      - strandline.prometheus: reference/python/prometheus.md
+      - strandline.opentelemetry: reference/python/opentelemetry.md
       - reference/python/aliases.md
       - Classes:
           - Admin: reference/python/admin.md

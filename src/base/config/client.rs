@@ -6,10 +6,11 @@ use SupportLevel::{Honoured, NoEffect};
 use ValidRange::{Any, AtLeast, Between, NonEmpty, OneOf, OneOfIgnoringCase, OneOfOrPrefix, SpecialOrBetween};
 
 use super::key::{SupportLevel, ValidRange, keys, not_yet};
-use super::value::{Bool, Bytes, Class, Int, IntMs, KIB, List, LongBytes, MIB, MINUTE, Ms, SECOND, Text};
+use super::value::{Bool, Bytes, Class, Int, IntMs, KIB, List, LongBytes, MIB, MINUTE, Ms, Password, SECOND, Text};
 
 const SYSTEM_BUFFERS: SupportLevel = NoEffect("the operating system chooses the buffer size");
 const NO_METRICS: SupportLevel = NoEffect("the client does not collect these metrics");
+const FIXED_WINDOW: SupportLevel = NoEffect("metrics always use two samples of 30 seconds");
 const BOOTSTRAPS: SupportLevel = NoEffect("the client tries the bootstrap servers whenever no other broker answers");
 /// Why keys that name Java interceptors or metric reporters have no effect.
 const OBSERVERS: &str = "Java classes are not loaded";
@@ -44,6 +45,9 @@ keys! {
     /// Maximum connection timeout after repeated failures.
     SOCKET_CONNECTION_SETUP_TIMEOUT_MAX_MS: Ms = "socket.connection.setup.timeout.max.ms", (30 * SECOND), Any, Medium,
         NoEffect("every attempt uses socket.connection.setup.timeout.ms");
+    /// SOCKS5 proxy for all connections to brokers, token endpoints and the schema registry, as
+    /// `socks5://[user:password@]host:port`. The proxy resolves host names.
+    SOCKS5_PROXY: Option<Password> = "socks5.proxy", (null), Any, Low, Honoured;
     /// Socket send buffer size.
     SEND_BUFFER_BYTES: Bytes = "send.buffer.bytes", (128 * KIB), AtLeast(-1), Medium, SYSTEM_BUFFERS;
     /// Socket receive buffer size.
@@ -69,11 +73,11 @@ keys! {
     /// Whether to push client metrics when the broker requests them.
     ENABLE_METRICS_PUSH: Bool = "enable.metrics.push", (true), Any, Low, NO_METRICS;
     /// Number of samples per metric.
-    METRICS_NUM_SAMPLES: Int = "metrics.num.samples", (2), AtLeast(1), Low, NO_METRICS;
+    METRICS_NUM_SAMPLES: Int = "metrics.num.samples", (2), AtLeast(1), Low, FIXED_WINDOW;
     /// Level of detail for metrics.
     METRICS_RECORDING_LEVEL: Text = "metrics.recording.level", ("INFO"), OneOf(&["INFO", "DEBUG", "TRACE"]), Low, NO_METRICS;
     /// Duration of each metric sample.
-    METRICS_SAMPLE_WINDOW_MS: Ms = "metrics.sample.window.ms", (30 * SECOND), AtLeast(0), Low, NO_METRICS;
+    METRICS_SAMPLE_WINDOW_MS: Ms = "metrics.sample.window.ms", (30 * SECOND), AtLeast(0), Low, FIXED_WINDOW;
 }
 
 not_yet! {
