@@ -81,6 +81,7 @@ jobs:
         with:
           python-version: "3.14t"
       - run: rustup toolchain install --profile minimal "$RUSTUP_TOOLCHAIN"
+      - run: python packaging/pypi_page.py
       - run: make wheel
       - uses: actions/upload-artifact@v7
         with:

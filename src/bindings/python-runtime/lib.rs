@@ -188,7 +188,10 @@ pub fn handle() -> PyResult<&'static Handle> {
 /// Raises the soft limit on open files for embedded brokers, which share it with the application's clients.
 pub fn raise_open_files_limit() {
     if let Err(error) = strandline_log::fs::raise_open_files_limit() {
-        tracing::warn!("could not raise the limit on open files: {error}. Set it with `ulimit -n`");
+        log::soon(
+            log::Level::Warning,
+            format!("could not raise the limit on open files: {error}. Set it with `ulimit -n`"),
+        );
     }
 }
 

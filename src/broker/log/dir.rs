@@ -28,7 +28,7 @@ use super::checkpoint::{self, CheckpointOffsets};
 use super::config::LogConfig;
 use super::error::{RecoveryReport, StorageError};
 use super::fs::file_cache::FileCache;
-use super::fs::names::FileNameRules;
+use super::fs::names::{FileNameRules, check_partition_dir};
 use super::fs::{
     DirEntry, FileLock, FileSystem, FsyncMode, read_file, read_lock_holder, remove_if_exists, replace_file,
 };
@@ -427,13 +427,8 @@ impl LogDir {
             config,
             now,
         };
+        check_partition_dir(self.fs(), &options.dir).map_err(StorageError::io("opening", &options.dir))?;
         ownership::check_available(self.fs(), &options.dir, Some(topic_id))?;
-        // Records that the broker did not find at startup are a user's copy, unless the path links to another disk.
-        let is_link = matches!(self.fs().read_link(&options.dir), Ok(Some(_)));
-        if !is_link && self.holds_records(&options.partition).unwrap_or(false) {
-            let text = "a new partition needs this name, but the directory contains records: move it out of the data directory";
-            return Err(StorageError::Foreign { path: options.dir, text: text.to_owned() });
-        }
         let (log, _) = Log::open(options)?;
         log.set_topic_id(topic_id)?;
         Ok(log)

@@ -94,6 +94,8 @@ pub struct ReplicaManager {
     pub(super) deferred: Mutex<Option<BTreeSet<TopicPartition>>>,
     /// The last error of each log that cannot be opened.
     pub(super) open_failures: Mutex<HashMap<TopicPartition, String>>,
+    /// The directories that are a user's copy of another partition (`strays`).
+    pub(super) copies: Mutex<BTreeSet<TopicPartition>>,
 }
 
 /// The offsets that a broker checkpoints for each partition.
@@ -184,6 +186,7 @@ impl ReplicaManager {
             unidentified: Mutex::default(),
             deferred: Mutex::default(),
             open_failures: Mutex::default(),
+            copies: Mutex::default(),
         })
     }
 

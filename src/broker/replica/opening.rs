@@ -130,6 +130,7 @@ impl ReplicaManager {
             is_new = true;
         }
         if is_new {
+            self.check_not_copy(&spec.id)?;
             let lost_end = self.lost_logs.lock().get(&spec.id).copied();
             // The checkpoints may still list a deleted partition with this name, if the disk was full when it was
             // deleted.

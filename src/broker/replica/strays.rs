@@ -57,12 +57,23 @@ impl ReplicaManager {
         let closed: Vec<TopicPartition> = self.closed.lock().iter().cloned().collect();
         for id in &closed {
             if self.dir.topic_id(id)?.is_some_and(|topic_id| is_copy(id, topic_id)) && self.closed.lock().remove(id) {
+                self.copies.lock().insert(id.clone());
                 let path = self.dir.path_of(id);
                 tracing::warn!(
                     "ignoring {}, a copy of another partition: move it out of the data directory",
                     path.display()
                 );
             }
+        }
+        Ok(())
+    }
+
+    /// Rejects a new partition whose name belongs to a user's copy, until the user has moved that copy.
+    pub(super) fn check_not_copy(&self, id: &TopicPartition) -> Result<(), StorageError> {
+        let is_copy = self.copies.lock().contains(id);
+        if is_copy && self.dir.holds_records(id).unwrap_or(false) {
+            let text = "a new partition needs this name, but it is a copy of another partition: move it out of the data directory";
+            return Err(StorageError::Foreign { path: self.dir.path_of(id), text: text.to_owned() });
         }
         Ok(())
     }

@@ -313,7 +313,10 @@ def test_a_reader_includes_tiered_records(url: str, store: Path) -> None:
     topic = sl.open_log(url).topic("orders")
     assert topic.notes == []
     assert topic.size // 300_000 == 7
-    for scan in (topic.scan(), topic.scan("1h"), pickle.loads(pickle.dumps(topic.scan()))):
+    # The first record of that hour was deleted.
+    with pytest.warns(UserWarning, match="deleted records 0 to 1"):
+        last_hour = topic.scan("1h")
+    for scan in (topic.scan(), last_hour, pickle.loads(pickle.dumps(topic.scan()))):
         assert scan.to_pyarrow()["value"].to_pylist() == records
     for command in (["scan", "orders"], ["find", "record 2."]):
         done = subprocess.run([strandline_binary(), *command, "--data-dir", url], capture_output=True, check=True)
