@@ -9,7 +9,7 @@ use super::names::{REUSABLE_MARKER, is_log_entry, is_log_file, is_system_entry};
 use super::removal::OwnershipRule;
 use crate::error::StorageError;
 use crate::fs::{DirEntry, FileSystem, OpenMode};
-use crate::{manifest, partition_metadata};
+use crate::partition_metadata;
 
 /// The contents of the path that a partition's directory would use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub enum LogDirContents {
 /// Classifies the directory `dir` by its contents.
 ///
 /// Two files with the exact names of log files make the directory a log, however damaged they are. A single such file
-/// must be the manifest, or start with bytes that a log file could start with. Symbolic links are not counted.
+/// does too, unless it holds somebody else's text. Symbolic links are not counted.
 ///
 /// # Errors
 /// File system errors.
@@ -40,7 +40,7 @@ pub fn inspect(fs: &dyn FileSystem, dir: &Path) -> io::Result<LogDirContents> {
     let mut log_files = entries.iter().filter(is_evidence);
     let is_log = match (log_files.next(), log_files.next()) {
         (None, _) => false,
-        (Some(only), None) => only.name == manifest::FILE || starts_like_log_file(fs, &dir.join(&only.name))?,
+        (Some(only), None) => !is_foreign_text(&read_head(fs, &dir.join(&only.name))?),
         (Some(_), Some(_)) => true,
     };
     let is_reusable = entries.iter().any(|entry| entry.name == REUSABLE_MARKER);
@@ -54,9 +54,13 @@ pub fn inspect(fs: &dyn FileSystem, dir: &Path) -> io::Result<LogDirContents> {
     })
 }
 
-/// Returns whether a file starts like one of a log's text files, or with a zero byte, as its offsets and versions do.
-fn starts_like_log_file(fs: &dyn FileSystem, path: &Path) -> io::Result<bool> {
-    starts_with_any(fs, path, &[b"version: ", b"0\n"])
+/// Returns whether the start of a file is plain text that is not one of a log's text files, even a torn or damaged one.
+/// An unused partition has only `partition.metadata`, and one damaged byte must not make its directory foreign.
+fn is_foreign_text(head: &[u8]) -> bool {
+    let Ok(text) = std::str::from_utf8(head) else { return false };
+    let is_plain = text.chars().all(|character| !character.is_control() || character.is_ascii_whitespace());
+    let is_metadata = "version: ".starts_with(text) || text.contains("version: ") || text.contains("topic_id: ");
+    is_plain && !is_metadata && !text.starts_with("0\n")
 }
 
 /// Returns whether a file starts with one of `prefixes`. Also accepts what a crash can leave behind: a file that is

@@ -71,6 +71,7 @@ fn a_directory_is_a_log_only_if_its_files_prove_it() {
     assert_eq!(contents(&[("partition.metadata", b"owner: sales")]), LogDirContents::Foreign);
 
     assert_eq!(contents(&[("partition.metadata", b"vers")]), LogDirContents::Log);
+    assert_eq!(contents(&[("partition.metadata", b"wersion: 0\ntopic_id: ")]), LogDirContents::Log);
     assert_eq!(contents(&[(SEGMENT, &[0; 61]), ("notes.txt", b"mine")]), LogDirContents::Log);
     assert_eq!(contents(&[(SEGMENT, b"damaged"), ("partition.metadata", b"damaged")]), LogDirContents::Log);
 }
