@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import threading
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from strandline._base.optional import needs
 from strandline._strandline import AsyncConsumer, AsyncProducer, Consumer, Producer, _client_metric_table
+from strandline.errors import ForkedError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -92,7 +94,11 @@ class ClientCollector:
         """Yield the current metrics. The registry calls this method for each scrape."""
         with self._lock:
             clients = list(self._clients.values())
-        snapshots = [(client._client_id(), client.metrics()) for client in clients]
+        snapshots = []
+        for client in clients:
+            # A client that a forked child has inherited belongs to the parent, and must not fail the child's scrape.
+            with suppress(ForkedError):
+                snapshots.append((client._client_id(), client.metrics()))
 
         for group, name, description in _client_metric_table():
             sample_name = _prometheus_name(group, name)
