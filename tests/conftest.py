@@ -27,8 +27,8 @@ from support.peers import NOT_PERMITTED, guard
 
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target")
 
-# Hide the developer's own AWS profiles from the tests.
-os.environ.update(AWS_CONFIG_FILE=os.devnull, AWS_SHARED_CREDENTIALS_FILE=os.devnull)
+# Hide the developer's own AWS profiles and gcloud login from the tests.
+os.environ.update(AWS_CONFIG_FILE=os.devnull, AWS_SHARED_CREDENTIALS_FILE=os.devnull, CLOUDSDK_CONFIG=os.devnull)
 
 # Importing NumPy starts an OpenBLAS thread for each core, and these threads spin in every subprocess.
 os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
