@@ -45,6 +45,9 @@ pub(super) struct TopicRow {
     out_of_sync: usize,
     /// The number of records in the partitions whose leaders responded.
     records: Option<i64>,
+    /// Whether `records` includes offsets that were not counted, and that may not be records.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_estimate: bool,
     /// The sum of the end offsets.
     written: Option<Offset>,
     /// The size in bytes, counting one replica per partition plus the remote records.
@@ -134,11 +137,15 @@ async fn rows(console: &Console, topics: &[Arc<CachedTopicMetadata>], sizes: &Si
     let range =
         |(name, end): (&TopicPartition, &ListedOffset)| Some((name.clone(), starts.get(name)?.offset, end.offset));
     let ranges: Vec<OffsetRange> = ends.iter().filter_map(range).collect();
-    let counts = console.admin().count_records(&ranges, OPTIONAL_TIMEOUT).await;
+    let counts = console.admin().estimate_records(&ranges, OPTIONAL_TIMEOUT).await;
+    let mut estimated = Vec::new();
     let mut sums: HashMap<&str, (i64, Offset)> = HashMap::new();
-    for ((partition, _, end), records) in ranges.iter().zip(counts) {
+    for ((partition, _, end), count) in ranges.iter().zip(counts) {
         let (all, written) = sums.entry(&partition.topic).or_default();
-        (*all, *written) = (*all + records, *written + end);
+        (*all, *written) = (*all + count.records, *written + end);
+        if !count.is_exact {
+            estimated.push(partition.topic.as_str());
+        }
     }
     let remote = sizes.remote();
     let lags = sizes.table_lags();
@@ -157,6 +164,7 @@ async fn rows(console: &Console, topics: &[Arc<CachedTopicMetadata>], sizes: &Si
             leaderless: has_problem(false),
             out_of_sync: has_problem(true),
             records,
+            is_estimate: estimated.contains(&&*topic.name),
             written,
             size: sizes.get(&*topic.name).copied(),
             remote_size: remote.get(&*topic.name).copied().filter(|size| *size > 0),

@@ -1,5 +1,9 @@
 """Tests that displays label estimated record counts, and refresh counts after compaction."""
 
+import json
+import urllib.request
+from urllib.parse import urljoin
+
 import pyarrow as pa
 
 import strandline as sl
@@ -14,6 +18,9 @@ def test_an_estimate_is_labeled() -> None:
         assert "<td>about 100,001</td>" in topic._repr_html_()
         assert "<td>about 100,001</td>" in cluster._repr_html_()
         assert "about 100,001 records behind" in repr(cluster.group("billing"))
+
+        with cluster.console() as console, urllib.request.urlopen(urljoin(console.url, "api/topics")) as response:
+            assert json.load(response)["rows"][0]["is_estimate"]
 
 
 def test_compaction_updates_a_count() -> None:

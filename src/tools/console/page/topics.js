@@ -6,6 +6,11 @@ import { ROWS, pager, table } from "./table.js";
 /** The latest end offset sample of each topic, used to compute write rates. */
 const written = new Map();
 
+/** Labels a topic's formatted record count if it is an estimate. */
+function estimated(topic, count) {
+  return topic.is_estimate ? `about ${count}` : count;
+}
+
 /** Returns a topic's write rate in records per second since the previous sample, or null for the first sample. */
 function measured({ name, written: end }) {
   const [now, known] = [performance.now(), written.get(name)];
@@ -63,7 +68,7 @@ export function showTopics(place, { parameters, signal }) {
       column("Topic", link, "name"),
       column("Partitions", (topic) => number(topic.partitions)),
       column("Replicas", (topic) => number(topic.replicas)),
-      column("Records", (topic) => number(topic.records)),
+      column("Records", (topic) => estimated(topic, number(topic.records))),
       column("Written", (topic) => rate(topic.rate), "number", "Records per second, now"),
       column(sort, (topic) => size(topic.size), "number", "Of one replica of each partition, with remote records"),
       column("", problems, "wide"),
@@ -126,7 +131,7 @@ export function heading(name, view, signal) {
       const parts = [
         counted(topic.partitions, "partition"),
         counted(topic.replicas, "replica"),
-        counted(topic.records, "record"),
+        estimated(topic, counted(topic.records, "record")),
         size(topic.size),
         topic.remote_size && `${size(topic.size - topic.remote_size)} local, ${size(topic.remote_size)} remote`,
         topic.table && `Iceberg table ${topic.table.name}, ${duration(topic.table.lag_ms)} behind`,
