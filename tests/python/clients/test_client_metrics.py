@@ -134,13 +134,14 @@ def test_collector_rejects_duplicate_client_ids(cluster: sl.Cluster) -> None:
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
 @pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")
-def test_inherited_client_does_not_fail_a_forked_childs_scrape(producer: sl.Producer) -> None:
-    collector = ClientCollector(producer)
-    pid = os.fork()
-    if pid == 0:
-        exit_code = 1
-        try:
-            exit_code = sum(len(family.samples) for family in collector.collect())
-        finally:
-            os._exit(exit_code)
+def test_inherited_client_does_not_fail_a_forked_childs_scrape(cluster: sl.Cluster) -> None:
+    with cluster.producer() as producer:
+        collector = ClientCollector(producer)
+        pid = os.fork()
+        if pid == 0:
+            exit_code = 1
+            try:
+                exit_code = sum(len(family.samples) for family in collector.collect())
+            finally:
+                os._exit(exit_code)
     assert os.waitpid(pid, 0)[1] == 0

@@ -254,7 +254,7 @@ def test_lagging_committed_offsets_are_not_reported_as_stuck(has_new_group: bool
 
 def breaks_the_tracer(run: Run) -> None:
     if shop.saved(run):
-        sys.modules["strandline.explore._tracer"].MOST_WITH_RECORD = None
+        sys.modules["strandline.explore._tracer"].MAX_HITS_WITH_RECORD = None
     skips_duplicates(run, True)
 
 
