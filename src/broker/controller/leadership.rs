@@ -112,6 +112,11 @@ impl ControllerCore {
         others.filter_map(|id| membership.get_node(&id).cloned()).collect()
     }
 
+    /// Returns whether a follower has missed two heartbeats.
+    fn is_silent(&self, voter: &QuorumNode) -> bool {
+        !self.peers.has_answered_within(voter.id, self.timing.heartbeat * 2)
+    }
+
     /// Sends a keepalive to each silent follower, or to every follower if `to_all` is set.
     fn send_keepalives(self: &Arc<ControllerCore>, to_all: bool) {
         let vote = self.raft().server_metrics().borrow().vote;
@@ -119,8 +124,7 @@ impl ControllerCore {
             return;
         }
 
-        let is_silent = |voter: &QuorumNode| !self.peers.has_answered_within(voter.id, self.timing.heartbeat * 2);
-        for voter in self.other_voters().into_iter().filter(|voter| to_all || is_silent(voter)) {
+        for voter in self.other_voters().into_iter().filter(|voter| to_all || self.is_silent(voter)) {
             let core = self.clone();
             self.spawn_request(async move { core.peers.send_keepalive(&voter, vote).await });
         }
@@ -295,7 +299,9 @@ pub(super) async fn send_heartbeats(core: Arc<ControllerCore>) {
                 } else if operation == 0 {
                     // This fails only if openraft has stopped.
                     let _ = core.raft().trigger().heartbeat().await;
-                    core.spawn(send_keepalives_if_responsive(core.clone()));
+                    if core.other_voters().iter().any(|voter| core.is_silent(voter)) {
+                        core.spawn(send_keepalives_if_responsive(core.clone()));
+                    }
                 } else {
                     core.send_keepalives(true);
                 }
