@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 
 /// Buffers of at least this size are pooled memory maps.
 const POOLED_FROM: usize = 64 << 10;
-/// The largest buffer that the pool keeps. A larger one is unmapped after use.
+/// The largest buffer that a pool keeps by default. A larger one is unmapped after use.
 const POOLED_UP_TO: usize = 8 << 20;
 /// The usual huge page size. Linux aligns a memory map to this boundary if the map's length is a multiple of it.
 const HUGE_PAGE: usize = 2 << 20;
@@ -35,6 +35,7 @@ enum PoolableBytesStorage {
 
 impl PoolableBytesMut {
     /// Returns the buffer's length in bytes.
+    #[inline]
     pub fn len(&self) -> usize {
         self.len
     }
@@ -45,6 +46,7 @@ impl PoolableBytesMut {
     }
 
     /// Returns the whole buffer. Bytes that have not been written yet have arbitrary values.
+    #[inline]
     pub fn bytes_mut(&mut self) -> &mut [u8] {
         match &mut self.memory {
             PoolableBytesStorage::Small(vec) => vec,
@@ -52,17 +54,22 @@ impl PoolableBytesMut {
         }
     }
 
-    /// Requests huge pages for the part of the buffer that fills them completely: one page fault instead of 512.
+    /// Makes a new buffer cheaper to fill completely, which otherwise costs a page fault for every 4 KiB. Huge pages
+    /// cover as much of the buffer as possible, and the rest is allocated in a single call.
     ///
-    /// Writing a single byte then allocates a whole huge page, so do not use this for a size that a client has only
-    /// announced.
-    pub fn prefer_huge_pages(&self) {
+    /// This commits memory before it is written, so do not use it for a size that a client has only announced.
+    pub fn prepare_to_fill(&self) {
         #[cfg(target_os = "linux")]
-        if let PoolableBytesStorage::Pooled(PooledBuffer { map: Some(map), .. }) = &self.memory
-            && self.len >= HUGE_PAGE
-        {
-            // A kernel without huge pages rejects the advice, and the map still works.
-            let _ = map.advise_range(memmap2::Advice::HugePage, 0, self.len / HUGE_PAGE * HUGE_PAGE);
+        if let PoolableBytesStorage::Pooled(PooledBuffer { map: Some(map), is_new: true, .. }) = &self.memory {
+            // The last huge page may be up to an eighth empty.
+            let huge_len = (self.len + HUGE_PAGE / 8).min(map.len()) / HUGE_PAGE * HUGE_PAGE;
+            // A kernel that does not support an advice rejects it, and the map still works.
+            if huge_len > 0 {
+                let _ = map.advise_range(memmap2::Advice::HugePage, 0, huge_len);
+            }
+            if huge_len < self.len {
+                let _ = map.advise_range(memmap2::Advice::PopulateWrite, huge_len, self.len - huge_len);
+            }
         }
     }
 
@@ -79,6 +86,9 @@ impl PoolableBytesMut {
 #[derive(Debug)]
 struct PooledBuffer {
     map: Option<MmapMut>,
+    /// Whether the map has never been used, so that it has no pages yet.
+    #[cfg_attr(not(target_os = "linux"), allow(dead_code))]
+    is_new: bool,
     home: Weak<Mutex<BufferFreeLists>>,
 }
 
@@ -111,8 +121,10 @@ impl BufferFreeLists {
     /// fallen out of use cannot occupy the pool permanently.
     fn put(&mut self, map: MmapMut) -> Vec<MmapMut> {
         let len = map.len();
-        let class = class_of(len).filter(|class| (self.classes[*class].len() + 1) * len <= self.limit);
-        let Some(class) = class else { return vec![map] };
+        let class = class_of(len);
+        if self.classes.get(class).is_none_or(|unused| (unused.len() + 1) * len > self.limit) {
+            return vec![map];
+        }
         self.kept += len;
         self.classes[class].push(map);
 
@@ -134,24 +146,30 @@ impl BufferFreeLists {
     }
 }
 
-/// Returns the size class for `len` bytes, or `None` if that size is too large to pool.
-fn class_of(len: usize) -> Option<usize> {
-    let class = len.div_ceil(POOLED_FROM).next_power_of_two().trailing_zeros() as usize;
-    (POOLED_FROM << class <= POOLED_UP_TO).then_some(class)
+/// Returns the size class for `len` bytes.
+fn class_of(len: usize) -> usize {
+    len.div_ceil(POOLED_FROM).next_power_of_two().trailing_zeros() as usize
 }
 
 /// A pool of large buffers. Clones share it.
 #[derive(Debug, Clone)]
 pub struct BufferPool {
     shelf: Arc<Mutex<BufferFreeLists>>,
+    max_buffer: usize,
 }
 
 impl BufferPool {
     /// Creates a pool that keeps at most `limit` unused bytes.
     pub fn new(limit: usize) -> BufferPool {
-        let classes = class_of(POOLED_UP_TO).map_or(0, |last| last + 1);
-        let shelf = BufferFreeLists { classes: (0..classes).map(|_| Vec::new()).collect(), kept: 0, limit };
-        BufferPool { shelf: Arc::new(Mutex::new(shelf)) }
+        BufferPool::with_max_buffer(limit, POOLED_UP_TO)
+    }
+
+    /// Like [`BufferPool::new`], but keeps buffers of up to `max_buffer` bytes, which must be a power of two.
+    pub fn with_max_buffer(limit: usize, max_buffer: usize) -> BufferPool {
+        debug_assert!(max_buffer.is_power_of_two());
+        let classes = (0..=class_of(max_buffer)).map(|_| Vec::new()).collect();
+        let shelf = BufferFreeLists { classes, kept: 0, limit };
+        BufferPool { shelf: Arc::new(Mutex::new(shelf)), max_buffer }
     }
 
     /// Returns a buffer of `len` bytes. Fails if the memory cannot be mapped.
@@ -159,17 +177,16 @@ impl BufferPool {
         if len < POOLED_FROM {
             return Ok(PoolableBytesMut { memory: PoolableBytesStorage::Small(vec![0; len]), len });
         }
-        let map = match class_of(len) {
-            Some(class) => {
-                let unused = self.shelf.lock().take(class);
-                match unused {
-                    Some(map) => map,
-                    None => MmapMut::map_anon(POOLED_FROM << class)?,
-                }
-            }
-            None => MmapMut::map_anon(len.next_multiple_of(HUGE_PAGE))?,
+
+        let (unused, capacity) = if len <= self.max_buffer {
+            let class = class_of(len);
+            (self.shelf.lock().take(class), POOLED_FROM << class)
+        } else {
+            (None, len.next_multiple_of(HUGE_PAGE))
         };
-        let pooled = PooledBuffer { map: Some(map), home: Arc::downgrade(&self.shelf) };
+        let is_new = unused.is_none();
+        let map = unused.map_or_else(|| MmapMut::map_anon(capacity), Ok)?;
+        let pooled = PooledBuffer { map: Some(map), is_new, home: Arc::downgrade(&self.shelf) };
         Ok(PoolableBytesMut { memory: PoolableBytesStorage::Pooled(pooled), len })
     }
 

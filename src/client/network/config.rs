@@ -14,10 +14,12 @@ use strandline_record::{Codec, Compression};
 use strandline_security::ClientSecurity;
 use strandline_security::socks5::Socks5Proxy;
 
-use strandline_connection::ConnectionFactory;
+use strandline_connection::{ConnectionFactory, ResponseBuffers};
 
 /// The default for an empty `client.id`, so that the client is identifiable in group descriptions and logs.
 const CLIENT_ID: &str = "strandline";
+/// The most unused response buffers that a client keeps, in bytes. This covers what a scan has in use at one time.
+const RESPONSE_POOL_BYTES: usize = 64 << 20;
 
 fn ms(value: i64) -> Duration {
     Duration::from_millis(value.max(0) as u64)
@@ -40,6 +42,8 @@ pub struct NetworkConfig {
     pub metadata_max_age: Duration,
     /// `connections.max.idle.ms`; `None`: never closed.
     pub max_idle: Option<Duration>,
+    /// The buffers that all the client's connections read large responses into.
+    pub response_buffers: ResponseBuffers,
     /// `socket.connection.setup.timeout.ms`
     pub connect_timeout: Duration,
     /// TLS and authentication.
@@ -137,6 +141,7 @@ impl NetworkConfig {
             },
             metadata_max_age: ms(values.get(client::METADATA_MAX_AGE_MS)),
             max_idle: (idle >= 0).then(|| ms(idle)),
+            response_buffers: ResponseBuffers::new(RESPONSE_POOL_BYTES),
             connect_timeout: ms(values.get(client::SOCKET_CONNECTION_SETUP_TIMEOUT_MS)),
             partitioner: Partitioner::new(values),
             security: security.map_err(|error| ClientError::invalid(error.to_string()))?,
@@ -150,6 +155,7 @@ impl NetworkConfig {
             connect_timeout: self.connect_timeout,
             request_timeout: self.request_timeout,
             max_idle: self.max_idle,
+            buffers: self.response_buffers.clone(),
         }
     }
 }

@@ -24,7 +24,8 @@ use crate::network::{MetadataRequestScope, NetworkClient};
 fn options() -> ConnectionOptions {
     let connect_timeout = Duration::from_secs(10);
     let request_timeout = Duration::from_secs(30);
-    ConnectionOptions { client_id: "test".into(), connect_timeout, request_timeout, max_idle: None }
+    let buffers = strandline_connection::ResponseBuffers::default();
+    ConnectionOptions { client_id: "test".into(), connect_timeout, request_timeout, max_idle: None, buffers }
 }
 
 async fn open(connector: &ConnectionFactory, options: ConnectionOptions) -> Result<Arc<Connection>> {

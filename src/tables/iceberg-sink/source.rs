@@ -9,6 +9,7 @@ use strandline_client::ClientError;
 use strandline_codecs::catalog::SCHEMAS_TOPIC;
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition, Uuid};
 use strandline_common::shutdown::Shutdown;
+use strandline_connection::ResponseBuffers;
 use strandline_network::NetworkClient;
 use strandline_network::config::{Backoff, NetworkConfig, Partitioner};
 use strandline_network::offsets::{EARLIEST, LATEST, epoch_end, list_offsets};
@@ -184,6 +185,7 @@ impl IcebergTables {
                 reconnect: BACKOFF,
                 metadata_max_age: Duration::from_secs(300),
                 max_idle: None,
+                response_buffers: ResponseBuffers::default(),
                 connect_timeout: Duration::from_secs(10),
                 partitioner: Partitioner::Murmur2Random,
                 security: connector.security.clone(),

@@ -14,6 +14,7 @@
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+mod buffers;
 mod connector;
 mod error;
 mod login;
@@ -50,6 +51,7 @@ use strandline_security::tls_errors;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{Notify, mpsc, oneshot};
 
+pub use buffers::ResponseBuffers;
 pub use connector::ConnectionFactory;
 pub use error::{ClientError, Result, lost};
 use login::{Reauthentication, renew};
@@ -69,6 +71,8 @@ pub struct ConnectionOptions {
     pub request_timeout: Duration,
     /// `connections.max.idle.ms`, or `None` to keep idle connections open.
     pub max_idle: Option<Duration>,
+    /// The buffers that large responses are read into.
+    pub buffers: ResponseBuffers,
 }
 
 /// A connection to one broker. Dropping it closes the connection.
@@ -586,7 +590,7 @@ async fn run(
     let (reader, writer) = tokio::io::split(stream);
     let closed = |cause: &str| ClientError::disconnected(&shared.address, cause);
     let cause = tokio::select! {
-        cause = read(reader, &shared, &connector) => {
+        cause = read(reader, &shared, &connector, &options.buffers) => {
             shared.is_closed_by_peer.store(true, Ordering::Relaxed);
             match tls_errors::after_handshake(&cause) {
                 _ if is_other_server(&cause) => ClientError::invalid(format!("{} {cause}", shared.address)),
@@ -602,6 +606,8 @@ async fn run(
         cause = renew(due, &connector) => cause,
     };
     tracing::debug!(address = %shared.address, %cause, "connection closed");
+    // This connection may be the only one that would have expired the pool.
+    options.buffers.release();
     shared.fail(cause);
     shared.in_flight.store(0, Ordering::Relaxed);
     // Dropping the senders in `waiting` and in the queue returns an error to every caller.

@@ -4,21 +4,21 @@ use std::io;
 use std::sync::atomic::Ordering;
 
 use bytes::{Buf, Bytes, BytesMut};
-use strandline_common::buffer::BufferPool;
+use strandline_common::buffer::PoolableBytesMut;
 use strandline_security::tls_errors;
 use tokio::io::AsyncReadExt;
+use tokio::sync::Notify;
 
 use super::ConnectionState;
 use crate::ConnectionFactory;
+use crate::buffers::{MAX_POOLED_RESPONSE, ResponseBuffers};
 
 /// The maximum response size, far above what any request from this client asks for.
 const MAX_RESPONSE: usize = 1 << 30;
 /// The most memory to allocate up front from a response's size prefix. Beyond this, the buffer grows as data arrives.
-const TRUSTED_RESPONSE: usize = 16 << 20;
+const TRUSTED_RESPONSE: usize = MAX_POOLED_RESPONSE;
 /// Responses of at least this size get a dedicated buffer, which is reused once all of its slices are dropped.
 const MIN_POOLED_RESPONSE: usize = 64 << 10;
-/// The total size of the response buffers that are kept for reuse, in bytes.
-const POOL_BYTES: usize = 4 << 20;
 /// The read size, in bytes, while waiting for the start of a response.
 const READ_AHEAD: usize = 64 << 10;
 
@@ -34,16 +34,40 @@ pub(super) fn is_other_server(error: &io::Error) -> bool {
 
 /// Reads responses until an error occurs, and returns the error.
 pub(super) async fn read(
+    reader: impl AsyncReadExt + Unpin,
+    shared: &ConnectionState,
+    connector: &ConnectionFactory,
+    buffers: &ResponseBuffers,
+) -> io::Error {
+    let has_taken = Notify::new();
+    let take_buffer = |len| {
+        has_taken.notify_one();
+        buffers.take(len, connector.clock.monotonic())
+    };
+    let expire_buffers = async {
+        loop {
+            has_taken.notified().await;
+            buffers.expire(&connector.clock).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        error = deliver_responses(reader, shared, connector, take_buffer) => error,
+        never = expire_buffers => never,
+    }
+}
+
+async fn deliver_responses(
     mut reader: impl AsyncReadExt + Unpin,
     shared: &ConnectionState,
     connector: &ConnectionFactory,
+    take_buffer: impl Fn(usize) -> io::Result<PoolableBytesMut>,
 ) -> io::Error {
     let mut buffer = BytesMut::with_capacity(READ_AHEAD);
-    let pool = BufferPool::new(POOL_BYTES);
     let mut is_first = true;
     loop {
         let on_progress = || shared.record_partial_transfer(connector);
-        let frame = match read_frame(&mut reader, &mut buffer, &pool, is_first, on_progress).await {
+        let frame = match read_frame(&mut reader, &mut buffer, &take_buffer, is_first, on_progress).await {
             Ok(frame) => frame,
             Err(error) => return error,
         };
@@ -68,7 +92,7 @@ pub(super) async fn read(
 async fn read_frame(
     reader: &mut (impl AsyncReadExt + Unpin),
     buffer: &mut BytesMut,
-    pool: &BufferPool,
+    take_buffer: impl Fn(usize) -> io::Result<PoolableBytesMut>,
     is_first: bool,
     on_progress: impl Fn(),
 ) -> io::Result<Bytes> {
@@ -89,9 +113,9 @@ async fn read_frame(
         io::Error::new(io::ErrorKind::InvalidData, format!("the size of the response is invalid: {size} bytes"))
     })?;
     if (MIN_POOLED_RESPONSE..=TRUSTED_RESPONSE).contains(&size) {
-        let mut whole = pool.take(4 + size)?;
+        let mut whole = take_buffer(4 + size)?;
         // A table retains the responses that it was read from, so its buffers are freshly allocated rather than reused.
-        whole.prefer_huge_pages();
+        whole.prepare_to_fill();
         let mut filled = buffer.len().min(4 + size);
         whole.bytes_mut()[..filled].copy_from_slice(&buffer[..filled]);
         buffer.advance(filled);

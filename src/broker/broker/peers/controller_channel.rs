@@ -17,7 +17,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use strandline_common::ids::NodeId;
 use strandline_config::broker as key;
-use strandline_connection::{ClientError, Connection, ConnectionOptions, NodeDialer};
+use strandline_connection::{ClientError, Connection, ConnectionOptions, NodeDialer, ResponseBuffers};
 use strandline_controller::{QuorumLeadership, QuorumNode};
 use strandline_protocol::{ApiKey, ErrorCode, Request, Str, decode_response, encode_request};
 
@@ -285,6 +285,7 @@ impl ControllerChannel {
             connect_timeout: CONNECT_TIMEOUT,
             request_timeout: self.node.request_timeout().min(2 * RESPONSE_TIMEOUT),
             max_idle: None,
+            buffers: ResponseBuffers::default(),
         }
     }
 
@@ -321,6 +322,7 @@ mod tests {
                 connect_timeout: CONNECT_TIMEOUT,
                 request_timeout: Duration::from_secs(30),
                 max_idle: None,
+                buffers: ResponseBuffers::default(),
             };
             connection.connection_to(&leader, Some(1), options)
         };
