@@ -7071,6 +7071,17 @@ class NativeScan:
         types unless the scan has another layout. With `whole` the iteration ends at a value that does not fit an
         inferred column, and `outgrown` is set.
         """
+    def widening_batches(self, views: bool) -> NativeBatches:
+        """Like `batches` with `whole`, for a caller that keeps every batch. If `outgrown` is set at the end, rows are missing,
+        and the caller must call `widen`.
+        """
+    def widen(
+        self, reader: NativeBatches, read: Sequence[NativeBatch]
+    ) -> tuple[NativeScan | None, list[NativeBatch] | None]:
+        """Return the scan with wider column types and all its batches, given the batches that `widening_batches` has
+        returned. The scan is `None` if only `widened` can determine the types, and the batches are `None` if the scan
+        must be read again.
+        """
     def estimated_size(self) -> int:
         """Return about how many bytes of the log it has."""
     def unreceived(self, has_forked: bool) -> list[tuple[int, int, int]]:

@@ -29,12 +29,24 @@ def batches(scan: NativeScan, views: bool, progress: Progress = False) -> Iterat
 
 
 def whole(scan: NativeScan, views: bool, progress: Progress) -> tuple[NativeScan, list[NativeBatch]]:
-    """Read all batches, rereading with a wider schema if necessary. Return the final scan and its batches."""
-    reader = scan.batches(views, whole=True)
+    """Read all batches, widening the schema if necessary. Return the final scan and its batches."""
+    reader = scan.widening_batches(views)
     read = list(reported(reader, progress, scan.topic))
     if not reader.outgrown:
         return scan, read
+
+    wider, widened = scan.widen(reader, read)
+    if wider is not None and widened is not None:
+        return wider, widened
     del read
+
+    if wider is not None:
+        reader = wider.batches(views, whole=True)
+        read = list(reported(reader, progress, scan.topic))
+        if not reader.outgrown:
+            return wider, read
+        del read
+
     scan = scan.widened()
     return scan, list(batches(scan, views, progress))
 
@@ -64,13 +76,16 @@ def held_for_queries(scan: NativeScan) -> tuple[NativeScan, pyarrow.Table | Trac
     if not scan.is_inferred or scan.estimated_size() > _CHECKED_BYTES:
         return scan, None
     module = needs("pyarrow", "sql")
-    reader = scan.untracked().batches(False, whole=True)
+    reader = scan.untracked().widening_batches(False)
     held = _hold_if_small(reader)
     if reader.outgrown:
-        return scan.widened(), None
+        wider, held = (None, None) if held is None else scan.widen(reader, held)
+        if wider is None or held is None:
+            return scan.widened(), None
+        scan = wider
     if held is None:
         return scan, None
-    rows = module.Table.from_batches(held, schema(scan))
+    rows = module.Table.from_batches(map(module.record_batch, held), schema(scan))
     if scan.is_tracked:
         from strandline.scan._tracked_table import TrackedTable
 
@@ -78,13 +93,13 @@ def held_for_queries(scan: NativeScan) -> tuple[NativeScan, pyarrow.Table | Trac
     return scan, rows
 
 
-def _hold_if_small(reader: NativeBatches) -> list[pyarrow.RecordBatch] | None:
+def _hold_if_small(reader: NativeBatches) -> list[NativeBatch] | None:
     """Read all batches, and return them unless they need too much memory."""
     held = []
     size = 0
-    for batch in map(needs("pyarrow", "sql").record_batch, reader):
+    for batch in reader:
         held.append(batch)
-        size += batch.get_total_buffer_size()
+        size += needs("pyarrow", "sql").record_batch(batch).get_total_buffer_size()
         # A compressed topic can be many times its stored size, so extrapolate instead of filling the limit first.
         done, total = reader.progress
         expected_size = max(size, size * total // max(done, 1))

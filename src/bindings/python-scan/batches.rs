@@ -14,12 +14,12 @@ use pyo3::types::PyCapsule;
 use strandline_python_names as names;
 use strandline_python_runtime::{ProcessLocal, errors, foreign};
 use strandline_python_source as source;
-use strandline_scan::{DecodeWarnings, LostRange, ScanError, ScanProgress, ScanReader, TopicScan};
+use strandline_scan::{DecodeWarnings, LostRange, ScanError, ScanProgress, ScanReader, TopicScan, Widening};
 
 use crate::arrow_input;
 use crate::capsules::{ARRAY, SCHEMA, STREAM};
 use crate::receipts::Receipt;
-use crate::work::ScanWork;
+use crate::work::{self, ScanWork};
 
 /// Warns about fields that have no column, if there are any.
 pub fn warn(py: Python<'_>, topic: &str, left_out: &BTreeMap<String, u64>) -> PyResult<()> {
@@ -146,6 +146,26 @@ impl NativeBatches {
         }
     }
 
+    /// Widens `scan` after this reader has outgrown its schema. `read` must contain the batches that the reader returned.
+    pub(crate) fn widen(&self, py: Python<'_>, scan: TopicScan, read: &[Py<NativeBatch>]) -> PyResult<Widening> {
+        let reader = self.inner.get()?.reader.clone();
+        let batches = read.iter().map(|batch| batch.get().batch.clone()).collect();
+        let widening = work::run(py, move || reader.lock().widen(&scan, batches))?;
+        if matches!(widening, Widening::Complete(..)) {
+            self.end(py)?;
+        }
+        Ok(widening)
+    }
+
+    /// Emits the reader's warnings, and records that the application has received all the batches.
+    fn end(&self, py: Python<'_>) -> PyResult<()> {
+        if !self.is_quiet.load(Ordering::Relaxed) {
+            let notices = self.inner.get()?.reader.lock().notices().clone();
+            emit_decode_warnings(py, &self.topic, &notices)?;
+        }
+        self.receipt.iter().try_for_each(|receipt| self.finish(receipt))
+    }
+
     /// Records in `receipt` that the application has received all the batches.
     pub(crate) fn finish(&self, receipt: &Receipt) -> PyResult<()> {
         receipt.finish(&self.inner.get()?.reader.lock());
@@ -199,14 +219,7 @@ impl NativeBatches {
         warn_of_lost(py, &lost)?;
         match next {
             Ok(Some(batch)) => Ok(Some(NativeBatch::new(batch))),
-            Ok(None) => {
-                if !self.is_quiet.load(Ordering::Relaxed) {
-                    let notices = batches.reader.lock().notices().clone();
-                    emit_decode_warnings(py, &self.topic, &notices)?;
-                }
-                self.receipt.iter().try_for_each(|receipt| self.finish(receipt))?;
-                Ok(None)
-            }
+            Ok(None) => self.end(py).map(|()| None),
             Err(ScanError::Outgrown) => {
                 self.outgrown.store(true, Ordering::Relaxed);
                 Ok(None)

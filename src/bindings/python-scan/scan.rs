@@ -22,11 +22,11 @@ use strandline_python_source::failure::FailureCheck;
 use strandline_scan::formats::SchemaLookup;
 use strandline_scan::scan::INFERRED_FROM;
 use strandline_scan::schema::SchemaOrigin;
-use strandline_scan::{Binary, GapPolicy, LatestByKeySearch, ScanColumn, ScanError, ScanSchema, TopicScan};
+use strandline_scan::{Binary, GapPolicy, LatestByKeySearch, ScanColumn, ScanError, ScanSchema, TopicScan, Widening};
 
 pub use self::arguments::ScanArguments;
 pub(crate) use self::arguments::{ResolvedScan, open, resolve_scan};
-use crate::batches::{NativeBatches, WarningReader, warn_of_lost};
+use crate::batches::{NativeBatch, NativeBatches, WarningReader, warn_of_lost};
 use crate::capsules::{SCHEMA, STREAM};
 use crate::columns::{imported, parse_schema};
 use crate::group::GroupRun;
@@ -517,6 +517,32 @@ impl NativeScan {
         let scan = self.with_binary_layout(views)?;
         let reader = if whole { scan.reader_of_all() } else { scan.reader() };
         Ok(NativeBatches::new(&scan, reader, self.receipt(&scan)))
+    }
+
+    /// Like `batches` with `whole`, for a caller that keeps every batch. If `outgrown` is set at the end, rows are missing,
+    /// and the caller must call `widen`.
+    fn widening_batches(&self, views: bool) -> PyResult<NativeBatches> {
+        self.failure.check()?;
+        let scan = self.with_binary_layout(views)?;
+        Ok(NativeBatches::new(&scan, scan.widening_reader(), self.receipt(&scan)))
+    }
+
+    /// Return the scan with wider column types and all its batches, given the batches that `widening_batches` has
+    /// returned. The scan is `None` if only `widened` can determine the types, and the batches are `None` if the scan
+    /// must be read again.
+    fn widen(
+        &self,
+        py: Python<'_>,
+        reader: &NativeBatches,
+        read: Vec<Py<NativeBatch>>,
+    ) -> PyResult<(Option<NativeScan>, Option<Vec<NativeBatch>>)> {
+        Ok(match reader.widen(py, self.readable()?.clone(), &read)? {
+            Widening::Complete(scan, batches) => {
+                (Some(self.with(scan)), Some(batches.into_iter().map(NativeBatch::new).collect()))
+            }
+            Widening::TypesOnly(scan) => (Some(self.with(scan)), None),
+            Widening::Inconclusive => (None, None),
+        })
     }
 
     /// Split the scan into up to `count` scans with about the same number of offsets each.

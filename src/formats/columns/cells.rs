@@ -32,6 +32,8 @@ pub(crate) struct Notes {
     pub(crate) left_out: Vec<String>,
     /// Whether a string column has accepted a non-string value.
     pub(crate) has_other_as_text: bool,
+    /// Whether any value so far [is loose](is_loose).
+    pub(crate) has_loose_values: bool,
     /// Why the whole value was rejected even though it is valid JSON.
     pub(crate) refusal: Option<String>,
     /// The warnings accumulated over all values so far.
@@ -248,6 +250,7 @@ impl Column {
         if self.convert(value, notes).is_none() {
             return self.misfit(value, json, notes);
         }
+        notes.has_loose_values |= is_loose(value, &self.kind);
         if self.checks_unit
             && let Some(warning) =
                 number::integer(value).and_then(|epoch_value| mistaken_unit(epoch_value, &self.kind, &self.path))
@@ -354,6 +357,17 @@ impl Column {
             wanted if wanted == array.data_type() => Ok(array),
             wanted => cast_with_options(&array, wanted, &CastOptions { safe: false, ..CastOptions::default() }),
         }
+    }
+}
+
+/// Returns whether inference would choose a wider type than `kind` for a value that a column of that type has accepted.
+fn is_loose(value: &[u8], kind: &DataType) -> bool {
+    const QUOTED_DATE: usize = "\"2026-03-02\"".len();
+    match kind {
+        DataType::Int64 | DataType::UInt64 => value.iter().any(|byte| b".eE".contains(byte)),
+        DataType::Date32 => value.len() > QUOTED_DATE,
+        DataType::Timestamp(_, None) => value.iter().skip(QUOTED_DATE).any(|byte| b"Zz+-".contains(byte)),
+        _ => false,
     }
 }
 

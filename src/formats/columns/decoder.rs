@@ -111,6 +111,12 @@ impl JsonBuilder {
         self.size
     }
 
+    /// Returns whether a column has accepted a value from which a wider type would be inferred: a number such as `2.0` as
+    /// an integer, a time as a date, or a time with a zone as one without.
+    pub fn has_loose_values(&self) -> bool {
+        self.notes.has_loose_values
+    }
+
     /// Adds the value of a record.
     pub fn push(&mut self, value: Option<&[u8]>) {
         let value = value.map_or(&b"null"[..], data);

@@ -5,23 +5,25 @@
 
 use std::sync::Arc;
 
+use arrow_array::builder::{ArrayBuilder, BinaryViewBuilder};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Float32Type, Float64Type, Int16Type, Int32Type, Int64Type};
 use arrow_array::{Array, ArrayRef, ArrowPrimitiveType, BinaryViewArray, PrimitiveArray, RecordBatch};
 use arrow_buffer::{Buffer, NullBuffer, NullBufferBuilder, ScalarBuffer};
-use arrow_data::{ByteView, MAX_INLINE_VIEW_LEN};
+use arrow_data::MAX_INLINE_VIEW_LEN;
 use arrow_schema::ArrowError;
 use strandline_columns::byte_array;
 
+use super::cell_bytes::{CellBuffers, CellBytes};
 use super::schema::{Binary, PrimitiveSerdeFormat};
 
 /// The collected cells of a column.
 enum ColumnValueBuffer {
     /// Arrow views of 16 bytes each. A view holds either a short value inline, or the value's length, prefix and
-    /// location.
-    Views(Vec<u128>),
+    /// location. `block` is the index and the address of the buffer that values are currently read from.
+    Views { views: BinaryViewBuilder, block: Option<(u32, usize)> },
     /// The concatenated values, and the end offset of each value.
-    Run { ends: Vec<i64>, bytes: Vec<u8> },
+    Run { ends: Vec<i64>, bytes: CellBytes },
     /// Values of a fixed width, in their original big-endian format.
     Fixed { width: usize, bytes: Vec<u8> },
 }
@@ -47,32 +49,42 @@ impl ColumnBuilder {
     pub(super) fn new(decoding: PrimitiveSerdeFormat, binary: Binary) -> ColumnBuilder {
         let cells = match (decoding.width(), binary) {
             (Some(width), _) => ColumnValueBuffer::Fixed { width, bytes: Vec::new() },
-            (None, Binary::View) => ColumnValueBuffer::Views(Vec::new()),
-            (None, _) => ColumnValueBuffer::Run { ends: vec![0], bytes: Vec::new() },
+            (None, Binary::View) => ColumnValueBuffer::Views { views: BinaryViewBuilder::new(), block: None },
+            (None, _) => ColumnValueBuffer::Run { ends: vec![0], bytes: CellBytes::default() },
         };
         ColumnBuilder { decoding, binary, cells, nulls: NullBufferBuilder::new(0), bad: Vec::new() }
     }
 
-    /// Returns whether the column stores views, in which case every pushed value must lie in a block passed to
-    /// `finish`.
-    pub(super) fn wants_blocks(&self) -> bool {
-        matches!(self.cells, ColumnValueBuffer::Views(_))
+    /// Declares that the following values are slices of `buffer`. Returns whether the column keeps the buffer, to store
+    /// views into it. Until the first call, a column of views copies its values.
+    pub(super) fn start_block(&mut self, buffer: &Buffer) -> bool {
+        let ColumnValueBuffer::Views { views, block } = &mut self.cells else { return false };
+        *block = Some((views.append_block(buffer.clone()), buffer.as_ptr() as usize));
+        true
     }
 
     /// Returns the number of copied bytes.
     pub(super) fn copied(&self) -> usize {
         match &self.cells {
-            ColumnValueBuffer::Views(views) => views.len() * 16,
-            ColumnValueBuffer::Run { bytes, .. } | ColumnValueBuffer::Fixed { bytes, .. } => bytes.len(),
+            ColumnValueBuffer::Views { views, .. } => views.len() * 16,
+            ColumnValueBuffer::Run { bytes, .. } => bytes.len(),
+            ColumnValueBuffer::Fixed { bytes, .. } => bytes.len(),
         }
     }
 
-    /// Appends a value that is located at `offset` in the block with index `block`.
-    #[inline]
-    pub(super) fn push(&mut self, value: Option<&[u8]>, block: u32, offset: u32) {
+    /// Takes the memory for contiguous values from `buffers`.
+    pub(super) fn use_buffers(&mut self, buffers: &CellBuffers) {
+        if let ColumnValueBuffer::Run { bytes, .. } = &mut self.cells {
+            bytes.buffers = Some(buffers.clone());
+        }
+    }
+
+    /// Appends a value.
+    #[inline(always)]
+    pub(super) fn push(&mut self, value: Option<&[u8]>) {
         match (&mut self.cells, value) {
-            (ColumnValueBuffer::Views(views), Some(value)) => views.push(view(value, block, offset)),
-            (ColumnValueBuffer::Views(views), None) => views.push(0),
+            (ColumnValueBuffer::Views { views, block }, Some(value)) => return push_view(views, *block, value),
+            (ColumnValueBuffer::Views { views, .. }, None) => return views.append_null(),
             (ColumnValueBuffer::Run { ends, bytes }, value) => {
                 bytes.extend_from_slice(value.unwrap_or_default());
                 ends.push(bytes.len() as i64);
@@ -94,19 +106,16 @@ impl ColumnBuilder {
         }
     }
 
-    /// Returns the column; `blocks` are the buffers that the views refer to.
-    pub(super) fn finish(mut self, blocks: &[Buffer]) -> Result<DecodedArrowColumn, ArrowError> {
+    /// Returns the column.
+    pub(super) fn finish(mut self) -> Result<DecodedArrowColumn, ArrowError> {
         let nulls = self.nulls.finish();
         let text = self.decoding == PrimitiveSerdeFormat::Utf8;
         match self.cells {
             ColumnValueBuffer::Fixed { bytes, .. } => {
                 Ok(DecodedArrowColumn { array: numbers(self.decoding, &bytes, nulls), bad: self.bad })
             }
-            ColumnValueBuffer::Views(views) => {
-                // Drop the blocks if all values are inline: a null or empty block in the list breaks Arrow importers.
-                let long = views.iter().any(|view| *view as u32 > MAX_INLINE_VIEW_LEN);
-                let blocks = if long { blocks.to_vec() } else { Vec::new() };
-                let array = BinaryViewArray::try_new(ScalarBuffer::from(views), blocks, nulls)?;
+            ColumnValueBuffer::Views { mut views, .. } => {
+                let array = without_unused_blocks(views.finish())?;
                 if !text {
                     return Ok(DecodedArrowColumn { array: Arc::new(array), bad: Vec::new() });
                 }
@@ -120,7 +129,7 @@ impl ColumnBuilder {
                 let array = BinaryViewArray::try_new(views.into(), array.data_buffers().to_vec(), nulls)?;
                 Ok(DecodedArrowColumn { array: Arc::new(array.to_string_view()?), bad })
             }
-            ColumnValueBuffer::Run { ends, bytes } => run(ends, bytes, nulls, text, self.binary),
+            ColumnValueBuffer::Run { ends, bytes } => run(ends, bytes.finish(), nulls, text, self.binary),
         }
     }
 }
@@ -143,19 +152,33 @@ pub(super) fn compacted(batch: RecordBatch) -> Result<RecordBatch, ArrowError> {
     RecordBatch::try_new(batch.schema(), batch.columns().iter().map(copy).collect::<Result<_, _>>()?)
 }
 
-/// Returns the Arrow view of `value`, which is located at `offset` in the block with index `block`.
-#[inline]
-fn view(value: &[u8], block: u32, offset: u32) -> u128 {
-    let length = value.len() as u32;
-    if length <= MAX_INLINE_VIEW_LEN {
-        let mut view = [0; 16];
-        view[..4].copy_from_slice(&length.to_le_bytes());
-        view[4..4 + value.len()].copy_from_slice(value);
-        return u128::from_le_bytes(view);
+/// Appends a view of `value`, which must be a slice of `block` if there is one.
+///
+/// The builder checks each view while its value is in the CPU cache. Validating a finished array would cost a cache miss
+/// per row.
+#[inline(always)]
+fn push_view(views: &mut BinaryViewBuilder, block: Option<(u32, usize)>, value: &[u8]) {
+    // A block is smaller than 4 GiB, so the offset and the length fit in a `u32`.
+    let is_viewed = block.is_some_and(|(index, address)| {
+        let offset = (value.as_ptr() as usize).wrapping_sub(address);
+        views.try_append_view(index, offset as u32, value.len() as u32).is_ok()
+    });
+    debug_assert_eq!(is_viewed, block.is_some(), "the value lies within the current block");
+    if !is_viewed {
+        views.append_value(value);
     }
-    let mut prefix = [0; 4];
-    prefix.copy_from_slice(&value[..4]);
-    ByteView { length, prefix: u32::from_le_bytes(prefix), buffer_index: block, offset }.into()
+}
+
+/// Drops the blocks if all values are inline: a null or empty block in the list breaks Arrow importers.
+fn without_unused_blocks(array: BinaryViewArray) -> Result<BinaryViewArray, ArrowError> {
+    if array.null_count() == array.len() {
+        return Ok(BinaryViewArray::new_null(array.len()));
+    }
+    if array.views().iter().any(|view| *view as u32 > MAX_INLINE_VIEW_LEN) {
+        return Ok(array);
+    }
+    let (views, _, nulls) = array.into_parts();
+    BinaryViewArray::try_new(views, Vec::<Buffer>::new(), nulls)
 }
 
 fn invalid_utf8_rows<'a>(values: impl Iterator<Item = &'a [u8]>) -> Vec<(usize, Vec<u8>)> {
@@ -172,12 +195,11 @@ fn without(nulls: Option<&NullBuffer>, len: usize, rows: &[(usize, Vec<u8>)]) ->
 
 fn run(
     ends: Vec<i64>,
-    bytes: Vec<u8>,
+    values: Buffer,
     nulls: Option<NullBuffer>,
     text: bool,
     binary: Binary,
 ) -> Result<DecodedArrowColumn, ArrowError> {
-    let values = Buffer::from_vec(bytes);
     let build = |nulls: Option<NullBuffer>, values: Buffer| match binary {
         Binary::Small => {
             let ends: Result<Vec<i32>, _> = ends.iter().map(|end| i32::try_from(*end)).collect();

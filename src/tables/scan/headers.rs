@@ -25,13 +25,19 @@ impl HeadersBuilder {
 
     #[inline]
     pub(super) fn push(&mut self, headers: Headers<'_>) {
+        if !headers.is_empty() {
+            self.append(headers);
+        }
+        // Record batches are size-limited (see `rows`), so this count stays far below overflow.
+        self.ends.push(i32::try_from(self.count).unwrap_or(i32::MAX));
+    }
+
+    fn append(&mut self, headers: Headers<'_>) {
         self.count += headers.len();
         for header in headers {
             self.keys.append_value(String::from_utf8_lossy(header.key));
             self.values.append_option(header.value);
         }
-        // Record batches are size-limited (see `rows`), so this count stays far below overflow.
-        self.ends.push(i32::try_from(self.count).unwrap_or(i32::MAX));
     }
 
     pub(super) fn copied(&self) -> usize {

@@ -11,9 +11,10 @@ use strandline_codecs::json_schema::settles;
 use strandline_columns::{DateFields, Inference, settled};
 use strandline_registry::framing;
 
-use super::ScanError;
+use super::sample::Payloads;
 use super::scan::{INFERRED_FROM, TopicScan};
 use super::schema::{DecodeErrorPolicy, ScanSchema, SchemaOrigin};
+use super::{ScanError, json_keys};
 
 impl TopicScan {
     /// Infers the schema of JSON values from about `rows` records. The sample covers the start, middle and end of each
@@ -111,37 +112,77 @@ impl TopicScan {
     /// # Errors
     /// The errors of [`TopicScan::infer_json`].
     pub fn infer_keeping(&self, kept: &Fields) -> Result<Schema, ScanError> {
-        let known = self.scan_schema.json.iter().flat_map(|json| json.fields());
-        let mut inference = Inference::new(known.map(|field| field.name().as_str()));
+        let mut inference = self.inference_of_known_fields();
         inference.keep(kept);
         self.infer(self, inference, 0)
     }
 
     fn widened_value(&self) -> Result<TopicScan, ScanError> {
-        let known = self.scan_schema.json.as_ref().map_or(&[][..], |json| json.fields());
-        let names: Vec<&str> = known.iter().map(|field| field.name().as_str()).collect();
         let json = match &self.scan_schema.schemas {
-            Some(schemas) => {
-                let all = self.infer_schemas(schemas, None)?;
-                // Columns refer to known fields by index, so those fields keep their positions. A known field that does
-                // not occur in the scanned records keeps its type.
-                let by_name: HashMap<&str, &FieldRef> =
-                    all.fields().iter().map(|field| (field.name().as_str(), field)).collect();
-                let old = known.iter().map(|field| by_name.get(field.name().as_str()).copied().unwrap_or(field));
-                let names: HashSet<&str> = names.iter().copied().collect();
-                let new = all.fields().iter().filter(|field| !names.contains(field.name().as_str()));
-                let fields: Vec<FieldRef> = old.chain(new).cloned().collect();
-                Schema::new(fields)
-            }
-            None => self.infer(self, Inference::new(names.into_iter()), 0)?,
+            Some(schemas) => self.known_fields_first(&self.infer_schemas(schemas, None)?),
+            None => self.infer(self, self.inference_of_known_fields(), 0)?,
         };
         self.with_shape(self.scan_schema.widened(json))
     }
 
+    /// Like [`TopicScan::widened`], but infers the types from only some of the scan's records.
+    pub(super) fn widened_from(&self, payloads: Payloads<'_>) -> Result<TopicScan, ScanError> {
+        let infer_schemas = |schemas: &Arc<ValueSchemas>| {
+            let mut seen = Sample::new(schemas);
+            payloads(schemas.form(), &mut |data, header| seen.add(data, header))?;
+            seen.finish((self.topic(), self.offsets()), |visit| payloads(schemas.form(), visit))
+        };
+
+        let mut scan_schema = match &self.scan_schema.schemas {
+            _ if self.scan_schema.inferred == SchemaOrigin::No => self.scan_schema.clone(),
+            Some(schemas) => self.scan_schema.widened(self.known_fields_first(&infer_schemas(schemas)?)),
+            None => {
+                self.scan_schema.widened(self.infer_from(payloads, self.inference_of_known_fields(), self.offsets())?)
+            }
+        };
+        // If these records have no keys, the key column keeps the type that was inferred from the rest of the topic.
+        if let Some((schemas, kind)) = &mut scan_schema.key_schemas
+            && let Some(key) = infer_schemas(schemas)?.fields().first()
+        {
+            *kind = key_type(key);
+        }
+        if let Some(fields) = &mut scan_schema.key_json {
+            let found = json_keys::infer_from(payloads, &self.scan_schema.date_fields)?;
+            if !found.is_empty() {
+                *fields = found;
+            }
+        }
+        self.with_shape(scan_schema)
+    }
+
+    fn known_fields(&self) -> &[FieldRef] {
+        self.scan_schema.json.as_ref().map_or(&[], |json| json.fields())
+    }
+
+    fn inference_of_known_fields(&self) -> Inference {
+        Inference::new(self.known_fields().iter().map(|field| field.name().as_str()))
+    }
+
+    /// Reorders `found` so that the known fields keep their positions, because columns refer to them by index. A known
+    /// field that was not found keeps its type.
+    fn known_fields_first(&self, found: &Schema) -> Schema {
+        let known = self.known_fields();
+        let by_name: HashMap<&str, &FieldRef> =
+            found.fields().iter().map(|field| (field.name().as_str(), field)).collect();
+        let old = known.iter().map(|field| by_name.get(field.name().as_str()).copied().unwrap_or(field));
+        let names: HashSet<&str> = known.iter().map(|field| field.name().as_str()).collect();
+        let new = found.fields().iter().filter(|field| !names.contains(field.name().as_str()));
+        Schema::new(old.chain(new).cloned().collect::<Fields>())
+    }
+
     /// Infers the schema of the JSON values of `scan`. If it is a sample, `rows` is the size of the whole table.
     fn infer(&self, scan: &TopicScan, inference: Inference, rows: u64) -> Result<Schema, ScanError> {
+        self.infer_from(&|form, visitor| scan.for_each_payload(form, visitor), inference, rows)
+    }
+
+    fn infer_from(&self, payloads: Payloads<'_>, inference: Inference, rows: u64) -> Result<Schema, ScanError> {
         let mut inference = inference.parsing_dates(self.scan_schema.date_fields.clone());
-        scan.for_each_payload(ColumnForm::Value, &mut |value, _| {
+        payloads(ColumnForm::Value, &mut |value, _| {
             inference.push(value);
             Ok(())
         })?;
@@ -198,10 +239,12 @@ impl TopicScan {
     /// The errors of [`TopicScan::infer_schemas`].
     pub fn infer_key(&self, schemas: &Arc<ValueSchemas>, rows: Option<usize>) -> Result<DataType, ScanError> {
         let schema = self.infer_schemas(schemas, rows)?;
-        Ok(schema.fields().first().map_or(DataType::Null, |key| {
-            if settles(key) { settled(key.data_type()) } else { key.data_type().clone() }
-        }))
+        Ok(schema.fields().first().map_or(DataType::Null, key_type))
     }
+}
+
+fn key_type(key: &FieldRef) -> DataType {
+    if settles(key) { settled(key.data_type()) } else { key.data_type().clone() }
 }
 
 /// Appends to `paths` the path of every date and timestamp within `kind`. `path` is the path of `kind` itself.

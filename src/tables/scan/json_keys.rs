@@ -10,6 +10,7 @@ use strandline_columns::{DateFields, Inference, JsonBuilder, MismatchReason, Sch
 
 use super::ScanError;
 use super::decode_failures::{DecodeFailures, DecodeWarnings};
+use super::sample::Payloads;
 use super::scan::{INFERRED_FROM, TopicScan};
 
 impl TopicScan {
@@ -30,8 +31,13 @@ impl TopicScan {
 }
 
 fn infer(scan: &TopicScan, date_fields: &DateFields) -> Result<Fields, ScanError> {
+    infer_from(&|form, visitor| scan.for_each_payload(form, visitor), date_fields)
+}
+
+/// Infers the fields of the JSON keys in `payloads`.
+pub(super) fn infer_from(payloads: Payloads<'_>, date_fields: &DateFields) -> Result<Fields, ScanError> {
     let mut inference = Inference::default().parsing_dates(date_fields.clone());
-    scan.for_each_payload(ColumnForm::Key, &mut |key, _| {
+    payloads(ColumnForm::Key, &mut |key, _| {
         inference.push(key);
         Ok(())
     })?;
@@ -55,6 +61,11 @@ impl JsonKeyColumnBuilder {
     pub(super) fn push(&mut self, key: Option<&[u8]>) {
         self.json.push(key);
         self.nulls.append(key.is_some());
+    }
+
+    /// See [`JsonBuilder::has_loose_values`].
+    pub(super) fn has_loose_values(&self) -> bool {
+        self.json.has_loose_values()
     }
 
     /// Returns the column, and whether any valid key failed to match its inferred type.

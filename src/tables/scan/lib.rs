@@ -9,7 +9,7 @@
 //! | `ranges` | one cursor over many ranges of a source |
 //! | `monitor` | progress and cancellation from another thread ([`ScanMonitor`]) |
 //! | `paths` | columns that select nested fields: [`FieldPath`] |
-//! | `rows`, `row_positions`, `column`, `headers`, `decode_failures` | decoding chunks of batches into `RecordBatch` columns |
+//! | `rows`, `row_positions`, `column`, `cell_bytes`, `headers`, `decode_failures` | decoding chunks of batches into `RecordBatch` columns |
 //! | [`scan`] | a bounded snapshot ([`TopicScan`]) |
 //! | `reader`, `parallel` | the scan's reader ([`ScanReader`]), which decodes values in parallel |
 //! | `time_range` | filtering by time in a log with out-of-order timestamps ([`TimeRange`]) |
@@ -20,6 +20,7 @@
 //! | `sample` | the records from which formats and types are inferred |
 //! | `schema_prefetch` | requesting the schemas of many records concurrently |
 //! | `infer`, `untyped` | schema inference, and fields whose type the sample did not reveal |
+//! | `outgrown` | widening the rows already read when the sample missed a field ([`Widening`]) |
 //! | [`formats`], `json_keys` | format detection (`auto`); JSON object keys |
 //! | `selection`, `last_records` | a scan of chosen offsets ([`SelectedOffsetsByPartition`]), such as the last record of each key ([`LatestByKeySearch`]) |
 //! | [`index`] | the index from keys and groups to rows, for `latest`, views and pipelines |
@@ -49,6 +50,7 @@
 //! The values themselves are converted by the crates `columns` and `codecs`.
 
 mod cap;
+mod cell_bytes;
 mod column;
 mod declared_types;
 mod decode_failures;
@@ -68,6 +70,7 @@ mod last_records;
 mod missing;
 mod monitor;
 mod objects;
+mod outgrown;
 mod pace;
 mod parallel;
 mod parts;
@@ -98,6 +101,7 @@ pub use follow::TopicTailReader;
 pub use last_records::LatestByKeySearch;
 pub use missing::{ExpiredTimeRange, GapPolicy, LostRange};
 pub use monitor::ScanMonitor;
+pub use outgrown::Widening;
 pub use pace::ReplayRate;
 pub use parts::TopicScanSpec;
 pub use paths::FieldPath;

@@ -20,6 +20,7 @@ use super::rows::ArrowRowsBuilder;
 const MAX_THREADS: usize = 16;
 
 /// Consecutive record batches from one partition, and the offset range to read from them.
+#[derive(Clone)]
 pub(super) struct PartitionBatchRange {
     pub(super) partition: Arc<TopicPartition>,
     pub(super) range: Range<Offset>,

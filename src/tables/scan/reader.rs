@@ -16,10 +16,12 @@ use strandline_common::ids::{Offset, TopicPartition};
 use strandline_network::scheduler::FetchDemand;
 use strandline_record::batches;
 
+use super::cell_bytes::CellBuffers;
 use super::column::compacted;
 use super::decode_failures::DecodeWarnings;
 use super::exact_cast::exact_cast;
 use super::missing::{GapPolicy, LostRange};
+use super::outgrown::{OutgrownParts, Widening};
 use super::parallel::{self, BatchSizeEstimator, ParallelDecodeCapacity, PartitionBatchRange};
 use super::ranges::open_ranges;
 use super::row_positions::RowPositions;
@@ -54,6 +56,14 @@ impl TopicScan {
     /// match it, the reader fails with [`ScanError::Outgrown`]. The caller can then retry with [`TopicScan::widened`].
     pub fn reader_of_all(&self) -> ScanReader {
         ScanReader { may_outgrow: self.scan_schema.is_inferred(), ..self.reader() }
+    }
+
+    /// Like [`TopicScan::reader_of_all`], for callers that keep every batch. The reader may skip rows that do not match the
+    /// schema and fail only at the end, after which [`ScanReader::widen`] completes the table.
+    pub fn widening_reader(&self) -> ScanReader {
+        let reader = self.reader_of_all();
+        let can_skip_rows = reader.may_outgrow && reader.is_parallel && self.selection.is_none();
+        ScanReader { outgrown: can_skip_rows.then(OutgrownParts::default), ..reader }
     }
 
     /// Returns a reader that casts rows to the types in `wanted`, which must have the scan's column names in the same
@@ -113,9 +123,11 @@ impl TopicScan {
             demand: self.limit.map_or(FetchDemand::All, FetchDemand::Offsets),
             is_sample: false,
             current: None,
+            part_bytes: PART_BYTES,
             rest: None,
             decoded: VecDeque::new(),
             ready: None,
+            buffers: CellBuffers::default(),
             last_row: None,
             gap_policy: self.gap_policy,
             lost: Vec::new(),
@@ -126,6 +138,7 @@ impl TopicScan {
             selection: self.selection.clone(),
             missing: self.selected_rows().unwrap_or(0),
             may_outgrow: false,
+            outgrown: None,
             failed: None,
             notices: DecodeWarnings::default(),
             has_misfits: false,
@@ -278,12 +291,14 @@ pub struct ScanReader {
     current: Option<ActivePartitionScan>,
     /// Whether values are decoded on multiple threads.
     is_parallel: bool,
+    part_bytes: usize,
     /// The remainder of a chunk that did not fit in one part.
     rest: Option<PartitionBatchRange>,
-    /// The parts that were decoded in parallel, in scan order.
-    decoded: VecDeque<Result<DecodedArrowRows, ScanError>>,
+    /// The parts that were decoded in parallel, in scan order. A widening reader also keeps the input of outgrown parts.
+    decoded: VecDeque<Result<(Vec<PartitionBatchRange>, DecodedArrowRows), ScanError>>,
     /// Decoded rows that have not been returned yet.
     ready: Option<ReadyRows>,
+    buffers: CellBuffers,
     last_row: Option<(i32, Offset)>,
     gap_policy: GapPolicy,
     /// The skipped offset ranges that the caller has not retrieved yet.
@@ -296,6 +311,8 @@ pub struct ScanReader {
     /// The number of selected rows that were not returned yet.
     missing: u64,
     may_outgrow: bool,
+    /// The parts that a [widening reader](TopicScan::widening_reader) has skipped.
+    outgrown: Option<OutgrownParts>,
     /// An error that is deferred until the preceding rows have been returned.
     failed: Option<ScanError>,
     notices: DecodeWarnings,
@@ -307,6 +324,11 @@ impl ScanReader {
     /// Marks this read as a [sample](RangeReadOptions::is_sample).
     pub(super) fn sampling(self) -> ScanReader {
         ScanReader { is_sample: true, ..self }
+    }
+
+    #[cfg(test)]
+    pub(super) fn with_part_bytes(self, part_bytes: usize) -> ScanReader {
+        ScanReader { part_bytes, ..self }
     }
 
     /// Returns the schema of the record batches.
@@ -358,7 +380,24 @@ impl ScanReader {
         if self.left == 0 {
             self.cursor = None;
         }
+        if !matches!(next, Ok(Some(_))) {
+            self.buffers = CellBuffers::default();
+        }
         next
+    }
+
+    /// Widens `scan` after its [widening reader](TopicScan::widening_reader) has returned `batches` and then
+    /// [`ScanError::Outgrown`]. If the result is complete, the reader counts as having read every row.
+    ///
+    /// # Errors
+    /// The errors of [`TopicScan::widened`], and of decoding the skipped rows.
+    pub fn widen(&mut self, scan: &TopicScan, batches: Vec<RecordBatch>) -> Result<Widening, ScanError> {
+        let Some(outgrown) = self.outgrown.take() else { return Ok(Widening::Inconclusive) };
+        let widening = outgrown.widen(scan, &self.scan_schema, batches, &mut self.notices)?;
+        if matches!(widening, Widening::Complete(..)) {
+            self.left = u64::MAX;
+        }
+        Ok(widening)
     }
 
     fn try_next(&mut self) -> Result<Option<RecordBatch>, ScanError> {
@@ -370,6 +409,7 @@ impl ScanReader {
         }
         let Some(mut ready) = self.ready.take() else {
             return match self.missing {
+                0 if self.outgrown.as_ref().is_some_and(|parts| !parts.is_empty()) => Err(ScanError::Outgrown),
                 0 => Ok(None),
                 records => Err(ScanError::Compacted { topic: self.source.topic().to_owned(), records }),
             };
@@ -398,10 +438,12 @@ impl ScanReader {
             return Err(error);
         }
         let next = if self.is_parallel { self.next_part() } else { self.collect() };
-        let Some(DecodedArrowRows { batch, failed, misfits, notices, positions }) = next? else { return Ok(None) };
-        if self.may_outgrow && (misfits || !notices.left_out.is_empty()) {
+        let Some(rows) = next? else { return Ok(None) };
+        if self.may_outgrow && rows.is_outgrown() {
             return Err(ScanError::Outgrown);
         }
+
+        let DecodedArrowRows { batch, failed, misfits, notices, positions, .. } = rows;
         self.notices.add(notices);
         self.has_misfits |= misfits;
         self.notices.untyped.extend(self.scan_schema.untyped(&batch).cloned());
@@ -424,6 +466,7 @@ impl ScanReader {
         let max_rows = usize::try_from(self.left).unwrap_or(usize::MAX);
         let mut rows = ArrowRowsBuilder::new(&scan_schema, self.own.clone(), max_rows, self.may_outgrow);
         (rows.times, rows.selection) = (self.times, selection.as_ref());
+        rows.use_buffers(&self.buffers);
         let max_bytes = if self.source.is_local() { BATCH_BYTES } else { REMOTE_BYTES };
         let mut sizes = BatchSizeEstimator::default();
         while rows.len() < self.batch_rows
@@ -438,6 +481,7 @@ impl ScanReader {
             }
             slice.add_to(&mut rows)?;
         }
+        self.buffers.expected_bytes = rows.value_bytes();
         (rows.len() > 0).then(|| rows.finish()).transpose()
     }
 
@@ -447,9 +491,13 @@ impl ScanReader {
             if self.decoded.is_empty() {
                 self.decode_parts();
             }
-            match self.decoded.pop_front().transpose()? {
-                Some(part) if part.batch.num_rows() == 0 && part.failed.is_none() => {}
-                part => return Ok(part),
+            let Some((slices, rows)) = self.decoded.pop_front().transpose()? else { return Ok(None) };
+            let rows = match &mut self.outgrown {
+                Some(outgrown) => outgrown.accept(slices, rows)?,
+                None => Some(rows),
+            };
+            if rows.as_ref().is_some_and(|rows| rows.batch.num_rows() > 0 || rows.failed.is_some()) {
+                return Ok(rows);
             }
         }
     }
@@ -477,19 +525,21 @@ impl ScanReader {
         let schema = &self.own;
         let times = self.times;
         let may_outgrow = self.may_outgrow;
+        let is_widening = self.outgrown.is_some();
         let selection = self.selection.as_ref();
         self.decoded.extend(parallel::map(parts, |part| {
             let mut rows = ArrowRowsBuilder::new(scan_schema, schema.clone(), usize::MAX, may_outgrow);
             (rows.times, rows.selection) = (times, selection);
-            part.into_iter().try_for_each(|slice| slice.add_to(&mut rows))?;
-            rows.finish()
+            part.iter().try_for_each(|slice| slice.clone().add_to(&mut rows))?;
+            let rows = rows.finish()?;
+            Ok((if is_widening && rows.is_outgrown() { part } else { Vec::new() }, rows))
         }));
         self.decoded.extend(error.map(Err));
     }
 
     /// Adds the next record batches to a part, until it is full.
     fn fill(&mut self, part: &mut Vec<PartitionBatchRange>, sizes: &mut BatchSizeEstimator) -> Result<(), ScanError> {
-        let mut room = ParallelDecodeCapacity { bytes: PART_BYTES, rows: self.batch_rows.max(BATCH_ROWS) };
+        let mut room = ParallelDecodeCapacity { bytes: self.part_bytes, rows: self.batch_rows.max(BATCH_ROWS) };
         while !room.is_exhausted()
             && let Some(mut slice) = self.next_chunk()?
         {

@@ -17,6 +17,7 @@ use strandline_common::ids::{Offset, TopicPartition};
 use strandline_record::{Batch, BatchError, RecordView, batches};
 
 use super::ScanError;
+use super::cell_bytes::CellBuffers;
 use super::column::ColumnBuilder;
 use super::declared_types;
 use super::decode_failures::{DecodeFailures, DecodeWarnings};
@@ -59,10 +60,8 @@ pub(super) struct ArrowRowsBuilder<'a> {
     json_keys: Option<JsonKeyColumnBuilder>,
     /// Whether any record has a value.
     has_values: bool,
-    blocks: Vec<Buffer>,
+    /// The total size of the blocks that views point into.
     block_bytes: usize,
-    /// Copied bytes, which become a block when the rows are finished.
-    copy_buffer: Vec<u8>,
     /// The row limit. Later records are not decoded.
     max_rows: usize,
     /// The timestamp filter that [`ArrowRowsBuilder::add_chunk`] applies.
@@ -81,8 +80,17 @@ pub(super) struct DecodedArrowRows {
     pub(super) failed: Option<ScanError>,
     /// Whether any value does not match its inferred column type.
     pub(super) misfits: bool,
+    /// See [`JsonBuilder::has_loose_values`].
+    pub(super) has_loose_values: bool,
     pub(super) notices: DecodeWarnings,
     pub(super) positions: RowPositions,
+}
+
+impl DecodedArrowRows {
+    /// Returns whether the records have a field or a type that the inferred schema does not cover.
+    pub(super) fn is_outgrown(&self) -> bool {
+        self.misfits || !self.notices.left_out.is_empty()
+    }
 }
 
 impl<'a> ArrowRowsBuilder<'a> {
@@ -135,9 +143,7 @@ impl<'a> ArrowRowsBuilder<'a> {
             schema_keys,
             json_keys,
             has_values: false,
-            blocks: Vec::new(),
             block_bytes: 0,
-            copy_buffer: Vec::new(),
             max_rows,
             times: TimeRange::default(),
             selection: None,
@@ -148,6 +154,16 @@ impl<'a> ArrowRowsBuilder<'a> {
     /// Returns the number of rows.
     pub(super) fn len(&self) -> usize {
         self.offsets.len()
+    }
+
+    /// Takes the memory for the value column from `buffers`.
+    pub(super) fn use_buffers(&mut self, buffers: &CellBuffers) {
+        self.value.iter_mut().for_each(|value| value.use_buffers(buffers));
+    }
+
+    /// Returns the number of bytes that were copied into the value column.
+    pub(super) fn value_bytes(&self) -> usize {
+        self.value.as_ref().map_or(0, ColumnBuilder::copied)
     }
 
     /// Returns the approximate memory usage of blocks and copied values, in bytes.
@@ -172,7 +188,7 @@ impl<'a> ArrowRowsBuilder<'a> {
         let batch_error = |source| ScanError::Batch { partition: TopicPartition::clone(partition), source };
         let mut decompressed = Vec::new();
         let mut pending: Vec<(Batch<'_>, Range<usize>)> = Vec::new();
-        let mut is_chunk_referenced = false;
+        let mut is_chunk_current = false;
         let mut position = 0;
         self.selected = self.selection.map(|selection| selection.within(partition.partition, &range));
 
@@ -207,25 +223,22 @@ impl<'a> ArrowRowsBuilder<'a> {
             }
 
             // Flush the pending compressed batches first, to keep rows in offset order.
-            self.flush_decompressed(
-                std::mem::take(&mut decompressed),
-                &mut pending,
-                &range,
-                &mut is_chunk_referenced,
-                bytes,
-            )
-            .map_err(batch_error)?;
+            if !pending.is_empty() {
+                self.flush_decompressed(std::mem::take(&mut decompressed), &mut pending, &range)
+                    .map_err(batch_error)?;
+                is_chunk_current = false;
+            }
             if !batch.is_compressed() {
                 // Zero-copy: the views of an uncompressed batch point into the chunk.
-                is_chunk_referenced = true;
-                self.add_batch(&batch, bytes, body_start..position, &range).map_err(batch_error)?;
+                if !std::mem::replace(&mut is_chunk_current, true) {
+                    self.start_block(&Buffer::from(bytes.clone()));
+                }
+                self.add_batch(&batch, &bytes[body_start..position], &range).map_err(batch_error)?;
             }
         }
 
-        self.flush_decompressed(decompressed, &mut pending, &range, &mut is_chunk_referenced, bytes)
-            .map_err(batch_error)?;
-        if is_chunk_referenced {
-            self.push_block(Buffer::from(bytes.clone()));
+        if !pending.is_empty() {
+            self.flush_decompressed(decompressed, &mut pending, &range).map_err(batch_error)?;
         }
         self.extend_partition_run(partition);
         Ok(())
@@ -234,19 +247,8 @@ impl<'a> ArrowRowsBuilder<'a> {
     /// Adds a batch fetched by a consumer. Must not be mixed with [`ArrowRowsBuilder::add_chunk`]. The bytes are copied so that a
     /// streamed row does not keep the whole fetch response alive.
     pub(super) fn add_fetched(&mut self, batch: &FetchedBatch) {
-        let block_index = self.blocks.len() as u32;
         for record in batch.records() {
-            let mut positions = [0; 2];
-            let copy_buffer = &mut self.copy_buffer;
-            for ((column, payload), position) in
-                [(&self.key, record.key), (&self.value, record.value)].into_iter().zip(&mut positions)
-            {
-                if column.as_ref().is_some_and(ColumnBuilder::wants_blocks) {
-                    *position = copy_buffer.len() as u32;
-                    copy_buffer.extend_from_slice(payload.unwrap_or_default());
-                }
-            }
-            self.push(&record, block_index, positions);
+            self.push(&record);
         }
         self.extend_partition_run(batch.partition());
     }
@@ -257,51 +259,30 @@ impl<'a> ArrowRowsBuilder<'a> {
         decompressed: Vec<u8>,
         pending: &mut Vec<(Batch<'_>, Range<usize>)>,
         range: &Range<Offset>,
-        is_chunk_referenced: &mut bool,
-        chunk: &Bytes,
     ) -> Result<(), BatchError> {
-        if pending.is_empty() {
-            return Ok(());
-        }
-
-        // Earlier rows already refer to the chunk by the next block index, so it must be pushed first.
-        if std::mem::take(is_chunk_referenced) {
-            self.push_block(Buffer::from(chunk.clone()));
-        }
-
-        for (batch, body) in pending.drain(..) {
-            self.add_batch(&batch, &decompressed, body, range)?;
-        }
-        self.push_block(Buffer::from_vec(decompressed));
-        Ok(())
+        let block = Buffer::from_vec(decompressed);
+        self.start_block(&block);
+        pending.drain(..).try_for_each(|(batch, body)| self.add_batch(&batch, &block[body], range))
     }
 
-    /// Retains a block, unless no column stores views into it.
-    fn push_block(&mut self, block: Buffer) {
-        if self.key.iter().chain(&self.value).any(ColumnBuilder::wants_blocks) {
+    /// Declares that the following records are slices of `block`.
+    fn start_block(&mut self, block: &Buffer) {
+        let mut is_kept = false;
+        for column in self.key.iter_mut().chain(&mut self.value) {
+            is_kept |= column.start_block(block);
+        }
+        if is_kept {
             self.block_bytes += block.len();
-            self.blocks.push(block);
         }
     }
 
-    /// Adds the records in `block[body]`. The caller must push `block` next, because the views refer to that index.
-    fn add_batch(
-        &mut self,
-        batch: &Batch<'_>,
-        block: &[u8],
-        body: Range<usize>,
-        range: &Range<Offset>,
-    ) -> Result<(), BatchError> {
-        let block_index = self.blocks.len() as u32;
-        let start = block.as_ptr() as usize;
-        // Payloads are slices of the block, which is smaller than 4 GiB, so the address difference fits in a `u32`.
-        let position_of =
-            |payload: Option<&[u8]>| payload.map_or(0, |payload| (payload.as_ptr() as usize - start) as u32);
+    /// Adds the records in `body`, which must be a slice of the current block.
+    fn add_batch(&mut self, batch: &Batch<'_>, body: &[u8], range: &Range<Offset>) -> Result<(), BatchError> {
         if let Some(selected) = &mut self.selected {
             *selected = &selected[selected.partition_point(|offset| *offset < batch.base_offset())..];
         }
 
-        for record in batch.records(&block[body]) {
+        for record in batch.records(body) {
             let record = record?;
             if let Some(selected) = &mut self.selected {
                 while selected.first().is_some_and(|offset| *offset < record.offset) {
@@ -317,24 +298,23 @@ impl<'a> ArrowRowsBuilder<'a> {
             if self.offsets.len() >= self.max_rows {
                 break;
             }
-            self.push(&record, block_index, [position_of(record.key), position_of(record.value)]);
+            self.push(&record);
         }
         Ok(())
     }
 
-    /// Adds a record whose key and value are at the given byte positions in the block with index `block`.
-    #[inline]
-    fn push(&mut self, record: &RecordView<'_>, block: u32, [key_position, value_position]: [u32; 2]) {
+    #[inline(always)]
+    fn push(&mut self, record: &RecordView<'_>) {
         self.offsets.push(record.offset);
         self.has_values |= record.value.is_some();
         self.timestamps.push(record.timestamp);
         self.timestamp_validity.append(record.timestamp != -1);
 
         if let Some(key) = &mut self.key {
-            key.push(record.key, block, key_position);
+            key.push(record.key);
         }
         if let Some(value) = &mut self.value {
-            value.push(record.value, block, value_position);
+            value.push(record.value);
         }
         if let Some(headers) = &mut self.headers {
             headers.push(record.headers);
@@ -372,14 +352,9 @@ impl<'a> ArrowRowsBuilder<'a> {
         let rows = self.offsets.len();
         debug_assert_eq!(self.timestamps.len(), rows, "every row has a timestamp slot");
 
-        if !self.copy_buffer.is_empty() {
-            let copy_buffer = std::mem::take(&mut self.copy_buffer);
-            self.push_block(Buffer::from_vec(copy_buffer));
-        }
-
         let mut problems = DecodeFailures::new(rows);
-        let mut key = self.key.take().map(|key| key.finish(&self.blocks)).transpose()?;
-        let mut value = self.value.take().map(|value| value.finish(&self.blocks)).transpose()?;
+        let mut key = self.key.take().map(ColumnBuilder::finish).transpose()?;
+        let mut value = self.value.take().map(ColumnBuilder::finish).transpose()?;
         for (column, decoding, finished) in
             [("key", self.scan_schema.key, &mut key), ("value", self.scan_schema.value, &mut value)]
         {
@@ -394,6 +369,9 @@ impl<'a> ArrowRowsBuilder<'a> {
 
         let mut fields: BTreeMap<usize, ArrayRef> = BTreeMap::new();
         let mut misfits = false;
+        let has_loose_values = self.json_keys.as_ref().is_some_and(JsonKeyColumnBuilder::has_loose_values)
+            || (self.scan_schema.inferred != SchemaOrigin::No
+                && self.json.as_ref().is_some_and(|(_, json)| json.has_loose_values()));
         let mut notices = DecodeWarnings::default();
         if let Some((projected, json)) = self.json.take() {
             let mut decoded = json.finish()?;
@@ -510,7 +488,8 @@ impl<'a> ArrowRowsBuilder<'a> {
             None => (batch, None),
         };
         let partition_runs = self.partition_runs.iter().map(|(name, end)| (name.partition, *end)).collect();
-        Ok(DecodedArrowRows { batch, failed, misfits, notices, positions: RowPositions { partition_runs, offsets } })
+        let positions = RowPositions { partition_runs, offsets };
+        Ok(DecodedArrowRows { batch, failed, misfits, has_loose_values, notices, positions })
     }
 
     fn partition_column(&self) -> Int32Array {

@@ -21,6 +21,9 @@ use crate::source::PartitionOffsetRange;
 /// The maximum size of a cached sample, in bytes.
 const MAX_SAMPLE_BYTES: usize = 8 << 20;
 
+/// Passes the keys or values of a set of records to a visitor, like [`TopicScan::for_each_payload`].
+pub(crate) type Payloads<'a> = &'a dyn Fn(ColumnForm, SampleVisitor<'_>) -> Result<(), ScanError>;
+
 /// The keys, values and headers of the scan that `spec` describes.
 #[derive(Debug)]
 pub(crate) struct SampledRows {
@@ -67,8 +70,7 @@ impl TopicScan {
 
     /// Passes each non-null key or value to `visitor`, along with its schema ID header, if any.
     pub(crate) fn for_each_payload(&self, form: ColumnForm, visitor: SampleVisitor<'_>) -> Result<(), ScanError> {
-        let scan =
-            self.with_shape(ScanSchema::from_columns(&[ScanColumn::Key, ScanColumn::Value, ScanColumn::Headers]))?;
+        let scan = self.with_shape(payload_columns())?;
         let spec = scan.parts();
         let remote = self.source.as_remote();
         if let Some(sample) = remote.and_then(|remote| remote.sampled_rows()).filter(|sample| sample.spec == spec) {
@@ -97,7 +99,13 @@ impl TopicScan {
     }
 }
 
-fn visit(batch: &RecordBatch, form: ColumnForm, visitor: SampleVisitor<'_>) -> Result<(), ScanError> {
+/// Returns the columns that [`visit`] expects.
+pub(crate) fn payload_columns() -> ScanSchema {
+    ScanSchema::from_columns(&[ScanColumn::Key, ScanColumn::Value, ScanColumn::Headers])
+}
+
+/// Passes each non-null key or value of a batch to `visitor`.
+pub(crate) fn visit(batch: &RecordBatch, form: ColumnForm, visitor: SampleVisitor<'_>) -> Result<(), ScanError> {
     let payloads = batch.column(usize::from(form != ColumnForm::Key)).as_binary_view();
     let headers = batch.column(2).as_list::<i32>();
     for row in (0..batch.num_rows()).filter(|row| payloads.is_valid(*row)) {

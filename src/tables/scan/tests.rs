@@ -1,6 +1,7 @@
 //! Tests that compare scanned tables with the records they came from.
 
 mod tables;
+mod widening;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

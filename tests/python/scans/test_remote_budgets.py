@@ -124,6 +124,38 @@ def test_large_batches_are_sampled_once(linked: tuple[sl.Cluster, Link], link: L
     assert link.downloaded < 22e6
 
 
+@pytest.fixture(scope="module")
+def rare_field(linked: tuple[sl.Cluster, Link]) -> str:
+    """Return a topic in which one record, which the sample misses, has an extra field and a fractional ID."""
+    cluster, _ = linked
+    name = fill(cluster, "rare_field", 2, ROWS)
+    with cluster.producer() as producer:
+        producer.send(name, {"id": 0.5, "text": "y", "coupon": "spring"}, partition=0)
+        for _ in range(500):
+            producer.send(name, {"id": -1, "text": "y"}, partition=0)
+    return name
+
+
+@pytest.mark.parametrize(
+    "read",
+    [
+        lambda client, name: client.topic(name).to_pyarrow(value_format="json"),
+        lambda client, name: client.topic(name).to_polars(value_format="json").to_arrow(),
+        lambda client, name: client.sql(f"FROM {name}").to_arrow_table(),
+    ],
+    ids=["pyarrow", "polars", "sql"],
+)
+def test_a_field_that_the_sample_missed_needs_no_second_download(
+    rare_field: str, link: Link, remote: sl.Client, read: Callable[[sl.Client, str], pa.Table]
+) -> None:
+    table = read(remote, rare_field)
+    assert link.downloaded / 1e6 <= 1.2 * TOPIC_MB
+    assert table["coupon"].drop_null().to_pylist() == ["spring"]
+    assert sorted(table["id"].to_pylist()) == [*[-1] * 500, 0, 0.5, *range(1, ROWS)]
+    positions = list(zip(table["partition"].to_pylist(), table["offset"].to_pylist(), strict=True))
+    assert positions == sorted(positions)
+
+
 def test_lag_of_large_backlog_downloads_little_data(backlog: str, link: Link, remote: sl.Client) -> None:
     remote.admin().alter_offsets("billing", {(backlog, partition): 10 for partition in range(12)})
     assert [lag.records for lag in remote.group("billing").lag().values()] == [240] * 12

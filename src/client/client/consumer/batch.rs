@@ -239,6 +239,7 @@ impl FetchedPartition {
 }
 
 /// Tracks which producers are inside an aborted transaction while a log is read in order.
+#[derive(Clone)]
 pub struct AbortedProducers {
     /// Aborted transactions that have not been reached yet, in descending order of first offset.
     coming: Vec<(ProducerId, Offset)>,
