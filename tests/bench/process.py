@@ -24,11 +24,25 @@ def jit_seconds(pid: int) -> float:
     return ticks / os.sysconf("SC_CLK_TCK")
 
 
-def resident_mib(pid: int) -> float:
-    """Return the resident memory of a process, including the pages of mapped files."""
+def _status_mib(pid: int, field: str) -> float:
     with open(f"/proc/{pid}/status") as file:
         fields = dict(line.split(":", 1) for line in file)
-    return int(fields["VmRSS"].split()[0]) / 1024
+    return int(fields[field].split()[0]) / 1024
+
+
+def resident_mib(pid: int) -> float:
+    """Return the resident memory of a process, including the pages of mapped files."""
+    return _status_mib(pid, "VmRSS")
+
+
+def peak_resident_mib(pid: int) -> float:
+    """Return the highest resident memory of a process since it started, or since `reset_peak_resident`."""
+    return _status_mib(pid, "VmHWM")
+
+
+def reset_peak_resident(pid: int) -> None:
+    """Reset the peak resident memory of a process to its current resident memory."""
+    Path(f"/proc/{pid}/clear_refs").write_text("5")
 
 
 def stolen_seconds() -> float:
