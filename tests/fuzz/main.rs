@@ -1,4 +1,4 @@
-//! The entry point for libFuzzer: runs the target that `FUZZ_TARGET` names.
+//! The libFuzzer entry point. It runs the fuzz target selected by the `FUZZ_TARGET` environment variable.
 #![no_main]
 
 use std::sync::OnceLock;
