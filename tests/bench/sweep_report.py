@@ -1,12 +1,13 @@
 """Formats the results of `sweep.py` as a table, and draws the latency chart from the published tables."""
 
+import textwrap
 from statistics import median
 
 import matplotlib
 from clusters import SYSTEMS
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
-from report import ROOT, cell, published_rows, shown, table
+from report import ROOT, Runs, published_rows, shown, table
 from sweep import CLIENTS, RATES, Sweep
 
 CHART = ROOT / "docs" / "pictures" / "latency.svg"
@@ -17,22 +18,45 @@ LINE_STYLES = {"Java": "-", "librdkafka": "--"}
 OVERLOADED = "†"
 
 
+def is_sustained(runs: Runs) -> bool:
+    """Return whether the producer sent every scheduled record in the median window."""
+    return median(runs["sent"]) >= 1
+
+
+def p99_cell(runs: Runs) -> str:
+    """Format the p99 latency of the median window and of the worst window."""
+    text = f"{shown(median(runs['p99']))} (worst {shown(max(runs['p99']))})"
+    return text if is_sustained(runs) else f"{text} {OVERLOADED}"
+
+
 def latency_table(title: str, sweeps: dict[str, Sweep]) -> str:
-    """Return a table with a row for each client and rate."""
+    """Return a table with a row for each client and rate, followed by a list of the dropped rates.
+
+    The load generator counts as saturated at a rate that it sustains with none of the systems, and that rate is
+    dropped. If only one system falls behind, the row stays, so that the table does not hide that system's limit.
+    """
     heads = [title, "Records/s", *(f"{SYSTEMS[system]} p99 (ms)" for system in sweeps)]
     legend = "; ".join(system.capitalize() for system in sweeps)
     heads += [f"p50 in ms ({legend})", f"Broker cores ({legend})", "JIT cores", f"CPU steal ({legend})"]
     rows = []
+    dropped = []
     for client, rate in next(iter(sweeps.values())):
         results = [sweep[client, rate] for sweep in sweeps.values()]
-        row = [client, f"{rate:,}"]
-        row += [cell(runs["p99"]) + (f" {OVERLOADED}" if median(runs["sent"]) < 1 else "") for runs in results]
+        if not any(map(is_sustained, results)):
+            dropped.append(f"{client} at {rate:,} records/s")
+            continue
+
+        row = [client, f"{rate:,}", *map(p99_cell, results)]
         row.append("; ".join(shown(median(runs["p50"])) for runs in results))
         row.append("; ".join(f"{median(runs['cores']):.2f}" for runs in results))
         row.append(f"{max(median(runs['jit_cores']) for runs in results):.2f}")
         row.append("; ".join(f"{median(runs['steal']):.0%}" for runs in results))
         rows.append(row)
-    return table(heads, rows)
+
+    text = table(heads, rows)
+    if dropped:
+        text += "\n\n" + textwrap.fill(f"Dropped because the load generator was saturated: {'; '.join(dropped)}.", 100)
+    return text
 
 
 def parse_figure(text: str) -> float:
