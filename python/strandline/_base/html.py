@@ -7,13 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import wait
-from contextlib import suppress
 from functools import partial
 from html import escape
 from typing import TYPE_CHECKING, Literal, TypeVar
 
 from strandline._base.background import in_background
-from strandline.errors import KafkaError, RequestTimedOutError
+from strandline._base.clock import monotonic
+from strandline.errors import InvalidRequestError, KafkaError, RequestTimedOutError
 
 if TYPE_CHECKING:
     from strandline._strandline import Console, Message
@@ -42,10 +42,29 @@ def in_time(function: Callable[[], _T]) -> _T:
     Client calls block for a minute if no broker responds. After a timeout, the background thread keeps running until
     the call returns.
     """
+    return start_timed(function)()
+
+
+def start_timed(function: Callable[[], _T]) -> Callable[[], _T]:
+    """Start `function` in the background, and return a function that waits for its result, as `in_time` does.
+
+    The timeout starts with this call, so the timeouts of a display's concurrent parts do not add up.
+    """
+    timeout = PATIENCE
+    deadline = monotonic() + timeout
     future = in_background(function)
-    if not wait([future], PATIENCE).done:
-        raise RequestTimedOutError(f"no answer within {PATIENCE:g} s")
-    return future.result()
+
+    def result() -> _T:
+        if not wait([future], max(0, deadline - monotonic())).done:
+            raise RequestTimedOutError(f"no answer within {timeout:g} s")
+        return future.result()
+
+    return result
+
+
+def failure(action: str, error: Exception) -> str:
+    """Render the reason why part of a display is missing."""
+    return f"<div>Could not {action}: {escape(str(error))}</div>"
 
 
 def page(summary: str, heads: Sequence[str], rows: Iterable[Sequence[object]], note: str = "") -> str:
@@ -162,24 +181,31 @@ def console(console: Console) -> str:
 def message(message: Message) -> str:
     """Render a message's fields, showing bytes as text where they are printable UTF-8."""
     rows = [("timestamp", _timestamp_text(message)), ("key", _bytes(message.key)), ("value", _bytes(message.value))]
-    rows += _decoded(message)
+    decoded, failures = _decoded(message)
+    rows += decoded
     rows += [(f"header {key}", _bytes(value)) for key, value in message.headers]
     summary = f"Message of {message.topic}, partition {message.partition}, offset {message.offset:,}"
-    return page(summary, ("", ""), rows)
+    return page(summary, ("", ""), rows) + failures
 
 
-def _decoded(message: Message) -> list[tuple[str, str]]:
-    """Return table rows for the decoded key and value, if their schemas are in the registry."""
+def _decoded(message: Message) -> tuple[list[tuple[str, str]], str]:
+    """Decode a key or value that appears to have a schema ID. Return the table rows, and any failures as HTML."""
     rows = []
+    failures = ""
     headers = {key for key, _ in message.headers}
     parts: tuple[tuple[Literal["key", "value"], bytes | None], ...] = (("key", message.key), ("value", message.value))
     for part, data in parts:
         if data is not None and (data[:1] == b"\0" or f"__{part}_schema_id" in headers):
-            # Data without a schema can also start with a zero byte. The raw bytes are shown either way.
-            with suppress(KafkaError, ValueError, OverflowError):
+            try:
                 text = repr(in_time(partial(message.decode, part)))
+            except InvalidRequestError:
+                # The client has no schema registry, and data without a schema can also start with a zero byte.
+                continue
+            except (KafkaError, ValueError, OverflowError) as error:
+                failures += failure(f"decode the {part}", error)
+            else:
                 rows.append((f"decoded {part}", text if len(text) <= _PREVIEW_BYTES else text[:_PREVIEW_BYTES] + "..."))
-    return rows
+    return rows, failures
 
 
 def _timestamp_text(message: Message) -> str:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from html import escape
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from strandline._base.background import in_background
-from strandline._base.html import MAX_ROWS, in_time, page, size_text, table
+from strandline._base.html import MAX_ROWS, failure, in_time, page, size_text, start_timed, table
 from strandline.errors import KafkaError
 from strandline.scan import _preview as preview
 from strandline.types import TopicPartition
@@ -23,6 +23,18 @@ _PREVIEW_ROWS = 5
 _BARS = "▁▂▃▄▅▆▇█"
 
 
+class _Overview(NamedTuple):
+    """The partitions of the topics that a display shows."""
+
+    topics: Sequence[TopicDescription]
+    starts: dict[TopicPartition, int]
+    ends: dict[TopicPartition, int]
+    # Each partition's record count, and whether the count is exact.
+    counts: dict[TopicPartition, tuple[int, bool]]
+    # Sizes have their own timeout, so that a slow or denied lookup does not hide the other columns.
+    wait_for_sizes: Callable[[], dict[TopicPartition, int]]
+
+
 def sparkline(spans: Sequence[TimeSpan]) -> str:
     """Draw record counts over time as a text sparkline, labeled with the start and end times."""
     if not spans:
@@ -36,34 +48,41 @@ def sparkline(spans: Sequence[TimeSpan]) -> str:
 
 def cluster(cluster: Cluster | Client) -> str:
     """Show a cluster's topics, with their partitions, records and sizes."""
+
+    def read() -> tuple[_Overview, int]:
+        admin = cluster.admin()
+        topics = admin.describe_topics()
+        return _overview(admin, topics[:MAX_ROWS]), len(topics)
+
     try:
-        rows = in_time(lambda: _topics(cluster.admin()))
-    except KafkaError:
-        return page(repr(cluster), (), ())
-    return page(repr(cluster), ("topic", "partitions", "records", "size"), rows)
+        overview, topic_count = in_time(read)
+    except KafkaError as error:
+        return page(repr(cluster), (), ()) + failure("list the topics", error)
+    sizes, size_failure = _sizes_or_failure(overview)
 
-
-def _topics(admin: Admin) -> list[tuple[object, ...]]:
-    topics = admin.describe_topics()
-    sizes = _sizes(admin, topics)
-    shown = topics[:MAX_ROWS]
-    names = [(topic.name, partition.partition) for topic in shown for partition in topic.partitions]
-    admin._preconnect(names)
-    starts, ends = admin.earliest_offsets(names), admin.latest_offsets(names)
-    counts: dict[str, list[tuple[int, bool]]] = {}
-    for name, count in admin._estimate_records({name: (starts[name], end) for name, end in ends.items()}).items():
-        counts.setdefault(name.topic, []).append(count)
-    rows: list[tuple[object, ...]] = [
-        (
-            topic.name,
-            len(topic.partitions),
-            _total_records(counts.get(topic.name, [])),
-            _total_size(sizes, topic.name, [partition.partition for partition in topic.partitions]),
-        )
-        for topic in shown
-    ]
+    rows: list[tuple[object, ...]] = []
+    for topic in overview.topics:
+        names = _partitions(topic)
+        records = _total_records([overview.counts[name] for name in names])
+        rows.append((topic.name, len(names), records, _total_size(sizes, names)))
     # Add a placeholder row for each topic that is not shown, so that `page` can count them.
-    return rows + [()] * (len(topics) - len(shown))
+    rows += [()] * (topic_count - len(rows))
+    return page(repr(cluster), ("topic", "partitions", "records", "size"), rows) + size_failure
+
+
+def _partitions(topic: TopicDescription) -> list[TopicPartition]:
+    return [TopicPartition(topic.name, partition.partition) for partition in topic.partitions]
+
+
+def _overview(admin: Admin, topics: Sequence[TopicDescription]) -> _Overview:
+    names = [name for topic in topics for name in _partitions(topic)]
+    admin._preconnect(names)
+    starts = admin.earliest_offsets(names)
+    ends = admin.latest_offsets(names)
+    # A broker answers a connection's requests in order, so an earlier size lookup would delay the offsets.
+    wait_for_sizes = start_timed(lambda: _sizes(admin, topics))
+    counts = admin._estimate_records({name: (starts[name], ends[name]) for name in names})
+    return _Overview(topics, starts, ends, counts, wait_for_sizes)
 
 
 def _total_records(counts: Sequence[tuple[int, bool]]) -> int | str:
@@ -72,41 +91,56 @@ def _total_records(counts: Sequence[tuple[int, bool]]) -> int | str:
     return total if all(is_exact for _, is_exact in counts) else f"about {total:,}"
 
 
-def _sizes(admin: Admin, topics: Sequence[TopicDescription]) -> dict[tuple[str, int], int] | None:
-    """Return the size in bytes of each partition's leader replica, or None if the cluster does not report sizes."""
-    try:
-        log_dirs = admin.describe_log_dirs()
-    except KafkaError:
-        return None
+def _sizes(admin: Admin, topics: Sequence[TopicDescription]) -> dict[TopicPartition, int]:
+    """Return the size in bytes of each partition's leader replica."""
     leaders = {
         (topic.name, partition.partition): partition.leader for topic in topics for partition in topic.partitions
     }
+    if not leaders:
+        return {}
     return {
-        (replica.topic, replica.partition): replica.size
-        for log_dir in log_dirs
+        TopicPartition(replica.topic, replica.partition): replica.size
+        for log_dir in admin.describe_log_dirs()
         for replica in log_dir.replicas
         if not replica.is_future and leaders.get((replica.topic, replica.partition)) == log_dir.broker
     }
 
 
-def _total_size(sizes: dict[tuple[str, int], int] | None, topic: str, partitions: Sequence[int]) -> str:
+def _sizes_or_failure(overview: _Overview) -> tuple[dict[TopicPartition, int] | None, str]:
+    """Return the sizes, or None and the reason as HTML."""
+    try:
+        return overview.wait_for_sizes(), ""
+    except KafkaError as error:
+        return None, failure("read the sizes", error)
+
+
+def _total_size(sizes: dict[TopicPartition, int] | None, names: Sequence[TopicPartition]) -> str:
     if sizes is None:
         return "unknown"
-    return size_text(sum(sizes.get((topic, partition), 0) for partition in partitions))
+    return size_text(sum(sizes.get(name, 0) for name in names))
 
 
 def topic(topic: Topic, admin: Admin) -> str:
     """Show a topic's partitions with offsets, sizes, leaders and in-sync replicas, and its records over time."""
     # The preview starts first, so that it does not queue behind the downloads for the record counts.
     first_rows = in_background(lambda: preview.cells(topic.scan()._native, _PREVIEW_ROWS))
-    timeline = in_background(lambda: topic.records_over_time(24))
+    wait_for_timeline = start_timed(lambda: topic.records_over_time(24))
     try:
-        rows, rate = in_time(lambda: (_partition_rows(topic, admin), sparkline(timeline.result())))
-    except KafkaError:
-        return page(repr(topic), (), ())
-    partitions = page(repr(topic), ("partition", "from", "to", "records", "size", "leader", "in sync"), rows, rate)
+        overview = in_time(lambda: _overview(admin, admin.describe_topics([topic.name])))
+    except KafkaError as error:
+        return page(repr(topic), (), ()) + failure("list the partitions", error)
+    sizes, failures = _sizes_or_failure(overview)
+    try:
+        timeline = sparkline(wait_for_timeline())
+    except KafkaError as error:
+        timeline = ""
+        failures += failure("count the records over time", error)
+
+    heads = ("partition", "from", "to", "records", "size", "leader", "in sync")
+    partitions = page(repr(topic), heads, _partition_rows(overview, sizes), timeline) + failures
     records = cells(first_rows.result)
-    return partitions + records if any(row[3] for row in rows) else partitions
+    is_empty = all(count == (0, True) for count in overview.counts.values())
+    return partitions if is_empty else partitions + records
 
 
 def cells(read: Callable[[], preview.Cells]) -> str:
@@ -118,26 +152,19 @@ def cells(read: Callable[[], preview.Cells]) -> str:
     return table(heads, rows) + (f"<p>{escape(note)}</p>" if note else "")
 
 
-def _partition_rows(topic: Topic, admin: Admin) -> list[tuple[object, ...]]:
-    [described] = admin.describe_topics([topic.name])
-    names = [TopicPartition(topic.name, partition.partition) for partition in described.partitions]
-    admin._preconnect(names)
-    sizes = in_background(lambda: _sizes(admin, [described]))
-    starts, ends = admin.earliest_offsets(names), admin.latest_offsets(names)
-    ranges = {name: (starts[name], ends[name]) for name in names}
-    counted = admin._estimate_records(ranges)
-    counts = {name.partition: _total_records([count]) for name, count in counted.items()}
+def _partition_rows(overview: _Overview, sizes: dict[TopicPartition, int] | None) -> list[tuple[object, ...]]:
+    [topic] = overview.topics
     return [
         (
             partition.partition,
-            start,
-            end,
-            counts[partition.partition],
-            _total_size(sizes.result(), described.name, [partition.partition]),
+            overview.starts[name],
+            overview.ends[name],
+            _total_records([overview.counts[name]]),
+            _total_size(sizes, [name]),
             partition.leader,
             ", ".join(map(str, partition.isr)),
         )
-        for partition, (start, end) in zip(described.partitions, ranges.values(), strict=True)
+        for name, partition in zip(_partitions(topic), topic.partitions, strict=True)
     ]
 
 

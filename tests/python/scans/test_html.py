@@ -4,13 +4,15 @@ import datetime as dt
 import itertools
 import re
 import socket
+import threading
+from collections.abc import Callable, Iterator
 from xml.etree import ElementTree
 
 import pytest
 
 import strandline as sl
 from strandline.scan._html import sparkline
-from strandline.types import TimeSpan
+from strandline.types import TimeSpan, TopicPartition
 
 
 def parse_html(thing: object) -> tuple[str, list[list[str]], str]:
@@ -42,7 +44,9 @@ def test_topic_html_shows_partitions_and_timeline(cluster: sl.Cluster) -> None:
     assert [re.sub(r"[\d.]+", "n", row[4]) for row in rows[1:]] == ["n bytes", "n kB"]
     assert rate == "2013-01-01 00:30:00 |█                     █▂| 2013-01-02 00:30:00"
     topic.delete()
-    assert parse_html(topic) == ("Topic 'shown': not there", [], "")
+    summary, rows, reason = parse_html(topic)
+    assert (summary, rows) == ("Topic 'shown': not there", [])
+    assert re.match("Could not list the partitions: .*shown", reason)
 
 
 def test_records_over_time_counts_late_records_at_log_position(cluster: sl.Cluster, topic: sl.Topic) -> None:
@@ -81,7 +85,7 @@ def test_a_cluster_shows_its_topics() -> None:
                     ["t01", "3", "1", size],
                 ]
                 assert (len(rows), rest) == (21, "and 2 more")
-    assert parse_html(cluster) == (repr(cluster), [], "")
+    assert parse_html(cluster) == (repr(cluster), [], "Could not list the topics: the cluster is closed")
     assert "closed" in repr(cluster)
 
 
@@ -195,9 +199,68 @@ def test_a_repr_gives_up_after_its_timeout(monkeypatch: pytest.MonkeyPatch) -> N
         group = client.group("g")
         assert repr(group) == "Group 'g': no answer within 0.2 s"
         assert parse_html(group) == (repr(group), [], "")
-        assert parse_html(client) == (repr(client), [], "")
+        assert parse_html(client) == (repr(client), [], "Could not list the topics: no answer within 0.2 s")
         topic = client.topic("t")
-        assert parse_html(topic) == ("Topic 't': no answer within 2 s", [], "")
+        reason = "Could not list the partitions: no answer within 0.2 s"
+        assert parse_html(topic) == ("Topic 't': no answer within 2 s", [], reason)
+
+
+@pytest.fixture
+def hang() -> Iterator[Callable[..., object]]:
+    """A function that blocks until the test ends."""
+    ended = threading.Event()
+    yield lambda *_: ended.wait()
+    ended.set()
+
+
+@pytest.mark.parametrize("kind", ["cluster", "topic"])
+def test_slow_sizes_do_not_hide_the_table(
+    monkeypatch: pytest.MonkeyPatch, hang: Callable[..., object], kind: str
+) -> None:
+    latest_offsets = sl.Admin.latest_offsets
+
+    def shorten_later_timeouts(admin: sl.Admin, partitions: list[TopicPartition]) -> dict[TopicPartition, int]:
+        monkeypatch.setattr("strandline._base.html.PATIENCE", 0)
+        return latest_offsets(admin, partitions)
+
+    with sl.Cluster() as cluster:
+        topic = cluster.create_topic("orders")
+        monkeypatch.setattr(sl.Admin, "latest_offsets", shorten_later_timeouts)
+        monkeypatch.setattr("strandline.scan._html._sizes", hang)
+        _, [heads, row], reason = parse_html(cluster if kind == "cluster" else topic)
+    assert row[heads.index("records")] == "0"
+    assert row[heads.index("size")] == "unknown"
+    assert reason == "Could not read the sizes: no answer within 0 s"
+
+
+def test_a_failed_timeline_does_not_hide_the_table(monkeypatch: pytest.MonkeyPatch, topic: sl.Topic) -> None:
+    def fail(*_: object) -> None:
+        raise sl.errors.KafkaError("<reason>")
+
+    monkeypatch.setattr(sl.Topic, "records_over_time", fail)
+    _, rows, reason = parse_html(topic)
+    assert rows[1][:5] == ["0", "0", "0", "0", "0 bytes"]
+    assert reason == "Could not count the records over time: <reason>"
+
+
+def test_a_message_shows_why_it_is_not_decoded(monkeypatch: pytest.MonkeyPatch, hang: Callable[..., object]) -> None:
+    with sl.Cluster(schema_registry=True) as cluster, cluster.producer() as producer:
+        producer.send("orders", b"\0" + (4711).to_bytes(4, "big")).result()
+        with cluster.consumer("orders", start="earliest", stop_at_end=True) as consumer:
+            [message] = consumer
+        assert re.match("Could not decode the value: .*4711", parse_html(message)[2])
+
+    monkeypatch.setattr("strandline._base.html.PATIENCE", 0)
+    monkeypatch.setattr(sl.Message, "decode", hang)
+    assert parse_html(message)[2] == "Could not decode the value: no answer within 0 s"
+
+
+def test_a_message_is_not_decoded_without_a_registry() -> None:
+    with sl.Cluster() as cluster, cluster.producer() as producer:
+        producer.send("counters", bytes(8)).result()
+        with cluster.consumer("counters", start="earliest", stop_at_end=True) as consumer:
+            [message] = consumer
+        assert parse_html(message)[2] == ""
 
 
 def test_topics_and_scans_show_rows_and_types(twenty: sl.Topic) -> None:

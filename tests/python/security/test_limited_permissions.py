@@ -44,6 +44,7 @@ def test_reprs_omit_only_the_size_without_cluster_permission(ann: sl.Client) -> 
     assert ann.topic("sales")._repr_html_().count("<table") == 2
     assert "sales" in ann._repr_html_()
     assert "unknown" in ann._repr_html_()
+    assert "Could not read the sizes: " in ann._repr_html_()
 
 
 @pytest.mark.parametrize(
