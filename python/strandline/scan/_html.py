@@ -100,7 +100,7 @@ def _sizes(admin: Admin, topics: Sequence[TopicDescription]) -> dict[TopicPartit
         return {}
     return {
         TopicPartition(replica.topic, replica.partition): replica.size
-        for log_dir in admin.describe_log_dirs()
+        for log_dir in admin._describe_log_dirs_for(list(leaders))
         for replica in log_dir.replicas
         if not replica.is_future and leaders.get((replica.topic, replica.partition)) == log_dir.broker
     }

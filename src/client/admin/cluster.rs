@@ -1,12 +1,14 @@
 //! Describes the cluster, its brokers and their log directories.
 
+use std::collections::BTreeMap;
+
 use futures_util::future::join_all;
 use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_network::MetadataRequestScope;
 use strandline_network::metadata::CachedBrokerMetadata;
 use strandline_protocol::messages::describe_cluster::DescribeClusterRequest;
-use strandline_protocol::messages::describe_log_dirs::DescribeLogDirsRequest;
-use strandline_protocol::{ApiKey, ErrorCode};
+use strandline_protocol::messages::describe_log_dirs::{DescribableLogDirTopic, DescribeLogDirsRequest};
+use strandline_protocol::{ApiKey, ErrorCode, Str};
 
 use super::{Admin, PerItemResults, outcome};
 use crate::{Result, offsets};
@@ -135,8 +137,27 @@ impl Admin {
         Ok(join_all(all.into_iter().map(|node| async move { (node, self.log_dirs_of(node).await) })).await)
     }
 
+    /// Returns the log directories of all brokers, with only the replicas of `partitions`. Unlike
+    /// [`Admin::describe_log_dirs`], this does no work for the other partitions.
+    ///
+    /// # Errors
+    /// Fails if the metadata request fails. Per-broker errors are returned in the result.
+    pub async fn describe_log_dirs_for(
+        &self,
+        partitions: &[TopicPartition],
+    ) -> Result<PerItemResults<NodeId, Vec<LogDir>>> {
+        let request = &log_dirs_request(partitions);
+        let all: Vec<NodeId> = self.describe_cluster().await?.brokers.iter().map(|broker| broker.id).collect();
+        let asking = all.into_iter().map(|node| async move { (node, self.request_log_dirs(node, request).await) });
+        Ok(join_all(asking).await)
+    }
+
     pub(super) async fn log_dirs_of(&self, node: NodeId) -> Result<Vec<LogDir>> {
-        let response = self.ask_broker(node, &DescribeLogDirsRequest { topics: None }).await?;
+        self.request_log_dirs(node, &DescribeLogDirsRequest { topics: None }).await
+    }
+
+    async fn request_log_dirs(&self, node: NodeId, request: &DescribeLogDirsRequest) -> Result<Vec<LogDir>> {
+        let response = self.ask_broker(node, request).await?;
         // Before Kafka 3.2, an unauthorized request gets an empty response instead of an error code.
         let is_denied = response.error_code.is_none() && response.results.is_empty();
         let code = if is_denied { ErrorCode::CLUSTER_AUTHORIZATION_FAILED } else { response.error_code };
@@ -171,4 +192,17 @@ impl Admin {
         });
         dirs.collect()
     }
+}
+
+fn log_dirs_request(partitions: &[TopicPartition]) -> DescribeLogDirsRequest {
+    let mut by_topic: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
+    for partition in partitions {
+        by_topic.entry(partition.topic.as_str()).or_default().push(partition.partition);
+    }
+
+    let mut topics = Vec::new();
+    for (name, indexes) in by_topic {
+        topics.push(DescribableLogDirTopic { topic: Str::from(name), partitions: indexes });
+    }
+    DescribeLogDirsRequest { topics: Some(topics) }
 }

@@ -168,6 +168,25 @@ def test_displaying_large_topic_downloads_little_data(backlog: str, link: Link, 
     assert link.downloaded < 4e6
 
 
+def test_displays_do_not_look_up_the_sizes_of_other_topics() -> None:
+    with linked_cluster() as (cluster, link), sl.connect(link.address) as client:
+        for number in range(20):
+            cluster.create_topic(f"shown-{number:02}")
+        # Each partition would add 22 bytes or more to a DescribeLogDirs response.
+        cluster.create_topic("too-many-to-show", 500)
+
+        link.reset()
+        assert "<td>0 bytes</td>" in client.topic("shown-00")._repr_html_()
+        assert link.downloaded < 11_000
+
+        link.reset()
+        client.admin().list_topics()
+        listing_bytes = link.downloaded
+        link.reset()
+        assert "<td>0 bytes</td>" in client._repr_html_()
+        assert link.downloaded - listing_bytes < 11_000
+
+
 def test_find_batches_requests_across_topics(linked: tuple[sl.Cluster, Link], link: Link, remote: sl.Client) -> None:
     names = [fill(linked[0], f"small-{number}", 2, 10) for number in range(20)]
     link.reset()

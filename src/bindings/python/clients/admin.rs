@@ -601,6 +601,14 @@ faces! {
             Ok(Admin::new(&ClusterSource::with_configs(py, ConfigScope::Client, bootstrap_servers, config.as_deref(), configs)?))
         }
 
+        /// Like `describe_log_dirs`, with only the replicas of these partitions.
+        fn _describe_log_dirs_for(&self, py: Python<'_>, partitions: PartitionsArgument) -> PyResult<Py<PyAny>> {
+            let admin = self.0.source()?.owned_admin()?;
+            let partitions = types::names(partitions);
+            let asking = async move { all(admin.describe_log_dirs_for(&partitions).await) };
+            Call::new(asking, |py, found| log_dirs(py, &found)).wait(py)
+        }
+
         fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<PickleReduction<'py>> {
             reduced(py, self.0.source()?, "admin", None)
         }

@@ -118,7 +118,8 @@ async fn estimated_record_count(admin: &Client, view: &CachedTopicMetadata) -> R
 async fn sizes(admin: &Client, view: &CachedTopicMetadata) -> Result<(i64, Option<i64>)> {
     let mut local = 0;
     let mut remote = Some(0);
-    for (broker, dirs) in admin.describe_log_dirs(&[]).await? {
+    let names = partitions(view);
+    for (broker, dirs) in admin.describe_log_dirs_for(&names).await? {
         for replica in dirs?.iter().flat_map(|dir| &dir.replicas) {
             let TopicPartition { topic, partition } = &replica.partition;
             let known = usize::try_from(*partition).ok().and_then(|index| view.partitions.get(index));
