@@ -2,8 +2,11 @@
 //!
 //! The window covers the ranges in order: a range is fetched only if the estimated size of all earlier ranges leaves room
 //! for it. So later ranges cannot fill the buffer while the reader waits for an earlier one.
+//!
+//! Large ranges would leave most leaders idle, so the leaders that have no range in the window share a second budget, from
+//! which each prefetches its own next ranges.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
 
 use strandline_common::ids::{NodeId, Offset, TopicPartition};
@@ -11,7 +14,7 @@ use strandline_connection::{ClientError, Result};
 use strandline_record::batches;
 
 use super::options::{FetchDemand, FetchMode, FetchOptions, FetchRange, FetchedChunk};
-use super::sizing::{BatchSizes, FetchEstimates, MAX_WINDOW};
+use super::sizing::{BatchSizes, FetchEstimates, MAX_BEYOND_WINDOW, MAX_WINDOW, RangeTotals, room_beyond_window};
 use crate::leader_fetch::{FetchedBatches, PartitionFetch};
 
 /// A request cannot name a partition twice, so several ranges of one partition need several pipelined requests.
@@ -19,6 +22,11 @@ const MAX_REQUESTS_PER_LEADER: usize = 4;
 /// The maximum to which a range's fetch limit grows when its next batch does not fit. A larger batch is returned once
 /// the range comes first in a request.
 const MAX_RETRY_BYTES: usize = 2 << 20;
+/// How many ranges beyond the window are searched for idle leaders. This bounds the cost of a plan.
+const MAX_RANGES_BEYOND_WINDOW: usize = 1000;
+
+/// Returns the leader of a partition, if it is known.
+type LeaderLookup<'a> = &'a dyn Fn(&TopicPartition) -> Option<NodeId>;
 
 /// A request to send.
 #[derive(Debug, Default)]
@@ -53,7 +61,10 @@ struct RangeState {
     read_offset: Offset,
     ready: VecDeque<Result<FetchedChunk>>,
     ready_bytes: usize,
-    is_in_flight: bool,
+    /// The limit of the fetch in flight, if there is one.
+    requested_bytes: Option<usize>,
+    /// The totals of all chunks so far.
+    fetched: RangeTotals,
     /// Batch statistics from the range's last response.
     sizes: BatchSizes,
     min_bytes: usize,
@@ -65,6 +76,24 @@ impl RangeState {
     fn needs_fetch(&self) -> bool {
         self.fetch_offset < self.range.end && self.range.byte_limit > 0
     }
+
+    fn is_in_flight(&self) -> bool {
+        self.requested_bytes.is_some()
+    }
+
+    fn held_bytes(&self) -> usize {
+        self.ready_bytes + self.requested_bytes.unwrap_or(0)
+    }
+}
+
+/// The sizes for a range's next fetch, in bytes.
+struct FetchSize {
+    /// The estimated size of the offsets that are still wanted.
+    remaining: usize,
+    /// The smallest limit that probably fits the next batch.
+    min: usize,
+    /// The limit to request.
+    max: usize,
 }
 
 /// The I/O-free state of one multi-range read.
@@ -77,6 +106,10 @@ pub(super) struct FetchPlanner {
     requests_in_flight: HashMap<Option<NodeId>, usize>,
     /// The bytes that are buffered or requested.
     held_bytes: usize,
+    /// The limit of `held_bytes`, which only a fetch that the reader waits for may exceed.
+    max_held_bytes: usize,
+    /// The totals of the ranges that have been fetched to their end.
+    completed: RangeTotals,
     delivered_offsets: u64,
     delivered_bytes: usize,
     /// Whether a response has arrived since the last plan. `freed_bytes` counts the bytes delivered since then.
@@ -96,7 +129,8 @@ impl FetchPlanner {
             range,
             ready: VecDeque::new(),
             ready_bytes: 0,
-            is_in_flight: false,
+            requested_bytes: None,
+            fetched: RangeTotals::default(),
             sizes: BatchSizes::default(),
             min_bytes: 0,
             failures: 0,
@@ -108,6 +142,8 @@ impl FetchPlanner {
             front: 0,
             requests_in_flight: HashMap::new(),
             held_bytes: 0,
+            max_held_bytes: MAX_WINDOW,
+            completed: RangeTotals::default(),
             delivered_offsets: 0,
             delivered_bytes: 0,
             has_response: false,
@@ -152,52 +188,122 @@ impl FetchPlanner {
 
     /// Returns the requests to send. If the reader `is_waiting`, at least one request ends up in flight, unless the
     /// read is complete.
-    pub(super) fn plan(
-        &mut self,
-        is_waiting: bool,
-        leader_of: &dyn Fn(&TopicPartition) -> Option<NodeId>,
-    ) -> Vec<PlannedRequest> {
-        let estimates = self.options.estimates;
+    pub(super) fn plan(&mut self, is_waiting: bool, leader_of: LeaderLookup<'_>) -> Vec<PlannedRequest> {
         // Refilling the window after every small chunk would send one request per partition.
-        if !is_waiting && !self.has_response && self.freed_bytes < estimates.window / 4 {
+        if !is_waiting && !self.has_response && self.freed_bytes < self.options.estimates.window / 4 {
             return Vec::new();
         }
         self.has_response = false;
         self.freed_bytes = 0;
 
-        let (mut offsets_left, mut room) = self.read_ahead(is_waiting);
         let mut requests = Vec::new();
+        let window_end = self.fill_window(&mut requests, is_waiting, leader_of);
+        if self.options.mode == FetchMode::Scan && self.options.demand == FetchDemand::All {
+            self.occupy_idle_leaders(&mut requests, window_end, leader_of);
+        }
+        requests
+    }
+
+    /// Requests the ranges that fit in the window. Returns the index of the first range beyond it.
+    fn fill_window(
+        &mut self,
+        requests: &mut Vec<PlannedRequest>,
+        is_waiting: bool,
+        leader_of: LeaderLookup<'_>,
+    ) -> usize {
+        let (mut offsets_left, mut room) = self.read_ahead(is_waiting);
         for index in self.front..self.ranges.len() {
             let state = &self.ranges[index];
+            if room == 0 && index > self.front {
+                return index;
+            }
             room = room.saturating_sub(state.ready_bytes);
             offsets_left = offsets_left.saturating_sub(state.fetch_offset.abs_diff(state.read_offset));
             if !state.needs_fetch() {
                 continue;
             }
 
-            let sizes = if state.sizes.is_empty() { estimates.sizes } else { state.sizes };
             let offsets = state.range.end.abs_diff(state.fetch_offset).min(offsets_left);
-            // Responses hold whole batches, so a request for exactly the limit would need a second one to reach it.
-            let slack = if sizes.is_empty() { 0 } else { sizes.batch_bytes() };
-            let remaining_bytes = sizes.estimate(offsets).min(state.range.byte_limit.saturating_add(slack));
-            let max_bytes = remaining_bytes.min(estimates.window / 2).max(sizes.batch_bytes()).max(state.min_bytes);
+            let size = self.fetch_size(state, offsets);
             let is_awaited = is_waiting && index == self.front;
-            if !is_awaited && (offsets == 0 || max_bytes > room) {
-                break;
+            if !is_awaited && (offsets == 0 || size.max > room) {
+                return index.max(self.front + 1);
             }
-            room = room.saturating_sub(remaining_bytes.max(max_bytes));
+            room = room.saturating_sub(size.remaining.max(size.max));
             offsets_left -= offsets;
 
-            if state.is_in_flight || self.may_arrive_with_previous(index) {
+            if state.is_in_flight() || self.may_arrive_with_previous(index) {
                 continue;
             }
-            if !is_awaited && self.held_bytes + max_bytes > MAX_WINDOW {
-                break;
+            if !is_awaited && self.held_bytes + size.max > self.max_held_bytes {
+                return index + 1;
             }
             let leader = leader_of(&state.range.partition);
-            self.assign(&mut requests, leader, index, max_bytes);
+            self.assign(requests, leader, index, size.max);
         }
-        requests
+        self.ranges.len()
+    }
+
+    /// Requests the next ranges of each leader that has no range in the window.
+    fn occupy_idle_leaders(
+        &mut self,
+        requests: &mut Vec<PlannedRequest>,
+        window_end: usize,
+        leader_of: LeaderLookup<'_>,
+    ) {
+        let beyond = window_end..self.ranges.len().min(window_end + MAX_RANGES_BEYOND_WINDOW);
+        let budget = room_beyond_window(self.delivered_bytes);
+        let held_beyond: usize = self.ranges[beyond.clone()].iter().map(RangeState::held_bytes).sum();
+        let mut room = budget.saturating_sub(held_beyond);
+        if room == 0 {
+            return;
+        }
+
+        let leader_at = |index: usize| leader_of(&self.ranges[index].range.partition);
+        let busy: HashSet<NodeId> = (self.front..window_end).filter_map(leader_at).collect();
+        let idle_leader_at = |index| Some((index, leader_at(index).filter(|leader| !busy.contains(leader))?));
+        let candidates: Vec<(usize, NodeId)> = beyond.filter_map(idle_leader_at).collect();
+        let idle: HashSet<NodeId> = candidates.iter().map(|(_, leader)| *leader).collect();
+        let share =
+            (budget / idle.len().max(1)).clamp(self.options.estimates.sizes.batch_bytes().min(MAX_WINDOW), MAX_WINDOW);
+
+        let mut leader_rooms: HashMap<NodeId, usize> = HashMap::new();
+        for (index, leader) in candidates {
+            let state = &self.ranges[index];
+            let leader_room = leader_rooms.entry(leader).or_insert(share);
+            *leader_room = leader_room.saturating_sub(state.ready_bytes);
+            if !state.needs_fetch() {
+                continue;
+            }
+
+            let size = self.fetch_size(state, state.range.end.abs_diff(state.fetch_offset));
+            let max_bytes = size.max.min(*leader_room).min(room);
+            *leader_room = leader_room.saturating_sub(size.remaining.max(size.max));
+            let fits = max_bytes >= size.min && self.held_bytes + max_bytes <= MAX_WINDOW + MAX_BEYOND_WINDOW;
+            if fits && !state.is_in_flight() && !self.may_arrive_with_previous(index) {
+                room -= max_bytes;
+                self.max_held_bytes = MAX_WINDOW + MAX_BEYOND_WINDOW;
+                self.assign(requests, Some(leader), index, max_bytes);
+            }
+        }
+    }
+
+    /// Returns the sizes for fetching the next `offsets` of a range.
+    fn fetch_size(&self, state: &RangeState, offsets: u64) -> FetchSize {
+        let estimates = &self.options.estimates;
+        let sizes = if state.sizes.is_empty() { estimates.sizes } else { state.sizes };
+        let estimate = if self.completed.is_compacted() {
+            let all_offsets = state.range.end.abs_diff(state.range.start);
+            self.completed.estimate_rest(all_offsets, state.fetched.bytes).min(sizes.estimate_without_gaps(offsets))
+        } else {
+            sizes.estimate(offsets)
+        };
+
+        // Responses hold whole batches, so a request for exactly the limit would need a second one to reach it.
+        let slack = if sizes.is_empty() { 0 } else { sizes.batch_bytes() };
+        let remaining = estimate.min(state.range.byte_limit.saturating_add(slack));
+        let min = sizes.batch_bytes().max(state.min_bytes);
+        FetchSize { remaining, min, max: remaining.min(estimates.window / 2).max(min) }
     }
 
     /// Returns how many offsets and bytes to fetch beyond those delivered.
@@ -250,7 +356,7 @@ impl FetchPlanner {
         request.bytes += max_bytes;
         request.failures = request.failures.max(state.failures);
         request.stalled_for = request.stalled_for.max(state.stalled_for);
-        state.is_in_flight = true;
+        state.requested_bytes = Some(max_bytes);
         self.held_bytes += max_bytes;
     }
 
@@ -266,7 +372,7 @@ impl FetchPlanner {
 
         for (position, result) in results.into_iter().enumerate() {
             let index = request.indexes[position];
-            self.ranges[index].is_in_flight = false;
+            self.ranges[index].requested_bytes = None;
             let accepted =
                 result.and_then(|fetched| self.accept(index, &request.partitions[position], &fetched, position == 0));
             if let Err(error) = accepted {
@@ -294,12 +400,12 @@ impl FetchPlanner {
             // An overlapping range that has advanced would receive its earlier batches twice.
             let has_advanced = index != requested && state.fetch_offset > state.range.start;
             let is_covered = state.range.partition == fetch.partition && covered.contains(&state.fetch_offset);
-            if !is_covered || has_advanced || state.is_in_flight || !state.needs_fetch() {
+            if !is_covered || has_advanced || state.is_in_flight() || !state.needs_fetch() {
                 break;
             }
             state.sizes = sizes;
-            let chunk = chunk_before(fetched, state.range.end);
-            self.push(index, chunk);
+            let (chunk, records) = chunk_before(fetched, state.range.end);
+            self.push(index, chunk, records);
         }
         Ok(())
     }
@@ -321,14 +427,20 @@ impl FetchPlanner {
 
         // The log ends here, or compaction has removed all remaining records.
         let chunk = FetchedChunk { next_offset: state.range.end, ..FetchedChunk::default() };
-        self.push(index, chunk);
+        self.push(index, chunk, 0);
         Ok(())
     }
 
-    fn push(&mut self, index: usize, chunk: FetchedChunk) {
+    fn push(&mut self, index: usize, chunk: FetchedChunk, records: u64) {
         let state = &mut self.ranges[index];
         let bytes = chunk.batches.len();
-        state.fetch_offset = chunk.next_offset.min(state.range.end);
+        let next_offset = chunk.next_offset.min(state.range.end);
+        state.fetched.add(RangeTotals { bytes, offsets: next_offset.abs_diff(state.fetch_offset), records });
+        if next_offset == state.range.end {
+            self.completed.add(state.fetched);
+        }
+
+        state.fetch_offset = next_offset;
         state.range.byte_limit = state.range.byte_limit.saturating_sub(bytes);
         state.min_bytes = 0;
         state.failures = 0;
@@ -350,9 +462,11 @@ impl FetchPlanner {
     }
 }
 
-/// Returns the batches that start before `end`. Leading batches are kept, because their markers end aborted transactions.
-fn chunk_before(fetched: &FetchedBatches, end: Offset) -> FetchedChunk {
+/// Returns the batches that start before `end`, and their record count. Leading batches are kept, because their markers
+/// end aborted transactions.
+fn chunk_before(fetched: &FetchedBatches, end: Offset) -> (FetchedChunk, u64) {
     let mut length = 0;
+    let mut records = 0;
     let mut next_offset = end;
     for batch in batches(&fetched.batches).map_while(std::result::Result::ok) {
         if batch.base_offset() >= end {
@@ -360,7 +474,8 @@ fn chunk_before(fetched: &FetchedBatches, end: Offset) -> FetchedChunk {
             break;
         }
         length += batch.size_in_bytes();
+        records += u64::try_from(batch.record_count()).unwrap_or(0);
         next_offset = batch.next_offset();
     }
-    FetchedChunk { batches: fetched.batches.slice(..length), aborted: fetched.aborted.clone(), next_offset }
+    (FetchedChunk { batches: fetched.batches.slice(..length), aborted: fetched.aborted.clone(), next_offset }, records)
 }

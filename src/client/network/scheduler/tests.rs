@@ -1,16 +1,17 @@
 //! Runs the planner against a model of Kafka's fetch rules.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use rand::prelude::*;
-use strandline_common::ids::{Offset, TopicPartition};
+use strandline_common::ids::{NodeId, Offset, TopicPartition};
 use strandline_connection::ClientError;
 use strandline_protocol::ErrorCode;
 use strandline_record::{Batch, BatchBuilder, BatchOptions, batches};
 
 use super::planner::{FetchPlanner, PlannedRequest, RequestOutcome};
-use super::sizing::MAX_WINDOW;
+use super::sizing::{MAX_BEYOND_WINDOW, MAX_WINDOW};
 use super::{FetchDemand, FetchEstimates, FetchMode, FetchOptions, FetchRange};
 use crate::leader_fetch::FetchedBatches;
 
@@ -152,6 +153,92 @@ fn the_read_ahead_is_bounded_at_any_partition_count() {
         assert!(trips[0] <= 1 << 20, "{trips:?}");
         assert!(trips.iter().all(|bytes| *bytes <= MAX_WINDOW), "{trips:?}");
         assert!(trips.len() <= 12, "{trips:?}");
+    }
+}
+
+/// One round trip of a scan.
+#[derive(Debug)]
+struct Trip {
+    leaders: BTreeSet<NodeId>,
+    /// The bytes that were downloaded, but not delivered yet.
+    buffered: usize,
+}
+
+/// Scans whole partitions, checks that each byte is downloaded once and delivered in order, and returns the round trips.
+fn scan(log: &Log, partitions: i32, leaders: i32, latency: Duration) -> Vec<Trip> {
+    let ranges = (0..partitions).map(|partition| range(partition, 0, log.end)).collect();
+    let mut planner = FetchPlanner::new(ranges, FetchOptions::new(FetchMode::Scan, TIMEOUT));
+    let mut trips = Vec::new();
+    let mut downloaded = 0;
+    let mut delivered = 0;
+    let mut position = (0, 0);
+    loop {
+        while let Some((index, chunk)) = planner.pop() {
+            let chunk = chunk.unwrap();
+            assert!((index, chunk.next_offset) > position);
+            position = (index, chunk.next_offset);
+            delivered += chunk.batches.len();
+        }
+        let requests = planner.plan(true, &|partition| Some(partition.partition % leaders));
+        if requests.is_empty() {
+            break;
+        }
+
+        let leaders = requests.iter().filter_map(|request| request.leader).collect();
+        for request in requests {
+            let outcome = log.respond(request);
+            downloaded += outcome.results.iter().flatten().map(|fetched| fetched.batches.len()).sum::<usize>();
+            planner.complete(RequestOutcome { latency, ..outcome });
+        }
+        trips.push(Trip { leaders, buffered: downloaded - delivered });
+    }
+    assert_eq!(delivered, log.batches.iter().map(Bytes::len).sum::<usize>() * partitions as usize);
+    assert_eq!(downloaded, delivered);
+    trips
+}
+
+#[test]
+fn large_partitions_are_fetched_from_all_leaders_in_bounded_memory() {
+    let log = Log::uniform(250, 1, 100_000);
+    // At the higher latency, the window never grows.
+    for (leaders, latency) in [(3, LATENCY), (3, Duration::from_secs(2)), (12, LATENCY)] {
+        let trips = scan(&log, 12, leaders, latency);
+        let first_with_all = trips.iter().position(|trip| trip.leaders.len() == leaders as usize);
+        assert!(first_with_all.is_some_and(|trip| trip <= 3), "{trips:?}");
+        assert!(trips.iter().all(|trip| trip.buffered <= MAX_WINDOW * 3 / 2 + MAX_BEYOND_WINDOW), "{trips:?}");
+
+        let sequential = scan(&log, 12, 1, latency);
+        assert!(sequential.iter().all(|trip| trip.buffered <= MAX_WINDOW), "{sequential:?}");
+        assert!(3 * trips.len() <= 2 * sequential.len(), "{} of {}", trips.len(), sequential.len());
+    }
+}
+
+#[test]
+fn a_scan_that_has_just_started_fetches_only_its_window() {
+    let trips = scan(&Log::uniform(40, 1, 100_000), 3, 3, LATENCY);
+    assert!(trips[..2].iter().all(|trip| trip.leaders.len() == 1), "{trips:?}");
+}
+
+#[test]
+fn compacted_partitions_need_as_few_round_trips_as_others() {
+    const BATCHES: usize = 24;
+    let gaps: [fn(usize) -> Offset; 4] = [
+        |batch| if batch == 0 { 1_000_000 } else { 0 },
+        |batch| if batch == BATCHES - 1 { 1_000_000 } else { 0 },
+        |batch| if batch < BATCHES / 2 { 50_000 } else { 0 },
+        |_| 100,
+    ];
+    for (partitions, record_bytes) in [(120, 500), (12, 20_000), (1, 100_000)] {
+        let dense = scan(&Log::uniform(BATCHES, 10, record_bytes), partitions, 3, LATENCY).len();
+        for (shape, gap_before) in gaps.iter().enumerate() {
+            let mut log = Log::default();
+            for batch in 0..BATCHES {
+                log.end += gap_before(batch);
+                log.append(10, record_bytes);
+            }
+            let compacted = scan(&log, partitions, 3, LATENCY).len();
+            assert!(compacted <= dense + 1, "{partitions} partitions, shape {shape}: {compacted} instead of {dense}");
+        }
     }
 }
 
