@@ -1,13 +1,11 @@
-//! The messages that a consumer returns: each is an index into a fetched batch.
+//! The messages that a consumer returns.
 //!
-//! A fetched batch is parsed once, without the GIL, into a [`MessageBatch`], which stores the location of each record's
-//! key and value in the batch body. A [`Message`] is a reference to that batch plus an index, and creates its `bytes`
-//! objects on access. A message therefore keeps its whole batch in memory.
+//! A [`Message`] owns its data, so a kept message holds neither its fetch response nor its decompressed batch. The key and
+//! the value are copied once, directly into the `bytes` objects that the getters return.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, OnceLock};
 
-use bytes::Bytes;
 use pyo3::exceptions::{PyArithmeticError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyString, PyTuple};
@@ -18,136 +16,42 @@ use strandline_network::offsets::CommittedOffset;
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::convert::header_pairs;
-use strandline_python_runtime::{ProcessLocal, convert, errors, objects};
+use strandline_python_runtime::{convert, errors, objects};
 use strandline_python_source as source;
-use strandline_record::records::RecordView;
+use strandline_record::{Header, OwnedHeaders, RecordView};
 use strandline_registry::client::RegistryClient;
 use strandline_registry::framing::{self, KEY_HEADER, VALUE_HEADER};
 
-/// A record's offset and timestamp, and the location of its key, value and headers in the batch body.
-struct Position {
-    offset: Offset,
-    timestamp: Timestamp,
-    key: Span,
-    value: Span,
-    headers: Vec<(Span, Span)>,
-}
-
-impl Position {
-    #[inline]
-    fn new(body: &[u8], record: &RecordView<'_>) -> Position {
-        Position {
-            offset: record.offset,
-            timestamp: record.timestamp,
-            key: Span::new(body, record.key),
-            value: Span::new(body, record.value),
-            headers: record.headers.map(|h| (Span::new(body, Some(h.key)), Span::new(body, h.value))).collect(),
-        }
-    }
-}
-
-/// A byte range in the batch body, or a null value if `len` is [`NULL`].
-#[derive(Clone, Copy)]
-struct Span {
-    start: u32,
-    len: u32,
-}
-
-const NULL: u32 = u32::MAX;
-
-impl Span {
-    /// Returns the position of `piece`, a slice of `body`.
-    #[inline]
-    fn new(body: &[u8], piece: Option<&[u8]>) -> Span {
-        match piece {
-            None => Span { start: 0, len: NULL },
-            // A batch's length is an i32, so both numbers fit.
-            Some(piece) => Span {
-                start: (piece.as_ptr() as usize).wrapping_sub(body.as_ptr() as usize) as u32,
-                len: piece.len() as u32,
-            },
-        }
-    }
-
-    #[inline]
-    fn in_body(self, body: &[u8]) -> Option<&[u8]> {
-        if self.len == NULL {
-            return None;
-        }
-        let start = self.start as usize;
-        body.get(start..start + self.len as usize)
-    }
-}
-
-/// The batch body of a message that was constructed from Python.
-#[derive(Default)]
-struct Body(Vec<u8>);
-
-impl Body {
-    fn add(&mut self, piece: Option<&[u8]>) -> PyResult<Span> {
-        let Some(piece) = piece else { return Ok(Span { start: 0, len: NULL }) };
-        let start = u32::try_from(self.0.len()).ok().filter(|start| piece.len() < (NULL - start) as usize);
-        let start = start.ok_or_else(|| errors::invalid("a message cannot exceed 4 GiB"))?;
-        self.0.extend_from_slice(piece);
-        Ok(Span { start, len: piece.len() as u32 })
-    }
-}
-
-/// The records of one fetched batch that the consumer will return.
-pub struct MessageBatch {
+/// The metadata that the messages of one batch share.
+pub struct MessageOrigin {
     topic_id: Uuid,
     partition: Arc<TopicPartition>,
     leader_epoch: LeaderEpoch,
-    next_offset: Offset,
-    body: ProcessLocal<Bytes>,
-    places: Vec<Position>,
     /// The client's schema registry, if it has one.
     registry: Option<Arc<RegistryClient>>,
     /// The registry's URLs, if the message was unpickled.
     registry_urls: OnceLock<String>,
 }
 
-impl MessageBatch {
-    /// Parses a fetched batch.
-    pub(crate) fn read(batch: &FetchedBatch, registry: Option<Arc<RegistryClient>>) -> MessageBatch {
-        let body = batch.body();
-        let mut places = Vec::with_capacity(batch.len());
-        places.extend(batch.records().map(|record| Position::new(body, &record)));
-        MessageBatch {
+impl MessageOrigin {
+    pub(crate) fn new(batch: &FetchedBatch, registry: Option<&Arc<RegistryClient>>) -> Arc<MessageOrigin> {
+        Arc::new(MessageOrigin {
             topic_id: batch.topic_id,
             partition: batch.partition().clone(),
             leader_epoch: batch.leader_epoch(),
-            next_offset: batch.next_offset(),
-            body: ProcessLocal::new("message", body.clone()),
-            places,
-            registry,
+            registry: registry.cloned(),
             registry_urls: OnceLock::new(),
-        }
-    }
-
-    /// Returns the number of records.
-    pub(crate) fn len(&self) -> usize {
-        self.places.len()
+        })
     }
 
     /// Returns the partition.
-    pub(crate) fn partition(&self) -> TopicPartition {
-        TopicPartition::clone(&self.partition)
+    pub(crate) fn partition(&self) -> &TopicPartition {
+        &self.partition
     }
 
-    /// Returns `offset` as a `CommittedOffset` with this batch's leader epoch and topic ID.
+    /// Returns `offset` as a `CommittedOffset` with the batch's leader epoch and topic ID.
     pub(crate) fn commit_of(&self, offset: Offset) -> CommittedOffset {
         CommittedOffset { leader_epoch: self.leader_epoch, topic_id: self.topic_id, ..CommittedOffset::new(offset) }
-    }
-
-    /// Returns the offset of the record at `index`, or `next_offset` if `index` is past the last record.
-    pub(crate) fn offset(&self, index: usize) -> Offset {
-        self.places.get(index).map_or(self.next_offset, |place| place.offset)
-    }
-
-    /// Returns the offset at which reading continues after these records.
-    pub(crate) fn next_offset(&self) -> Offset {
-        self.next_offset
     }
 }
 
@@ -187,32 +91,43 @@ impl MessageBatch {
 /// (b'UA', b'EWR-IAH', 0, 0)
 #[pyclass(frozen, subclass, module = "strandline")]
 pub struct Message {
-    batch: Arc<MessageBatch>,
-    index: u32,
+    origin: Arc<MessageOrigin>,
+    offset: Offset,
+    timestamp: Timestamp,
+    key: Option<Py<PyBytes>>,
+    value: Option<Py<PyBytes>>,
+    headers: OwnedHeaders,
 }
 
 impl Message {
+    /// Copies a record. Runs no Python code, so the caller may hold a lock.
     #[inline]
-    pub(crate) fn new(batch: &Arc<MessageBatch>, index: usize) -> Message {
-        Message { batch: batch.clone(), index: index as u32 }
-    }
-
-    fn place(&self) -> &Position {
-        // A `Message` is created only with a valid index, and batches never shrink.
-        &self.batch.places[self.index as usize]
-    }
-
-    fn bytes<'py>(&self, py: Python<'py>, span: Span) -> Option<Bound<'py, PyBytes>> {
-        span.in_body(self.batch.body.anywhere()).map(|bytes| PyBytes::new(py, bytes))
+    pub(crate) fn new(py: Python<'_>, origin: Arc<MessageOrigin>, record: &RecordView<'_>) -> Message {
+        Message {
+            origin,
+            offset: record.offset,
+            timestamp: record.timestamp,
+            key: record.key.map(|key| PyBytes::new(py, key).unbind()),
+            value: record.value.map(|value| PyBytes::new(py, value).unbind()),
+            headers: record.headers.into(),
+        }
     }
 
     /// Returns the offset that a consumer commits after processing this message.
     pub fn committed(&self) -> (TopicPartition, CommittedOffset) {
-        (self.batch.partition(), self.batch.commit_of(self.place().offset + 1))
+        (self.origin.partition().clone(), self.origin.commit_of(self.offset + 1))
     }
 
     fn parts(&self) -> (&str, i32, Offset) {
-        (&self.batch.partition.topic, self.batch.partition.partition, self.place().offset)
+        (&self.origin.partition.topic, self.origin.partition.partition, self.offset)
+    }
+
+    fn key_bytes(&self, py: Python<'_>) -> Option<&[u8]> {
+        self.key.as_ref().map(|key| key.as_bytes(py))
+    }
+
+    fn value_bytes(&self, py: Python<'_>) -> Option<&[u8]> {
+        self.value.as_ref().map(|value| value.as_bytes(py))
     }
 }
 
@@ -234,24 +149,24 @@ impl Message {
         headers: Option<&Bound<'_, PyAny>>,
         leader_epoch: Option<LeaderEpoch>,
     ) -> PyResult<Message> {
-        let mut body = Body::default();
-        let key = body.add(key.map(|key| convert::bytes(key, "key")).transpose()?.as_deref())?;
-        let value = body.add(value.map(|value| convert::bytes(value, "value")).transpose()?.as_deref())?;
-        let headers = headers.map(header_pairs).transpose()?.unwrap_or_default();
-        let headers =
-            headers.iter().map(|(key, value)| Ok((body.add(Some(key.as_bytes()))?, body.add(value.as_deref())?)));
-        let headers = headers.collect::<PyResult<_>>()?;
-        let batch = MessageBatch {
+        let copy = |data: &Bound<'_, PyAny>, name: &str| -> PyResult<Py<PyBytes>> {
+            Ok(PyBytes::new(data.py(), &convert::bytes(data, name)?).unbind())
+        };
+        let key = key.map(|key| copy(key, "key")).transpose()?;
+        let value = value.map(|value| copy(value, "value")).transpose()?;
+
+        let pairs = headers.map(header_pairs).transpose()?.unwrap_or_default();
+        let headers = pairs.iter().map(|(key, value)| Header { key: key.as_bytes(), value: value.as_deref() });
+        let headers = OwnedHeaders::encode(headers).ok_or_else(|| errors::invalid("a header cannot exceed 2 GiB"))?;
+
+        let origin = MessageOrigin {
             topic_id: Uuid::ZERO,
             partition: Arc::new(TopicPartition { topic, partition }),
             leader_epoch: leader_epoch.unwrap_or(-1),
-            next_offset: offset.saturating_add(1),
-            body: ProcessLocal::new("message", body.0.into()),
-            places: vec![Position { offset, timestamp, key, value, headers }],
             registry: None,
             registry_urls: OnceLock::new(),
         };
-        Ok(Message { batch: Arc::new(batch), index: 0 })
+        Ok(Message { origin: Arc::new(origin), offset, timestamp, key, value, headers })
     }
 
     /// A pickled copy has only its own bytes, not those of the whole batch. A copy of a job is a plain message.
@@ -269,55 +184,55 @@ impl Message {
             this.headers(py)?,
             this.leader_epoch(),
         );
-        let registry_urls = this.batch.registry.as_deref().map(source::registries::urls);
-        let state = registry_urls.or_else(|| this.batch.registry_urls.get().cloned());
+        let registry_urls = this.origin.registry.as_deref().map(source::registries::urls);
+        let state = registry_urls.or_else(|| this.origin.registry_urls.get().cloned());
         (py.get_type::<Message>(), fields, state).into_pyobject(py)
     }
 
     fn __setstate__(&self, registry_urls: String) {
-        self.batch.registry_urls.get_or_init(|| registry_urls);
+        self.origin.registry_urls.get_or_init(|| registry_urls);
     }
 
     /// The topic name.
     #[getter]
     fn topic<'py>(&self, py: Python<'py>) -> Bound<'py, PyString> {
-        PyString::new(py, &self.batch.partition.topic)
+        PyString::new(py, &self.origin.partition.topic)
     }
 
     /// The partition number.
     #[getter]
     fn partition(&self) -> i32 {
-        self.batch.partition.partition
+        self.origin.partition.partition
     }
 
     /// The offset within the partition.
     #[getter]
     fn offset(&self) -> Offset {
-        self.place().offset
+        self.offset
     }
 
     /// The create time or log append time in milliseconds since the Unix epoch, or -1 if unset.
     #[getter]
     fn timestamp(&self) -> Timestamp {
-        self.place().timestamp
+        self.timestamp
     }
 
     /// The timestamp as a UTC `datetime`, or `None` if unset.
     #[getter]
     fn datetime<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyAny>>> {
-        convert::datetime(py, self.place().timestamp)
+        convert::datetime(py, self.timestamp)
     }
 
     /// The key as bytes, or `None` if the record has no key.
     #[getter]
     fn key<'py>(&self, py: Python<'py>) -> Option<Bound<'py, PyBytes>> {
-        self.bytes(py, self.place().key)
+        self.key.as_ref().map(|key| key.bind(py).clone())
     }
 
     /// The value as bytes, or `None` for a tombstone, which deletes its key from a compacted topic.
     #[getter]
     fn value<'py>(&self, py: Python<'py>) -> Option<Bound<'py, PyBytes>> {
-        self.bytes(py, self.place().value)
+        self.value.as_ref().map(|value| value.bind(py).clone())
     }
 
     /// Parse the value or key as JSON.
@@ -345,11 +260,11 @@ impl Message {
     #[pyo3(signature = (part="value"))]
     fn json<'py>(&self, py: Python<'py>, part: &str) -> PyResult<Bound<'py, PyAny>> {
         let data = match part {
-            "value" => self.place().value,
-            "key" => self.place().key,
+            "value" => self.value_bytes(py),
+            "key" => self.key_bytes(py),
             other => return Err(PyValueError::new_err(format!("part is {other:?}: it must be 'value' or 'key'"))),
         };
-        let Some(data) = data.in_body(self.batch.body.anywhere()) else { return Ok(py.None().into_bound(py)) };
+        let Some(data) = data else { return Ok(py.None().into_bound(py)) };
         if let Some(objects) = strandline_python_json::read(py, data) {
             return Ok(objects);
         }
@@ -400,23 +315,21 @@ impl Message {
     /// {'carrier': 'UA', 'delay': 11}
     #[pyo3(signature = (part="value"))]
     fn decode<'py>(&self, py: Python<'py>, part: &str) -> PyResult<Bound<'py, PyAny>> {
-        let body = self.batch.body.anywhere();
-        let place = self.place();
         let (data, name) = match part {
-            "value" => (place.value, VALUE_HEADER),
-            "key" => (place.key, KEY_HEADER),
+            "value" => (self.value_bytes(py), VALUE_HEADER),
+            "key" => (self.key_bytes(py), KEY_HEADER),
             other => return Err(PyValueError::new_err(format!("part is {other:?}: it must be 'value' or 'key'"))),
         };
-        let unpickled = || source::registries::find(self.batch.registry_urls.get()?);
-        let registry = self.batch.registry.clone().or_else(unpickled).ok_or_else(source::no_registry)?;
-        let Some(value) = data.in_body(body) else { return Ok(py.None().into_bound(py)) };
-        let header = place.headers.iter().find(|(key, _)| key.in_body(body) == Some(name));
+        let unpickled = || source::registries::find(self.origin.registry_urls.get()?);
+        let registry = self.origin.registry.clone().or_else(unpickled).ok_or_else(source::no_registry)?;
+        let Some(value) = data else { return Ok(py.None().into_bound(py)) };
+        let header = self.headers.iter().find(|header| header.key == name);
         let (topic, partition, offset) = self.parts();
         let decode_error = |reason: &str| {
             let message = format!("the {part} at offset {offset} of {topic}-{partition} cannot be decoded: {reason}");
             PyValueError::new_err(message)
         };
-        let (key, framed) = framing::split(value, header.and_then(|(_, id)| id.in_body(body))).map_err(decode_error)?;
+        let (key, framed) = framing::split(value, header.and_then(|header| header.value)).map_err(decode_error)?;
         let subject = format!("{topic}-{part}");
         let schema =
             runtime::wait(py, async move { registry.schema_of(&key, &subject).await })?.map_err(errors::registry)?;
@@ -435,33 +348,30 @@ impl Message {
     /// The headers as an ordered list of `(name, value)` pairs. Names can repeat, and values can be `None`.
     #[getter]
     fn headers<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyList>> {
-        let body = self.batch.body.anywhere();
-        let pair = |(key, value): &(Span, Span)| {
-            let key = String::from_utf8_lossy(key.in_body(body).unwrap_or_default());
-            PyTuple::new(py, [PyString::new(py, &key).into_any(), self.bytes(py, *value).into_pyobject(py)?.into_any()])
+        let pair = |header: Header<'_>| {
+            let key = PyString::new(py, &String::from_utf8_lossy(header.key));
+            (key, header.value.map(|value| PyBytes::new(py, value)))
         };
-        PyList::new(py, self.place().headers.iter().map(pair).collect::<PyResult<Vec<_>>>()?)
+        PyList::new(py, self.headers.iter().map(pair))
     }
 
     /// The epoch of the leader that wrote the record, or `None` if the broker did not report it.
     #[getter]
     fn leader_epoch(&self) -> Option<LeaderEpoch> {
-        (self.batch.leader_epoch >= 0).then_some(self.batch.leader_epoch)
+        (self.origin.leader_epoch >= 0).then_some(self.origin.leader_epoch)
     }
 
-    pub(crate) fn __repr__(&self) -> String {
-        let body = self.batch.body.anywhere();
-        let place = self.place();
+    pub(crate) fn __repr__(&self, py: Python<'_>) -> String {
         let (topic, partition, offset) = self.parts();
-        let headers = match place.headers.len() {
+        let headers = match self.headers.iter().len() {
             0 => String::new(),
             count => format!(", headers={count}"),
         };
         format!(
             "Message(topic='{topic}', partition={partition}, offset={offset}, timestamp={}, key={}, value={}{headers})",
-            place.timestamp,
-            bytes_repr(place.key.in_body(body)),
-            bytes_repr(place.value.in_body(body)),
+            self.timestamp,
+            bytes_repr(self.key_bytes(py)),
+            bytes_repr(self.value_bytes(py)),
         )
     }
 
@@ -470,14 +380,11 @@ impl Message {
         names::html::message.call(slf.py(), (slf,))
     }
 
-    fn __eq__(&self, other: &Message) -> bool {
-        let bytes = |message: &Message, span: Span| span.in_body(message.batch.body.anywhere()).map(<[u8]>::to_vec);
-        let own = self.place();
-        let others = other.place();
+    fn __eq__(&self, py: Python<'_>, other: &Message) -> bool {
         self.parts() == other.parts()
-            && own.timestamp == others.timestamp
-            && bytes(self, own.key) == bytes(other, others.key)
-            && bytes(self, own.value) == bytes(other, others.value)
+            && self.timestamp == other.timestamp
+            && self.key_bytes(py) == other.key_bytes(py)
+            && self.value_bytes(py) == other.value_bytes(py)
     }
 
     fn __hash__(&self) -> u64 {

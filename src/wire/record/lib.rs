@@ -9,6 +9,7 @@
 //! |---|---|
 //! | [`batch`] | the header layout; [`Batch`], [`batches`], stamping and the few changes that need a new CRC |
 //! | [`records`] | [`RecordView`]s in a batch's body; the broker's validation of a produced batch |
+//! | `owned_headers` | [`OwnedHeaders`]: record headers that outlive their batch |
 //! | [`builder`] | [`BatchBuilder`]: the producer's hot path |
 //! | [`compression`] | compression and decompression, with a limit on the output |
 //! | `filter` | copies of a batch without some of its records, for compaction |
@@ -24,6 +25,7 @@ pub mod control;
 mod error;
 mod filter;
 mod lz4;
+mod owned_headers;
 pub mod records;
 mod snappy;
 mod varint;
@@ -37,4 +39,5 @@ pub use compression::{Codec, Compression};
 pub use control::{ControlRecordType, EndTxnMarker};
 pub use error::BatchError;
 pub use filter::RecordKeyValueHeaders;
+pub use owned_headers::OwnedHeaders;
 pub use records::{BatchValidationSummary, DecompressedBatch, Header, Headers, RecordView};

@@ -5,20 +5,33 @@
 //! consumer cleanly.
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 
-use strandline_client::consumer::RebalanceEvent;
+use pyo3::Python;
+use strandline_client::consumer::{FetchedBatch, RebalanceEvent};
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_network::offsets::CommittedOffset;
+use strandline_registry::client::RegistryClient;
 
-use crate::message::{Message, MessageBatch};
+use crate::message::{Message, MessageOrigin};
+
+/// The records of one batch that Python has not received yet. There is at least one.
+struct BufferedRecords {
+    origin: Arc<MessageOrigin>,
+    records: FetchedBatch,
+}
+
+/// The in-progress messages of one batch.
+struct InProgressRange {
+    origin: Arc<MessageOrigin>,
+    offsets: Range<Offset>,
+}
 
 /// Messages that were fetched but not returned to Python yet.
 #[derive(Default)]
 pub(crate) struct Buffer {
-    batches: VecDeque<Arc<MessageBatch>>,
-    /// The index of the next message in the first batch.
-    next: usize,
+    batches: VecDeque<BufferedRecords>,
     /// The number of messages returned to Python so far.
     pub(crate) returned: u64,
     /// Rebalances that were not passed to the callbacks yet.
@@ -27,31 +40,39 @@ pub(crate) struct Buffer {
     pub(crate) sought: HashSet<TopicPartition>,
     /// The partitions that have been reported to the rebalance callbacks as assigned.
     pub(crate) announced: BTreeSet<TopicPartition>,
-    /// The in-progress messages, as pairs of a batch and the index of its first in-progress message.
-    in_progress: Vec<(Arc<MessageBatch>, usize)>,
+    /// The in-progress messages. A finished range stays as an empty entry, which the batch's next message reuses without
+    /// cloning the origin.
+    in_progress: Vec<InProgressRange>,
     /// Whether a close or unsubscribe determined that the in-progress messages were not fully processed.
     is_unfinished: bool,
 }
 
 impl Buffer {
+    /// Copies the next record into a message. A batch is freed with its last record.
     #[inline]
-    pub(crate) fn pop(&mut self) -> Option<Message> {
-        let batch = self.batches.front()?;
-        let message = Message::new(batch, self.next);
-        if !self.in_progress.last().is_some_and(|(last, _)| Arc::ptr_eq(last, batch)) {
-            self.in_progress.push((batch.clone(), self.next));
+    pub(crate) fn pop(&mut self, py: Python<'_>) -> Option<Message> {
+        let BufferedRecords { origin, records } = self.batches.front_mut()?;
+        let record = records.pop_front()?;
+        let offsets = record.offset..record.offset + 1;
+        match self.in_progress.last_mut() {
+            Some(last) if Arc::ptr_eq(&last.origin, origin) => {
+                let start = if last.offsets.is_empty() { offsets.start } else { last.offsets.start };
+                last.offsets = start..offsets.end;
+            }
+            _ => self.in_progress.push(InProgressRange { origin: origin.clone(), offsets }),
         }
+
+        let message = Message::new(py, origin.clone(), &record);
         self.returned += 1;
-        self.next += 1;
-        if self.next >= batch.len() {
-            self.next = 0;
+        if records.is_empty() {
             self.batches.pop_front();
         }
         Some(message)
     }
 
-    pub(crate) fn extend(&mut self, batches: Vec<Arc<MessageBatch>>) {
-        self.batches.extend(batches);
+    pub(crate) fn extend(&mut self, batches: Vec<FetchedBatch>, registry: Option<&Arc<RegistryClient>>) {
+        let buffered = |records| BufferedRecords { origin: MessageOrigin::new(&records, registry), records };
+        self.batches.extend(batches.into_iter().map(buffered));
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -62,48 +83,49 @@ impl Buffer {
     /// offset after the last.
     pub(crate) fn places(&self) -> HashMap<TopicPartition, (CommittedOffset, Offset)> {
         let mut places: HashMap<TopicPartition, (CommittedOffset, Offset)> = HashMap::new();
-        for (index, batch) in self.batches.iter().enumerate() {
-            let committed = position(batch, if index == 0 { self.next } else { 0 });
-            let place = places.entry(batch.partition()).or_insert((committed, 0));
-            place.1 = batch.next_offset();
+        for BufferedRecords { origin, records } in &self.batches {
+            let first = records.records().next().map_or(records.next_offset(), |record| record.offset);
+            let place = places.entry(origin.partition().clone()).or_insert((origin.commit_of(first), 0));
+            place.1 = records.next_offset();
         }
         places
     }
 
     /// Drops the messages of these partitions from the buffer.
     pub(crate) fn forget(&mut self, partitions: &[TopicPartition]) {
-        if self.batches.front().is_some_and(|first| partitions.contains(&first.partition())) {
-            self.next = 0;
-        }
-        self.batches.retain(|batch| !partitions.contains(&batch.partition()));
+        self.batches.retain(|batch| !partitions.contains(batch.origin.partition()));
     }
 
     /// Marks the in-progress messages as finished, unless `is_unfinished` is set.
     #[inline]
     pub(crate) fn finish(&mut self) {
-        if !self.is_unfinished {
-            self.in_progress.clear();
+        if self.is_unfinished {
+            return;
+        }
+        match self.in_progress.as_mut_slice() {
+            [only] => only.offsets.start = only.offsets.end,
+            _ => self.in_progress.clear(),
         }
     }
 
     /// Marks the messages before these offsets as finished.
     pub(crate) fn finish_before(&mut self, offsets: &HashMap<TopicPartition, CommittedOffset>) {
-        self.in_progress.retain_mut(|(batch, first)| {
-            let Some(end) = offsets.get(&batch.partition()) else { return true };
-            *first = (*first..batch.len()).find(|index| batch.offset(*index) >= end.offset).unwrap_or(batch.len());
-            *first < batch.len()
+        self.in_progress.retain_mut(|range| {
+            let Some(end) = offsets.get(range.origin.partition()) else { return true };
+            range.offsets.start = range.offsets.start.max(end.offset);
+            !range.offsets.is_empty()
         });
     }
 
     /// Drops all messages of these partitions, including in-progress messages, after a seek by the application.
     pub(crate) fn restart(&mut self, partitions: &[TopicPartition]) {
         self.forget(partitions);
-        self.in_progress.retain(|(batch, _)| !partitions.contains(&batch.partition()));
+        self.in_progress.retain(|range| !partitions.contains(range.origin.partition()));
         self.sought.extend(partitions.iter().cloned());
     }
 
     pub(crate) fn has_in_progress(&self) -> bool {
-        !self.in_progress.is_empty()
+        self.in_progress.iter().any(|range| !range.offsets.is_empty())
     }
 
     /// Records, on close or unsubscribe, whether the in-progress messages were fully processed.
@@ -120,8 +142,10 @@ impl Buffer {
     /// Returns the position of each partition's first in-progress message if `is_unfinished` is set, or else an empty
     /// map.
     pub(crate) fn unfinished(&self) -> HashMap<TopicPartition, CommittedOffset> {
-        let in_progress = self.in_progress.iter().rev().filter(|_| self.is_unfinished);
-        in_progress.map(|(batch, first)| (batch.partition(), position(batch, *first))).collect()
+        let in_progress = self.in_progress.iter().rev().filter(|range| self.is_unfinished && !range.offsets.is_empty());
+        in_progress
+            .map(|range| (range.origin.partition().clone(), range.origin.commit_of(range.offsets.start)))
+            .collect()
     }
 
     /// Clears the assignment state, and returns the position of each partition's first in-progress message.
@@ -134,9 +158,4 @@ impl Buffer {
         self.events.clear();
         unfinished
     }
-}
-
-/// Returns the position of a message.
-fn position(batch: &MessageBatch, index: usize) -> CommittedOffset {
-    batch.commit_of(batch.offset(index))
 }

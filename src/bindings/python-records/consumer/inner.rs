@@ -32,7 +32,7 @@ use tokio::sync::{MutexGuard, Notify};
 use crate::consumer::buffer::Buffer;
 use crate::consumer::closing::Revoking;
 use crate::consumer::seeks::EarlySeek;
-use crate::message::{Message, MessageBatch};
+use crate::message::Message;
 
 /// How often an iteration with `stop_at_end` checks whether it has reached the end.
 const END_CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -211,11 +211,8 @@ impl Inner {
             }
         }
         let polled = reader.poll(max_records, timeout).await?;
-        let registry = self.source.registry();
-        let read = |batch| Arc::new(MessageBatch::read(batch, registry.cloned()));
-        let batches: Vec<_> = polled.batches.iter().map(read).collect();
         self.add_events(reader, polled.events);
-        self.buffer.lock().extend(batches);
+        self.buffer.lock().extend(polled.batches, self.source.registry());
         Ok(())
     }
 
@@ -435,9 +432,9 @@ impl Inner {
     }
 
     /// Takes up to `max_messages` messages from the buffer.
-    pub(super) fn take(&self, max_messages: usize) -> Vec<Message> {
+    pub(super) fn take(&self, py: Python<'_>, max_messages: usize) -> Vec<Message> {
         let mut buffer = self.buffer.lock();
-        std::iter::from_fn(|| buffer.pop()).take(max_messages).collect()
+        std::iter::from_fn(|| buffer.pop(py)).take(max_messages).collect()
     }
 }
 

@@ -51,7 +51,7 @@ impl Polling {
         let Some(inbox) = &self.inbox else {
             return Ok((!has_waited).then(|| Box::pin(self.inner.clone().poll_events()) as BoxFuture<'static, _>));
         };
-        let messages = self.inner.take(usize::MAX);
+        let messages = self.inner.take(py, usize::MAX);
         // The processor tracks in-progress messages itself.
         self.inner.buffer.lock().finish();
         if !messages.is_empty() {

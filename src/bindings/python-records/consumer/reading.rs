@@ -30,7 +30,7 @@ pub(super) fn poll(
         inner.check_reading()?;
         inner.check_not_processing()?;
         inner.run_callbacks(py)?;
-        let messages = inner.take(max_records.unwrap_or(usize::MAX));
+        let messages = inner.take(py, max_records.unwrap_or(usize::MAX));
         let remaining = deadline.map_or(WAIT, |deadline| deadline.saturating_duration_since(Instant::now()));
         if !messages.is_empty() || (remaining.is_zero() && waited) {
             return inner.taker.polled(messages.into_pyobject(py)?);
@@ -49,7 +49,7 @@ pub(super) fn next(py: Python<'_>, inner: &Arc<Inner>) -> PyResult<Option<Messag
         buffer.finish();
         if !inner.is_ending.load(Ordering::Relaxed)
             && buffer.events.is_empty()
-            && let Some(message) = buffer.pop()
+            && let Some(message) = buffer.pop(py)
         {
             return Ok(Some(message));
         }
@@ -63,7 +63,7 @@ fn wait_for_next(py: Python<'_>, inner: &Arc<Inner>) -> PyResult<Option<Message>
         inner.check_reading()?;
         inner.check_not_processing()?;
         inner.run_callbacks(py)?;
-        if let Some(message) = inner.buffer.lock().pop() {
+        if let Some(message) = inner.buffer.lock().pop(py) {
             return Ok(Some(message));
         }
         if let Advanced::AtEnd = Inner::wait(py, inner.clone().advance(None, WAIT, inner.stop_at_end))? {
@@ -102,7 +102,7 @@ pub(super) fn later(
             return Ok(CoroutineStep::Await(awaitable.unbind()));
         }
         let Some(timeout) = poll else {
-            let message = inner.buffer.lock().pop();
+            let message = inner.buffer.lock().pop(py);
             if let Some(message) = message {
                 return Ok(CoroutineStep::Done(Py::new(py, message)?.into_any()));
             }
@@ -110,7 +110,7 @@ pub(super) fn later(
                 running.insert(RunningFuture::start(py, inner.clone().advance(None, WAIT, inner.stop_at_end), false)?);
             return Ok(CoroutineStep::Await(started.awaited(py)));
         };
-        let messages = inner.take(max_records.unwrap_or(usize::MAX));
+        let messages = inner.take(py, max_records.unwrap_or(usize::MAX));
         let deadline = *deadline.get_or_insert_with(|| timeout.map(|timeout| Instant::now() + timeout));
         let remaining = deadline.map_or(WAIT, |deadline| deadline.saturating_duration_since(Instant::now()));
         if !messages.is_empty() || (remaining.is_zero() && std::mem::replace(&mut waited, true)) {

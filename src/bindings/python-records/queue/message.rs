@@ -12,7 +12,7 @@ use strandline_python_runtime as runtime;
 use strandline_python_runtime::errors;
 
 use super::NativeQueue;
-use crate::message::{Message, MessageBatch};
+use crate::message::{Message, MessageOrigin};
 
 /// The time allowed for an interrupt to propagate from a loop body to the queue's `close` call.
 const UNWIND_GRACE: Duration = Duration::from_secs(1);
@@ -147,7 +147,9 @@ impl QueueMessage {
         native: &Bound<'_, NativeQueue>,
         job: &queue::ShareConsumerRecord,
     ) -> PyResult<Py<QueueMessage>> {
-        let batch = Arc::new(MessageBatch::read(&job.record, native.get().source.registry().cloned()));
+        let origin = MessageOrigin::new(&job.record, native.get().source.registry());
+        let record = job.record.records().next().unwrap_or_else(|| unreachable!("a job contains one record"));
+        let message = Message::new(native.py(), origin, &record);
         let held = AcquiredMessage {
             queue: native.clone().unbind(),
             id: job.id,
@@ -158,7 +160,7 @@ impl QueueMessage {
             awaits_letter: AtomicBool::new(false),
             is_aside: AtomicBool::new(false),
         };
-        Py::new(native.py(), PyClassInitializer::from(Message::new(&batch, 0)).add_subclass(QueueMessage(held)))
+        Py::new(native.py(), PyClassInitializer::from(message).add_subclass(QueueMessage(held)))
     }
 }
 
@@ -266,7 +268,7 @@ impl QueueMessage {
     }
 
     fn __repr__(slf: &Bound<'_, Self>) -> PyResult<String> {
-        let message = slf.as_super().get().__repr__();
+        let message = slf.as_super().get().__repr__(slf.py());
         Ok(message.replacen("Message(", &format!("QueueMessage(deliveries={}, ", slf.get().0.deliveries), 1))
     }
 }

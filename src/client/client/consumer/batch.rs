@@ -1,5 +1,5 @@
 //! Fetched record batches. Each batch is validated, and is a zero-copy slice of the response unless it needs
-//! decompression.
+//! decompression. A compressed batch stays compressed until its records are taken.
 
 use std::collections::{HashSet, VecDeque};
 use std::fmt;
@@ -14,6 +14,8 @@ use crate::{ClientError, Result};
 
 /// The maximum decompressed size of a fetched batch, in bytes. Brokers do not enforce this limit.
 const DECOMPRESSED_LIMIT: usize = 1 << 30;
+/// A consumer or queue decompresses another batch ahead of its caller only while it holds fewer decompressed bytes.
+pub(crate) const DECOMPRESSED_BUDGET: usize = 16 << 20;
 
 /// A record batch, or a contiguous range of its records. Clones share the underlying bytes.
 #[derive(Clone)]
@@ -43,13 +45,7 @@ impl FetchedBatch {
         from: Offset,
     ) -> std::result::Result<Option<FetchedBatch>, BatchError> {
         let batch = Batch::parse(&bytes)?;
-        let body = if batch.is_compressed() {
-            let mut out = Vec::new();
-            batch.decompress_into(DECOMPRESSED_LIMIT, &mut out)?;
-            Bytes::from(out)
-        } else {
-            bytes.slice(bytes.len() - batch.body_bytes().len()..)
-        };
+        let body = read_body(&batch, &bytes)?;
         // Every record is parsed once here, so that reading them later cannot fail.
         let mut records = batch.records(&body);
         let mut start = 0;
@@ -123,6 +119,29 @@ impl FetchedBatch {
         self.header().records_from(&self.body, self.start, self.index).take(self.count).flatten()
     }
 
+    /// Removes and returns the first record.
+    #[inline]
+    pub fn pop_front(&mut self) -> Option<RecordView<'_>> {
+        self.count = self.count.checked_sub(1)?;
+        // `ok` hides no errors: the batch and its records were parsed when the batch was fetched.
+        let mut records = Batch::parse(&self.batch).ok()?.records_from(&self.body, self.start, self.index);
+        let record = records.next()?.ok();
+        self.start = records.position();
+        self.index = records.index();
+        record
+    }
+
+    /// Returns the size of the decompressed body, or 0 if the batch is not compressed.
+    pub(crate) fn decompressed_bytes(&self) -> usize {
+        if self.header().is_compressed() { self.body.len() } else { 0 }
+    }
+
+    /// Frees the decompressed body.
+    pub(crate) fn deflate(self) -> DeflatedBatch {
+        let offsets = self.records().map(|record| record.offset).collect();
+        DeflatedBatch { without_body: FetchedBatch { body: Bytes::new(), ..self }, offsets }
+    }
+
     /// Splits off and returns the first `count` records, or all records if there are at most `count`.
     pub fn split_to(&mut self, count: usize) -> FetchedBatch {
         let mut first = self.clone();
@@ -142,6 +161,41 @@ impl FetchedBatch {
     }
 }
 
+/// Returns the records of `batch`, whose bytes are `bytes`.
+fn read_body(batch: &Batch<'_>, bytes: &Bytes) -> std::result::Result<Bytes, BatchError> {
+    if !batch.is_compressed() {
+        return Ok(bytes.slice(bytes.len() - batch.body_bytes().len()..));
+    }
+    let mut body = Vec::new();
+    batch.decompress_into(DECOMPRESSED_LIMIT, &mut body)?;
+    Ok(body.into())
+}
+
+/// Validated records whose decompressed body has been freed.
+#[derive(Debug)]
+pub(crate) struct DeflatedBatch {
+    without_body: FetchedBatch,
+    offsets: Vec<Offset>,
+}
+
+impl DeflatedBatch {
+    pub(crate) fn partition(&self) -> &TopicPartition {
+        self.without_body.partition()
+    }
+
+    pub(crate) fn offsets(&self) -> &[Offset] {
+        &self.offsets
+    }
+
+    /// Decompresses the records again.
+    pub(crate) fn inflate(&self) -> FetchedBatch {
+        let batch = self.without_body.clone();
+        // The same immutable bytes were decompressed successfully before.
+        let body = read_body(&batch.header(), &batch.batch).unwrap_or_else(|error| unreachable!("{error}"));
+        FetchedBatch { body, ..batch }
+    }
+}
+
 impl fmt::Debug for FetchedBatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("FetchedBatch")
@@ -152,10 +206,21 @@ impl fmt::Debug for FetchedBatch {
     }
 }
 
+/// A batch that waits for the caller.
+#[derive(Debug)]
+enum BufferedBatch {
+    Ready(FetchedBatch),
+    /// Only the header and the CRC have been checked.
+    Compressed(Bytes),
+}
+
 /// The batches of one partition from one fetch.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct FetchedPartition {
-    batches: VecDeque<FetchedBatch>,
+    partition: Arc<TopicPartition>,
+    /// The offset that was requested.
+    from: Offset,
+    batches: VecDeque<BufferedBatch>,
     /// The offset to fetch from next.
     next_offset: Offset,
     /// The leader epoch of the last batch, even a skipped one; `None` if no batch was fetched.
@@ -177,7 +242,13 @@ impl FetchedPartition {
     pub(super) fn read(options: FetchDecodeOptions, bytes: &Bytes) -> Result<FetchedPartition> {
         let FetchDecodeOptions { partition, from, check_crcs, aborted } = options;
         let batch_error = |cause| ClientError::Batch { partition: TopicPartition::clone(&partition), cause };
-        let mut fetched = FetchedPartition { batches: VecDeque::new(), next_offset: from, leader_epoch: None };
+        let mut fetched = FetchedPartition {
+            partition: partition.clone(),
+            from,
+            batches: VecDeque::new(),
+            next_offset: from,
+            leader_epoch: None,
+        };
         let mut aborted = aborted.map(AbortedProducers::new);
         let mut at = 0;
         for batch in batches(bytes) {
@@ -201,8 +272,14 @@ impl FetchedPartition {
                 Some(aborted) => aborted.drops(&batch).map_err(batch_error)?,
                 None => false,
             };
-            if !dropped && !batch.is_control() {
-                fetched.batches.extend(FetchedBatch::new(&partition, slice, from).map_err(batch_error)?);
+            if dropped || batch.is_control() {
+                continue;
+            }
+            if batch.is_compressed() && batch.record_count() > 0 {
+                fetched.batches.push_back(BufferedBatch::Compressed(slice));
+            } else {
+                let ready = FetchedBatch::new(&partition, slice, from).map_err(batch_error)?;
+                fetched.batches.extend(ready.map(BufferedBatch::Ready));
             }
         }
         Ok(fetched)
@@ -224,13 +301,38 @@ impl FetchedPartition {
         self.batches.is_empty()
     }
 
-    /// Takes up to `count` records, all from one batch.
+    /// Returns whether the next batch must be decompressed before its records can be taken.
+    pub(super) fn needs_decompression(&self) -> bool {
+        matches!(self.batches.front(), Some(BufferedBatch::Compressed(_)))
+    }
+
+    /// Returns the size of the next batch if it has been decompressed. Later batches never are.
+    pub(super) fn decompressed_bytes(&self) -> usize {
+        match self.batches.front() {
+            Some(BufferedBatch::Ready(batch)) => batch.decompressed_bytes(),
+            _ => 0,
+        }
+    }
+
+    /// Decompresses and validates the next batch if it is compressed. Drops it if it has no records to return.
+    pub(super) fn decompress_next(&mut self) -> Result<()> {
+        let Some(BufferedBatch::Compressed(bytes)) = self.batches.front() else { return Ok(()) };
+        let batch_error = |cause| ClientError::Batch { partition: TopicPartition::clone(&self.partition), cause };
+        match FetchedBatch::new(&self.partition, bytes.clone(), self.from).map_err(batch_error)? {
+            Some(batch) => self.batches[0] = BufferedBatch::Ready(batch),
+            None => drop(self.batches.pop_front()),
+        }
+        Ok(())
+    }
+
+    /// Takes up to `count` records, all from one batch. Returns `None` if the next batch is still compressed.
     pub(super) fn take(&mut self, count: usize) -> Option<FetchedBatch> {
-        let mut batch = self.batches.pop_front()?;
-        let mut taken = batch.split_to(count);
-        if !batch.is_empty() {
-            self.batches.push_front(batch);
-        } else if self.batches.is_empty() {
+        let BufferedBatch::Ready(batch) = self.batches.front_mut()? else { return None };
+        if count < batch.len() {
+            return Some(batch.split_to(count));
+        }
+        let BufferedBatch::Ready(mut taken) = self.batches.pop_front()? else { return None };
+        if self.batches.is_empty() {
             // Control batches may follow the last record.
             taken.next_offset = self.next_offset;
         }
@@ -299,7 +401,11 @@ mod tests {
     }
 
     fn offsets(fetched: &mut FetchedPartition, max_records: usize) -> Vec<Vec<Offset>> {
-        std::iter::from_fn(|| fetched.take(max_records))
+        let next = || {
+            fetched.decompress_next().unwrap();
+            fetched.take(max_records)
+        };
+        std::iter::from_fn(next)
             .map(|batch| {
                 let offsets: Vec<_> = batch.records().map(|record| record.offset).collect();
                 assert_eq!(offsets.len(), batch.len());
@@ -329,6 +435,22 @@ mod tests {
         assert_eq!(second.range().start, first.range().end);
         assert_eq!(offsets(&mut fetched, 2), [vec![4]]);
         assert!(fetched.is_empty());
+    }
+
+    #[test]
+    fn popped_and_deflated_batches_keep_their_remaining_records() {
+        for codec in Codec::ALL {
+            let partition = Arc::new(TopicPartition::new("t", 0));
+            let mut whole = FetchedBatch::new(&partition, batch(10, 5, None, codec), 11).unwrap().unwrap();
+            let mut part = whole.split_to(3);
+            assert_eq!(part.pop_front().unwrap().offset, 11);
+
+            let deflated = part.deflate();
+            assert_eq!(deflated.offsets(), [12, 13]);
+            let mut part = deflated.inflate();
+            let rest: Vec<_> = std::iter::from_fn(|| Some(part.pop_front()?.value?[0])).collect();
+            assert_eq!(rest, [2, 3]);
+        }
     }
 
     #[test]

@@ -2,8 +2,8 @@
 //!
 //! Each broker has at most one fetch request in flight, and a fetch session that keeps requests small. A broker is
 //! fetched from only while all of its partitions have buffer space. Otherwise, a fetch that omits a full partition
-//! could wait at the broker for `fetch.max.wait.ms` while that partition's buffer runs dry. Responses are validated and
-//! decompressed on the runtime, not on the caller's thread.
+//! could wait at the broker for `fetch.max.wait.ms` while that partition's buffer runs dry. Responses are validated on the
+//! runtime, and stay compressed until a poll takes their records.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -341,7 +341,7 @@ impl Fetcher {
         let partition = requested.name.clone();
         let from = requested.params.from;
         let reading = FetchDecodeOptions { partition, from, check_crcs: self.config.check_crcs, aborted };
-        // The records are checked and decompressed before the lock is taken.
+        // The records are checked before the lock is taken.
         let fetched = FetchedPartition::read(reading, answer.records.as_deref().unwrap_or(&bytes::Bytes::new()));
         let marks = Watermarks {
             high_watermark: answer.high_watermark,

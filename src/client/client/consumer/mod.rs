@@ -2,7 +2,8 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `subscription` | I/O-free state for the subscription and each partition's position |
+//! | `topics` | the subscribed topics, by name or by pattern |
+//! | `subscription` | I/O-free state for each assigned partition's position and buffered records |
 //! | `locate` | resolving positions: from commits, by timestamp, or by validation after a leader change |
 //! | `positions` | seeking, pausing, and querying positions |
 //! | `fetcher`, `session`, `fetch_size` | prefetching, fetch sessions, and adaptive fetch sizes |
@@ -37,6 +38,7 @@ mod protocol;
 mod rebalance;
 mod session;
 mod subscription;
+mod topics;
 mod whole_topics;
 
 use std::collections::{BTreeSet, HashMap};
@@ -62,7 +64,8 @@ use group::GroupMembershipDriver;
 use idle::ConsumerIdleTracker;
 pub use metrics::ConsumerMetrics;
 use rebalance::ConsumerPollGuard;
-use subscription::{Assignment, ConsumerPosition, Subscription};
+use subscription::{Assignment, ConsumerPosition};
+use topics::{Subscription, TopicPattern};
 
 /// A change to a consumer's assignment.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -182,7 +185,7 @@ impl Consumer {
     /// # Errors
     /// [`ClientError::Invalid`] without `group.id`, or after [`Consumer::assign`].
     pub fn subscribe(&mut self, topics: impl IntoIterator<Item = impl Into<String>>) -> Result<()> {
-        self.set_group_subscription(Subscription::Topics(topics.into_iter().map(Into::into).collect()))
+        self.set_group_subscription(Subscription::Topics(Arc::new(topics.into_iter().map(Into::into).collect())))
     }
 
     /// Subscribes to all topics whose whole name matches, including topics that are created later.
@@ -194,7 +197,7 @@ impl Consumer {
         // The pattern is first compiled without the anchors, so that an error message quotes the user's text.
         regex(pattern)?;
         let whole = regex(&format!("^(?:{pattern})$"))?;
-        self.set_group_subscription(Subscription::Pattern(whole))
+        self.set_group_subscription(Subscription::Pattern(TopicPattern::new(whole, self.config.exclude_internal)))
     }
 
     fn set_group_subscription(&mut self, subscription: Subscription) -> Result<()> {
@@ -284,7 +287,7 @@ impl Consumer {
 
     /// Returns the subscribed topics; for a pattern, the topics that match now.
     pub fn subscription(&self) -> BTreeSet<String> {
-        self.subscription.topics(&self.network.view(), self.config.exclude_internal)
+        BTreeSet::clone(&self.subscription.topics(&self.network.view()))
     }
 
     /// Returns the partitions that are assigned now.
@@ -293,7 +296,7 @@ impl Consumer {
     }
 
     /// Waits up to `timeout` for records or a rebalance. Returns at most `max_records` records, which defaults to
-    /// `max.poll.records`.
+    /// `max.poll.records`, and decompresses about 16 MiB at most.
     ///
     /// Dropping the future loses no record.
     ///
@@ -321,15 +324,7 @@ impl Consumer {
                         return Ok(PollResult { events, batches: Vec::new() });
                     }
                 }
-                let batches = if self.last_commit.is_some() {
-                    Vec::new()
-                } else {
-                    let mut assignment = self.assignment.lock();
-                    if let Some(error) = assignment.take_error() {
-                        return Err(error);
-                    }
-                    assignment.take(max_records)
-                };
+                let batches = if self.last_commit.is_some() { Vec::new() } else { self.take_records(max_records)? };
                 // Taking records frees buffer space, so send the next fetch before the caller processes them.
                 let wake_at = self.fetcher.drive();
                 if !batches.is_empty() {
@@ -350,6 +345,21 @@ impl Consumer {
                 self.check_open()?;
             }
         })
+    }
+
+    /// Takes buffered records, or a pending error. Records that precede a corrupt batch are returned before its error.
+    fn take_records(&self, max_records: usize) -> Result<Vec<FetchedBatch>> {
+        let mut assignment = self.assignment.lock();
+        if let Some(error) = assignment.take_error() {
+            return Err(error);
+        }
+        let batches = assignment.take(max_records, |failures| self.now() + self.config.retry.after(failures));
+        if batches.is_empty()
+            && let Some(error) = assignment.take_error()
+        {
+            return Err(error);
+        }
+        Ok(batches)
     }
 
     /// Advances the group membership like [`Consumer::poll`] and returns the rebalance events, without waiting or

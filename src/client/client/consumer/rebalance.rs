@@ -9,7 +9,7 @@ use strandline_network::{MetadataRequestScope, offsets};
 use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::group::SharedGroupState;
-use super::subscription::Subscription;
+use super::topics::Subscription;
 use super::{Consumer, RebalanceEvent};
 use crate::{ClientError, Result};
 
@@ -23,7 +23,7 @@ impl Consumer {
             return Ok(std::mem::take(&mut self.events));
         }
         let view = self.network.view();
-        let topics = self.subscription.topics(&view, self.config.exclude_internal);
+        let topics = self.subscription.topics(&view);
         self.refresh_metadata(&view, &topics);
         self.report_denied_topic(&view, &topics)?;
         // The previous poll reported these partitions as revoked, so the caller has had a chance to commit them.
@@ -33,9 +33,9 @@ impl Consumer {
         let Some(group) = &mut self.group else { return Ok(Vec::new()) };
         // The topics that match a pattern are unknown until the first metadata response.
         let is_known = !view.brokers.is_empty() || !matches!(self.subscription, Subscription::Pattern(_));
-        let step = group.poll(is_known.then_some(&topics), &view);
+        let step = group.poll(is_known.then_some(&*topics), &view);
         if step.wants_metadata && self.network.age() >= self.config.retry.first {
-            self.fetcher.refresh(None);
+            self.refresh_subscribed(&topics);
         }
         match step.error {
             Some(error) => Err(error),
@@ -112,16 +112,21 @@ impl Consumer {
             || (missing && age >= self.config.retry.longest)
             || view.brokers.is_empty()
         {
-            let names = match self.subscription {
-                Subscription::Pattern(_) => None,
-                _ => {
-                    let watched = self.group.iter().flat_map(|group| group.link.watched_topics());
-                    let names: BTreeSet<String> = topics.iter().cloned().chain(watched).collect();
-                    Some(names.iter().map(|name| Arc::from(name.as_str())).collect())
-                }
-            };
-            self.fetcher.refresh(names);
+            self.refresh_subscribed(topics);
         }
+    }
+
+    /// Starts a metadata refresh. Only a pattern requires the metadata of the whole cluster.
+    fn refresh_subscribed(&self, topics: &BTreeSet<String>) {
+        let names = match self.subscription {
+            Subscription::Pattern(_) => None,
+            _ => {
+                let watched = self.group.iter().flat_map(|group| group.link.watched_topics());
+                let names: BTreeSet<String> = topics.iter().cloned().chain(watched).collect();
+                Some(names.iter().map(|name| Arc::from(name.as_str())).collect())
+            }
+        };
+        self.fetcher.refresh(names);
     }
 
     pub(super) async fn leave(&mut self, reason: &'static str) {

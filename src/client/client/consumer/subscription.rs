@@ -1,4 +1,4 @@
-//! I/O-free state for a consumer's subscription and its position in each partition.
+//! I/O-free state for a consumer's assignment and its position in each partition.
 //!
 //! A newly assigned partition has no position. Once the position is known (from a committed offset, a lookup or a
 //! seek), records are prefetched ahead of the caller. A partition's `stamp` changes on every seek, so that responses to
@@ -8,53 +8,16 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use regex::Regex;
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition, Uuid};
 use strandline_network::config::OffsetResetStrategy;
-use strandline_network::metadata::MetadataSnapshot;
 use strandline_network::offsets::{CommittedOffset, EARLIEST, LATEST};
 
-use super::batch::{FetchedBatch, FetchedPartition};
+use super::batch::{DECOMPRESSED_BUDGET, FetchedBatch, FetchedPartition};
 use super::session::Watermarks;
 use crate::ClientError;
 
 /// The number of fetch results buffered per partition before fetching pauses: the one being consumed, and the next.
 const MAX_BUFFERED_FETCHES: usize = 2;
-
-/// What the caller subscribed to.
-#[derive(Debug, Clone, Default)]
-pub(super) enum Subscription {
-    /// Nothing.
-    #[default]
-    None,
-    /// A set of topics, whose partitions the group assigns.
-    Topics(BTreeSet<String>),
-    /// All topics that match a pattern. The group assigns their partitions.
-    Pattern(Regex),
-    /// Manually assigned partitions.
-    Assigned,
-}
-
-impl Subscription {
-    /// Returns the subscribed topics, resolving a pattern against `view`.
-    pub(super) fn topics(&self, view: &MetadataSnapshot, exclude_internal: bool) -> BTreeSet<String> {
-        match self {
-            Subscription::None | Subscription::Assigned => BTreeSet::new(),
-            Subscription::Topics(topics) => topics.clone(),
-            Subscription::Pattern(pattern) => view
-                .topics
-                .values()
-                .filter(|topic| pattern.is_match(&topic.name) && !(exclude_internal && topic.internal))
-                .map(|topic| topic.name.to_string())
-                .collect(),
-        }
-    }
-
-    /// Returns whether the group assigns the partitions.
-    pub(super) fn is_shared(&self) -> bool {
-        matches!(self, Subscription::Topics(_) | Subscription::Pattern(_))
-    }
-}
 
 /// The position in a partition.
 #[derive(Debug)]
@@ -97,6 +60,8 @@ pub(super) struct AssignedPartition {
     /// The monotonic time before which no request is sent for this partition.
     pub(super) not_before: Duration,
     pub(super) failures: u32,
+    /// How often the batch at the position has failed to decompress.
+    decompression_failures: u32,
     /// The id of the topic that the position refers to; zero if not yet known.
     pub(super) topic_id: Uuid,
     /// The topic id of the last records returned to the caller; zero if none were returned since the last seek.
@@ -126,6 +91,8 @@ pub(super) struct Assignment {
     error: Option<ClientError>,
     /// The index of the partition whose records are returned first. It rotates for fairness.
     turn: usize,
+    /// The index of the first partition that the last poll skipped for lack of decompression budget. It has the next turn.
+    postponed: Option<usize>,
     /// The ids of all topics from which records were returned.
     pub(super) read_topics: BTreeSet<Uuid>,
 }
@@ -170,6 +137,7 @@ impl Assignment {
             read_from: Uuid::ZERO,
             is_sought: false,
             failures: 0,
+            decompression_failures: 0,
         });
     }
 
@@ -258,6 +226,7 @@ impl Assignment {
         (partition.leader_epoch, partition.topic_id) = (-1, Uuid::ZERO);
         (partition.preferred, partition.reset_by) = (None, None);
         (partition.failures, partition.not_before) = (0, Duration::ZERO);
+        partition.decompression_failures = 0;
         partition.fetch_from = if let ConsumerPosition::At(offset) = place { offset } else { -1 };
         partition.place = place;
         true
@@ -274,48 +243,104 @@ impl Assignment {
         })
     }
 
-    /// Takes up to `max_records` buffered records, one partition at a time, and advances the positions.
-    pub(super) fn take(&mut self, max_records: usize) -> Vec<FetchedBatch> {
-        let mut taken = Vec::new();
-        let mut remaining = max_records;
+    /// Takes up to `max_records` buffered records, one partition at a time, and advances the positions. Takes fewer once
+    /// [`DECOMPRESSED_BUDGET`] is used up.
+    ///
+    /// A batch that cannot be decompressed fails its partition, whose position stays before that batch. It is fetched again
+    /// at the time that `retry_at` returns for the number of failures.
+    pub(super) fn take(&mut self, max_records: usize, retry_at: impl Fn(u32) -> Duration) -> Vec<FetchedBatch> {
         let count = self.partitions.len();
         if count == 0 {
-            return taken;
+            return Vec::new();
         }
-        self.turn = (self.turn + 1) % count;
+        // Paused partitions are excluded, because their batches could occupy the budget indefinitely.
+        let unpaused = self.partitions.values().filter(|partition| !partition.paused);
+        let next_fetches = unpaused.filter_map(|partition| partition.fetched.front());
+        let decompressed_bytes = next_fetches.map(FetchedPartition::decompressed_bytes).sum();
+        let mut taken = TakenRecords { batches: Vec::new(), remaining: max_records, decompressed_bytes };
+
+        self.turn = self.postponed.take().unwrap_or(self.turn + 1) % count;
         let (before, after): (Vec<_>, Vec<_>) =
             self.partitions.values_mut().enumerate().partition(|(index, _)| *index < self.turn);
-        for (_, partition) in after.into_iter().chain(before) {
+        for (index, partition) in after.into_iter().chain(before) {
             if partition.paused {
                 continue;
             }
-            while remaining > 0
-                && let Some(fetched) = partition.fetched.front_mut()
-            {
-                if let Some(mut batch) = fetched.take(remaining) {
-                    remaining -= batch.len();
-                    partition.place = ConsumerPosition::At(batch.next_offset());
-                    (partition.leader_epoch, partition.read_from) = (batch.leader_epoch(), partition.topic_id);
-                    batch.topic_id = partition.topic_id;
-                    self.read_topics.insert(batch.topic_id);
-                    taken.push(batch);
-                }
-                if fetched.is_empty() {
-                    // Advance the position past any trailing control batches and aborted batches.
-                    partition.place = ConsumerPosition::At(fetched.next_offset());
-                    partition.leader_epoch = fetched.leader_epoch().unwrap_or(partition.leader_epoch);
-                    partition.fetched.pop_front();
-                }
+            let remaining_before = taken.remaining;
+            if let Err(error) = partition.take(&mut taken) {
+                self.stamps += 1;
+                partition.discard_fetched(self.stamps);
+                partition.decompression_failures += 1;
+                partition.not_before = retry_at(partition.decompression_failures);
+                self.errors.entry(TopicPartition::clone(&partition.name)).or_insert(error);
             }
-            if remaining == 0 {
+            if taken.remaining < remaining_before {
+                self.read_topics.insert(partition.topic_id);
+            } else if !partition.fetched.is_empty() {
+                self.postponed.get_or_insert(index);
+            }
+            if taken.remaining == 0 {
                 break;
             }
         }
-        taken
+        taken.batches
     }
 }
 
+/// The records of one poll.
+struct TakenRecords {
+    batches: Vec<FetchedBatch>,
+    /// How many more records may be taken.
+    remaining: usize,
+    /// The size of the decompressed batches in `batches` and in the buffers of unpaused partitions.
+    decompressed_bytes: usize,
+}
+
 impl AssignedPartition {
+    /// Moves buffered records to `taken`, and advances the position.
+    fn take(&mut self, taken: &mut TakenRecords) -> Result<(), ClientError> {
+        while taken.remaining > 0
+            && let Some(fetched) = self.fetched.front_mut()
+        {
+            if fetched.needs_decompression() {
+                if taken.decompressed_bytes >= DECOMPRESSED_BUDGET {
+                    break;
+                }
+                fetched.decompress_next()?;
+                taken.decompressed_bytes += fetched.decompressed_bytes();
+                self.decompression_failures = 0;
+            }
+            if let Some(mut batch) = fetched.take(taken.remaining) {
+                self.place = ConsumerPosition::At(batch.next_offset());
+                self.leader_epoch = batch.leader_epoch();
+                self.read_from = self.topic_id;
+                batch.topic_id = self.topic_id;
+                taken.remaining -= batch.len();
+                taken.batches.push(batch);
+            }
+            if fetched.is_empty() {
+                // Advance the position past any trailing control batches and aborted batches.
+                self.place = ConsumerPosition::At(fetched.next_offset());
+                self.leader_epoch = fetched.leader_epoch().unwrap_or(self.leader_epoch);
+                self.fetched.pop_front();
+            }
+        }
+        Ok(())
+    }
+
+    /// Drops the buffered records, so that fetching resumes at the position. The new `stamp` invalidates the requests in
+    /// flight.
+    fn discard_fetched(&mut self, stamp: u64) {
+        self.fetched.clear();
+        self.stamp = stamp;
+        self.fetching = false;
+        self.locating = false;
+        if let ConsumerPosition::At(position) = self.place {
+            self.fetch_from = position;
+            self.fetched_epoch = self.leader_epoch;
+        }
+    }
+
     /// Returns whether the partition is ready for another fetch, regardless of whether its broker is busy.
     pub(super) fn wants_more(&self, now: Duration) -> bool {
         let waits = self.is_draining && !self.fetched.is_empty();
@@ -416,133 +441,4 @@ impl AssignedPartition {
 }
 
 #[cfg(test)]
-mod tests {
-    use strandline_record::{BatchBuilder, BatchOptions};
-
-    use super::*;
-    use crate::consumer::batch::FetchDecodeOptions;
-
-    fn name(partition: i32) -> TopicPartition {
-        TopicPartition::new("t", partition)
-    }
-
-    fn fetched(partition: i32, base_offset: Offset, count: usize) -> FetchedPartition {
-        let mut builder = BatchBuilder::new(BatchOptions { base_offset, leader_epoch: 3, ..BatchOptions::default() });
-        for _ in 0..count {
-            builder.append(0, None, Some(b"v"), std::iter::empty());
-        }
-        let partition = Arc::new(name(partition));
-        let reading = FetchDecodeOptions { partition, from: base_offset, check_crcs: true, aborted: None };
-        FetchedPartition::read(reading, &builder.build().unwrap()).unwrap()
-    }
-
-    fn positioned_assignment() -> Assignment {
-        let mut assignment = Assignment::default();
-        assignment.set([name(0), name(1)]);
-        assert!(
-            assignment.seek(&name(0), ConsumerPosition::At(10)) && assignment.seek(&name(1), ConsumerPosition::At(20))
-        );
-        assignment
-    }
-
-    #[test]
-    fn positions_advance_as_records_are_returned() {
-        let mut assignment = positioned_assignment();
-        assignment.get_mut(&name(0)).unwrap().arrived(fetched(0, 10, 5));
-        assignment.get_mut(&name(1)).unwrap().arrived(fetched(1, 20, 5));
-        assert_eq!(assignment.get(&name(0)).unwrap().fetch_from, 15);
-        let handed: usize = assignment.take(7).iter().map(FetchedBatch::len).sum();
-        assert_eq!(handed, 7);
-        let moved: Offset = assignment.positions().map(|(_, position)| position.offset).sum();
-        assert_eq!(moved, 10 + 20 + 7);
-        assert!(assignment.positions().any(|(_, position)| position.leader_epoch == 3));
-    }
-
-    #[test]
-    fn a_paused_partition_keeps_its_fetched_records() {
-        let mut assignment = positioned_assignment();
-        let partition = assignment.get_mut(&name(0)).unwrap();
-        partition.arrived(fetched(0, 10, 5));
-        partition.paused = true;
-        assert!(!partition.wants_more(Duration::ZERO) && assignment.take(10).is_empty());
-        assignment.get_mut(&name(0)).unwrap().paused = false;
-        assert_eq!(assignment.take(10).len(), 1);
-    }
-
-    #[test]
-    fn a_seek_drops_fetched_records_and_invalidates_fetches_in_progress() {
-        let mut assignment = positioned_assignment();
-        let partition = assignment.get_mut(&name(0)).unwrap();
-        partition.arrived(fetched(0, 10, 5));
-        let stamp = partition.stamp;
-        assignment.seek(&name(0), ConsumerPosition::At(0));
-        assert!(assignment.take(10).is_empty() && assignment.unchanged(&name(0), stamp).is_none());
-        assert!(!assignment.seek(&name(9), ConsumerPosition::At(0)));
-    }
-
-    #[test]
-    fn partitions_that_stay_assigned_keep_their_position() {
-        let mut assignment = positioned_assignment();
-        assignment.set([name(1), name(2)]);
-        assert!(matches!(assignment.get(&name(1)).unwrap().place, ConsumerPosition::At(20)));
-        assert!(matches!(assignment.get(&name(2)).unwrap().place, ConsumerPosition::Unknown));
-        assert!(assignment.get(&name(0)).is_none());
-    }
-
-    #[test]
-    fn a_seek_removes_the_error_of_its_partition() {
-        let mut assignment = positioned_assignment();
-        for partition in [0, 1] {
-            assignment.fail(&name(partition), ClientError::NoOffset(name(partition)));
-        }
-        assignment.fail(&name(9), ClientError::NoOffset(name(9)));
-        assignment.seek(&name(0), ConsumerPosition::At(3));
-        assert!(assignment.take_error_of(&name(0)).is_none());
-        assert!(matches!(assignment.take_error(), Some(ClientError::NoOffset(partition)) if partition == name(1)));
-        assert!(assignment.take_error().is_none());
-        assignment.fail(&name(1), ClientError::NoOffset(name(1)));
-        assignment.remove(&name(1));
-        assert!(assignment.take_error().is_none());
-    }
-
-    #[test]
-    fn buffered_records_are_returned_before_out_of_range_reset() {
-        let mut assignment = positioned_assignment();
-        let partition = assignment.get_mut(&name(0)).unwrap();
-        partition.arrived(fetched(0, 10, 5));
-        assert!(!partition.out_of_range() && !partition.wants_more(Duration::ZERO));
-        assert_eq!(assignment.take(99).iter().map(FetchedBatch::len).sum::<usize>(), 5);
-        // The offset is fetched again, because the leader may have reached it in the meantime.
-        let partition = assignment.get_mut(&name(0)).unwrap();
-        assert!(partition.wants_more(Duration::ZERO) && partition.out_of_range());
-    }
-
-    #[test]
-    fn offset_reset_follows_the_policy() {
-        let mut assignment = positioned_assignment();
-        let partition = assignment.get_mut(&name(0)).unwrap();
-        assert!(partition.reset(OffsetResetStrategy::None, 0).is_err());
-        partition.reset(OffsetResetStrategy::ByDuration(Duration::from_secs(1)), 5_000).unwrap();
-        assert!(matches!(partition.place, ConsumerPosition::Reset(4_000)));
-        partition.found(-1, -1);
-        assert!(matches!(partition.place, ConsumerPosition::Reset(LATEST)));
-        partition.found(33, -1);
-        assert!(matches!(partition.place, ConsumerPosition::At(33)));
-    }
-
-    #[test]
-    fn records_missing_on_a_new_leader_are_lost_only_if_already_returned() {
-        let mut assignment = positioned_assignment();
-        assignment.get_mut(&name(0)).unwrap().arrived(fetched(0, 10, 5));
-        let partition = assignment.get_mut(&name(0)).unwrap();
-        assert!(!partition.needs_validation(3) && partition.needs_validation(4));
-        assert_eq!(partition.compared(15, 4, 15), LogDivergence::Nowhere);
-        assert!(!partition.needs_validation(4) && partition.needs_validation(5));
-        assert_eq!(partition.compared(15, 5, 12), LogDivergence::Nowhere);
-        assert_eq!(partition.fetch_from, 10);
-        partition.arrived(fetched(0, 10, 5));
-        assert_eq!(assignment.take(4).len(), 1);
-        let partition = assignment.get_mut(&name(0)).unwrap();
-        assert_eq!(partition.compared(15, 5, 12), LogDivergence::At { position: 14 });
-    }
-}
+mod tests;

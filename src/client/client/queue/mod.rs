@@ -4,6 +4,7 @@
 //! |---|---|
 //! | this module | [`ShareConsumer`]: taking and acknowledging records |
 //! | `state` | I/O-free state for prefetched records and the choice of the next job |
+//! | `records` | prefetched records, which stay compressed beyond a byte budget |
 //! | `member` | heartbeats, the assignment, and starting a reader per leader |
 //! | `start` | the start position of a new group |
 //! | `reader` | the task that fetches from and acknowledges to one broker |
@@ -19,6 +20,7 @@ mod demand;
 mod locks;
 mod member;
 mod reader;
+mod records;
 pub mod redrive;
 mod session;
 mod start;

@@ -269,7 +269,8 @@ impl ShareConsumerInner {
             return false;
         }
         let place = Arc::new(TopicPartition::new(topic, id.1));
-        let found = delivered(&place, &data.records, &data.acquired_records);
+        let room = self.state.lock().decompression_room();
+        let found = delivered(&place, &data.records, &data.acquired_records, room);
         let now = self.network.connector().clock.monotonic();
         let mut state = self.state.lock();
         for range in &data.acquired_records {

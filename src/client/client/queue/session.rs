@@ -17,6 +17,7 @@ use strandline_record::{BatchError, batches};
 
 use super::demand::ShareFetchRequestLimits;
 use super::locks::{AcknowledgeType, AcknowledgedRange};
+use super::records::WaitingRecords;
 use super::{PartitionId, ShareConsumerConfig};
 use crate::consumer::FetchedBatch;
 
@@ -135,7 +136,7 @@ fn by_topic<T>(partitions: impl IntoIterator<Item = (PartitionId, T)>) -> BTreeM
 #[derive(Debug, Default)]
 pub(super) struct ShareFetchedRecords {
     /// The records locked for this member, with their delivery counts.
-    pub(super) jobs: Vec<(FetchedBatch, i16)>,
+    pub(super) jobs: Vec<(WaitingRecords, i16)>,
     /// Ranges of locked offsets that contain no record.
     pub(super) gaps: Vec<(Offset, Offset)>,
     /// Ranges of locked offsets whose batch is corrupt.
@@ -143,10 +144,13 @@ pub(super) struct ShareFetchedRecords {
 }
 
 /// Extracts the records in the `acquired` ranges. The response may also contain records that were not acquired.
+///
+/// Each batch is decompressed to find its records, but stays decompressed only until `room` bytes are used.
 pub(super) fn delivered(
     partition: &Arc<TopicPartition>,
     records: &Bytes,
     acquired: &[AcquiredRecords],
+    mut room: usize,
 ) -> ShareFetchedRecords {
     let mut found = ShareFetchedRecords::default();
     let mut at = 0;
@@ -181,7 +185,14 @@ pub(super) fn delivered(
                 }
                 *next = record.offset + 1;
             }
-            found.jobs.push((part, range.delivery_count));
+            let decompressed_bytes = part.decompressed_bytes();
+            let records = if decompressed_bytes > 0 && room == 0 {
+                WaitingRecords::Deflated(part.deflate())
+            } else {
+                WaitingRecords::Ready(part)
+            };
+            room = room.saturating_sub(decompressed_bytes);
+            found.jobs.push((records, range.delivery_count));
         }
     }
     for (range, next) in acquired.iter().zip(next) {
@@ -194,7 +205,7 @@ pub(super) fn delivered(
 
 #[cfg(test)]
 mod tests {
-    use strandline_record::{BatchBuilder, BatchOptions};
+    use strandline_record::{BatchBuilder, BatchOptions, Codec, Compression};
 
     use super::*;
 
@@ -228,6 +239,32 @@ mod tests {
     }
 
     #[test]
+    fn jobs_beyond_the_budget_are_decompressed_when_they_are_taken() {
+        let mut records = Vec::new();
+        for base_offset in [0, 2, 4, 6] {
+            let compression = Compression::new(Codec::Zstd);
+            let mut builder = BatchBuilder::new(BatchOptions { base_offset, compression, ..BatchOptions::default() });
+            for offset in base_offset..base_offset + 2 {
+                builder.append(0, None, Some(&[offset as u8; 1000]), std::iter::empty());
+            }
+            records.extend_from_slice(&builder.build().unwrap());
+        }
+        let acquired = [AcquiredRecords { first_offset: 1, last_offset: 6, delivery_count: 1 }];
+        let found = delivered(&Arc::new(TopicPartition::new("t", 0)), &records.into(), &acquired, 3000);
+        let is_decompressed = found.jobs.iter().map(|(part, _)| part.decompressed_bytes() > 0);
+        assert_eq!(is_decompressed.collect::<Vec<_>>(), [true, true, false, false]);
+        assert_eq!(found.jobs.iter().flat_map(|(part, _)| part.offsets()).collect::<Vec<_>>(), [1, 2, 3, 4, 5, 6]);
+
+        let mut values = Vec::new();
+        for (mut part, _) in found.jobs {
+            while !part.is_empty() {
+                values.extend(part.split_first().records().map(|record| record.value.unwrap()[0]));
+            }
+        }
+        assert_eq!(values, [1, 2, 3, 4, 5, 6]);
+    }
+
+    #[test]
     fn only_acquired_records_become_jobs_and_missing_offsets_are_gaps() {
         let partition = Arc::new(TopicPartition::new("t", 0));
         let mut damaged = batch(20, 2);
@@ -236,9 +273,8 @@ mod tests {
         let range =
             |first_offset, last_offset, delivery_count| AcquiredRecords { first_offset, last_offset, delivery_count };
         let acquired = [range(1, 2, 3), range(4, 9, 1), range(21, 21, 1), range(30, 31, 1)];
-        let found = delivered(&partition, &records, &acquired);
-        let jobs =
-            found.jobs.iter().map(|(part, count)| (part.records().map(|r| r.offset).collect::<Vec<_>>(), *count));
+        let found = delivered(&partition, &records, &acquired, 0);
+        let jobs = found.jobs.iter().map(|(part, count)| (part.offsets(), *count));
         assert_eq!(jobs.collect::<Vec<_>>(), [(vec![1, 2], 3), (vec![4], 1), (vec![8, 9], 1)]);
         assert_eq!(found.gaps, [(5, 7), (30, 31)]);
         assert_eq!(found.damaged.iter().map(|(first, last, _)| (*first, *last)).collect::<Vec<_>>(), [(21, 21)]);

@@ -19,9 +19,10 @@ use tokio::task::JoinHandle;
 
 use super::demand::{ShareFetchDemand, ShareFetchRequestLimits};
 use super::locks::{AcknowledgeType, AcquisitionLocks};
+use super::records::WaitingRecords;
 use super::{PartitionId, ShareConsumerRecord, ShareConsumerRecordId, ShareRecordOutcomeCounts};
 use crate::ClientError;
-use crate::consumer::FetchedBatch;
+use crate::consumer::batch::DECOMPRESSED_BUDGET;
 
 /// How long a prefetched record waits for a caller before it is handed back to the group.
 const PREFETCH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -66,7 +67,7 @@ pub(super) struct ShareConsumerState {
 /// Consecutive records that no caller has taken yet.
 #[derive(Debug)]
 pub(super) struct PrefetchedShareRecords {
-    pub(super) records: FetchedBatch,
+    pub(super) records: WaitingRecords,
     pub(super) deliveries: i16,
     pub(super) topic: Uuid,
     /// When the records were acquired.
@@ -100,6 +101,11 @@ impl ShareConsumerState {
     /// Returns whether the queue is closing or has failed.
     pub(super) fn is_over(&self) -> bool {
         self.is_closing || self.failed.is_some()
+    }
+
+    /// Returns how many more decompressed bytes may be prefetched.
+    pub(super) fn decompression_room(&self) -> usize {
+        DECOMPRESSED_BUDGET.saturating_sub(self.ready.iter().map(|ready| ready.records.decompressed_bytes()).sum())
     }
 
     /// Adds the records of a response.
@@ -167,7 +173,7 @@ impl ShareConsumerState {
     /// Removes the next record.
     fn split_first(&mut self) -> Option<PrefetchedShareRecords> {
         let ready = self.ready.front_mut()?;
-        let first = PrefetchedShareRecords { records: ready.records.split_to(1), ..*ready };
+        let first = PrefetchedShareRecords { records: WaitingRecords::Ready(ready.records.split_first()), ..*ready };
         if ready.records.is_empty() {
             self.ready.pop_front();
         }
@@ -176,7 +182,13 @@ impl ShareConsumerState {
 
     /// Removes the next record and returns it as a job, or returns `None` if its lock has been lost.
     fn pop(&mut self) -> Option<ShareConsumerRecord> {
-        let PrefetchedShareRecords { records: record, deliveries, topic, .. } = self.split_first()?;
+        let ready = self.ready.front_mut()?;
+        let record = ready.records.split_first();
+        let PrefetchedShareRecords { deliveries, topic, .. } = *ready;
+        if ready.records.is_empty() {
+            self.ready.pop_front();
+        }
+
         let id = ShareConsumerRecordId {
             partition: (topic, record.partition().partition),
             offset: record.records().next()?.offset,
@@ -208,9 +220,9 @@ impl ShareConsumerState {
             if !predicate(ready) {
                 return true;
             }
-            let partition = (ready.topic, ready.records.partition().partition);
-            for record in ready.records.records() {
-                locks.decide(partition, record.offset, AcknowledgeType::HandBack);
+            let partition = (ready.topic, ready.records.partition_index());
+            for offset in ready.records.offsets() {
+                locks.decide(partition, offset, AcknowledgeType::HandBack);
             }
             false
         });
