@@ -59,37 +59,41 @@ impl BatchSizeEstimator {
 }
 
 impl PartitionBatchRange {
-    /// Returns whether the first record batch is compressed.
+    /// Returns whether any record batch is compressed. Transaction markers never are.
     pub(super) fn is_compressed(&self) -> bool {
-        matches!(batches(&self.bytes).next(), Some(Ok(batch)) if batch.is_compressed())
+        batches(&self.bytes).map_while(Result::ok).any(|batch| batch.is_compressed())
     }
 
     pub(super) fn add_to(mut self, rows: &mut ArrowRowsBuilder<'_>) -> Result<(), ScanError> {
         rows.add_chunk(&self.partition, &self.bytes, self.range, self.aborted.as_mut())
     }
 
-    /// Keeps enough record batches to fill `room`, and returns the rest. A range with aborted transactions is never
-    /// split, because transaction markers affect the batches that follow them. If a corrupt batch is reached before
-    /// `room` is full, the whole range is kept, so that decoding reports the corruption.
+    /// Keeps enough record batches to fill `room`, and returns the rest, with the aborted transactions that are open or
+    /// still to come at that point. If a corrupt batch is reached before `room` is full, the whole range is kept, so that
+    /// decoding reports the corruption.
     pub(super) fn split_off(
         &mut self,
         room: &mut ParallelDecodeCapacity,
         sizes: &mut BatchSizeEstimator,
     ) -> Option<PartitionBatchRange> {
         let mut kept = 0;
+        let mut aborted = self.aborted.clone();
         for batch in batches(&self.bytes).map_while(Result::ok) {
-            if room.is_exhausted() && self.aborted.is_none() {
+            if room.is_exhausted() {
                 break;
+            }
+            if let Some(aborted) = &mut aborted {
+                aborted.drops(&batch).ok()?;
             }
             kept += batch.size_in_bytes();
             room.bytes = room.bytes.saturating_sub(sizes.decompressed_size(&batch));
             room.rows = room.rows.saturating_sub(usize::try_from(batch.record_count()).unwrap_or(0));
         }
-        if !room.is_exhausted() || self.aborted.is_some() || kept == self.bytes.len() {
+        if !room.is_exhausted() || kept == self.bytes.len() {
             return None;
         }
         let bytes = self.bytes.split_off(kept);
-        Some(PartitionBatchRange { partition: self.partition.clone(), range: self.range.clone(), bytes, aborted: None })
+        Some(PartitionBatchRange { partition: self.partition.clone(), range: self.range.clone(), bytes, aborted })
     }
 }
 

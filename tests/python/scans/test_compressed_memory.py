@@ -1,10 +1,13 @@
 """The memory limits of scans and queries apply to decompressed data."""
 
+import contextlib
+
 import pyarrow as pa
 import pytest
 
 import strandline as sl
 from strandline.scan import _reading as reading
+from support.waiting import until
 
 ROWS = 2000
 
@@ -32,6 +35,25 @@ def test_a_small_batch_does_not_decompress_the_whole_topic(compressed: sl.Topic)
     batches = list(compressed.scan(columns=["offset", "value"], batch_rows=100).to_batches())
     assert pa.Table.from_batches(batches)["offset"].to_pylist() == list(range(ROWS))
     assert max(batch.get_total_buffer_size() for batch in batches) < 3 << 20
+
+
+@pytest.mark.parametrize("start", [0, 200], ids=["from data", "from a marker"])
+def test_aborted_transactions_do_not_enlarge_batches(cluster: sl.Cluster, start: int) -> None:
+    topic = cluster.create_topic(f"compressed_transactions_{start}")
+    committed = []
+    with cluster.producer(transactional_id=topic.name, compression_type="zstd", batch_size=300_000) as producer:
+        for number in range(8):
+            with contextlib.suppress(InterruptedError), producer.transaction():
+                deliveries = [producer.send(topic, bytes(10_000)) for _ in range(200)]
+                producer.flush()
+                if number % 3 == 1:
+                    raise InterruptedError
+                committed += [delivery.result().offset for delivery in deliveries]
+    until("the markers are written", lambda: topic.latest_offsets() == [8 * 201])
+
+    batches = list(topic.scan(start=start, columns=["offset", "value"], batch_rows=100).to_batches())
+    assert pa.Table.from_batches(batches)["offset"].to_pylist() == [offset for offset in committed if offset >= start]
+    assert max(batch.get_total_buffer_size() for batch in batches) < 4 << 20
 
 
 def test_query_validates_large_compressed_topic_without_buffering(
