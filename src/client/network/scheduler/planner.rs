@@ -4,7 +4,8 @@
 //! for it. So later ranges cannot fill the buffer while the reader waits for an earlier one.
 //!
 //! Large ranges would leave most leaders idle, so the leaders that have no range in the window share a second budget, from
-//! which each prefetches its own next ranges.
+//! which each prefetches its own next ranges. That budget is reserved in order too, at most half of it per leader: spread
+//! evenly over many leaders, it would shorten the reader's wait for each range only slightly.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
@@ -259,26 +260,27 @@ impl FetchPlanner {
             return;
         }
 
-        let leader_at = |index: usize| leader_of(&self.ranges[index].range.partition);
-        let busy: HashSet<NodeId> = (self.front..window_end).filter_map(leader_at).collect();
-        let idle_leader_at = |index| Some((index, leader_at(index).filter(|leader| !busy.contains(leader))?));
-        let candidates: Vec<(usize, NodeId)> = beyond.filter_map(idle_leader_at).collect();
-        let idle: HashSet<NodeId> = candidates.iter().map(|(_, leader)| *leader).collect();
-        let share =
-            (budget / idle.len().max(1)).clamp(self.options.estimates.sizes.batch_bytes().min(MAX_WINDOW), MAX_WINDOW);
-
+        let in_window = &self.ranges[self.front..window_end];
+        let busy: HashSet<NodeId> = in_window.iter().filter_map(|state| leader_of(&state.range.partition)).collect();
+        let mut unreserved = budget;
         let mut leader_rooms: HashMap<NodeId, usize> = HashMap::new();
-        for (index, leader) in candidates {
-            let state = &self.ranges[index];
-            let leader_room = leader_rooms.entry(leader).or_insert(share);
-            *leader_room = leader_room.saturating_sub(state.ready_bytes);
-            if !state.needs_fetch() {
-                continue;
+        for index in beyond {
+            if unreserved == 0 {
+                break;
             }
+            let state = &self.ranges[index];
+            let Some(leader) = leader_of(&state.range.partition).filter(|leader| !busy.contains(leader)) else {
+                continue;
+            };
 
             let size = self.fetch_size(state, state.range.end.abs_diff(state.fetch_offset));
-            let max_bytes = size.max.min(*leader_room).min(room);
-            *leader_room = leader_room.saturating_sub(size.remaining.max(size.max));
+            let unfetched_bytes = if state.needs_fetch() { size.remaining.max(size.max) } else { 0 };
+            let leader_room = leader_rooms.entry(leader).or_insert(budget / 2);
+            let reserved = state.ready_bytes.saturating_add(unfetched_bytes).min(*leader_room).min(unreserved);
+            *leader_room -= reserved;
+            unreserved -= reserved;
+
+            let max_bytes = size.max.min(reserved.saturating_sub(state.ready_bytes)).min(room);
             let fits = max_bytes >= size.min && self.held_bytes + max_bytes <= MAX_WINDOW + MAX_BEYOND_WINDOW;
             if fits && !state.is_in_flight() && !self.may_arrive_with_previous(index) {
                 room -= max_bytes;

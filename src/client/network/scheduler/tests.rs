@@ -203,8 +203,8 @@ fn large_partitions_are_fetched_from_all_leaders_in_bounded_memory() {
     // At the higher latency, the window never grows.
     for (leaders, latency) in [(3, LATENCY), (3, Duration::from_secs(2)), (12, LATENCY)] {
         let trips = scan(&log, 12, leaders, latency);
-        let first_with_all = trips.iter().position(|trip| trip.leaders.len() == leaders as usize);
-        assert!(first_with_all.is_some_and(|trip| trip <= 3), "{trips:?}");
+        let concurrent = trips.iter().filter(|trip| trip.leaders.len() >= 3).count();
+        assert!(2 * concurrent >= trips.len(), "{concurrent} of {}", trips.len());
         assert!(trips.iter().all(|trip| trip.buffered <= MAX_WINDOW * 3 / 2 + MAX_BEYOND_WINDOW), "{trips:?}");
 
         let sequential = scan(&log, 12, 1, latency);
@@ -215,7 +215,7 @@ fn large_partitions_are_fetched_from_all_leaders_in_bounded_memory() {
 
 #[test]
 fn a_scan_that_has_just_started_fetches_only_its_window() {
-    let trips = scan(&Log::uniform(40, 1, 100_000), 3, 3, LATENCY);
+    let trips = scan(&Log::uniform(40, 250, 400), 3, 3, LATENCY);
     assert!(trips[..2].iter().all(|trip| trip.leaders.len() == 1), "{trips:?}");
 }
 
