@@ -16,6 +16,8 @@
 //! Rules for an idempotent producer, which writes each record exactly once and in order, or fails it:
 //! - A batch gets its sequence number when it is first sent. It keeps its producer id, epoch and sequence number for as
 //!   long as it may be in the log, so that the broker can detect a duplicate.
+//! - A broker detects duplicates only among a producer's last five batches. At most four batches are therefore sent
+//!   after one that is still in flight, even if those four have completed.
 //! - The first batch of an epoch is sent alone. A broker that does not know the producer accepts any starting sequence
 //!   number, so it would accept the second batch even if the first is missing. The same applies after each failed
 //!   attempt, because a new leader or a recreated topic may not know the producer.
@@ -53,6 +55,8 @@ use crate::producer::partition_queue::{UnsentBatch, UnsentBatchQueue};
 
 /// The batch size that every topic is assumed to accept.
 const ALWAYS_ACCEPTED_BYTES: usize = 1024;
+/// The number of recent batches per producer and partition among which a broker detects duplicates.
+const DEDUPLICATION_WINDOW: u64 = 5;
 
 /// The id and epoch of a producer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -255,6 +259,7 @@ impl PartitionProduceState {
                     (self.identity, self.next_sequence, self.is_known) = (Some(identity), 0, false);
                 }
                 Some(_) if !self.is_known && !self.in_flight.is_empty() => return PartitionSendAction::Later(None),
+                Some(_) if self.is_window_full() => return PartitionSendAction::Later(None),
                 Some(_) => {}
             }
         }
@@ -265,6 +270,13 @@ impl PartitionProduceState {
             self.joined = self.queue.join(&mut waiting, self.joining.size());
         }
         self.build(waiting)
+    }
+
+    /// Returns whether a new batch would make the broker forget the oldest batch in flight, which may need a retry.
+    ///
+    /// The parts of a split batch need no counting, because they are sent only when no older batch is in flight.
+    fn is_window_full(&self) -> bool {
+        self.in_flight.first().is_some_and(|(oldest, _)| self.next_order - oldest >= DEDUPLICATION_WINDOW)
     }
 
     fn build(&mut self, waiting: UnsentBatch) -> PartitionSendAction {

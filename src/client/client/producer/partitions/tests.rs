@@ -335,6 +335,27 @@ fn retried_batch_is_sent_alone() {
 }
 
 #[test]
+fn at_most_four_batches_follow_a_retried_batch() {
+    let mut bench = Bench::new(&[]);
+    bench.begin();
+    let _first = ["1", "2", "3"].map(|value| bench.send(value));
+    let mut sent = bench.all().into_iter();
+    bench.answer(sent.next().unwrap(), Err(ErrorCode::REQUEST_TIMED_OUT));
+    sent.zip(2..).for_each(|(sent, offset)| bench.answer(sent, Ok(offset)));
+    let (retried, _) = bench.next_after_backoff();
+
+    let _later = ["4", "5", "6", "7"].map(|value| bench.send(value));
+    for offset in [4, 5] {
+        let (_, sent) = bench.next().unwrap();
+        bench.answer(sent, Ok(offset));
+    }
+    assert!(bench.next().is_none());
+
+    bench.answer(retried, Ok(1));
+    assert_eq!(bench.all().len(), 2);
+}
+
+#[test]
 fn sequence_numbers_survive_stale_metadata_without_partition() {
     let mut bench = Bench::new(&[]);
     bench.begin();
@@ -422,6 +443,13 @@ fn fail_waiting_with_keeps_sent_fails_only_unsent_batches() {
 fn random_faults_cause_no_loss_duplication_or_reordering() {
     for seed in 0..150 {
         log::run(seed, log::Scenario::Faults);
+    }
+}
+
+#[test]
+fn repeated_timeouts_fail_no_written_record() {
+    for seed in strandline_common::soak::seed_range("STRANDLINE_SEEDS", 50) {
+        log::run(seed, log::Scenario::Timeouts);
     }
 }
 

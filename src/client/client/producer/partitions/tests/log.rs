@@ -1,5 +1,6 @@
 //! Simulates a partition with leader elections and broken connections. Every record reported as written must be in the
-//! log exactly once, and all records in the log must be in order, including those reported as failed.
+//! log exactly once, and all records in the log must be in order, including those reported as failed. A batch
+//! that the producer is waiting for must never be followed by enough batches for the broker to forget it.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -20,6 +21,19 @@ pub(super) enum Scenario {
     InvalidRecords,
     /// All of these. A record may also become invalid between two attempts, as when its timestamp gets too old.
     Both,
+    /// Bursts of records, and a leader that often appends a batch but times out. Every record must be written.
+    Timeouts,
+}
+
+impl Scenario {
+    /// Returns whether the broker never loses state, so that every valid record must be written.
+    fn is_lossless(self) -> bool {
+        matches!(self, Scenario::InvalidRecords | Scenario::Timeouts)
+    }
+
+    fn has_invalid_records(self) -> bool {
+        matches!(self, Scenario::InvalidRecords | Scenario::Both)
+    }
 }
 
 /// A batch in the log.
@@ -46,6 +60,7 @@ impl Message {
 }
 
 struct Simulation {
+    seed: u64,
     bench: Bench,
     jitter: BackoffJitter,
     log: Vec<Entry>,
@@ -66,9 +81,14 @@ struct Simulation {
 
 /// Runs the simulation with one seed.
 pub(super) fn run(seed: u64, scenario: Scenario) {
-    let timeout = if scenario == Scenario::InvalidRecords { "600000" } else { "3000" };
-    let batch_size = if scenario == Scenario::Faults { "120" } else { "150" };
+    let timeout = if scenario.is_lossless() { "600000" } else { "3000" };
+    let batch_size = match scenario {
+        Scenario::Timeouts => "1",
+        Scenario::Faults => "120",
+        Scenario::InvalidRecords | Scenario::Both => "150",
+    };
     let mut simulation = Simulation {
+        seed,
         bench: Bench::new(&[("batch.size", batch_size), ("delivery.timeout.ms", timeout)]),
         jitter: BackoffJitter::new(seed),
         log: Vec::new(),
@@ -83,12 +103,13 @@ pub(super) fn run(seed: u64, scenario: Scenario) {
     };
     for _ in 0..STEPS {
         simulation.step();
+        simulation.check_window();
     }
     while !simulation.deliveries.iter().all(RecordDeliveryFuture::is_done) {
         simulation.advance(10);
         simulation.receive(true);
     }
-    simulation.check(seed);
+    simulation.check();
 }
 
 impl Simulation {
@@ -99,14 +120,14 @@ impl Simulation {
     fn step(&mut self) {
         match self.one_of(100) {
             0..30 => {
-                if self.scenario != Scenario::Faults && self.one_of(8) == 0 {
+                if self.scenario.has_invalid_records() && self.one_of(8) == 0 {
                     let age = if self.scenario == Scenario::Both { self.one_of(8) } else { 0 };
                     self.invalid.insert(self.deliveries.len().saturating_sub(age));
                 }
                 let value = self.deliveries.len().to_string();
                 self.deliveries.push(self.bench.send(&value));
             }
-            30..42 if self.scenario == Scenario::InvalidRecords => {}
+            30..42 if self.scenario.is_lossless() => {}
             30..32 => self.elect(),
             32..34 => self.remembered = 1,
             34..37 => self.break_connection(),
@@ -160,6 +181,9 @@ impl Simulation {
         if self.scenario == Scenario::InvalidRecords && chance >= 5 {
             chance = 50;
         }
+        if self.scenario == Scenario::Timeouts {
+            chance = if chance < 30 { 10 } else { 50 };
+        }
         let answer = match chance {
             0..5 => Err(ErrorCode::NOT_ENOUGH_REPLICAS),
             _ => self.append(&message),
@@ -197,7 +221,7 @@ impl Simulation {
         }
         let batch = Batch::parse(&message.batch).unwrap();
         // Kafka validates a batch before it checks the sequence number.
-        if self.scenario != Scenario::Faults && batch.record_count() > 4 {
+        if self.scenario.has_invalid_records() && batch.record_count() > 4 {
             return Err(ErrorCode::MESSAGE_TOO_LARGE);
         }
         if !self.invalid_indexes(message).is_empty() {
@@ -228,7 +252,19 @@ impl Simulation {
         Ok(offset)
     }
 
-    fn check(&self, seed: u64) {
+    /// Checks that the broker could still detect a retry of each batch in flight as a duplicate.
+    fn check_window(&self) {
+        let forgotten = &self.log[..self.log.len().saturating_sub(REMEMBERED)];
+        for message in &self.messages {
+            let batch = Batch::parse(&message.batch).unwrap();
+            let position = (batch.producer_epoch(), batch.base_sequence());
+            let is_forgotten = forgotten.iter().any(|entry| (entry.epoch, entry.base_sequence) == position);
+            assert!(!is_forgotten, "seed {}: the broker has forgotten the batch {position:?}", self.seed);
+        }
+    }
+
+    fn check(&self) {
+        let seed = self.seed;
         let values: Vec<usize> = self.log.iter().flat_map(|entry| entry.values.clone()).collect();
         assert!(values.is_sorted_by(|first, next| first < next), "seed {seed}: {values:?}");
         let mut written = 0;
@@ -245,7 +281,7 @@ impl Simulation {
         }
         let expected = match self.scenario {
             Scenario::Faults => 21,
-            Scenario::InvalidRecords => self.deliveries.len() - self.invalid.len(),
+            Scenario::InvalidRecords | Scenario::Timeouts => self.deliveries.len() - self.invalid.len(),
             Scenario::Both => 1,
         };
         assert!(written >= expected, "seed {seed}: only {written} records were written");
