@@ -21,6 +21,7 @@
 //! Groups are swapped in from oldest to newest, so that a key's older records are removed before its newer ones.
 
 mod markers;
+mod offset_map;
 mod rewrite;
 mod trim;
 

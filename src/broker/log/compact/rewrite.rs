@@ -14,7 +14,7 @@
 //! | an active producer's last batch | a replica rebuilt from the log needs the producer's last sequence number |
 //! | the last batch below the high watermark | without it, a rebuilt replica would never reach the log end offset |
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 
@@ -22,6 +22,7 @@ use strandline_common::ids::Offset;
 use strandline_record::{Batch, EndTxnMarker, RecordView};
 
 use super::markers::{TxnMarkerRetention, TxnMarkerTracker};
+use super::offset_map::OffsetMap;
 use super::{CleanedSegments, CompactionJob, LastProducerBatch};
 use crate::append::DECOMPRESSED_LIMIT;
 use crate::digest::ExpectedSegmentContents;
@@ -30,14 +31,8 @@ use crate::fs::{File, OpenMode, remove_if_exists, with_suffix};
 use crate::log::segment_config;
 use crate::segment::{self, LOG, Segment};
 
-/// The peak memory overhead of a map entry, in bytes. While the table doubles, an entry accounts for 3 × 8/7 slots of 25
-/// bytes. The rest is the allocator's overhead for the key.
-const MAP_ENTRY: usize = 112;
 /// The size of the write buffer, in bytes.
 const WRITE_BYTES: usize = 1 << 20;
-
-/// The last offset of each key.
-type OffsetMap = HashMap<Box<[u8]>, Offset>;
 
 /// Called for each batch. Returns whether to stop the compaction.
 type CompactionCancelCheck<'a> = &'a dyn Fn() -> bool;
@@ -54,8 +49,8 @@ pub struct SegmentRewriter {
 }
 
 impl CompactionJob {
-    /// Builds the key map from the dirty range, using about `max_map_bytes` of memory at most. The first batch is
-    /// always included.
+    /// Builds the key map from the dirty range, using at most `max_map_bytes` of memory. The first batch is always
+    /// included, even if it needs a larger map.
     ///
     /// # Errors
     /// File system errors, segment corruption, and [`io::ErrorKind::Interrupted`] if `stop` returns `true`.
@@ -77,8 +72,12 @@ impl CompactionJob {
         max_map_bytes: usize,
         stop: CompactionCancelCheck<'_>,
     ) -> Result<(OffsetMap, Offset), StorageError> {
-        let mut map = OffsetMap::new();
-        let mut size = 0;
+        // The dirty range cannot contain more keys than offsets, so a small partition gets a small table.
+        let offset_count = usize::try_from(self.dirty.1 - self.dirty.0).unwrap_or(usize::MAX);
+        let capacity = OffsetMap::capacity_for(max_map_bytes).min(offset_count);
+        let mut map =
+            OffsetMap::with_capacity(capacity).map_err(StorageError::io("allocating the key map for", &self.dir))?;
+
         let mut end = self.dirty.0;
         let mut full = false;
         let first = self.segments.partition_point(|segment| segment.base_offset() <= self.dirty.0);
@@ -87,26 +86,9 @@ impl CompactionJob {
                 if full || batch.last_offset() < self.dirty.0 {
                     return Ok(());
                 }
-                // Stop only at a batch boundary, once the map exceeds its limit. The first batch is therefore always
-                // read.
-                full = size > max_map_bytes;
-                if full {
-                    return Ok(());
-                }
-                end = batch.next_offset();
-                if batch.is_control() || self.is_aborted(batch) {
-                    return Ok(());
-                }
-                for record in batch.body(DECOMPRESSED_LIMIT).map_err(invalid)?.iter() {
-                    let record = record.map_err(invalid)?;
-                    let Some(key) = record.key else { continue };
-                    match map.get_mut(key) {
-                        Some(offset) => *offset = record.offset,
-                        None => {
-                            size += key.len() + MAP_ENTRY;
-                            map.insert(key.into(), record.offset);
-                        }
-                    }
+                full = !self.map_batch(batch, &mut map)?;
+                if !full {
+                    end = batch.next_offset();
                 }
                 Ok(())
             };
@@ -116,6 +98,30 @@ impl CompactionJob {
             }
         }
         Ok((map, self.dirty.1))
+    }
+
+    /// Adds a batch's keys to the map, and returns whether all of them fit.
+    ///
+    /// A batch that fits only partly is left for the next run. Its keys may stay in the map, because they belong to
+    /// committed records in the dirty range, which supersede older records in any case.
+    fn map_batch(&self, batch: &Batch<'_>, map: &mut OffsetMap) -> io::Result<bool> {
+        if batch.is_control() || self.is_aborted(batch) {
+            return Ok(true);
+        }
+
+        // If the first batch did not fit, no run would ever get past it.
+        let record_count = usize::try_from(batch.record_count()).unwrap_or(0);
+        if map.is_empty() && map.capacity() < record_count {
+            *map = OffsetMap::with_capacity(record_count)?;
+        }
+
+        for record in batch.body(DECOMPRESSED_LIMIT).map_err(invalid)?.iter() {
+            let record = record.map_err(invalid)?;
+            if record.key.is_some_and(|key| !map.insert(key, record.offset)) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     fn is_aborted(&self, batch: &Batch<'_>) -> bool {
@@ -206,7 +212,7 @@ impl SegmentRewriter {
         let horizon = batch.delete_horizon();
         let now = self.compaction.now;
         let keep = |record: &RecordView<'_>| {
-            let last = record.key.is_some_and(|key| self.map.get(key).is_none_or(|last| record.offset >= *last));
+            let last = record.key.is_some_and(|key| self.map.get(key).is_none_or(|last| record.offset >= last));
             last && !(record.value.is_none() && horizon.is_some_and(|horizon| horizon <= self.compaction.expired))
         };
         // This first pass decides whether the batch must be rewritten at all.

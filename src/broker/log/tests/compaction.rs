@@ -324,6 +324,40 @@ fn compaction_takes_several_runs_when_keys_exceed_the_map_size() {
 }
 
 #[test]
+fn map_capacity_is_independent_of_the_key_length() {
+    let fs: SharedFs = Arc::new(MemoryFs::new());
+    let (mut log, _) = open(&fs, config());
+    for number in 0..200 {
+        let key = format!("{:500}", number % 100);
+        log.append_as_leader(keyed(&[(&key, "value")], Compression::NONE), 0, NOW).unwrap();
+    }
+    log.roll(NOW).unwrap();
+
+    // Kafka needs 24 bytes per key, at a load factor of 0.9.
+    log.compact(NOW, 100 * 24 * 10 / 9).unwrap().unwrap();
+
+    assert_eq!(latest(&log).1, Vec::from_iter(100..200));
+}
+
+#[test]
+fn batches_that_exceed_the_map_are_compacted_one_per_run() {
+    let fs: SharedFs = Arc::new(MemoryFs::new());
+    let (mut log, _) = open(&fs, LogConfig { delete_retention_ms: 0, ..config() });
+    let batches = [[("a", "1"), ("b", "1")], [("a", ""), ("c", "2")], [("c", "3"), ("b", "3")]];
+    for pairs in batches {
+        log.append_as_leader(keyed(&pairs, Compression::NONE), 0, NOW).unwrap();
+    }
+    log.roll(NOW).unwrap();
+
+    // The first run also maps the tombstone from the second batch, but must not expire it.
+    let expected = [(2, vec![1, 2, 3, 4, 5]), (4, vec![1, 2, 4, 5]), (6, vec![4, 5])];
+    for (cleaned_to, offsets) in expected {
+        let (_, report) = log.compact(NOW, 0).unwrap().unwrap();
+        assert_eq!((report.cleaned_to, latest(&log).1), (cleaned_to, offsets));
+    }
+}
+
+#[test]
 fn a_record_older_than_the_maximum_lag_triggers_compaction() {
     let fs: SharedFs = Arc::new(MemoryFs::new());
     let lag = LogConfig { min_cleanable_dirty_ratio: 1.0, max_compaction_lag_ms: 1000, ..config() };

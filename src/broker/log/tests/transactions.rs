@@ -155,7 +155,7 @@ fn power_loss_during_compaction_exposes_no_aborted_records() {
         let before = read_committed(&log).values;
         let begin = fs.operations();
         // The key map is too small for all keys, so each run stops in the middle of a segment.
-        while let Some((removed, _)) = log.compact(now, 1_200).unwrap() {
+        while let Some((removed, _)) = log.compact(now, 320).unwrap() {
             removed.iter().for_each(|removed| removed.delete().unwrap());
             assert_eq!(read_committed(&log).values, before, "run {runs}");
             (now, runs) = (now + 600, runs + 1);
