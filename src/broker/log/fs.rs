@@ -29,6 +29,7 @@ mod resident;
 pub mod sendfile;
 #[cfg(any(test, feature = "test-util"))]
 pub mod strict;
+mod uncached;
 mod unsynced;
 pub mod watched;
 pub mod windows;
@@ -115,6 +116,10 @@ pub trait FileSystem: fmt::Debug + Send + Sync + 'static {
     /// Preallocates a new file of `len` bytes in the background, where supported. The file appears at `path` only once the
     /// allocation has succeeded.
     fn reserve(&self, _path: &Path, _len: u64) {}
+    /// Returns the parts of a range that are not in the page cache, in order. Returns none if that is unknown.
+    fn uncached_ranges(&self, _path: &Path, _bytes: Range<u64>) -> Vec<Range<u64>> {
+        Vec::new()
+    }
     /// Evicts a range's clean, unmapped pages from the page cache in the background, where supported.
     fn drop_pages(&self, _path: PathBuf, _bytes: Range<u64>) {}
     /// Returns a counter that advances while background writeback makes progress, or 0 where unsupported.

@@ -1,10 +1,15 @@
 //! Scrubbing: verifies a log's segments in small steps, to find damage in data that nobody reads.
+//!
+//! A scrub leaves the page cache as it found it: it evicts the pages that it loaded, and no others.
+
+mod eviction;
 
 use std::io;
 use std::sync::Arc;
 
 use strandline_common::ids::Offset;
 
+use self::eviction::ScanEviction;
 use super::error::StorageError;
 use super::fs::FsyncMode;
 use super::log::LogReader;
@@ -19,6 +24,8 @@ pub struct LogScrubber {
     /// The base offsets of the remaining segments, in reverse scan order.
     remaining: Vec<Offset>,
     current: Option<(Arc<Segment>, SegmentScanner)>,
+    /// The pages of the current segment to evict once they are scanned.
+    eviction: ScanEviction,
 }
 
 impl LogScrubber {
@@ -28,7 +35,7 @@ impl LogScrubber {
         let origin = origin % remaining.len().max(1);
         remaining.rotate_left(origin);
         remaining.reverse();
-        LogScrubber { reader, remaining, current: None }
+        LogScrubber { reader, remaining, current: None, eviction: ScanEviction::default() }
     }
 
     /// Verifies about `max_bytes` of one segment. Returns the number of bytes verified, or `None` once the pass is
@@ -45,6 +52,7 @@ impl LogScrubber {
                 let Ok(index) = segments.binary_search_by_key(&base_offset, |segment| segment.base_offset()) else {
                     return Ok(Some(0));
                 };
+                self.eviction = ScanEviction::default();
                 (segments[index].clone(), segments[index].scanner())
             }
         };
@@ -55,17 +63,20 @@ impl LogScrubber {
 
     fn scan(&mut self, segment: &Arc<Segment>, mut scanner: SegmentScanner, max_bytes: u64) -> io::Result<u64> {
         let start = scanner.position();
+        let step_end = start.saturating_add(max_bytes);
+        self.eviction.prepare(step_end, segment.size(), |bytes| segment.uncached_ranges(bytes));
+
         while scanner.next()?.is_some() {
             let scanned = scanner.position() - start;
             if scanned >= max_bytes {
-                segment.drop_cached_pages(start..scanner.position());
+                self.eviction.advance(scanner.position(), |bytes| segment.drop_cached_pages(bytes));
                 self.current = Some((segment.clone(), scanner));
                 return Ok(scanned);
             }
         }
 
         let scanned = scanner.position() - start;
-        segment.drop_cached_pages(start..scanner.position());
+        self.eviction.advance(scanner.position(), |bytes| segment.drop_cached_pages(bytes));
         let is_closed = !self.reader.view().segments.last().is_some_and(|active| Arc::ptr_eq(active, segment));
         if segment.record_scan(scanner)?.is_empty() && is_closed && segment.size() > 0 && segment.is_writable() {
             // Loading the indexes rebuilds any that are missing or invalid.

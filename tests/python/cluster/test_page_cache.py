@@ -73,3 +73,26 @@ def test_follower_caches_only_recent_pages_and_serves_all_after_failover(tmp_pat
         cluster.brokers[cluster.wait_leader("t")].stop()
         cluster.wait_leader("t")
         assert topic.scan().to_pyarrow()["value"].to_pylist() == values
+
+
+def test_scrub_evicts_only_the_pages_that_it_loaded(tmp_path: Path) -> None:
+    if not can_drop_pages(tmp_path / "probe"):
+        pytest.skip("this file system is in memory")
+    config = {"log.scrub.bytes.per.second": 0, "log.scrub.interval.ms": 1000}
+    with sl.Cluster(tmp_path / "data", config=config) as cluster, cluster.producer() as producer:
+        topic = cluster.create_topic("t", config={"flush.messages": 1})
+        for _ in range(24):
+            producer.send(topic, bytes(MIB // 2)).result()
+        [segment] = (tmp_path / "data").rglob("t-0/*.log")
+        with segment.open("rb") as file:
+            os.posix_fadvise(file.fileno(), 8 * MIB, 0, os.POSIX_FADV_DONTNEED)
+
+        cluster.admin().alter_configs(all_brokers=True, set={"log.scrub.bytes.per.second": 64 * MIB})
+
+        def scrubbed_bytes() -> float:
+            return sum(row["value"] for row in cluster.metrics() if row["name"] == "strandline_scrubbed_bytes_total")
+
+        until("the segment is scrubbed", lambda: scrubbed_bytes() >= 12 * MIB)
+        until("the loaded pages are dropped", lambda: not any(cached_mib(segment)[8:12]))
+        # The kernel also evicts pages on its own, so the check is loose.
+        assert any(cached_mib(segment)[:8])

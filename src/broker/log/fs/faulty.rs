@@ -238,6 +238,10 @@ impl FileSystem for FaultyFs {
         self.under.progress()
     }
 
+    fn uncached_ranges(&self, path: &Path, bytes: std::ops::Range<u64>) -> Vec<std::ops::Range<u64>> {
+        self.under.uncached_ranges(path, bytes)
+    }
+
     fn drop_pages(&self, path: std::path::PathBuf, bytes: std::ops::Range<u64>) {
         self.under.drop_pages(path, bytes);
     }

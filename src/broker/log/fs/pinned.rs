@@ -231,6 +231,10 @@ impl FileSystem for PinnedDirFs {
         }
     }
 
+    fn uncached_ranges(&self, path: &Path, bytes: Range<u64>) -> Vec<Range<u64>> {
+        self.under.uncached_ranges(path, bytes)
+    }
+
     fn drop_pages(&self, path: PathBuf, bytes: Range<u64>) {
         self.under.drop_pages(path, bytes);
     }

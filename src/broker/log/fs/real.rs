@@ -120,6 +120,12 @@ impl FileSystem for RealFs {
         let _ = supervisor.spawn_thread("reserve", move || system::reserve(&path, len));
     }
 
+    #[cfg(all(target_os = "linux", not(feature = "portable")))]
+    fn uncached_ranges(&self, path: &Path, bytes: Range<u64>) -> Vec<Range<u64>> {
+        // After a failure, the caller evicts nothing. Its own reads report any problem with the file.
+        super::uncached::uncached_ranges(path, bytes).unwrap_or_default()
+    }
+
     fn drop_pages(&self, path: PathBuf, bytes: Range<u64>) {
         writeback::drop_pages(path, bytes);
     }

@@ -54,6 +54,10 @@ impl FileSystem for NoFsyncFs {
         self.0.reserve(path, len);
     }
 
+    fn uncached_ranges(&self, path: &Path, bytes: Range<u64>) -> Vec<Range<u64>> {
+        self.0.uncached_ranges(path, bytes)
+    }
+
     fn drop_pages(&self, path: PathBuf, bytes: Range<u64>) {
         self.0.drop_pages(path, bytes);
     }

@@ -20,9 +20,6 @@ use crate::fs::OpenMode;
 use crate::scanner::SegmentScanner;
 use crate::trust::VerifiedSegmentRanges;
 
-/// The largest unit in which the kernel caches a file.
-const MAX_PAGE_BYTES: u64 = 2 << 20;
-
 /// The verification state of a segment.
 #[derive(Debug)]
 pub(super) struct SegmentIntegrity {
@@ -174,11 +171,14 @@ impl Segment {
         SegmentScanner::new(path, file, summary)
     }
 
-    /// Evicts scanned bytes from the page cache, so that a scrub does not displace what readers need.
+    /// Returns the parts of a range that are not in the page cache, in order.
+    pub(crate) fn uncached_ranges(&self, bytes: Range<u64>) -> Vec<Range<u64>> {
+        self.file_cache.fs().uncached_ranges(&self.path(), bytes)
+    }
+
+    /// Evicts a range from the page cache.
     pub(crate) fn drop_cached_pages(&self, bytes: Range<u64>) {
-        // Round down, because the kernel does not evict a page that is only partly inside the range.
-        let start = bytes.start - bytes.start % MAX_PAGE_BYTES;
-        self.file_cache.fs().drop_pages(self.path(), start..bytes.end);
+        self.file_cache.fs().drop_pages(self.path(), bytes);
     }
 
     /// Scans the segment, records its damage and rebuilds its indexes.
