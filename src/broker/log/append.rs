@@ -4,12 +4,15 @@
 //! may need several). The first 16 bytes of each batch (base offset, length, leader epoch) are replaced. The CRC does
 //! not cover them, so the rest is written straight from the producer's buffer.
 
+mod checks;
+
 use std::io::IoSlice;
 
 use bytes::Bytes;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
 use strandline_record::{Batch, BatchError, EndTxnMarker, TimestampType};
 
+use self::checks::{MAX_LZ4_GROWTH, check_client_batch, check_mirrored_batch, missing_key_errors, with_compatible_lz4};
 use super::error::{AppendError, RecordValidationError, StorageError, timestamp_text};
 use super::fs::FsyncMode;
 use super::log::Log;
@@ -270,8 +273,9 @@ impl Log {
         let mut scratch = Vec::new();
         for frame in split_frames(batches) {
             let frame = frame?;
+            check_mirrored_batch(&parse(&frame)?, next_offset, &mut scratch)?;
+            let frame = with_compatible_lz4(frame)?;
             let batch = parse(&frame)?;
-            check_mirrored_batch(&batch, next_offset, &mut scratch)?;
 
             let base_offset = batch.base_offset();
             let last_offset = batch.last_offset();
@@ -400,6 +404,11 @@ impl Log {
             if converted.len() > limit {
                 return Err(too_large(converted.len()));
             }
+        }
+
+        let converted = with_compatible_lz4(converted)?;
+        if converted.len() > limit.saturating_mul(MAX_LZ4_GROWTH) {
+            return Err(too_large(converted.len()));
         }
 
         let batch = parse(&converted)?;
@@ -576,14 +585,6 @@ impl Log {
     }
 }
 
-/// Returns an error for each record without a key, so that the client can retry the other records.
-fn missing_key_errors(batch: &Batch<'_>, message: &str) -> Vec<RecordValidationError> {
-    let Ok(body) = batch.body(DECOMPRESSED_LIMIT) else { return Vec::new() };
-    let records = (0..).zip(body.iter().filter_map(Result::ok));
-    let keyless = records.filter(|(_, record)| record.key.is_none());
-    keyless.map(|(batch_index, _)| RecordValidationError { batch_index, message: message.to_owned() }).collect()
-}
-
 /// Splits `bytes` into one zero-copy slice per batch.
 fn split_frames(bytes: &Bytes) -> impl Iterator<Item = Result<Bytes, AppendError>> + '_ {
     let mut position = 0;
@@ -624,58 +625,6 @@ fn validation_error(error: BatchError) -> AppendError {
         _ => Vec::new(),
     };
     AppendError::InvalidRecord { record_errors, message }
-}
-
-/// Applies the checks on produced batches that do not depend on the topic's configuration.
-fn check_client_batch(batch: &Batch<'_>) -> Result<(), AppendError> {
-    let message = if batch.base_offset() != 0 {
-        format!("the base offset of a produced batch is {}: it must be 0", batch.base_offset())
-    } else if batch.is_control() {
-        "clients may not write control records".to_owned()
-    } else if batch.has_producer_id() && batch.base_sequence() < 0 {
-        format!(
-            "the batch has sequence {} of producer {}: it must be at least \
-                 0",
-            batch.base_sequence(),
-            batch.producer_id()
-        )
-    } else {
-        return Ok(());
-    };
-    Err(AppendError::InvalidRecord { record_errors: Vec::new(), message })
-}
-
-/// Validates a mirrored batch for a log whose end offset is `end`. Compaction at the source may have removed any of the
-/// batch's records.
-fn check_mirrored_batch(batch: &Batch<'_>, end: Offset, scratch: &mut Vec<u8>) -> Result<(), AppendError> {
-    let invalid = |message: &str| {
-        let message = format!("the batch of a mirror at offset {} {message}", batch.base_offset());
-        Err(AppendError::InvalidRecord { record_errors: Vec::new(), message })
-    };
-    batch.verify_crc().map_err(corruption_error)?;
-    if batch.has_producer_id() || batch.is_transactional() || batch.is_control() {
-        return invalid("must have no producer id, and belong to no transaction");
-    }
-    if batch.base_offset() < end || batch.last_offset_delta() < 0 || batch.last_offset() >= Offset::MAX / 2 {
-        return invalid(&format!("must have ascending offsets from {end} on"));
-    }
-
-    if i64::from(batch.record_count()) == i64::from(batch.last_offset_delta()) + 1 {
-        return batch.validate(DECOMPRESSED_LIMIT, scratch).map(drop).map_err(validation_error);
-    }
-
-    let mut next_offset = batch.base_offset();
-    let mut count = 0;
-    for record in batch.body(DECOMPRESSED_LIMIT).map_err(validation_error)?.iter() {
-        let offset = record.map_err(validation_error)?.offset;
-        if !(next_offset..=batch.last_offset()).contains(&offset) {
-            return invalid("must have records with ascending offsets within its own");
-        }
-        next_offset = offset + 1;
-        count += 1;
-    }
-
-    if count == batch.record_count() { Ok(()) } else { invalid("must have as many records as its header says") }
 }
 
 /// Extracts the producer state fields from a batch stored at `base_offset`. Returns `None` if the batch has no producer

@@ -26,6 +26,7 @@ use strandline_common::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Tim
 
 use super::compression::{Codec, Compression};
 use super::error::BatchError;
+use super::lz4;
 
 /// The length of the header. The records begin after it.
 pub const HEADER_LEN: usize = 61;
@@ -345,6 +346,12 @@ impl<'a> Batch<'a> {
         put(copy, PRODUCER_EPOCH_AT, &(-1i16).to_be_bytes());
         put(copy, BASE_SEQUENCE_AT, &self.partition_leader_epoch().to_be_bytes());
         seal(copy);
+    }
+
+    /// Returns whether the records are in a form of LZ4 that Java clients cannot decompress, such as linked blocks.
+    /// [`Batch::recompressed`] returns a copy that they can read.
+    pub fn has_incompatible_lz4(&self) -> bool {
+        matches!(self.codec(), Ok(Codec::Lz4)) && !lz4::is_kafka_compatible(self.body_bytes())
     }
 
     /// Returns a copy that is recompressed with `compression`, as required by a topic's `compression.type`. The records

@@ -59,6 +59,24 @@ pub(super) fn decompress(input: &[u8], limit: usize, out: &mut Vec<u8>) -> Resul
     result
 }
 
+/// Returns whether Kafka's Java decoder can read a frame that [`decompress`] accepts. It supports only independent
+/// blocks, and reads up to the end mark.
+pub(super) fn is_kafka_compatible(frame: &[u8]) -> bool {
+    let Some(mut input) = frame.strip_prefix(&MAGIC) else { return false };
+    let Ok(header) = FrameHeader::read(&mut input) else { return false };
+    let checksum_len = if header.has(BLOCK_CHECKSUMS) { 4 } else { 0 };
+
+    while let Ok(length) = read_array(&mut input).map(u32::from_le_bytes) {
+        match length {
+            0 => return header.has(INDEPENDENT_BLOCKS),
+            // The block is empty, so `decompress` has not validated anything after it.
+            1 | UNCOMPRESSED => return false,
+            _ => input = input.get((length & !UNCOMPRESSED) as usize + checksum_len..).unwrap_or_default(),
+        }
+    }
+    false
+}
+
 struct FrameHeader {
     flags: u8,
     max_block_bytes: usize,

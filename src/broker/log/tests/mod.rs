@@ -9,6 +9,7 @@ mod damage;
 mod duplicates;
 mod ends;
 mod found;
+mod lz4;
 mod model;
 mod read_only;
 mod transactions;

@@ -64,6 +64,21 @@ proptest! {
     }
 
     #[test]
+    fn only_complete_frames_of_independent_blocks_are_kafka_compatible((frame, content) in any_frame()) {
+        let header = FrameHeader::read(&mut &frame[MAGIC.len()..]).unwrap();
+        prop_assert_eq!(is_kafka_compatible(&frame), header.has(INDEPENDENT_BLOCKS));
+
+        let trailer_len = if header.has(CONTENT_CHECKSUM) { 8 } else { 4 };
+        let blocks = &frame[..frame.len() - trailer_len];
+        prop_assert!(!is_kafka_compatible(blocks));
+        prop_assert!(!is_kafka_compatible(&[blocks, &UNCOMPRESSED.to_le_bytes(), &[0; 8]].concat()));
+
+        let mut recompressed = Vec::new();
+        compress(&content, &mut recompressed).unwrap();
+        prop_assert!(is_kafka_compatible(&recompressed));
+    }
+
+    #[test]
     fn damaged_frames_have_the_same_result_as_in_lz4_flex(
         (frame, _) in any_frame(),
         damage in vec((any::<Index>(), prop_oneof![Just(0), Just(255), any::<u8>()]), 20),
