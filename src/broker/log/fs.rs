@@ -99,6 +99,11 @@ pub struct VolumeSpace {
 pub trait FileSystem: fmt::Debug + Send + Sync + 'static {
     /// Opens a file.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>>;
+    /// Returns the same file system with a separate budget of dirty pages, for one broker, or `None` where unsupported.
+    /// If the broker's files are temporary, only large files are written back.
+    fn with_dirty_budget(&self, _is_temporary: bool) -> Option<SharedFs> {
+        None
+    }
     /// Returns the names in a directory, in no particular order.
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>>;
     /// Returns a file's metadata, or `None` if it does not exist.

@@ -212,7 +212,8 @@ impl BrokerSettings {
 
     /// Returns the file system of the broker's data directory. Snapshots and forks bypass it, because they may be kept.
     pub(super) fn data_file_system(&self) -> Arc<dyn FileSystem> {
-        let mut file_system = self.file_system.clone();
+        let budgeted = self.file_system.with_dirty_budget(!self.durable);
+        let mut file_system = budgeted.unwrap_or_else(|| self.file_system.clone());
         if !self.durable {
             file_system = NoFsyncFs::over(file_system);
         }

@@ -1,5 +1,6 @@
 //! The local file system. Platform-specific code is in `unix` and `windows`.
 
+mod budgeted;
 #[cfg(unix)]
 mod unix;
 #[cfg(windows)]
@@ -18,7 +19,8 @@ use unix as system;
 #[cfg(windows)]
 use windows as system;
 
-use super::writeback::{self, FileWritebackState};
+use self::budgeted::BudgetedFs;
+use super::writeback::{self, PROCESS_WRITEBACK, Writeback, WritebackFile};
 use super::{
     DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode, SharedFs, VolumeSpace, read_lock_holder,
 };
@@ -55,19 +57,11 @@ impl RealFs {
 
 impl FileSystem for RealFs {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
-        let mut options = fs::OpenOptions::new();
-        options.read(true);
-        match mode {
-            OpenMode::Read => {}
-            OpenMode::Create => {
-                options.write(true).create(true).truncate(false);
-            }
-            OpenMode::Fresh => {
-                options.write(true).create(true).truncate(true);
-                system::reject_links(&mut options);
-            }
-        }
-        Ok(Arc::new(RealFile { file: Arc::new(options.open(path)?), writeback: FileWritebackState::new(path) }))
+        RealFile::open(path, mode, &PROCESS_WRITEBACK)
+    }
+
+    fn with_dirty_budget(&self, is_temporary: bool) -> Option<SharedFs> {
+        Some(Arc::new(BudgetedFs::new(is_temporary)))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
@@ -131,7 +125,7 @@ impl FileSystem for RealFs {
     }
 
     fn progress(&self) -> u64 {
-        writeback::chunks_written()
+        PROCESS_WRITEBACK.steps_written()
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
@@ -230,13 +224,36 @@ fn sync_all(dir: &Path) -> io::Result<()> {
 #[derive(Debug)]
 struct RealFile {
     file: Arc<fs::File>,
-    writeback: FileWritebackState,
+    writeback: Arc<Writeback>,
+    writeback_file: WritebackFile,
+}
+
+impl RealFile {
+    /// Opens a file whose appends count toward the budget of `writeback`.
+    fn open(path: &Path, mode: OpenMode, writeback: &Arc<Writeback>) -> io::Result<Arc<dyn File>> {
+        let mut options = fs::OpenOptions::new();
+        options.read(true);
+        match mode {
+            OpenMode::Read => {}
+            OpenMode::Create => {
+                options.write(true).create(true).truncate(false);
+            }
+            OpenMode::Fresh => {
+                options.write(true).create(true).truncate(true);
+                system::reject_links(&mut options);
+            }
+        }
+
+        let file = Arc::new(options.open(path)?);
+        let writeback_file = WritebackFile::new(&file, path);
+        Ok(Arc::new(RealFile { file, writeback: Arc::clone(writeback), writeback_file }))
+    }
 }
 
 impl File for RealFile {
     fn write_at(&self, position: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
         let end = system::write_at(&self.file, position, parts)?;
-        self.writeback.appended(&self.file, end);
+        self.writeback.appended(&self.writeback_file, position..end);
         Ok(())
     }
 

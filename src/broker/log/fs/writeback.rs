@@ -5,90 +5,160 @@
 //! was measured.
 //!
 //! Design notes:
-//! - Writeback stays one chunk behind the appends. The kernel locks pages under writeback for as long as the disk is
-//!   busy, and both the next append and follower fetches need the last pages.
+//! - Each broker has one [`Writeback`], whose [`budget`] decides what to write. One thread per process does the I/O,
+//!   and only an append wakes it.
+//! - The budget refers to files weakly, so it keeps no file open. A file that was closed is reopened for one call.
 //! - The disk's write cache is also flushed incrementally. A virtual disk may cache gigabytes, and serves no other
 //!   requests while a sync flushes them, so a thread that faults on a code page can stall for a second.
 //! - Recovery relies on none of this. Only an fsync of the file advances the recovery point and reports errors.
 
+mod budget;
+
 use std::collections::VecDeque;
 use std::fs;
+use std::hash::{Hash, Hasher};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::{Arc, LazyLock, OnceLock, Weak};
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use strandline_common::os::sync_dir;
 use strandline_common::supervisor::Supervisor;
 
-/// The size of a writeback chunk.
-const CHUNK_BYTES: u64 = 4 << 20;
+use self::budget::{DirtyBudget, DirtyRange, writable_range};
+
+/// The granularity of writeback. The last one to two blocks of each file are left to the kernel.
+const BLOCK_BYTES: u64 = 32 << 10;
+/// The granularity in a temporary data directory, whose small files are usually deleted before the kernel writes them.
+const TEMPORARY_BLOCK_BYTES: u64 = 4 << 20;
 /// The number of bytes written between flushes of the disk's write cache.
-const DISK_FLUSH_INTERVAL_BYTES: u64 = 8 * CHUNK_BYTES;
-/// The capacity of the writeback queue. While it is full, the kernel writes data back on its own schedule.
+const DISK_FLUSH_INTERVAL_BYTES: u64 = 32 << 20;
+/// The capacity of the thread's queue. While it is full, evictions are skipped, and the next append retries writeback.
 const QUEUE_CAPACITY: usize = 128;
+/// How long an append waits to lock a budget. In a forked child, the lock may be held by a thread that no longer exists.
+const LOCK_TIMEOUT: Duration = Duration::from_millis(10);
 /// Eviction of a range is repeated after this many later ranges. On overlayfs, the first attempt only starts writeback.
 const EVICTION_RETRY_AGES: [usize; 2] = [2, 16];
 
-static CHUNKS_WRITTEN: AtomicU64 = AtomicU64::new(0);
+/// The writeback of files that belong to no broker, such as snapshots.
+pub(super) static PROCESS_WRITEBACK: LazyLock<Arc<Writeback>> = LazyLock::new(|| Writeback::new(false));
 
-/// Returns the number of chunks that this process has submitted to its disks. A stalled disk accepts a few chunks, and
-/// then blocks the shared queue.
-pub(super) fn chunks_written() -> u64 {
-    CHUNKS_WRITTEN.load(Ordering::Relaxed)
+/// A dirty budget, and the state of its writeback.
+#[derive(Debug)]
+pub(super) struct Writeback {
+    budget: Mutex<DirtyBudget<WritebackFile>>,
+    block_bytes: u64,
+    /// Whether a step is queued or running.
+    is_scheduled: AtomicBool,
+    steps_written: AtomicU64,
 }
 
-/// Tracks how much of a file has been submitted for writeback.
-#[derive(Debug)]
-pub(super) struct FileWritebackState {
-    submitted_bytes: AtomicU64,
+/// Identifies a file without keeping it open.
+#[derive(Debug, Clone)]
+pub(super) struct WritebackFile {
+    file: Weak<fs::File>,
     /// The path at which the file was opened.
-    path: PathBuf,
+    path: Arc<Path>,
 }
 
 enum WritebackTask {
-    Write(Arc<fs::File>, PathBuf, Range<u64>),
+    Step(Weak<Writeback>),
     Drop(PathBuf, Range<u64>),
 }
 
-impl FileWritebackState {
-    pub(super) fn new(path: &Path) -> FileWritebackState {
-        FileWritebackState { submitted_bytes: AtomicU64::new(0), path: path.to_owned() }
-    }
-
-    /// Schedules writeback of appended data once a full chunk is due. Does not block.
-    pub(super) fn appended(&self, file: &Arc<fs::File>, end: u64) {
-        // Other platforms have no incremental writeback, so queuing a chunk would only keep the file open.
-        if cfg!(target_os = "linux")
-            && let Some(chunk) = self.next(end)
-        {
-            self.submit(file, chunk, queue());
-        }
-    }
-
-    /// Queues a chunk for writeback. If the queue is full, the next append retries.
-    fn submit(&self, file: &Arc<fs::File>, chunk: Range<u64>, queue: Option<&SyncSender<WritebackTask>>) {
-        let start = chunk.start;
-        let write = WritebackTask::Write(file.clone(), self.path.clone(), chunk);
-        if queue.is_none_or(|queue| queue.try_send(write).is_err()) {
-            self.submitted_bytes.store(start, Ordering::Relaxed);
-        }
-    }
-
-    /// Returns the next range to write back, if any, for a file of length `end`.
-    fn next(&self, end: u64) -> Option<Range<u64>> {
-        let start = self.submitted_bytes.load(Ordering::Relaxed);
-        let end = (end / CHUNK_BYTES * CHUNK_BYTES).saturating_sub(CHUNK_BYTES);
-        (end > start).then(|| {
-            self.submitted_bytes.store(end, Ordering::Relaxed);
-            start..end
+impl Writeback {
+    /// Creates an empty budget. `is_temporary` means that the files are deleted when their broker stops.
+    pub(super) fn new(is_temporary: bool) -> Arc<Writeback> {
+        Arc::new(Writeback {
+            budget: Mutex::new(DirtyBudget::new()),
+            block_bytes: if is_temporary { TEMPORARY_BLOCK_BYTES } else { BLOCK_BYTES },
+            is_scheduled: AtomicBool::new(false),
+            steps_written: AtomicU64::new(0),
         })
+    }
+
+    /// Returns the number of steps that were submitted to the disk. A stalled disk accepts a few steps, and then blocks
+    /// the thread.
+    pub(super) fn steps_written(&self) -> u64 {
+        self.steps_written.load(Ordering::Relaxed)
+    }
+
+    /// Records an append, and schedules a step if one is due. Does not wait for the disk.
+    pub(super) fn appended(self: &Arc<Self>, file: &WritebackFile, appended: Range<u64>) {
+        // Other platforms have no incremental writeback.
+        if cfg!(target_os = "linux") && self.add(file, appended) {
+            self.schedule(queue());
+        }
+    }
+
+    /// Adds an append to the budget, and returns whether a step is due. Locks only if the append completed a block.
+    fn add(&self, file: &WritebackFile, appended: Range<u64>) -> bool {
+        let bytes = writable_range(appended, self.block_bytes);
+        if bytes.is_empty() {
+            return false;
+        }
+
+        // Without the lock, this range is left to the kernel.
+        let Some(mut budget) = self.budget.try_lock_for(LOCK_TIMEOUT) else { return false };
+        budget.add(file, bytes);
+        budget.is_exceeded()
+    }
+
+    /// Queues a step, unless one is already scheduled. If the queue is full, the next append retries.
+    fn schedule(self: &Arc<Self>, queue: Option<&SyncSender<WritebackTask>>) {
+        if self.is_scheduled.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        if queue.is_none_or(|queue| queue.try_send(WritebackTask::Step(Arc::downgrade(self))).is_err()) {
+            self.is_scheduled.store(false, Ordering::Release);
+        }
+    }
+
+    /// Passes the ranges of one step to `write`. A further step goes to the back of the queue, so that brokers take
+    /// turns.
+    fn step(self: &Arc<Self>, queue: Option<&SyncSender<WritebackTask>>, write: impl FnMut(DirtyRange<WritebackFile>)) {
+        let ranges = self.budget.lock().take_step();
+        ranges.into_iter().for_each(write);
+        self.steps_written.fetch_add(1, Ordering::Relaxed);
+
+        // Clear the flag first, so that either this check or a concurrent append schedules the next step.
+        self.is_scheduled.store(false, Ordering::Release);
+        let is_exceeded = self.budget.lock().is_exceeded();
+        if is_exceeded {
+            self.schedule(queue);
+        }
     }
 }
 
-/// Queues the eviction of a range from the page cache, behind any pending writeback. Does nothing if the queue is full.
+impl WritebackFile {
+    pub(super) fn new(file: &Arc<fs::File>, path: &Path) -> WritebackFile {
+        WritebackFile { file: Arc::downgrade(file), path: path.into() }
+    }
+
+    /// Returns the file, reopening it if it was closed, or `None` if it was deleted or cannot be opened.
+    fn open(&self) -> Option<Arc<fs::File>> {
+        self.file.upgrade().or_else(|| fs::File::open(&self.path).ok().map(Arc::new))
+    }
+}
+
+impl PartialEq for WritebackFile {
+    fn eq(&self, other: &WritebackFile) -> bool {
+        self.file.ptr_eq(&other.file)
+    }
+}
+
+impl Eq for WritebackFile {}
+
+impl Hash for WritebackFile {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.file.as_ptr().hash(state);
+    }
+}
+
+/// Queues the eviction of a range from the page cache. Does nothing if the queue is full.
 pub(super) fn drop_pages(path: PathBuf, bytes: Range<u64>) {
     if cfg!(target_os = "linux")
         && let Some(queue) = queue()
@@ -108,14 +178,10 @@ fn queue() -> Option<&'static SyncSender<WritebackTask>> {
             let mut unflushed = 0;
             for task in tasks {
                 match task {
-                    WritebackTask::Write(file, path, bytes) => {
-                        if unflushed >= DISK_FLUSH_INTERVAL_BYTES {
-                            flush_disk_cache(&path);
-                            unflushed = 0;
+                    WritebackTask::Step(writeback) => {
+                        if let Some(writeback) = writeback.upgrade() {
+                            writeback.step(queue(), |range| write_range(&range, &mut unflushed));
                         }
-                        start_writeback(&file, &bytes);
-                        unflushed += bytes.end - bytes.start;
-                        CHUNKS_WRITTEN.fetch_add(1, Ordering::Relaxed);
                     }
                     WritebackTask::Drop(path, bytes) => {
                         dropped.truncate(EVICTION_RETRY_AGES[1]);
@@ -131,6 +197,18 @@ fn queue() -> Option<&'static SyncSender<WritebackTask>> {
         Supervisor::default().spawn_thread("writeback", run).ok().map(|_| sender)
     };
     QUEUE.get_or_init(start).as_ref()
+}
+
+/// Starts the writeback of a range. `unflushed` counts the bytes written since the disk's write cache was flushed.
+fn write_range(range: &DirtyRange<WritebackFile>, unflushed: &mut u64) {
+    if *unflushed >= DISK_FLUSH_INTERVAL_BYTES {
+        flush_disk_cache(&range.file.path);
+        *unflushed = 0;
+    }
+    if let Some(file) = range.file.open() {
+        start_writeback(&file, &range.bytes);
+        *unflushed += range.size();
+    }
 }
 
 /// Flushes the disk's write cache by syncing the file's directory. Syncing the file itself would consume I/O errors
@@ -171,44 +249,66 @@ fn start_writeback(_file: &fs::File, _chunk: &Range<u64>) {}
 
 #[cfg(test)]
 mod tests {
+    use super::budget::BUDGET_BYTES;
     use super::*;
 
-    #[test]
-    fn a_range_rejected_by_a_full_queue_is_retried_by_the_next_append() {
-        // The tasks never run, so any open file works.
-        let file = Arc::new(fs::File::open(std::env::current_exe().unwrap()).unwrap());
-        let (sender, tasks) = sync_channel(1);
-        let append = |log: &FileWritebackState, end| log.submit(&file, log.next(end).unwrap(), Some(&sender));
-        let next_write = || match tasks.try_recv() {
-            Ok(WritebackTask::Write(_, path, bytes)) => Some((path, bytes)),
-            _ => None,
-        };
-        let first = FileWritebackState::new(Path::new("0.log"));
-        let second = FileWritebackState::new(Path::new("1.log"));
+    /// Returns a budget that is exceeded by `excess_bytes`.
+    fn exceeded(file: &WritebackFile, excess_bytes: u64) -> Arc<Writeback> {
+        let writeback = Writeback::new(false);
+        assert!(writeback.add(file, 0..BLOCK_BYTES + BUDGET_BYTES + excess_bytes));
+        writeback
+    }
 
-        append(&first, 2 * CHUNK_BYTES);
-        append(&second, 2 * CHUNK_BYTES);
-        assert_eq!(next_write(), Some((first.path.clone(), 0..CHUNK_BYTES)));
-
-        append(&second, 3 * CHUNK_BYTES);
-        append(&first, 3 * CHUNK_BYTES);
-        assert_eq!(next_write(), Some((second.path.clone(), 0..2 * CHUNK_BYTES)));
-
-        append(&first, 4 * CHUNK_BYTES);
-        assert_eq!(next_write(), Some((first.path.clone(), CHUNK_BYTES..3 * CHUNK_BYTES)));
+    fn closed_file() -> WritebackFile {
+        WritebackFile { file: Weak::new(), path: Path::new("0.log").into() }
     }
 
     #[test]
-    fn writeback_covers_each_byte_once_and_lags_one_chunk_behind() {
-        let writeback = FileWritebackState::new(Path::new("0.log"));
-        let mut chunks = Vec::new();
-        for end in (1..=1500).map(|n| n * 10_000) {
-            let chunk = writeback.next(end);
-            assert!(chunk.as_ref().is_none_or(|chunk| chunk.end + CHUNK_BYTES <= end), "{chunk:?} at {end}");
-            chunks.extend(chunk);
+    fn a_step_rejected_by_a_full_queue_is_retried_by_the_next_append() {
+        let (sender, tasks) = sync_channel(1);
+        let first = exceeded(&closed_file(), BLOCK_BYTES);
+        let second = exceeded(&closed_file(), BLOCK_BYTES);
+        let is_next = |expected: &Arc<Writeback>| match tasks.try_recv() {
+            Ok(WritebackTask::Step(writeback)) => writeback.as_ptr() == Arc::as_ptr(expected),
+            _ => false,
+        };
+
+        first.schedule(Some(&sender));
+        second.schedule(Some(&sender));
+        assert!(is_next(&first));
+
+        // The first budget's step has not run yet, so it is not queued again.
+        first.schedule(Some(&sender));
+        second.schedule(Some(&sender));
+        assert!(is_next(&second));
+    }
+
+    #[test]
+    fn steps_continue_without_appends_until_the_budget_is_met() {
+        let (sender, tasks) = sync_channel(1);
+        let writeback = exceeded(&closed_file(), 10 << 20);
+        let mut written_bytes = 0;
+
+        writeback.schedule(Some(&sender));
+        while tasks.try_recv().is_ok() {
+            writeback.step(Some(&sender), |range| written_bytes += range.size());
         }
-        assert_eq!(chunks, [0..CHUNK_BYTES, CHUNK_BYTES..2 * CHUNK_BYTES]);
-        // After a truncation, writeback resumes only once the file grows past the range already submitted.
-        assert_eq!(writeback.next(5), None);
+
+        assert_eq!(written_bytes, 10 << 20);
+    }
+
+    #[test]
+    fn a_dirty_range_does_not_keep_its_file_open() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("0.log");
+        let file = Arc::new(fs::File::create(&path).unwrap());
+        let writeback = exceeded(&WritebackFile::new(&file, &path), BLOCK_BYTES);
+        drop(Arc::into_inner(file).unwrap());
+
+        let range = writeback.budget.lock().take_step().remove(0);
+        assert!(range.file.open().is_some());
+
+        fs::remove_file(&path).unwrap();
+        assert!(range.file.open().is_none());
     }
 }
