@@ -22,6 +22,7 @@ use strandline_metadata::MetadataRecord;
 use strandline_network::MetadataRequestScope;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
+use strandline_protocol::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 use strandline_protocol::messages::metadata::MetadataRequest;
 use strandline_record::batches;
 use strandline_security::ClientSecurity;
@@ -314,6 +315,38 @@ fn a_former_controller_forwards_requests() {
         fixture.cluster.change_links(LinkFaults::heal).await;
         let response = asking.await.unwrap().unwrap();
         assert_eq!(response.topics[0].error_code, ErrorCode::NONE, "{:?}", response.topics[0].error_message);
+        admin.close();
+        fixture.cluster.stop_all().await.unwrap();
+    });
+}
+
+#[test]
+fn deletion_succeeds_if_the_controller_dies_between_its_commit_and_its_response() {
+    run(async {
+        let fixture = ClusterFixture::new().await;
+        fixture.create("t", 3).await;
+        let controller = fixture.controller();
+        let others: Vec<NodeId> = fixture.cluster.ids().into_iter().filter(|id| *id != controller).collect();
+        let [forwarder, isolated] = others.try_into().unwrap();
+        let admin = fixture.admin();
+        admin.network().refresh(MetadataRequestScope::All, false).await.unwrap();
+        let connection = admin.network().connection(forwarder).await.unwrap();
+
+        // The controller delays its response while it waits for the isolated broker to apply the deletion.
+        fixture.cluster.change_links(|links| links.block(controller, isolated)).await;
+        let by_name = |name: &str| DeleteTopicState { name: Some(name.into()), ..DeleteTopicState::default() };
+        let topics = vec![by_name("t"), by_name("never-created")];
+        let request = DeleteTopicsRequest { topics, timeout_ms: 30_000, ..DeleteTopicsRequest::default() };
+        let asking = tokio::spawn(async move { connection.call(&request).await });
+        while fixture.cluster.broker(forwarder).unwrap().controller().read(|image| image.topic("t").is_some()) {
+            tokio::task::yield_now().await;
+        }
+        fixture.cluster.change_links(|links| links.block(controller, forwarder)).await;
+        fixture.cluster.kill_broker(controller).await.unwrap();
+
+        let response = asking.await.unwrap().unwrap();
+        let codes: Vec<ErrorCode> = response.responses.iter().map(|result| result.error_code).collect();
+        assert_eq!(codes, [ErrorCode::NONE, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION]);
         admin.close();
         fixture.cluster.stop_all().await.unwrap();
     });

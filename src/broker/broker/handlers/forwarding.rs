@@ -11,8 +11,29 @@ use bytes::Bytes;
 use strandline_protocol::messages::envelope::{EnvelopeRequest, PrincipalData};
 use strandline_protocol::{ErrorCode, Frame, Message, Str};
 
+use super::retried_deletion::PendingDeletion;
 use super::{answer_here, throttled};
 use crate::{Broker, Connection, ResponseAction};
+
+/// Handles a controller request locally if this node is the active controller, and forwards it otherwise.
+pub(super) async fn answer_on_controller(
+    broker: &Arc<Broker>,
+    connection: &Arc<Connection>,
+    frame: Bytes,
+) -> ResponseAction {
+    let deletion = PendingDeletion::of(&broker.metadata, &frame);
+
+    let mut attempts = u32::from(broker.metadata.is_active_controller());
+    if let Some(reply) = answer_as_controller(broker, connection, frame.clone()).await {
+        return reply;
+    }
+
+    let reply = forward(broker, connection, frame, &mut attempts).await;
+    match deletion {
+        Some(deletion) if attempts > 1 => deletion.correct(reply),
+        _ => reply,
+    }
+}
 
 /// Handles a client's request as the active controller. Returns `None` if this node is not, or stops being, the active
 /// controller.
@@ -31,8 +52,13 @@ pub(super) async fn answer_as_controller(
 }
 
 /// Forwards a client's request to the active controller, and returns the response unchanged. If the response has a
-/// throttle time, the connection is muted.
-pub(super) async fn forward(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> ResponseAction {
+/// throttle time, the connection is muted. Adds each attempt to `attempts`.
+pub(super) async fn forward(
+    broker: &Arc<Broker>,
+    connection: &Arc<Connection>,
+    frame: Bytes,
+    attempts: &mut u32,
+) -> ResponseAction {
     let timeout = broker.node.request_timeout();
     let address = match connection.peer.ip() {
         std::net::IpAddr::V4(address) => Bytes::copy_from_slice(&address.octets()),
@@ -51,9 +77,11 @@ pub(super) async fn forward(broker: &Arc<Broker>, connection: &Arc<Connection>, 
     };
     let forwarding = async {
         loop {
+            *attempts += u32::from(broker.metadata.is_active_controller());
             if let Some(reply) = answer_as_controller(broker, connection, frame.clone()).await {
                 return reply;
             }
+            *attempts += 1;
             match broker.to_controller.try_once(&envelope, timeout).await {
                 Ok(response) => match (response.error_code, response.response_data) {
                     (ErrorCode::NONE, Some(reply)) => {

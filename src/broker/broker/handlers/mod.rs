@@ -16,6 +16,7 @@ mod own_configs;
 mod parts;
 mod permissions;
 mod refusals;
+mod retried_deletion;
 mod share_requests;
 mod share_states;
 mod stale_leader;
@@ -153,14 +154,6 @@ fn route(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> Re
         return Box::pin(async move { own_configs::answer_own_first(&broker, &connection, frame).await });
     }
     answer_here(broker, connection, frame)
-}
-
-/// Handles a controller request locally if this node is the active controller, and forwards it otherwise.
-async fn answer_on_controller(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> ResponseAction {
-    match forwarding::answer_as_controller(broker, connection, frame.clone()).await {
-        Some(reply) => reply,
-        None => forwarding::forward(broker, connection, frame).await,
-    }
 }
 
 /// Returns whether `frame` is a request that only the active controller can answer.

@@ -13,8 +13,9 @@ use strandline_common::ids::NodeId;
 use strandline_protocol::error_response::{self, RequestedResourceId};
 use strandline_protocol::{ApiKey, RequestHeader, decode_request_header};
 
+use super::forwarding::{answer_on_controller, forward};
 use super::parts::{frame_of, merged};
-use super::{answer_here, answer_on_controller, decode_any, forwarding};
+use super::{answer_here, decode_any};
 use crate::{Broker, Connection, ResponseAction};
 
 /// The resource types of a broker and of broker loggers.
@@ -41,7 +42,7 @@ pub(super) async fn answer_own_first(
     let mut replies = Vec::with_capacity(own.len() + 1);
     for part in own {
         replies.push(match answer_here(broker, connection, part.clone()).await {
-            ResponseAction::NotController => forwarding::forward(broker, connection, part).await,
+            ResponseAction::NotController => forward(broker, connection, part, &mut 0).await,
             reply => reply,
         });
     }
