@@ -1,7 +1,7 @@
 //! The messages that a consumer returns.
 //!
-//! A [`Message`] owns its data, so a kept message holds neither its fetch response nor its decompressed batch. The key and
-//! the value are copied once, directly into the `bytes` objects that the getters return.
+//! A [`Message`] owns its data, so a kept message holds neither its fetch response nor its decompressed batch. The key
+//! and the value are copied once, directly into the `bytes` objects that the getters return.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, OnceLock};

@@ -69,8 +69,8 @@ impl PartitionBatchRange {
     }
 
     /// Keeps enough record batches to fill `room`, and returns the rest, with the aborted transactions that are open or
-    /// still to come at that point. If a corrupt batch is reached before `room` is full, the whole range is kept, so that
-    /// decoding reports the corruption.
+    /// still to come at that point. If a corrupt batch is reached before `room` is full, the whole range is kept, so
+    /// that decoding reports the corruption.
     pub(super) fn split_off(
         &mut self,
         room: &mut ParallelDecodeCapacity,

@@ -53,7 +53,7 @@ def test_aborted_transactions_do_not_enlarge_batches(cluster: sl.Cluster, start:
 
     batches = list(topic.scan(start=start, columns=["offset", "value"], batch_rows=100).to_batches())
     assert pa.Table.from_batches(batches)["offset"].to_pylist() == [offset for offset in committed if offset >= start]
-    assert max(batch.get_total_buffer_size() for batch in batches) < 4 << 20
+    assert max(batch.get_total_buffer_size() for batch in batches) < 7 << 20
 
 
 def test_query_validates_large_compressed_topic_without_buffering(

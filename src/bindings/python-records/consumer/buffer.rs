@@ -40,8 +40,8 @@ pub(crate) struct Buffer {
     pub(crate) sought: HashSet<TopicPartition>,
     /// The partitions that have been reported to the rebalance callbacks as assigned.
     pub(crate) announced: BTreeSet<TopicPartition>,
-    /// The in-progress messages. A finished range stays as an empty entry, which the batch's next message reuses without
-    /// cloning the origin.
+    /// The in-progress messages. A finished range stays as an empty entry, which the batch's next message reuses
+    /// without cloning the origin.
     in_progress: Vec<InProgressRange>,
     /// Whether a close or unsubscribe determined that the in-progress messages were not fully processed.
     is_unfinished: bool,

@@ -2,8 +2,8 @@
 //!
 //! Each broker has at most one fetch request in flight, and a fetch session that keeps requests small. A broker is
 //! fetched from only while all of its partitions have buffer space. Otherwise, a fetch that omits a full partition
-//! could wait at the broker for `fetch.max.wait.ms` while that partition's buffer runs dry. Responses are validated on the
-//! runtime, and stay compressed until a poll takes their records.
+//! could wait at the broker for `fetch.max.wait.ms` while that partition's buffer runs dry. Responses are validated on
+//! the runtime, and stay compressed until a poll takes their records.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;

@@ -91,7 +91,8 @@ pub(super) struct Assignment {
     error: Option<ClientError>,
     /// The index of the partition whose records are returned first. It rotates for fairness.
     turn: usize,
-    /// The index of the first partition that the last poll skipped for lack of decompression budget. It has the next turn.
+    /// The index of the first partition that the last poll skipped for lack of decompression budget. It has the next
+    /// turn.
     postponed: Option<usize>,
     /// The ids of all topics from which records were returned.
     pub(super) read_topics: BTreeSet<Uuid>,
@@ -243,11 +244,11 @@ impl Assignment {
         })
     }
 
-    /// Takes up to `max_records` buffered records, one partition at a time, and advances the positions. Takes fewer once
-    /// [`DECOMPRESSED_BUDGET`] is used up.
+    /// Takes up to `max_records` buffered records, one partition at a time, and advances the positions. Takes fewer
+    /// once [`DECOMPRESSED_BUDGET`] is used up.
     ///
-    /// A batch that cannot be decompressed fails its partition, whose position stays before that batch. It is fetched again
-    /// at the time that `retry_at` returns for the number of failures.
+    /// A batch that cannot be decompressed fails its partition, whose position stays before that batch. It is fetched
+    /// again at the time that `retry_at` returns for the number of failures.
     pub(super) fn take(&mut self, max_records: usize, retry_at: impl Fn(u32) -> Duration) -> Vec<FetchedBatch> {
         let count = self.partitions.len();
         if count == 0 {
@@ -328,8 +329,8 @@ impl AssignedPartition {
         Ok(())
     }
 
-    /// Drops the buffered records, so that fetching resumes at the position. The new `stamp` invalidates the requests in
-    /// flight.
+    /// Drops the buffered records, so that fetching resumes at the position. The new `stamp` invalidates the requests
+    /// in flight.
     fn discard_fetched(&mut self, stamp: u64) {
         self.fetched.clear();
         self.stamp = stamp;

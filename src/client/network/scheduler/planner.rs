@@ -3,9 +3,9 @@
 //! The window covers the ranges in order: a range is fetched only if the estimated size of all earlier ranges leaves room
 //! for it. So later ranges cannot fill the buffer while the reader waits for an earlier one.
 //!
-//! Large ranges would leave most leaders idle, so the leaders that have no range in the window share a second budget, from
-//! which each prefetches its own next ranges. That budget is reserved in order too, at most half of it per leader: spread
-//! evenly over many leaders, it would shorten the reader's wait for each range only slightly.
+//! Large ranges would leave most leaders idle, so the leaders that have no range in the window share a second budget,
+//! from which each prefetches its own next ranges. That budget is reserved in order too, at most half of it per leader:
+//! spread evenly over many leaders, it would shorten the reader's wait for each range only slightly.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;

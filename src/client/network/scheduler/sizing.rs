@@ -91,8 +91,8 @@ impl RangeTotals {
         self.records < self.offsets - self.offsets / 4
     }
 
-    /// Estimates the rest of a similar range with `offsets` in total. Gaps are uneven, so the part that was fetched says
-    /// little about the rest. A range that exceeds its estimate is assumed to be several times as large.
+    /// Estimates the rest of a similar range with `offsets` in total. Gaps are uneven, so the part that was fetched
+    /// says little about the rest. A range that exceeds its estimate is assumed to be several times as large.
     pub(super) fn estimate_rest(&self, offsets: u64, fetched_bytes: usize) -> usize {
         let whole = (offsets as f64 * self.bytes as f64 / self.offsets.max(1) as f64) as usize;
         let with_slack = whole.saturating_add(whole / 8);

@@ -164,7 +164,8 @@ struct Trip {
     buffered: usize,
 }
 
-/// Scans whole partitions, checks that each byte is downloaded once and delivered in order, and returns the round trips.
+/// Scans whole partitions, checks that each byte is downloaded once and delivered in order, and returns the round
+/// trips.
 fn scan(log: &Log, partitions: i32, leaders: i32, latency: Duration) -> Vec<Trip> {
     let ranges = (0..partitions).map(|partition| range(partition, 0, log.end)).collect();
     let mut planner = FetchPlanner::new(ranges, FetchOptions::new(FetchMode::Scan, TIMEOUT));
