@@ -7,7 +7,8 @@ use crate::scan::INFERRED_FROM;
 use crate::schema::SchemaOrigin;
 
 const ROWS: usize = 2400;
-const ROWS_PER_BATCH: usize = 100;
+/// A batch must fit in a segment of the test log.
+const ROWS_PER_BATCH: usize = 25;
 /// Offsets that the sample does not cover.
 const UNSAMPLED: [std::ops::Range<usize>; 2] = [400..1000, 1400..2000];
 
