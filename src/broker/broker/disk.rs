@@ -40,8 +40,6 @@ const PROBE_FILE: &str = ".disk-probe";
 pub(super) const STALL_THRESHOLD: Duration = Duration::from_secs(10);
 /// The interval between disk probes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-/// The interval between free space measurements.
-const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a broker waits before it reports a full disk. This lets its followers replicate the last records. Otherwise
 /// the broker would have to truncate them after becoming a follower, which needs disk space.
 const FULL_DISK_REPORT_DELAY: Duration = Duration::from_millis(300);
@@ -52,7 +50,8 @@ pub(super) fn reserve(values: &ConfigValues) -> DiskSpaceReserve {
     DiskSpaceReserve { bytes, is_default: !values.is_set(key::LOG_DIR_RESERVE_BYTES) }
 }
 
-/// Measures free space until the broker stops. While the disk is full, frees data that is deleted or past retention.
+/// Measures free space every second until the broker stops. While the disk is full, frees data that is deleted or past
+/// retention.
 pub(super) async fn monitor_disk_space(
     partitions: Arc<LocalPartitions>,
     lifecycle: Arc<BrokerLifecycle>,
@@ -60,8 +59,7 @@ pub(super) async fn monitor_disk_space(
 ) {
     let node = &partitions.node;
     let room = &partitions.room;
-    let pause = |time| node.shutdown.unless_begun(node.socket_clock.sleep(time));
-    while pause(MEASUREMENT_INTERVAL).await.is_some() {
+    while node.next_tick().await.is_some() {
         let working = partitions.clone();
         let failures = failures.clone();
         let measuring = node.shutdown.blocking(move || {
@@ -78,7 +76,7 @@ pub(super) async fn monitor_disk_space(
         });
         measuring.await;
         if room.was_full() && !lifecycle.reports_full() {
-            pause(FULL_DISK_REPORT_DELAY).await;
+            node.shutdown.unless_begun(node.socket_clock.sleep(FULL_DISK_REPORT_DELAY)).await;
         }
         lifecycle.report_full(room.was_full());
     }

@@ -12,7 +12,6 @@ use strandline_replica::{CorruptReplica, LogScrubProgress};
 use super::lifecycle::BrokerLifecycle;
 use super::partitions::LocalPartitions;
 
-const TICK: Duration = Duration::from_secs(1);
 /// The delay before the first scrub, so that it does not compete with startup.
 const FIRST_SCRUB_DELAY: Duration = Duration::from_secs(60);
 /// The maximum number of bytes scrubbed per second, so that one step cannot delay a shutdown.
@@ -34,7 +33,7 @@ async fn watch_for_damage(partitions: Arc<LocalPartitions>, lifecycle: Arc<Broke
     let finishing = Arc::new(tokio::sync::Mutex::new(()));
     loop {
         replicas.dir().file_cache().integrity().tick();
-        if node.shutdown.unless_begun(node.socket_clock.sleep(TICK)).await.is_none() {
+        if node.next_tick().await.is_none() {
             return;
         }
         if !replicas.may_have_repairs() || !metadata.has_joined() {
@@ -64,7 +63,7 @@ async fn scrub(partitions: Arc<LocalPartitions>) {
     let mut last_pass_at = None;
     let mut pass = None;
 
-    while node.shutdown.unless_begun(node.socket_clock.sleep(TICK)).await.is_some() {
+    while node.next_tick().await.is_some() {
         let now = node.socket_clock.monotonic();
         let rate = node.values().get(key::LOG_SCRUB_BYTES_PER_SECOND).unsigned_abs();
         let interval = Duration::from_millis(node.values().get(key::LOG_SCRUB_INTERVAL_MS).unsigned_abs());

@@ -83,6 +83,13 @@ impl LocalNode {
         Duration::from_millis(u64::try_from(self.values().get(key::REQUEST_TIMEOUT_MS)).unwrap_or(0))
     }
 
+    /// Waits for the next whole second of the socket clock, or returns `None` if the node stops first. The checks that
+    /// run every second share this tick, so that an idle node wakes once for all of them.
+    pub(super) async fn next_tick(&self) -> Option<()> {
+        let next_second = Duration::from_secs(self.socket_clock.monotonic().as_secs() + 1);
+        self.shutdown.unless_begun(self.socket_clock.sleep_until(next_second)).await
+    }
+
     /// Returns the epoch of this broker's registration; -1 before it is registered.
     pub(super) fn epoch(&self) -> i64 {
         self.epoch.load(Ordering::Acquire)

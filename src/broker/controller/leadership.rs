@@ -249,7 +249,7 @@ pub(super) async fn watch_quorum(core: Arc<ControllerCore>) {
                 // This fails only if the quorum has ended.
                 let _ = core.raft().trigger().snapshot().await;
             }
-            () = async { core.clock.sleep(core.timing.heartbeat).await }, if is_leader && core.has_others() => {}
+            () = core.heartbeat_tick.notified() => {}
         }
     }
 }
@@ -294,6 +294,8 @@ pub(super) async fn send_heartbeats(core: Arc<ControllerCore>) {
                     (is_unreachable, "no broker can reach its controller listener. Check firewalls and DNS"),
                 ];
                 core.peers.set_resigned(reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason)));
+                core.heartbeat_tick.notify_one();
+
                 if core.peers.has_resigned() {
                     core.probe_voters();
                 } else if operation == 0 {

@@ -145,6 +145,8 @@ struct ControllerCore {
     identity: QuorumIdentity,
     /// Whether the metadata log was empty at startup, and no backup was restored.
     started_empty: bool,
+    /// Notified at each heartbeat interval while this node leads other nodes, so that its tasks share one timer.
+    heartbeat_tick: Notify,
     /// Notified when this node has accepted a request from a leader or candidate.
     contact: Notify,
     /// The time of the last such request.
@@ -283,6 +285,7 @@ impl Controller {
                 identity: QuorumIdentity::new(&node, voters.iter().chain(&servers).cloned(), !is_new),
                 started_empty: is_new && !has_restored_topics,
                 joining: QuorumJoinState::new(servers, wants_vote, is_new && is_initial_voter),
+                heartbeat_tick: Notify::new(),
                 contact: Notify::new(),
                 last_contact: Mutex::default(),
                 last_leader_contact: Mutex::default(),

@@ -36,8 +36,6 @@ pub(crate) use controllers::collect_controller_health;
 use problems::{ClusterMembershipStatus, HealthCheckContext, HealthProblemCause};
 use strays::StrayDirectories;
 
-/// The interval between background health checks.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of checks between listings of the log directory: without stray directories, and with strays that an
 /// operator may remove.
 const CHECKS_PER_LISTING: (u32, u32) = (60, 3);
@@ -238,13 +236,13 @@ impl HealthMonitor {
         }
     }
 
-    /// Runs the background checks until the broker stops, and logs each problem when it appears and when it is
-    /// resolved.
+    /// Runs the background checks every second until the broker stops, and logs each problem when it appears and when
+    /// it is resolved.
     pub(crate) async fn watch(self: Arc<Self>) {
         let node = &self.partitions.node;
         let mut logged = BTreeSet::new();
         let mut unlisted = 0;
-        while node.shutdown.unless_begun(node.socket_clock.sleep(CHECK_INTERVAL)).await.is_some() {
+        while node.next_tick().await.is_some() {
             let has_strays = !self.strays.lock().is_empty();
             unlisted = (unlisted + 1) % if has_strays { CHECKS_PER_LISTING.1 } else { CHECKS_PER_LISTING.0 };
             if unlisted == 0 {
