@@ -347,6 +347,10 @@ impl Log {
             }
             (None, AppendOrigin::Client) => {
                 let result = self.producers.check(batch, earlier, verified());
+                if !self.gap_retries.is_open(now) {
+                    return Ok(result?);
+                }
+
                 let producer_id = batch.producer_id;
                 let is_known = self.producers.get(producer_id).is_some()
                     || earlier.iter().any(|other| other.producer_id == producer_id);

@@ -67,7 +67,8 @@ impl GapRetryWindow {
         }
     }
 
-    fn is_open(&self, now: Timestamp) -> bool {
+    /// Returns whether gaps can be retriable at `now`.
+    pub(crate) fn is_open(&self, now: Timestamp) -> bool {
         // A clock that is set back must not keep the window open indefinitely.
         now.abs_diff(self.start) < self.duration_ms
     }
