@@ -10,12 +10,15 @@ from distributed import Client, LocalCluster
 
 import strandline as sl
 
+#: Without an address, even a scheduler that has no dashboard listens on port 8787, where concurrent tests collide.
+ANY_PORT = "127.0.0.1:0"
+
 
 @contextmanager
 def three_workers() -> Iterator[Any]:
     """Start the workers, yield a client, and stop them."""
     with (
-        LocalCluster(n_workers=3, threads_per_worker=1, host="127.0.0.1", dashboard_address=None) as workers,
+        LocalCluster(n_workers=3, threads_per_worker=1, host="127.0.0.1", dashboard_address=ANY_PORT) as workers,
         Client(workers) as client,
     ):
         yield client

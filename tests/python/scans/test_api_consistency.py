@@ -291,9 +291,11 @@ def test_write_parquet_stores_empty_structs_as_text(typed: sl.Scan, tmp_path: Pa
 def test_dask_shuffles_and_indexes_each_type(typed: sl.Scan, tmp_path: Path) -> None:
     from distributed import Client
 
+    from support.workers import ANY_PORT
+
     frame = typed.to_dask(2)
-    options = {"processes": False, "n_workers": 1, "protocol": "tcp://", "host": "127.0.0.1", "dashboard_address": None}
-    with Client(**options, local_directory=tmp_path):
+    options = {"processes": False, "n_workers": 1, "protocol": "tcp://", "host": "127.0.0.1"}
+    with Client(**options, dashboard_address=ANY_PORT, local_directory=tmp_path):
         shuffled = frame.shuffle("id").compute().sort_values("offset", ignore_index=True)
         # Pass explicit divisions, because Dask fails if two of the partition bounds that it samples are equal.
         indexed = frame.set_index("c5", divisions=[shuffled["c5"].min(), shuffled["c5"].max()])

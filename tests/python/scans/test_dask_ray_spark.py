@@ -63,9 +63,11 @@ def test_dask_preserves_list_struct_and_binary_columns(scan: sl.Scan, tmp_path: 
     import pyarrow.parquet
     from distributed import Client
 
+    from support.workers import ANY_PORT
+
     frame = scan.to_dask(4)
-    options = {"n_workers": 1, "threads_per_worker": 2, "host": "127.0.0.1", "dashboard_address": None}
-    with Client(**options, local_directory=tmp_path):
+    options = {"n_workers": 1, "threads_per_worker": 2, "host": "127.0.0.1"}
+    with Client(**options, dashboard_address=ANY_PORT, local_directory=tmp_path):
         frame.to_parquet(tmp_path / "out", write_index=False)
         assert (frame.npartitions, len(frame), frame["id"].sum().compute()) == (4, 6_000, sum(range(6_000)))
     table = pyarrow.parquet.read_table(tmp_path / "out")
