@@ -580,7 +580,7 @@ impl Log {
                         &aborted,
                     )?;
                     self.active_segment().mark_has_aborted();
-                    self.shared.aborted.write().push(aborted);
+                    self.aborted.push(aborted);
                 }
             }
             (None, _) => {}

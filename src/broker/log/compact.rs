@@ -155,7 +155,7 @@ impl Log {
         if dirty == 0 || (ratio <= self.config.min_cleanable_dirty_ratio && !overdue) {
             return Ok(None);
         }
-        let aborted = self.shared.aborted.read().clone();
+        let aborted = self.aborted.read().clone();
         Ok(Some(CompactionJob {
             dirty: (dirty_start, self.segments[end].base_offset()),
             ratio,
@@ -240,7 +240,7 @@ impl Log {
         Ok(Some(RemovedSegments { segments: cleaned.old, extra, expired: 0, fs: self.file_cache.fs().clone() }))
     }
 
-    fn swap(&self, cleaned: &CleanedSegments) -> Result<Segment, StorageError> {
+    fn swap(&mut self, cleaned: &CleanedSegments) -> Result<Segment, StorageError> {
         let fs = self.file_cache.fs();
         let base = cleaned.old[0].base_offset();
         let path = segment::path(&self.dir, base, LOG);
@@ -249,7 +249,7 @@ impl Log {
         let last = cleaned.old.last().map_or(base, |last| last.base_offset());
         let end = end.filter(|next| *next > last).min().unwrap_or(self.log_end);
         let emptied = &cleaned.effects.emptied;
-        let mut aborted = self.shared.aborted.read().clone();
+        let mut aborted = self.aborted.read().clone();
         aborted.retain(|txn| (base..end).contains(&txn.last_offset));
         let is_indexed = !aborted.is_empty();
         aborted.retain(|txn| !emptied.contains(&txn.last_offset));
@@ -279,7 +279,7 @@ impl Log {
         if !aborted.is_empty() {
             segment.mark_has_aborted();
         }
-        self.shared.aborted.write().retain(|txn| !emptied.contains(&txn.last_offset));
+        self.aborted.retain(|txn| !emptied.contains(&txn.last_offset));
         Ok(segment)
     }
 

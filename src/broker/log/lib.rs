@@ -29,6 +29,7 @@
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+mod aborted_txns;
 mod append;
 mod batch_cursor;
 pub mod checkpoint;

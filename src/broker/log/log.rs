@@ -15,6 +15,7 @@ use std::sync::Arc;
 use parking_lot::RwLock;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition, Uuid};
 
+use super::aborted_txns::AbortedTxnList;
 use super::config::LogConfig;
 use super::error::StorageError;
 use super::fs::file_cache::FileCache;
@@ -24,7 +25,6 @@ use super::page_cache::LogReaderPositions;
 use super::partition_metadata;
 use super::producer_state::{GapRetryWindow, ProducerStates};
 use super::segment::{Segment, SegmentConfig};
-use super::transaction_index::AbortedTxn;
 use super::verification::TxnVerifications;
 
 /// The writer of one partition's on-disk log.
@@ -36,6 +36,8 @@ pub struct Log {
     pub(super) config: LogConfig,
     pub(super) shared: Arc<SharedLogState>,
     pub(super) segments: Vec<Arc<Segment>>,
+    /// After removing entries, call [`Log::publish_segments`].
+    pub(super) aborted: AbortedTxnList,
     pub(super) active: ActiveSegment,
     pub(super) producers: ProducerStates,
     pub(super) gap_retries: GapRetryWindow,
@@ -117,8 +119,6 @@ impl ActiveSegment {
 #[derive(Debug)]
 pub(super) struct SharedLogState {
     pub(super) view: RwLock<LogReadSnapshot>,
-    /// Aborted transactions, sorted by marker offset.
-    pub(super) aborted: RwLock<Vec<AbortedTxn>>,
     pub(super) readers: Arc<LogReaderPositions>,
 }
 
@@ -126,6 +126,7 @@ pub(super) struct SharedLogState {
 #[derive(Debug, Clone)]
 pub(super) struct LogReadSnapshot {
     pub(super) segments: Arc<[Arc<Segment>]>,
+    pub(super) aborted: AbortedTxnList,
     pub(super) active_size: u64,
     pub(super) log_start: Offset,
     pub(super) local_log_start: Offset,
@@ -350,10 +351,11 @@ impl Log {
         (view.log_end, view.last_stable) = (self.log_end, last_stable);
     }
 
-    /// Publishes a changed list of segments to readers.
+    /// Publishes a changed list of segments or aborted transactions to readers.
     pub(super) fn publish_segments(&self) {
         let view = LogReadSnapshot {
             segments: self.segments.as_slice().into(),
+            aborted: self.aborted.clone(),
             active_size: self.active_segment().size(),
             log_start: self.log_start,
             local_log_start: self.local_log_start,

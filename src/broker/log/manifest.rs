@@ -407,7 +407,7 @@ impl Log {
             topic_id: self.manifest.topic_id,
             // While a transaction is in doubt, store a mismatching CRC so that the missing index entry is detected
             // again after a restart.
-            aborted_crc: aborted_crc(&self.shared.aborted.read(), &offsets) ^ u32::from(is_in_doubt),
+            aborted_crc: aborted_crc(&self.aborted.read(), &offsets) ^ u32::from(is_in_doubt),
             epochs: epochs.map(|entry| (entry.start_offset, entry.epoch)).collect(),
             offsets,
             segments,

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
 use strandline_record::{Batch, batches};
 
+use super::aborted_txns::AbortedTxnList;
 use super::append::DECOMPRESSED_LIMIT;
 use super::error::{ReadError, StorageError};
 use super::log::{LogReadSnapshot, LogReader};
@@ -31,6 +32,22 @@ pub struct LogReadResult {
     pub log_end_offset: Offset,
     /// The last stable offset at the time of the read.
     pub last_stable_offset: Offset,
+    /// The requested offset.
+    offset: Offset,
+    aborted: AbortedTxnList,
+}
+
+impl LogReadResult {
+    /// Returns the aborted transactions that a `read_committed` consumer must drop from the records.
+    pub fn aborted_transactions(&self) -> Vec<AbortedTxn> {
+        if !self.aborted.has_marker_from(self.offset) {
+            return Vec::new();
+        }
+        match batches(&self.records).filter_map(Result::ok).last() {
+            Some(last) => self.aborted.overlapping(self.offset, last.next_offset()),
+            None => Vec::new(),
+        }
+    }
 }
 
 /// The result of a timestamp lookup.
@@ -133,6 +150,8 @@ impl LogReader {
             log_start_offset: view.log_start,
             log_end_offset: view.log_end,
             last_stable_offset: view.last_stable,
+            offset,
+            aborted: view.aborted,
         };
         let upper = upper.min(view.log_end);
         if offset >= upper {
@@ -190,34 +209,10 @@ impl LogReader {
         find_timestamp(segment, timestamp, 0).map_err(|error| read_error(segment, segment.base_offset(), error))
     }
 
-    /// Returns the aborted transactions with records in `from..to`, which `read_committed` consumers must drop.
+    /// Returns the aborted transactions that currently have records in `from..to`. To filter the records of an earlier
+    /// read, use [`LogReadResult::aborted_transactions`], because the log may have removed them since.
     pub fn aborted_transactions(&self, from: Offset, to: Offset) -> Vec<AbortedTxn> {
-        let aborted = self.shared.aborted.read();
-        let first = aborted.partition_point(|txn| txn.last_offset < from);
-        let mut found = Vec::new();
-        for txn in &aborted[first..] {
-            if txn.first_offset < to {
-                found.push(*txn);
-            }
-            // Every later transaction starts at or after this entry's last stable offset, so none can overlap the
-            // range.
-            if txn.last_stable_offset >= to {
-                break;
-            }
-        }
-        found
-    }
-
-    /// Returns the aborted transactions that a consumer needs in order to filter `records`, which were read at
-    /// `offset`.
-    pub fn aborted_in(&self, offset: Offset, records: &[u8]) -> Vec<AbortedTxn> {
-        if self.shared.aborted.read().last().is_none_or(|last| last.last_offset < offset) {
-            return Vec::new();
-        }
-        match batches(records).filter_map(Result::ok).last() {
-            Some(last) => self.aborted_transactions(offset, last.next_offset()),
-            None => Vec::new(),
-        }
+        self.view().aborted.overlapping(from, to)
     }
 }
 

@@ -26,6 +26,7 @@ use std::sync::Arc;
 use parking_lot::RwLock;
 use strandline_common::ids::{Offset, TopicPartition};
 
+use super::aborted_txns::AbortedTxnList;
 use super::checkpoint::{self, CheckpointOffsets};
 use super::config::LogConfig;
 use super::digest::ExpectedSegmentContents;
@@ -259,17 +260,14 @@ impl ReadOnlyLogLoader<'_> {
         let view = LogReadSnapshot {
             active_size: segments.last().map_or(0, |segment| segment.size()),
             segments: segments.into(),
+            aborted: AbortedTxnList::new(producers.aborted),
             log_start,
             local_log_start: log_start,
             log_end,
             last_stable: producers.states.first_open_txn().unwrap_or(log_end).max(log_start),
             ended: None,
         };
-        let shared = SharedLogState {
-            view: RwLock::new(view),
-            aborted: RwLock::new(producers.aborted),
-            readers: Arc::default(),
-        };
+        let shared = SharedLogState { view: RwLock::new(view), readers: Arc::default() };
         Ok(ReadOnlyLog {
             reader: LogReader { shared: Arc::new(shared), check_crcs: true },
             saved_start: self.log_start,

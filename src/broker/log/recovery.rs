@@ -24,6 +24,7 @@ use parking_lot::RwLock;
 use strandline_common::ids::Offset;
 use strandline_record::{Batch, batches};
 
+use super::aborted_txns::AbortedTxnList;
 use super::digest::{check_gap, peek_base_offset};
 use super::error::{RecoveryReport, StorageError};
 use super::fs::file_cache::FileCache;
@@ -175,8 +176,10 @@ impl LogLoader {
             }
         }
         let local_log_start = segments.first().map_or(0, |segment| segment.base_offset()).clamp(log_start, log_end);
+        let aborted = AbortedTxnList::new(aborted);
         let view = LogReadSnapshot {
             segments: segments.as_slice().into(),
+            aborted: aborted.clone(),
             active_size: segments.last().map_or(0, |segment| segment.size()),
             log_start,
             local_log_start,
@@ -184,7 +187,7 @@ impl LogLoader {
             last_stable: producers.first_open_txn().unwrap_or(log_end).max(log_start),
             ended: Some(producers.ended_txns()).filter(|ended| !ended.is_empty()).map(Arc::from),
         };
-        let shared = SharedLogState { view: RwLock::new(view), aborted: RwLock::new(aborted), readers: Arc::default() };
+        let shared = SharedLogState { view: RwLock::new(view), readers: Arc::default() };
         Ok(Log {
             partition,
             dir,
@@ -192,6 +195,7 @@ impl LogLoader {
             config,
             shared: Arc::new(shared),
             segments,
+            aborted,
             active: ActiveSegment::reopened(created),
             producers,
             gap_retries: GapRetryWindow::default(),

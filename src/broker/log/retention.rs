@@ -102,8 +102,8 @@ impl Log {
         self.log_start = to;
         self.local_log_start = self.local_log_start.max(to);
         self.cleaned_to = self.cleaned_to.max(to);
-        self.shared.aborted.write().retain(|txn| txn.last_offset >= to);
-        self.publish();
+        self.aborted.retain(|txn| txn.last_offset >= to);
+        self.publish_segments();
         true
     }
 
@@ -230,7 +230,7 @@ impl Log {
         }
         self.cleaned_to = self.cleaned_to.max(self.local_log_start);
         self.epochs.truncate_from_start(first.min(self.log_start));
-        self.shared.aborted.write().retain(|txn| txn.last_offset >= first);
+        self.aborted.retain(|txn| txn.last_offset >= first);
         self.publish_segments();
         Ok(())
     }

@@ -132,7 +132,7 @@ impl ReadOnlyLog {
     fn substitutes(&self, offsets: &Range<Offset>) -> Result<Vec<(Offset, Bytes)>, strandline_record::BatchError> {
         let mut substitutes = Vec::new();
         // Without its marker, an aborted transaction would also hide the producer's later records.
-        for txn in self.reader.shared.aborted.read().iter().filter(|txn| offsets.contains(&txn.last_offset)) {
+        for txn in self.reader.view().aborted.read().iter().filter(|txn| offsets.contains(&txn.last_offset)) {
             let first = self.reader.read(txn.first_offset, 1, Offset::MAX, true).map(|read| read.records);
             let epoch = Batch::parse(&first.unwrap_or_default()).map_or(0, |batch| batch.producer_epoch().max(0));
             let marker = EndTxnMarker { committed: false, coordinator_epoch: 0 };

@@ -187,7 +187,7 @@ impl Log {
     pub fn copy_job(&self, from: Offset) -> Option<SegmentUploadJob> {
         let index = self.segments.partition_point(|segment| segment.base_offset() <= from).checked_sub(1)?;
         let end = self.segments.get(index + 1)?.base_offset();
-        let aborted = self.shared.aborted.read();
+        let aborted = self.aborted.read();
         // Include transactions whose marker is in a later segment, which has not been uploaded yet.
         let overlaps = |txn: &&AbortedTxn| txn.first_offset < end && txn.last_offset >= from;
         let aborted = aborted.iter().filter(overlaps).copied().collect();

@@ -206,7 +206,7 @@ impl Log {
         self.producers = producers;
         // The entries in memory are authoritative, because an index file may have been damaged since it was loaded.
         let offsets = self.segments[0].base_offset()..end;
-        self.shared.aborted.write().retain(|txn| offsets.contains(&txn.last_offset));
+        self.aborted.retain(|txn| offsets.contains(&txn.last_offset));
         self.publish_segments();
         Ok(())
     }

@@ -97,11 +97,11 @@ impl Partition {
         {
             return Ok(FetchResult { diverging_epoch: Some(end), ..self.empty_result() });
         }
-        if self.is_remote(from.offset) {
-            return Ok(FetchResult { is_remote: true, ..self.empty_result() });
-        }
         let upper = if from.read_committed { self.last_stable_offset() } else { self.high_watermark() };
-        self.read(from, upper)
+        match self.read(from, upper) {
+            Err(FetchError::Tiered(_)) => Ok(FetchResult { is_remote: true, ..self.empty_result() }),
+            result => result,
+        }
     }
 
     /// Reads the records that a follower needs, up to the end of the log, and records the follower's progress. `now` is
@@ -164,9 +164,6 @@ impl Partition {
             && let Some(end) = self.diverging_epoch(&self.inner.lock().log, &from)?
         {
             return Ok(FetchResult { diverging_epoch: Some(end), ..self.empty_result() });
-        }
-        if self.is_remote(from.offset) {
-            return Err(FetchError::Tiered(from.offset));
         }
         Ok(FetchResult { is_in_sync: self.is_in_sync(node), ..self.read(from, Offset::MAX)? })
     }
@@ -287,11 +284,13 @@ impl Partition {
     fn read(&self, from: PartitionReadParams, upper: Offset) -> Result<FetchResult, FetchError> {
         let nothing = self.empty_result();
         let read = self.reader.read(from.offset, from.max_bytes, upper, from.min_one).map_err(|error| match error {
+            // A check before the read would miss a segment that local retention removes in between.
+            ReadError::OffsetOutOfRange { .. } if self.is_remote(from.offset) => FetchError::Tiered(from.offset),
             ReadError::Corrupt { .. } if self.is_sole_replica() => FetchError::Unrepairable(error),
             error => error.into(),
         })?;
         let aborted = match from.read_committed {
-            true => self.reader.aborted_in(from.offset, &read.records),
+            true => read.aborted_transactions(),
             false => Vec::new(),
         };
         Ok(FetchResult { records: read.records, has_more: read.has_more, aborted, ..nothing })

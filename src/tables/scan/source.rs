@@ -305,7 +305,7 @@ impl PartitionCursor for LogCursor {
         };
 
         let aborted = match self.read_committed {
-            true => self.local.reader.aborted_transactions(start, next_offset),
+            true => read.aborted_transactions(),
             false => Vec::new(),
         };
         let aborted = aborted.iter().map(|txn| (txn.producer_id, txn.first_offset)).collect();

@@ -57,13 +57,51 @@ fn read_committed(log: &Log) -> CommittedView {
     let mut seen = CommittedView { values: BTreeMap::new(), markers: Vec::new() };
     loop {
         let read = reader.read(offset, 1000, log.last_stable_offset(), true).unwrap();
-        let found = committed(&read.records, reader.aborted_in(offset, &read.records));
+        let found = committed(&read.records, read.aborted_transactions());
         assert!(found.records.iter().all(|(_, value)| value != "never"), "an aborted record before {:?}", found.next);
         seen.values.extend(found.records);
         seen.markers.extend(found.markers);
         let Some(next) = found.next else { return seen };
         offset = next;
     }
+}
+
+/// Reads an aborted and a committed record, calls `remove`, and only then filters the records, as a slow fetch does.
+fn assert_aborted_record_stays_hidden(config: LogConfig, remove: impl FnOnce(&mut Log)) {
+    let fs: SharedFs = Arc::new(MemoryFs::new());
+    let (mut log, _) = open(&fs, config);
+    write(&mut log, 7, 0, 0, ("a", "never"));
+    end(&mut log, 7, 0, false);
+    close_segment(&mut log, "b");
+    let read = log.reader().read(0, 1000, log.last_stable_offset(), true).unwrap();
+
+    remove(&mut log);
+
+    assert_eq!(log.reader().aborted_transactions(0, Offset::MAX), []);
+    let found = committed(&read.records, read.aborted_transactions());
+    assert_eq!(found.records, [("b".to_owned(), "plain".to_owned())]);
+}
+
+#[test]
+fn retention_during_a_read_does_not_expose_aborted_records() {
+    assert_aborted_record_stays_hidden(LogConfig { retention_ms: Some(1), ..small() }, |log| {
+        log.enforce_retention(NOW + 1000, log.log_end_offset()).unwrap().delete().unwrap();
+    });
+}
+
+#[test]
+fn deleting_records_during_a_read_does_not_expose_aborted_records() {
+    assert_aborted_record_stays_hidden(small(), |log| assert!(log.delete_records(2)));
+}
+
+#[test]
+fn compaction_during_a_read_does_not_expose_aborted_records() {
+    assert_aborted_record_stays_hidden(config(), |log| {
+        // The first run removes the record, and the second removes the transaction's entry.
+        compact(log, NOW);
+        close_segment(log, "b");
+        compact(log, NOW + 1);
+    });
 }
 
 #[test]

@@ -87,7 +87,7 @@ fn transactions(fs: &SharedFs, partition: &TopicPartition, now: i64) -> Vec<usiz
     let mut numbers = Vec::new();
     while offset < log.log_end_offset() {
         let read = reader.read(offset, 1 << 20, Offset::MAX, true).unwrap();
-        let found = committed(&read.records, reader.aborted_in(offset, &read.records));
+        let found = committed(&read.records, read.aborted_transactions());
         numbers.extend(found.records.into_iter().map(|(_, value)| value.parse::<usize>().unwrap()));
         offset = found.next.unwrap();
     }
