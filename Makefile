@@ -64,7 +64,7 @@ PYTEST = STRANDLINE_BIN=$${STRANDLINE_BIN-$(CURDIR)/$(BIN)/strandline} STRANDLIN
 pytest = $(PYTEST) -m '($(1)) and not alone' --numprocesses $(JOBS) --dist loadfile
 
 help: ## list the targets
-	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
+	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 20
 
 prerequisites:
 	@PYTHON=$(PYTHON) packaging/prerequisites.sh
