@@ -13,6 +13,10 @@ from support.outages import FAULTS, Outcome, measure, python_clients
 # Faults in which the old leader can signal its failure. In the rest, third-party clients must wait for a timeout.
 SIGNALED = ("killed", "cut-off", "hung-disk")
 IDEMPOTENT = ("strandline", "java", "franz-go")
+# aiokafka waits 40 s for a silent leader's response, and 40 s more to reconnect. It then requests metadata from a
+# random broker, which may be the silent one, and opens one connection at a time. That can cost two more timeouts,
+# with Apache Kafka too.
+AIOKAFKA_TIMEOUTS = 4 * 40
 
 
 def all_clients(franz_go: Path) -> dict[str, list[str]]:
@@ -23,15 +27,16 @@ def all_clients(franz_go: Path) -> dict[str, list[str]]:
     }
 
 
-def check(outcome: Outcome, *, ours: float, others: float = 0) -> None:
-    """Assert that no record was lost, and that clients resumed within `ours` or `others` seconds of the election."""
+def check(outcome: Outcome, *, ours: float, others: float = 0, aiokafka: float | None = None) -> None:
+    """Assert that no record was lost, and that each client resumed within its number of seconds of the election."""
     print(f"election: {outcome.election:.1f} s")
     for (name, role), seconds in outcome.outages.items():
         print(f"{name} {role}: {seconds:.1f} s")
 
     assert math.isfinite(outcome.election)
+    bounds = {"strandline": ours, "aiokafka": aiokafka or others}
     for (name, role), seconds in outcome.outages.items():
-        assert seconds <= outcome.election + (ours if name == "strandline" else others), f"{name} {role}"
+        assert seconds <= outcome.election + bounds.get(name, others), f"{name} {role}"
     for client in outcome.clients:
         # aiokafka defaults to acks=1, which gives no durability guarantee if the leader fails.
         if client.name == "aiokafka":
@@ -55,8 +60,11 @@ def test_clients_resume_without_waiting_for_their_request_timeouts(tmp_path: Pat
 @pytest.mark.parametrize("fault", FAULTS)
 @apart
 def test_clients_resume_soon_after_the_election(tmp_path: Path, fault: str, franz_go: Path) -> None:
-    outcome = measure(tmp_path, Ours, fault, all_clients(franz_go))
-    check(outcome, ours=5, others=10 if fault in SIGNALED else 90)
+    outcome = measure(tmp_path, Ours, fault, all_clients(franz_go), limit=AIOKAFKA_TIMEOUTS + 20)
+    if fault in SIGNALED:
+        check(outcome, ours=5, others=10)
+    else:
+        check(outcome, ours=5, others=90, aiokafka=AIOKAFKA_TIMEOUTS)
 
 
 @pytest.mark.alone
