@@ -16,9 +16,9 @@ ABSENT = {"dask", "deltalake", "distributed", "duckdb", "fastavro", "google", "p
 #: The tests that cannot run in this environment, and why.
 UNSUITED = {
     "test_combined_workloads_do_not_leak": "its subprocess imports polars",
-    "test_an_abandoned_reader_lets_the_process_end": "its subprocess needs polars or DuckDB",
-    "test_ctrl_c_ends_a_process_that_reads": "its subprocess needs polars or DuckDB",
-    "test_the_command_writes_the_formats_of_scan": "its subprocess needs DuckDB",
+    "test_abandoned_reader_does_not_block_process_exit": "its subprocess needs polars or DuckDB",
+    "test_ctrl_c_terminates_process_during_read": "its subprocess needs polars or DuckDB",
+    "test_sql_command_supports_scan_output_formats": "its subprocess needs DuckDB",
     "test_a_dict_that_changes_during_serialization_raises": "without the GIL, a snapshot of the dict is serialized",
     "test_default_socket_options": "conda-forge's Python lacks socket.TCP_NOTSENT_LOWAT",
     "test_gc_callback_can_reenter_an_object_during_a_call": "gc.set_threshold cannot force a collection",
