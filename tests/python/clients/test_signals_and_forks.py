@@ -101,8 +101,19 @@ def test_ctrl_c_interrupts_blocking_call(wait: str) -> None:
         table = pyarrow.table({{"v": ["a"]}})
     lingering = cluster.producer(linger_ms=100_000, delivery_timeout_ms=200_000)
     unreachable = sl.connect("127.0.0.1:1").producer(max_block_ms=100_000)
-    threading.Timer(0.3, lambda: print("waiting")).start()
+
+    # The delay starts inside the try block. Otherwise, a busy machine could deliver the signal before the block.
+    import queue, time
+    entered = queue.SimpleQueue()
+
+    def announce():
+        entered.get()
+        time.sleep(0.3)
+        print("waiting")
+
+    threading.Thread(target=announce).start()
     try:
+        entered.put(True)
         {wait}
     except KeyboardInterrupt:
         print("interrupted")
