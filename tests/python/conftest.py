@@ -12,6 +12,7 @@ import uvloop
 
 import strandline as sl
 from strandline._strandline import _flush_log
+from strandline._workers.handlers import TRACING
 from support.brokers import Missing
 from support.compare import absent
 
@@ -24,6 +25,14 @@ def _cheap_collections() -> None:
     """Freeze the objects of imported libraries, to speed up the many tests that call `gc.collect()`."""
     gc.collect()
     gc.freeze()
+
+
+@pytest.fixture(autouse=True)
+def _no_leaked_tracing() -> Iterator[None]:
+    """Fail a test that leaves tracing enabled, which would add a header to the records of later tests."""
+    was_enabled = TRACING.span is not None
+    yield
+    assert was_enabled or TRACING.span is None, "the test must call StrandlineInstrumentor().uninstrument()"
 
 
 @pytest.fixture

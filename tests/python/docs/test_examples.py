@@ -19,8 +19,10 @@ import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+import prometheus_client
 import pytest
 
+from strandline.opentelemetry import StrandlineInstrumentor
 from support import ROOT
 from support.brokers import free_port, read_line, strandline_binary, tail
 from support.manual import FENCE, PAGES, blocks, guides, name_of
@@ -136,6 +138,14 @@ def terminals(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Termi
         terminals.stop(kind)
 
 
+@pytest.fixture
+def _restore_process_state(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """Undo the process-wide setup of examples, which run in the same process as later tests."""
+    monkeypatch.setattr(prometheus_client, "REGISTRY", prometheus_client.CollectorRegistry(auto_describe=True))
+    yield
+    StrandlineInstrumentor().uninstrument()
+
+
 def run_tests(code: str) -> tuple[str, list[str]]:
     """Run `code` under pytest in the current directory, and return its output and the `PASSED` lines."""
     Path("test_shop.py").write_text(code)
@@ -158,6 +168,7 @@ def cases() -> Iterator[object]:
             yield pytest.param(page, id=name_of(page), marks=[pytest.mark.peer] if is_peer else [])
 
 
+@pytest.mark.usefixtures("_restore_process_state")
 @pytest.mark.parametrize("page", list(cases()))
 def test_page_examples_print_documented_output(
     page: Path, terminals: Terminals, capsys: pytest.CaptureFixture[str], needs: Callable[[str], None]
