@@ -194,10 +194,9 @@ def start_kafka(
         cluster = "MkU3OEVBNTcwNTJENDM2Qg"
         command = [*java_command("kafka.tools.StorageTool"), "format", "--standalone", "-t", cluster, "-c", str(config)]
         subprocess.run(command, check=True, capture_output=True)
-    output = log.with_suffix(".out").open("ab")
-    process = subprocess.Popen(
-        [*java_command("kafka.Kafka", jvm=jvm, log=log), str(config)], stdout=output, stderr=output, cwd=directory
-    )
+    command = [*java_command("kafka.Kafka", jvm=jvm, log=log), str(config)]
+    with log.with_suffix(".out").open("ab") as output:
+        process = subprocess.Popen(command, stdout=output, stderr=output, cwd=directory)
     broker = Broker("Apache Kafka", f"127.0.0.1:{port}", data_dir, log, process)
     wait_for_port(port, process, seconds, log)
     return broker
