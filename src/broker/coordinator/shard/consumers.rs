@@ -1,6 +1,8 @@
 //! Handles the requests and timers of consumer groups. Each handler modifies a copy of the group, which replaces the
 //! original as soon as the change's records are in the log.
 
+use std::collections::BTreeMap;
+
 use strandline_common::ids::Timestamp;
 use strandline_metadata::MetadataImage;
 use strandline_protocol::ErrorCode;
@@ -125,12 +127,10 @@ impl GroupCoordinatorShard {
         let joined = self.consumer_group(&request.group_id).ok_or(rejection(ErrorCode::UNKNOWN_MEMBER_ID));
         let joined = joined.and_then(|group| {
             // Only consumer subscriptions can be decoded.
-            let inconsistent = || rejection(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
-            let heartbeat = classic::as_heartbeat(request, image).map_err(|_| inconsistent())?;
-            // Skip the authorization check. Any regular expressions belong to other members, so this client does not
-            // read the topics that they match.
-            let topics = TopicResolver { image, may_describe: &|_| true };
-            let view = TopicMetadataSnapshot::resolve(topics, group, &heartbeat, now).map_err(|_| inconsistent())?;
+            let inconsistent = |_| rejection(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
+            let heartbeat = classic::as_heartbeat(request, image).map_err(inconsistent)?;
+            // Only ConsumerGroupHeartbeat refreshes regular expressions, because it checks the Describe permission.
+            let view = TopicMetadataSnapshot::with_matches(image, group, &heartbeat, BTreeMap::new());
             let mut change = ConsumerGroupChange::new(group);
             let config = self.config_of(&request.group_id);
             let reply = classic::join(&mut change, request, &heartbeat, &view, config, now)?;

@@ -203,7 +203,7 @@ impl TopicMetadataSnapshot {
         request: &ConsumerHeartbeat,
         now: Timestamp,
     ) -> Result<TopicMetadataSnapshot, HeartbeatError> {
-        let mut view = TopicMetadataSnapshot::default();
+        let mut matches = BTreeMap::new();
         let is_fresh = |expression: &&String| {
             let matches = group.expressions.get(*expression);
             matches.is_some_and(|matches| now - matches.since < EXPRESSION_AGE_MS)
@@ -218,18 +218,30 @@ impl TopicMetadataSnapshot {
             })?;
             let names = image.topics().map(|topic| topic.name.as_str()).filter(|name| pattern.is_match(name));
             let names = names.filter(|name| may_describe(name));
-            view.matches.insert(expression.clone(), names.map(str::to_owned).collect());
+            matches.insert(expression.clone(), names.map(str::to_owned).collect());
         }
+        Ok(TopicMetadataSnapshot::with_matches(image, group, request, matches))
+    }
+
+    /// Resolves the subscribed topics, including the new `matches` of regular expressions. Any other expression keeps
+    /// the matches that the group has cached.
+    pub fn with_matches(
+        image: &MetadataImage,
+        group: &ConsumerGroup,
+        request: &ConsumerHeartbeat,
+        matches: BTreeMap<String, BTreeSet<String>>,
+    ) -> TopicMetadataSnapshot {
+        let mut topics = BTreeMap::new();
         let requested = request.topics.iter().flatten();
-        let matched = view.matches.values().flatten();
+        let matched = matches.values().flatten();
         for name in group.all_subscribed().into_iter().chain(requested.chain(matched).map(String::as_str)) {
             let topic = image.topic(name).map(|topic| SubscribedTopic {
                 id: topic.id,
                 partitions: i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX),
             });
-            view.topics.insert(name.to_owned(), topic);
+            topics.insert(name.to_owned(), topic);
         }
-        Ok(view)
+        TopicMetadataSnapshot { topics, matches }
     }
 }
 

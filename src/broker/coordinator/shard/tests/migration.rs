@@ -8,7 +8,7 @@ use strandline_protocol::embedded::{self, Assignment, Subscription, TopicIndexes
 use super::consumers::{Reader, image_of_size};
 use super::*;
 use crate::groups::classic::join::JoinGroupReplyMember;
-use crate::groups::consumer::heartbeat::ConsumerHeartbeat;
+use crate::groups::consumer::heartbeat::{ConsumerHeartbeat, TopicResolver};
 
 /// A simulated classic protocol consumer that rebalances eagerly: it revokes all partitions before rejoining.
 #[derive(Debug, Clone, Default)]
@@ -139,6 +139,27 @@ fn settle(world: &mut World, classic: &mut [Classic], readers: &mut [Reader]) {
         }
         owned(classic, readers);
     }
+}
+
+#[test]
+fn classic_join_does_not_add_unauthorized_topics_to_a_regex_subscription() {
+    let mut world = World::new();
+    let image = image_of_size(1, 1);
+    world.image = image.clone();
+
+    let request = ConsumerHeartbeat { expression: Some(".*".to_owned()), ..Reader::new("a", &[]).request() };
+    let topics = TopicResolver { image: &image, may_describe: &|name| name == "t" };
+    let token = world.token();
+    let step = world.shard.consumer_heartbeat(token.into(), &request, topics, world.now);
+    world.take(step);
+
+    // The cached matches expire before the member's session does.
+    world.wait(20_000);
+    Classic::default().act(&mut world);
+
+    let group = world.shard.consumer_group("g").unwrap();
+    assert_eq!(group.members.len(), 2);
+    assert_eq!(group.expressions[".*"].topics, BTreeSet::from(["t".to_owned()]));
 }
 
 #[test]
