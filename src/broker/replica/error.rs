@@ -1,5 +1,7 @@
 //! Errors from partition appends and fetches.
 
+use std::fmt;
+
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset};
 use strandline_log::{AppendError, ReadError, StorageError};
 use strandline_protocol::ErrorCode;
@@ -13,11 +15,22 @@ pub struct LeaderHint {
     pub leader_epoch: LeaderEpoch,
 }
 
+impl fmt::Display for LeaderHint {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let LeaderHint { leader_id, leader_epoch } = *self;
+        if leader_id < 0 {
+            write!(formatter, "the partition has no leader in epoch {leader_epoch}")
+        } else {
+            write!(formatter, "broker {leader_id} leads the partition in epoch {leader_epoch}, not this one")
+        }
+    }
+}
+
 /// Why an append failed.
 #[derive(Debug, thiserror::Error)]
 pub enum PartitionAppendError {
     /// This broker is not the partition's leader.
-    #[error("broker {} leads the partition in epoch {}, not this one", .0.leader_id, .0.leader_epoch)]
+    #[error("{0}")]
     NotLeader(LeaderHint),
     /// Too few replicas are in sync for acks=all.
     #[error("{in_sync} replicas are in sync: min.insync.replicas requires {needed}")]
@@ -103,7 +116,7 @@ pub enum FetchError {
         hint: LeaderHint,
     },
     /// This broker is not the partition's leader.
-    #[error("broker {} leads the partition in epoch {}, not this one", .0.leader_id, .0.leader_epoch)]
+    #[error("{0}")]
     NotLeader(LeaderHint),
     /// The fetching broker is not a known replica, or has restarted since.
     #[error("broker {node} has no replica of the partition")]
@@ -175,6 +188,24 @@ impl From<AppendError> for FollowerAppendError {
         match error {
             AppendError::Storage(error) => FollowerAppendError::Storage(error),
             error => FollowerAppendError::Refused(error),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn not_leader_error_names_the_leader_only_if_there_is_one() {
+        let cases = [
+            (2, "broker 2 leads the partition in epoch 7, not this one"),
+            (-1, "the partition has no leader in epoch 7"),
+        ];
+        for (leader_id, expected) in cases {
+            let hint = LeaderHint { leader_id, leader_epoch: 7 };
+            assert_eq!(PartitionAppendError::NotLeader(hint).to_string(), expected);
+            assert_eq!(FetchError::NotLeader(hint).to_string(), expected);
         }
     }
 }
