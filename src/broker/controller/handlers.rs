@@ -38,7 +38,9 @@ impl Controller {
             return self.reject(way, ErrorCode::INCONSISTENT_VOTER_SET, "this controller is the only voter");
         }
         let known = self.core.voter(way.sender_id).map_or(Uuid::ZERO, |voter| voter.directory_id);
-        if !(known == way.sender_directory_id || known.is_zero() || way.sender_directory_id.is_zero()) {
+        let is_same_dir = known == way.sender_directory_id || known.is_zero() || way.sender_directory_id.is_zero();
+        // Until a new node has replayed its own admission, its membership may predate the leader's log dir.
+        if !is_same_dir && self.core.is_member() {
             return self.reject(way, ErrorCode::INVALID_VOTER_KEY, "the log directory id of the sender has changed");
         }
         // A fetching node keeps using the address that it connected to.

@@ -91,6 +91,15 @@ impl ControllerCore {
         metrics.membership_config.membership().get_node(&id).filter(|_| votes).cloned()
     }
 
+    /// Returns whether this node's own log lists it, with its current log dir, as a voter or an observer. A zero
+    /// directory ID matches any directory.
+    pub(super) fn is_member(&self) -> bool {
+        let members = self.raft().server_metrics().borrow().membership_config.clone();
+        let Some(listed) = members.membership().get_node(&self.node.id) else { return false };
+        let own_dir = self.node.directory_id;
+        listed.directory_id == own_dir || listed.directory_id.is_zero() || own_dir.is_zero()
+    }
+
     /// Returns the observer that sent a request, as it is stored in the log.
     pub(super) fn observer(&self, way: &QuorumWay) -> Option<QuorumNode> {
         let members = self.raft().server_metrics().borrow().membership_config.clone();

@@ -227,6 +227,22 @@ async fn voter_does_not_join_a_duplicate_cluster_that_started_first() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn new_node_catches_up_from_a_snapshot_that_predates_the_leaders_directory() {
+    let mut operator = Operator::start(0).await;
+    operator.check().await;
+    // The restored snapshot lists the original directories. Whichever node leads at the end has a newer one.
+    operator.restore().await;
+    operator.check().await;
+
+    for id in IDS {
+        operator.cluster.kill(id).await;
+        operator.cluster.lose_disk(id);
+        operator.run(id, &[]).await;
+        operator.check().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn leader_removed_from_voters_hands_over_and_rejects_member_changes() {
     let mut operator = Operator::start(0).await;
     operator.check().await;
