@@ -102,6 +102,8 @@ pub(super) struct Node {
     pub(super) formatted: u8,
     /// Whether the disk is slow, which delays everything that depends on it.
     pub(super) slow: bool,
+    /// Whether a power loss may have removed the log's manifest, and no scrub has rebuilt the header digests since.
+    pub(super) needs_scrub: bool,
     pub(super) up: Option<BrokerProcess>,
 }
 
@@ -115,6 +117,7 @@ impl Node {
             stopped: None,
             formatted: 0,
             slow: false,
+            needs_scrub: false,
             up: None,
         }
     }

@@ -45,6 +45,7 @@ impl World {
         let seed = self.one_of(1 << 30) as u64;
         let node = self.nodes.get_mut(&id).unwrap();
         node.fs = Arc::new(node.fs.crash(at, &mut choices(seed)));
+        node.needs_scrub = true;
     }
 
     /// Kills a broker and gives it an empty disk, usually with a new directory id. The broker is marked as damaged.
