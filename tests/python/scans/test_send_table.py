@@ -85,9 +85,11 @@ def reader(batches: Iterator[pa.RecordBatch]) -> pa.RecordBatchReader:
 
 def bounded(before_each: Callable[[], None]) -> Iterator[pa.RecordBatch]:
     """Yield batches of up to 50 MB in total, so that the test ends even if an interrupt is lost."""
+    # Build the batch first, because pyarrow can abort the process if an interrupt arrives while it infers a type.
+    batch = pa.record_batch({"v": ["x" * 100] * 1000})
     for _ in range(500):
         before_each()
-        yield pa.record_batch({"v": ["x" * 100] * 1000})
+        yield batch
 
 
 @pytest.mark.parametrize(
