@@ -1,10 +1,10 @@
 //! Handlers for vote, append and snapshot requests from other controllers.
 //!
 //! A request is rejected with INVALID_VOTER_KEY if it targets another node or another log dir of this node (replacing a
-//! disk loses the old votes), or if it comes from a voter whose log dir has changed. A malformed request is rejected
-//! with INVALID_REQUEST. If this node is the only voter and is not stale, it rejects these requests with
-//! INCONSISTENT_VOTER_SET: no other node can be a leader or candidate, because adding a voter requires this node's
-//! consent.
+//! disk loses the old votes), or if it comes from a voter whose log dir has changed. The second check applies only once
+//! this node's log lists this node. A malformed request is rejected with INVALID_REQUEST. If this node is the only
+//! voter and is not stale, it rejects these requests with INCONSISTENT_VOTER_SET: no other node can be a leader or
+//! candidate, because adding a voter requires this node's consent.
 
 use futures_util::future::BoxFuture;
 use openraft::error::{InstallSnapshotError, RaftError};
