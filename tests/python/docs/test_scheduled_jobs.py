@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
@@ -49,6 +50,16 @@ def test_the_cron_script_stores_each_row_once(cluster: sl.Cluster, monkeypatch: 
         run_script(cluster, "hourly.py", monkeypatch)
     stored = [number for path in Path().glob("*.parquet") for number in pq.read_table(path)["id"].to_pylist()]
     assert sorted(stored) == list(range(6))
+    assert len(list(Path().glob("*.parquet"))) == 2, "a run without new rows leaves no file"
+
+
+def test_the_cron_script_stores_whole_fares_as_floats(cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """DuckDB takes a column's type from the first file, so one file of integers would round the fares of the others."""
+    send(cluster, range(2))
+    run_script(cluster, "hourly.py", monkeypatch)
+
+    [path] = Path().glob("*.parquet")
+    assert pq.read_schema(path).field("fare").type == pa.float64()
 
 
 def test_the_model_sees_each_row_once(cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
