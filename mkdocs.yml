@@ -103,6 +103,7 @@ nav:
       - reference/glossary.md
       - By feature:
           - reference/clients.md
+          - reference/scans.md
           - reference/embedded-clusters.md
           - reference/data-directories.md
           - reference/external-clusters.md
