@@ -36,11 +36,10 @@ class Discontinuity(NamedTuple):
     # The `start=` value that skips only the lost records, or `None` if skipping would leave the output incorrect.
     restart: str | dict[int, int] | None
 
-    def advice(self, output: str) -> str:
-        """Return recovery advice for the job. `output` names its destination, such as "the table"."""
-        rebuild = f"reset(clear=True) to empty {output} and start over ({ONLY_RETAINED})"
+    def advice(self, rebuild: str) -> str:
+        """Return recovery advice for the job. `rebuild` says how to start over with an empty output."""
         if self.restart is None:
-            return f"call {rebuild}"
+            return rebuild
         return f"call reset(start={self.restart!r}) to keep the existing rows and resume there, or {rebuild}"
 
 

@@ -234,7 +234,8 @@ class Export(BaseJob[JobStatus]):
             `key`, rereading exported records creates duplicates. Not supported for a view or captured table.
         clear : bool, default False
             Also delete the export's own Parquet files, or **all** rows of the Delta table, including those from other
-            writers. The next run can then use different column types and partitioning.
+            writers. If the table may have such rows, a warning names the version to restore. The next run can use
+            different column types and partitioning.
 
         Raises
         ------

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import base64
+from typing import TYPE_CHECKING
 
 import pyarrow as pa
 
 from strandline._base.arrow import empty_table
-from strandline.export._target import RELOCATE_OR_REBUILD
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 # The metadata key with which `_schemas/columns.py` marks a model's required fields.
 _REQUIRED = b"strandline.required"
@@ -51,16 +54,17 @@ def from_text(text: str | None) -> pa.Schema:
     return pa.ipc.read_schema(pa.py_buffer(base64.b64decode(text))) if text else pa.schema([])
 
 
-def continued(known: pa.Schema, rows: pa.Table) -> pa.Table:
+def continued(known: pa.Schema, rows: pa.Table, advice: Callable[[], str]) -> pa.Table:
     """Conform rows to the known columns and types, with any new columns at the end.
 
     Raises `ValueError` if a known type would have to change, because readers use the types of the first file.
+    `advice` returns the fix that the error suggests.
     """
     for field in rows.schema:
         if field.name in known.names and not _is_compatible(known.field(field.name).type, field.type):
             earlier = known.field(field.name).type
             problem = f"column {field.name!r} was written as {earlier}, but the new rows have the type {field.type}"
-            raise ValueError(f"{problem}: declare the previous type, or {RELOCATE_OR_REBUILD}")
+            raise ValueError(f"{problem}: declare the previous type, or {advice()}")
     if rows.schema.equals(known) or not known.names:
         return rows
     return pa.concat_tables([empty_table(known), rows], promote_options="permissive")

@@ -13,7 +13,7 @@ from strandline.export._delta_store import Contents, DeltaStore, marks_for
 from strandline.export._delta_types import delta_schema
 from strandline.export._keys import latest_rows
 from strandline.export._specs import DELETED
-from strandline.export._target import REBUILD, RELOCATE_OR_REBUILD, Overtaken, Target, visible
+from strandline.export._target import Overtaken, Target, visible
 
 if TYPE_CHECKING:
     from strandline._jobs.cursor import InputCursor
@@ -60,7 +60,7 @@ class DeltaTarget(Target):
         saved = self.positions(state, lineage, partitions)
         lineage.check_failovers(spec.job, spec.target, store.failovers(lineage))
         if not self._is_blank and store.partition_columns != spec.partition_columns:
-            advice = f"pass partition_by={self._partitioning_source()}, or {RELOCATE_OR_REBUILD}"
+            advice = f"pass partition_by={self._partitioning_source()}, or {self.relocation_advice()}"
             raise ValueError(f"table {spec.target} is partitioned by {store.partition_columns}: {advice}")
         if startup == "position":
             cursor.positions = cursor.rewound(dict.fromkeys(partitions, 0) | from_saved(state["first"]))
@@ -123,7 +123,12 @@ class DeltaTarget(Target):
 
     def _warn_of_foreign_change(self) -> None:
         if (change := self._store.foreign_change(ignore_exports=True)) is not None:
-            self.runner.log_once("foreign change", f"found that {change}. If that was not intended, {REBUILD}")
+            advice = f"If that was not intended, {self.rebuild_advice()}"
+            self.runner.log_once("foreign change", f"found that {change}. {advice}")
+
+    def may_have_foreign_rows(self) -> bool:
+        """Return whether `clear` could delete rows that another writer added."""
+        return self._store.may_have_foreign_rows()
 
     def has_exported_rows(self, cursor: InputCursor) -> bool:
         """Return whether the target contains rows that this export has written."""
@@ -145,7 +150,7 @@ class DeltaTarget(Target):
         if self.spec.schema is not None:
             # Other columns of the table keep their values.
             known = pa.schema([field for field in known if field.name in output.column_names])
-        output = columns.continued(known, output)
+        output = columns.continued(known, output, self.relocation_advice)
         return output.append_column(DELETED, rows[DELETED]) if self.spec.key else output
 
     def write(self, rows: pa.Table | None, state: ExportState, cursor: InputCursor, ends: dict[int, int]) -> None:
@@ -174,11 +179,11 @@ class DeltaTarget(Target):
             store.append(rows, marks)
 
     def clear(self, lineage: Lineage | None, partitions: list[int]) -> None:
-        """Delete all rows of the table. Warn if the export has no record of writing any of them."""
+        """Delete all rows of the table. Warn if another writer may have added some of them."""
         store = self._store
-        is_foreign = store.has_rows and store.mark("contents") in (None, Contents.CLEARED)
+        may_have_foreign_rows = store.may_have_foreign_rows()
         version = store.version
         store.clear(lineage, partitions)
-        if is_foreign:
+        if may_have_foreign_rows:
             problem = f"deleted rows from {self.spec.target} that another writer may have added"
             self.runner.log_once("cleared", f"{problem}. To undo this, call restore({version}) on the DeltaTable")

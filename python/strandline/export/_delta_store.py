@@ -50,6 +50,8 @@ _DELETED_FLAG = "__strandline_deleted"
 _AUTHOR = "strandline.export"
 # The operations that change rows, as opposed to maintenance such as OPTIMIZE and VACUUM.
 _ROW_CHANGE = re.compile("WRITE|DELETE|UPDATE|MERGE|RESTORE|TRUNCATE|COPY INTO|STREAMING UPDATE|.*REPLACE TABLE.*")
+# The operations that can add or modify rows. A `CREATE TABLE` without a query adds none.
+_ROW_WRITE = re.compile("WRITE|UPDATE|MERGE|RESTORE|COPY INTO|STREAMING UPDATE|CONVERT|CLONE|.* AS SELECT")
 # deltalake raises many failed requests as a plain `DeltaError`, so only the message identifies them.
 _FAILED_REQUEST = re.compile(r"Error performing|error sending request|HTTP error|Generic (S3|GCS|MicrosoftAzure) error")
 _DENIED_REQUEST = re.compile("401 Unauthorized|403 Forbidden")
@@ -203,6 +205,32 @@ class DeltaStore:
                     return f"another writer changed {self._spec.target} ({operation})"
         return None
 
+    def may_have_foreign_rows(self) -> bool:
+        """Return whether the table has rows, and its history does not prove that this export wrote all of them."""
+        if self._table is None or not self.has_rows:
+            return False
+
+        last_relevant_version = self._table.version()
+        with self._translate_errors():
+            for commit in self._table.history():
+                if commit["version"] > last_relevant_version:
+                    continue
+
+                parameters = commit.get("operationParameters", {})
+                if commit.get(_AUTHOR) == self._spec.name:
+                    if parameters.get("mode") == "Overwrite":
+                        return False
+                elif commit.get("operation") == "RESTORE" and parameters.get("version") is not None:
+                    last_relevant_version = int(parameters["version"])
+                elif _writes_rows(commit):
+                    return True
+
+                if commit["version"] == 0:
+                    return False
+
+        # Log retention has deleted the first commits.
+        return True
+
     def _properties(self, marks: Marks, **options: Any) -> deltalake.CommitProperties:
         transactions = [deltalake.Transaction(self._application(name), value) for name, value in marks.items()]
         author = {_AUTHOR: self._spec.name}
@@ -294,6 +322,12 @@ class DeltaStore:
         if lineage is not None:
             marks = marks_for(lineage, dict.fromkeys(partitions, _NO_OFFSET), Contents.CLEARED, 0)
         self._write(empty_table(self.schema), marks, mode="overwrite", schema_mode="merge")
+
+
+def _writes_rows(commit: Mapping[str, Any]) -> bool:
+    """Return whether an entry of a table's history may have added or modified rows."""
+    is_empty = commit.get("operationMetrics", {}).get("num_added_rows") == 0
+    return not is_empty and _ROW_WRITE.fullmatch(commit.get("operation", "WRITE")) is not None
 
 
 def _join_condition(name: str, values: pa.ChunkedArray) -> str:

@@ -24,7 +24,7 @@ from strandline._jobs.cursor import from_saved
 from strandline.export import _columns as columns, _partitioning as partitioning
 from strandline.export._files import LocalFiles, files_of
 from strandline.export._specs import MICRO_BATCHES_PER_FAILOVER
-from strandline.export._target import REBUILD, Target, visible
+from strandline.export._target import Target, visible
 
 if TYPE_CHECKING:
     from strandline._jobs.cursor import InputCursor
@@ -93,7 +93,7 @@ class ParquetTarget(Target):
         expected = state.get("files", 1 if state["fields"] and is_finished else 0)
         if found < expected:
             problem = f"found that {self.spec.target} lacks files it had exported ({found:,} remain)"
-            self.runner.log_once("behind", f"{problem}. If that was not intended, {REBUILD}")
+            self.runner.log_once("behind", f"{problem}. If that was not intended, {self.rebuild_advice()}")
         state["files"] = found
 
     def has_exported_rows(self, cursor: InputCursor) -> bool:
@@ -125,7 +125,7 @@ class ParquetTarget(Target):
             # Omit columns that were removed from the declared schema. Without a declared schema, missing columns are
             # kept, because records written with other registry schema versions may still contain them.
             known = pa.schema([field for field in known if field.name in rows.column_names])
-        rows = columns.continued(known, visible(rows))
+        rows = columns.continued(known, visible(rows), self.relocation_advice)
         # Fail on a type that Parquet does not support before the micro-batch is checkpointed.
         parquet.write_table(rows.slice(0, 0), pa.MockOutputStream())
         return rows

@@ -102,7 +102,8 @@ class ExportRunner(BaseRunner[JobStatus]):
         """Return a cursor on the source topic."""
 
         def error_for(lost: Discontinuity) -> Exception:
-            return self.job.error(f"{self.title} cannot continue, because {lost.problem}: {lost.advice('the target')}")
+            advice = lost.advice(self.new_target().rebuild_advice())
+            return self.job.error(f"{self.title} cannot continue, because {lost.problem}: {advice}")
 
         spec = self.spec
         return InputCursor(self.job, self.client, spec.topic, error_for, partitions=spec.partitions, saved_id=saved_id)

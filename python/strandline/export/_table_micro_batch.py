@@ -121,7 +121,8 @@ class TableMicroBatchLoop:
         settings = self._state.get("settings", {})
         if not settings.get("key") or settings.get("topic") != version.table.topic:
             problem = f"{spec.target} contains the export of a topic, which a snapshot of {version.name} would replace"
-            raise ValueError(f"{problem}: choose an empty target, or {CLEAR}")
+            alternative = "" if store.may_have_foreign_rows() else f", or {CLEAR}"
+            raise ValueError(f"{problem}: choose an empty target{alternative}")
 
     def _replicate(self, version: TableVersion, rows: TableRows) -> None:
         store = self._store

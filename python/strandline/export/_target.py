@@ -20,9 +20,7 @@ if TYPE_CHECKING:
 Startup = Literal["checkpoint", "new", "reset", "position"]
 
 CLEAR = "call reset(clear=True) to empty the target and start over"
-REBUILD = f"{CLEAR} ({ONLY_RETAINED})"
 RELOCATE = "choose an empty target and call reset()"
-RELOCATE_OR_REBUILD = f"{RELOCATE}, which keeps the existing output. Alternatively, {REBUILD}"
 
 
 class Overtaken(Exception):
@@ -72,10 +70,25 @@ class Target(ABC):
     def clear(self, lineage: Lineage | None, partitions: list[int]) -> None:
         """Delete the export's output."""
 
+    def may_have_foreign_rows(self) -> bool:
+        """Return whether `clear` could delete rows that another writer added."""
+        return False
+
+    def rebuild_advice(self) -> str:
+        """Return how to export the topic again, without deleting another writer's rows."""
+        return f"{RELOCATE if self.may_have_foreign_rows() else CLEAR} ({ONLY_RETAINED})"
+
+    def relocation_advice(self) -> str:
+        """Return how to continue with settings that the existing output does not allow."""
+        relocate = f"{RELOCATE}, which keeps the existing output"
+        if self.may_have_foreign_rows():
+            return relocate
+        return f"{relocate}. Alternatively, {CLEAR} ({ONLY_RETAINED})"
+
     def would_duplicate(self, problem: str, restart: object) -> ValueError:
         """Return the error for a target that contains output which the checkpoint does not account for."""
         keep = f"reset(start={restart!r}) to keep the existing rows and export from that position, accepting duplicates"
-        return ValueError(f"{problem}, so rows could be duplicated or skipped: {REBUILD}, or {keep}")
+        return ValueError(f"{problem}, so rows could be duplicated or skipped: {self.rebuild_advice()}, or {keep}")
 
     def warn_of_existing_rows(self) -> None:
         """Warn that the export starts on a target that is not empty."""

@@ -16,7 +16,7 @@ from strandline.export import _columns as columns, _deletions as deletions, _par
 from strandline.export._reader import MICRO_BATCH_BYTES, NULL_KEY, Reader
 from strandline.export._specs import MICRO_BATCHES_PER_FAILOVER, OFFSET, PARTITION, layout_of
 from strandline.export._superseded import Superseded
-from strandline.export._target import RELOCATE, RELOCATE_OR_REBUILD, visible
+from strandline.export._target import RELOCATE, visible
 
 if TYPE_CHECKING:
     from strandline._jobs.arrivals import Arrivals
@@ -60,16 +60,19 @@ class TopicMicroBatchLoop:
         settings = self._spec.settings()
         has_written = bool(saved.get("fields") or saved.get("is_table"))
         previous = saved["settings"] if has_written else layout_of(saved) or {}
-        # Clearing the target in one format would leave the files of the other.
-        advice = RELOCATE_OR_REBUILD if previous.get("format") == self._spec.format else RELOCATE
         if saved.get("is_table"):
             problem = f"it replicated the table {previous['topic']}, but {self._spec.topic} is a topic"
-            raise ValueError(f"{problem}: {advice}")
+            raise ValueError(f"{problem}: {self._relocation_advice(previous)}")
         for name, value in settings.items():
             if previous.get(name, value) != value and (has_written or self._target_has_rows(previous)):
-                raise ValueError(
-                    f"its {name} changed from {previous[name]!r} to {value!r}: change it back, or {advice}"
-                )
+                problem = f"its {name} changed from {previous[name]!r} to {value!r}"
+                raise ValueError(f"{problem}: change it back, or {self._relocation_advice(previous)}")
+
+    def _relocation_advice(self, previous: dict[str, Any]) -> str:
+        if previous.get("format") != self._spec.format:
+            # Clearing the target in one format would leave the files of the other.
+            return RELOCATE
+        return self._runner.new_target().relocation_advice()
 
     def _target_has_rows(self, layout: dict[str, Any]) -> bool:
         """Return whether the target contains rows that were exported with this layout, possibly before a reset."""

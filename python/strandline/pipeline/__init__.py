@@ -569,8 +569,9 @@ class Pipeline(BaseJob[PipelineStatus]):
         start : position, optional
             The offset or time at which the next run starts. The default is the pipeline's `start`.
         clear : bool, default False
-            Also delete every record in the output topics, including those from other producers. If the cluster's
-            topic policy prevents that for a compacted topic, each key gets a tombstone instead.
+            Also delete every record in the output topics, including those from other producers. A warning names each
+            topic that may have had such records. If the cluster's topic policy prevents the deletion for a compacted
+            topic, each key gets a tombstone instead.
 
         Raises
         ------
@@ -592,7 +593,7 @@ class Pipeline(BaseJob[PipelineStatus]):
             for output in saved.get("outputs", {}):
                 writer.retire(output)
             if clear:
-                clear_outputs(writer, sorted(outputs))
+                clear_outputs(writer, sorted(outputs), saved)
             # Save the output topics so that a later reset can clear them, even if only the query function names them.
             state["written"] = sorted(outputs)
             writer.write_micro_batch([], [], state, {}, {})

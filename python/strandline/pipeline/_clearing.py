@@ -13,7 +13,7 @@ from strandline._jobs import topics
 from strandline._jobs.topic_configs import REJECTIONS
 
 if TYPE_CHECKING:
-    from strandline.pipeline._writer import MicroBatchWriter
+    from strandline.pipeline._writer import MicroBatchWriter, PipelineState
 
 LOG = logging.getLogger("strandline")
 # A crash may leave these configs in place, so they must not let retention delete the last value of a key.
@@ -21,12 +21,16 @@ _WHILE_CLEARING = {"cleanup.policy": "compact,delete", "retention.ms": "-1", "re
 _POLICY_ATTEMPTS = 100
 
 
-def clear_outputs(writer: MicroBatchWriter, outputs: list[str]) -> None:
+def clear_outputs(writer: MicroBatchWriter, outputs: list[str], saved: PipelineState) -> None:
     """Delete all records in these topics. If a topic policy forbids that, send a tombstone for each key instead."""
+    shared = [topic for topic in outputs if _may_have_foreign_records(writer, topic, saved)]
+
     restricted = []
     for topic in outputs:
         if delete_records(writer, topic):
             writer.note_cleared(topic)
+            if topic in shared:
+                _warn_of_foreign_records(writer, topic)
         else:
             restricted.append(topic)
 
@@ -38,6 +42,30 @@ def clear_outputs(writer: MicroBatchWriter, outputs: list[str]) -> None:
             writer.job.title,
             topic,
         )
+        if topic in shared:
+            _warn_of_foreign_records(writer, topic)
+
+
+def _may_have_foreign_records(writer: MicroBatchWriter, topic: str, saved: PipelineState) -> bool:
+    """Return whether a topic has records, and their number differs from what the checkpoint says was written."""
+    if not topics.exists(writer.client, topic):
+        return False
+    try:
+        record_count = writer.client.topic(topic).record_count
+    except errors.TopicAuthorizationFailedError:
+        return True
+
+    written_count = saved.get("outputs", {}).get(topic, {}).get("rows", 0)
+    return record_count not in (0, written_count)
+
+
+def _warn_of_foreign_records(writer: MicroBatchWriter, topic: str) -> None:
+    LOG.warning(
+        "%s deleted records from topic %s that another producer may have written. To recover such records, restore "
+        "them from a backup",
+        writer.job.title,
+        topic,
+    )
 
 
 def delete_records(writer: MicroBatchWriter, topic: str) -> bool:

@@ -174,7 +174,8 @@ class MicroBatchLoop:
             self.outputs_checked_at[topic] = self.runner.now()
         if topic in self.writer.recreated:
             self.writer.recreated.remove(topic)
-            effect = "The recreated topic receives only new results: call reset(clear=True) to rebuild the outputs"
+            advice = "if no other producer writes to the outputs, call reset(clear=True) to rebuild them"
+            effect = f"The recreated topic receives only new results: {advice}"
             LOG.warning("%s found that its output topic %s was deleted. %s", self.runner.title, topic, effect)
         return self.marks[topic]
 

@@ -370,6 +370,7 @@ class Spec:
         """Return the error for a checkpoint that cannot be resumed."""
         advice = (
             "call reset() to discard its state and restart from the configured start position. reset() keeps the "
-            "existing output, so results can be duplicated; reset(clear=True) deletes all records in the output topics"
+            "existing output, so results can be duplicated; reset(clear=True) deletes all records in the output "
+            "topics, so use it only if no other producer writes to them"
         )
         return PipelineError(f"pipeline {self.name!r} cannot continue because {problem}: {advice}")

@@ -74,7 +74,10 @@ def warn_of_rows_counted_twice(spec: Spec, client: Connected, outputs: set[str],
     for name, table in spec.tables.items():
         if table.topic in outputs and not is_cleared and has_records(client, table.topic):
             message = f"input {name!r} of pipeline {spec.name!r} is its output {table.topic}, which keeps its rows"
-            advice = "delete them with reset(clear=True), or use a strandline.state, which every reset clears"
+            advice = (
+                "delete them with reset(clear=True) if no other producer writes to the outputs, or use a "
+                "strandline.state, which every reset clears"
+            )
             warnings.warn(f"{message}, so the next run may count rows twice: {advice}", stacklevel=3)
     for state_topic in (name for name in client.topics() if name.endswith(STATE_SUFFIX) and name != spec.state_topic):
         # The topic may not belong to a pipeline, or this client may not be authorized to read it.
@@ -84,7 +87,10 @@ def warn_of_rows_counted_twice(spec: Spec, client: Connected, outputs: set[str],
             state = (last_record(client.topic(state_topic)) if read else None) or {}
             if "inputs" in state or ("outputs" in state and not is_cleared):
                 message = f"pipeline {reader!r} reads {min(read)}, which pipeline {spec.name!r} will write again"
-                advice = "call reset(clear=True) on both, starting with the downstream pipeline"
+                advice = (
+                    "call reset(clear=True) on both, starting with the downstream pipeline, if no other producer "
+                    "writes to their outputs"
+                )
                 warnings.warn(f"{message}, so it may count rows twice: {advice}", stacklevel=3)
 
 

@@ -233,8 +233,8 @@ class Sink(BaseJob[PipelineStatus]):
             Where the next run starts in the topic. Defaults to the sink's `start`. Not supported for a view or captured
             table.
         clear : bool, default False
-            Also delete rows from the target table. If the source is a topic, this deletes **all** rows. For a view or
-            captured table, it deletes only those that the sink has written.
+            Also delete rows from the target table. If the source is a topic, this deletes **all** rows and logs a
+            warning. For a view or captured table, it deletes only those that the sink has written.
 
         Raises
         ------

@@ -10,7 +10,7 @@ from strandline import errors
 from strandline._base.clock import monotonic
 from strandline._jobs import topics
 from strandline._jobs.arrivals import Arrivals
-from strandline._jobs.cursor import InputCursor
+from strandline._jobs.cursor import ONLY_RETAINED, InputCursor
 from strandline._jobs.origins import lineage_of_topic
 from strandline._sql import table_source
 from strandline._sql.missing_inputs import first_missing
@@ -75,10 +75,20 @@ class SinkRunner(DatabaseRunner):
         """Return a cursor on the source topic."""
 
         def error_for(lost: Discontinuity) -> Exception:
-            advice = lost.advice(f"table {self.spec.table}")
+            advice = lost.advice(f"{self.rebuild_advice()} ({ONLY_RETAINED})")
             return self.job.error(f"{self.title} cannot continue, because {lost.problem}: {advice}")
 
         return InputCursor(self.job, self.client, self.spec.topic, error_for, saved_id=saved_id)
+
+    def rebuild_advice(self) -> str:
+        """Return how a topic sink can start over without duplicating its rows."""
+        table = self.spec.table
+        with self.connect() as db:
+            target = targets.describe_all(db, self.spec)
+            has_foreign_rows = target is not None and states.has_earlier_rows(db, target)
+        if has_foreign_rows:
+            return f"delete only the sink's rows from table {table}, which also has other rows, and call reset()"
+        return f"call reset(clear=True) to delete all rows of table {table}, whoever wrote them, and start over"
 
     def first_checkpoint(self, start: Any = None) -> Checkpoint:
         """Return a checkpoint in the source topic at `start`, by default at the sink's own start position."""
@@ -190,17 +200,27 @@ class SinkRunner(DatabaseRunner):
                 saved = states.load(db, schema, self.name, lock=True)
                 if saved is not None:
                     states.delete(db, schema, self.name)
+                deleted_rows = 0
                 if clear and (target := targets.describe_all(db, self.spec)) is not None:
-                    self._clear(db, target, saved)
+                    deleted_rows = self._clear(db, target, saved)
                 if restart is not None:
                     states.create_tables(db, schema)
                     states.insert(db, schema, self.name, Saved("", describe_target(self, db).oid, restart))
+
+        if deleted_rows:
+            problem = f"deleted all rows from table {self.spec.table} ({deleted_rows:,} in total)"
+            advice = "If another writer added some of them, restore those from a database backup"
+            self.log_once("cleared", f"{problem}. {advice}")
         self.note_reset()
 
-    def _clear(self, db: Connection, target: Target, saved: Saved | None) -> None:
-        """Delete the rows that a replica wrote. A topic sink does not track its rows, so delete all of them."""
+    def _clear(self, db: Connection, target: Target, saved: Saved | None) -> int:
+        """Delete the rows that a replica wrote. A topic sink does not track its rows, so delete all of them.
+
+        Return the number of deleted rows whose writer is unknown.
+        """
         if (layout := replicas.load_layout(db, target.schema, self.name)) is not None:
             if layout["table_oid"] == target.oid:
                 replicas.Replica(db, self.name, target).delete_written(layout)
         elif self._is_table() is False or (saved is not None and saved.table_oid == target.oid):
-            db.execute(f"DELETE FROM {table_name(self.spec.table)}")
+            return db.execute(f"DELETE FROM {table_name(self.spec.table)}").rowcount
+        return 0

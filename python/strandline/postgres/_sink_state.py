@@ -32,6 +32,12 @@ _STATE_LOCATION = "SELECT oid || '.' || $1::regclass::oid FROM pg_database WHERE
 _IS_OLDER = """
 SELECT age(a.xmin) >= age(s.xmin) FROM pg_attribute a, {state} s
 WHERE attrelid = $1::oid AND attname = 'ctid' AND s.name = $2"""
+# Only ordinary and partitioned tables have the column `xmin`.
+_HAS_READABLE_XMIN = """
+SELECT relkind IN ('r', 'p') AND has_table_privilege(oid, 'SELECT') FROM pg_class WHERE oid = $1::oid"""
+_HAS_EARLIER_ROWS = """
+SELECT EXISTS (SELECT FROM {table} WHERE age(xmin) > (
+    SELECT age(xmin) FROM pg_attribute WHERE attrelid = to_regclass($1) AND attname = 'ctid'))"""
 
 
 class Checkpoint(NamedTuple):
@@ -80,6 +86,14 @@ def load(db: Connection, schema: str, name: str, *, lock: bool = False) -> Saved
         return None
     run, table_oid, topic, topic_id, offsets, unread_since = row
     return Saved(run, table_oid, Checkpoint(topic, topic_id, from_saved(offsets), unread_since))
+
+
+def has_earlier_rows(db: Connection, target: Target) -> bool:
+    """Return whether a table has rows that are older than `strandline_state`, so that no sink can have written them."""
+    if not one(db, _HAS_READABLE_XMIN, target.oid):
+        return False
+    query = _HAS_EARLIER_ROWS.format(table=quoted(target.schema, target.name))
+    return bool(one(db, query, _state_table(target.schema)))
 
 
 def _values(saved: Saved) -> list[object]:

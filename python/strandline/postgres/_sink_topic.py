@@ -102,7 +102,7 @@ class TopicMicroBatchLoop:
         targets.create_stage(db, self._target)
 
     def _needs_reset(self, problem: str) -> PipelineError:
-        advice = "call reset() to start over and keep the existing rows, or reset(clear=True) to delete them too"
+        advice = f"call reset() to start over and keep the existing rows, or {self._runner.rebuild_advice()}"
         return PipelineError(f"{self._runner.title} cannot continue, because {problem}: {advice}")
 
     def _resume(self, saved: Saved | None) -> Checkpoint:

@@ -169,15 +169,19 @@ def test_a_deleted_table_is_written_again(table: Lake, caplog: pytest.LogCapture
     assert table.column() == [1, 2]
 
 
-@each_reset
-def test_a_table_that_lost_its_offsets_is_not_duplicated(table: Lake, argument: str) -> None:
+@pytest.mark.parametrize("argument", ["start", ""], ids=["start", "empty-target"])
+def test_a_table_that_lost_its_offsets_is_not_duplicated(table: Lake, argument: str, tmp_path: Path) -> None:
     table.send([1])
     table.run()
     rows = table.rows()
     shutil.rmtree(table.target)
     deltalake.write_deltalake(table.target, rows)
     table.send([2])
-    follow_reset(table.export(), failure(table.export(), "the export's offsets are missing"), argument)
+    message = failure(table.export(), "the export's offsets are missing")
+    assert "clear=True" not in message, "another writer added these rows"
+    if not argument:
+        table.target = tmp_path / "empty"
+    follow_reset(table.export(), message, argument)
     assert table.column() == [1, 2]
 
 
