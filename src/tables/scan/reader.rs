@@ -508,8 +508,10 @@ impl ScanReader {
         let mut error = None;
         let mut sizes = BatchSizeEstimator::default();
         let mut bytes = 0;
-        let max_bytes = if self.source.is_local() { usize::MAX } else { REMOTE_BYTES - PART_BYTES };
-        while error.is_none() && parts.len() < PARTS_PER_THREAD * parallel::threads() && bytes < max_bytes {
+        let max_parts = PARTS_PER_THREAD * parallel::threads();
+        // A part holds at least one record batch, which can be many times `PART_BYTES`.
+        let max_bytes = if self.source.is_local() { 2 * max_parts * PART_BYTES } else { REMOTE_BYTES - PART_BYTES };
+        while error.is_none() && parts.len() < max_parts && bytes < max_bytes {
             let mut part = Vec::new();
             error = self.fill(&mut part, &mut sizes).err();
             if part.is_empty() {

@@ -470,12 +470,12 @@ impl TopicTailReader {
 
     fn decode(&self) -> Result<DecodedArrowRows, ScanError> {
         let mut rows = ArrowRowsBuilder::new(&self.scan_schema, self.schema.clone(), usize::MAX, false);
-        self.buffer.batches.iter().for_each(|batch| rows.add_fetched(batch));
+        self.buffer.next_rows().iter().for_each(|batch| rows.add_fetched(batch));
         rows.finish()
     }
 
-    /// Returns the buffered rows as a record batch, stopping before the first record that cannot be decoded. That
-    /// record's error is returned once no rows precede it.
+    /// Returns the buffered rows as a record batch, stopping at the size limit or before the first record that cannot
+    /// be decoded. That record's error is returned once no rows precede it.
     fn take_record_batch(&mut self) -> Result<RecordBatch, ScanError> {
         if self.infers {
             self.infer()?;

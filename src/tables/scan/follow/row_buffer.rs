@@ -6,7 +6,7 @@ use std::time::Duration;
 use strandline_client::consumer::FetchedBatch;
 use strandline_common::ids::{Timestamp, TopicPartition};
 
-/// The approximate maximum size of a record batch, in bytes.
+/// The maximum size of the records in a record batch, in bytes. A larger record is returned alone.
 const BATCH_BYTES: usize = 32 << 20;
 
 /// Fetched rows that have not been returned yet. Times are on the monotonic clock.
@@ -46,6 +46,25 @@ impl FetchedBatchBuffer {
             self.forget(std::slice::from_ref(name));
         }
         committed
+    }
+
+    /// Returns the rows of the next record batch, without removing them: those that fit in [`BATCH_BYTES`], and at
+    /// least one.
+    pub(super) fn next_rows(&self) -> Vec<FetchedBatch> {
+        let mut next = Vec::new();
+        let mut bytes_left = BATCH_BYTES;
+        for batch in &self.batches {
+            if batch.range().len() > bytes_left {
+                let rows = rows_within(batch, bytes_left).max(usize::from(next.is_empty()));
+                if rows > 0 {
+                    next.push(batch.clone().split_to(rows));
+                }
+                break;
+            }
+            bytes_left -= batch.range().len();
+            next.push(batch.clone());
+        }
+        next
     }
 
     /// Takes the first `rows` rows.
@@ -93,6 +112,17 @@ impl FetchedBatchBuffer {
     }
 }
 
+/// Returns how many of the first records of `batch` fit in `bytes`.
+fn rows_within(batch: &FetchedBatch, bytes: usize) -> usize {
+    let end = batch.range().start + bytes;
+    let mut unread = batch.clone();
+    let mut rows = 0;
+    while unread.pop_front().is_some() && unread.range().start <= end {
+        rows += 1;
+    }
+    rows
+}
+
 /// The row count and wait time that trigger a record batch.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RowBatchLimits {
@@ -109,9 +139,13 @@ mod tests {
     use super::*;
 
     fn batch(partition: i32, rows: usize) -> FetchedBatch {
+        batch_of(partition, rows, b"v")
+    }
+
+    fn batch_of(partition: i32, rows: usize, value: &[u8]) -> FetchedBatch {
         let mut builder = BatchBuilder::new(BatchOptions::default());
         for _ in 0..rows {
-            builder.append(0, None, Some(b"v"), std::iter::empty());
+            builder.append(0, None, Some(value), std::iter::empty());
         }
         let partition = Arc::new(TopicPartition::new("t", partition));
         FetchedBatch::new(&partition, builder.build().unwrap(), 0).unwrap().unwrap()
@@ -156,6 +190,21 @@ mod tests {
         assert_eq!(taken.iter().map(|batch| (batch.len(), batch.next_offset())).collect::<Vec<_>>(), [(2, 2), (1, 1)]);
         assert_eq!((buffer.rows, buffer.batches[0].len(), buffer.since), (3, 2, at(5)));
         assert_eq!((buffer.take(0).len(), buffer.take(3).len(), buffer.rows), (0, 2, 0));
+    }
+
+    #[test]
+    fn a_batch_stays_within_its_size_limit_unless_one_record_exceeds_it() {
+        let mut buffer = FetchedBatchBuffer::default();
+        buffer.push(batch(0, 2), at(5));
+        buffer.push(batch_of(1, 3, &vec![0; BATCH_BYTES * 2 / 5]), at(5));
+        buffer.push(batch_of(2, 1, &vec![0; BATCH_BYTES + 1]), at(5));
+        buffer.push(batch(0, 2), at(5));
+
+        for expected in [4, 1, 1, 2, 0] {
+            let rows: usize = buffer.next_rows().iter().map(FetchedBatch::len).sum();
+            assert_eq!(rows, expected);
+            buffer.take(rows);
+        }
     }
 
     #[test]
