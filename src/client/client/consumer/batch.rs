@@ -221,6 +221,8 @@ pub(super) struct FetchedPartition {
     /// The offset that was requested.
     from: Offset,
     batches: VecDeque<BufferedBatch>,
+    /// The size of the batches as fetched. They share one allocation, so taking some of them frees nothing.
+    fetched_bytes: usize,
     /// The offset to fetch from next.
     next_offset: Offset,
     /// The leader epoch of the last batch, even a skipped one; `None` if no batch was fetched.
@@ -246,6 +248,7 @@ impl FetchedPartition {
             partition: partition.clone(),
             from,
             batches: VecDeque::new(),
+            fetched_bytes: bytes.len(),
             next_offset: from,
             leader_epoch: None,
         };
@@ -299,6 +302,11 @@ impl FetchedPartition {
     /// Returns whether no records are left.
     pub(super) fn is_empty(&self) -> bool {
         self.batches.is_empty()
+    }
+
+    /// Returns the size of the batches as fetched, including those that have been taken.
+    pub(super) fn fetched_bytes(&self) -> usize {
+        self.fetched_bytes
     }
 
     /// Returns whether the next batch must be decompressed before its records can be taken.

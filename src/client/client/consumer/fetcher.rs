@@ -2,8 +2,9 @@
 //!
 //! Each broker has at most one fetch request in flight, and a fetch session that keeps requests small. A broker is
 //! fetched from only while all of its partitions have buffer space. Otherwise, a fetch that omits a full partition
-//! could wait at the broker for `fetch.max.wait.ms` while that partition's buffer runs dry. Responses are validated on
-//! the runtime, and stay compressed until a poll takes their records.
+//! could wait at the broker for `fetch.max.wait.ms` while that partition's buffer runs dry. Together, a broker's
+//! unpaused partitions must also hold less than `fetch.max.bytes`, so that memory usage does not grow with their number.
+//! Responses are validated on the runtime, and stay compressed until a poll takes their records.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -31,6 +32,8 @@ use crate::{ClientError, Result};
 
 /// The first version of Fetch that identifies topics by id.
 const TOPIC_IDS: i16 = 13;
+/// The prefetch budget per broker if `fetch.max.bytes` is smaller, so that small fetches still overlap with processing.
+const MIN_PREFETCH_BYTES: usize = 16 << 20;
 
 /// Prefetches records for the assigned partitions. Clones share the same state.
 #[derive(Debug, Clone)]
@@ -120,6 +123,8 @@ impl Fetcher {
         let mut leaderless = false;
         let mut requests: HashMap<NodeId, Vec<PartitionFetchRequest>> = HashMap::new();
         let mut blocked_nodes: HashSet<NodeId> = self.busy.lock().clone();
+        let mut prefetched_bytes: HashMap<NodeId, usize> = HashMap::new();
+        let prefetch_budget = usize::try_from(self.config.fetch_max_bytes).unwrap_or(0).max(MIN_PREFETCH_BYTES);
         let (mut assignment, mut recreated) = (self.assignment.lock(), Vec::new());
         for partition in assignment.iter_mut() {
             if now < partition.not_before {
@@ -143,7 +148,9 @@ impl Fetcher {
             }
             let preferred = partition.preferred.filter(|(node, until)| now < *until && view.brokers.contains_key(node));
             let node = preferred.map_or(leader, |(node, _)| node);
-            if partition.is_full() {
+            let node_bytes = prefetched_bytes.entry(node).or_default();
+            *node_bytes += partition.fetched_bytes();
+            if partition.is_full() || *node_bytes >= prefetch_budget {
                 blocked_nodes.insert(node);
                 continue;
             }

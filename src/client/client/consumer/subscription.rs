@@ -18,6 +18,8 @@ use crate::ClientError;
 
 /// The number of fetch results buffered per partition before fetching pauses: the one being consumed, and the next.
 const MAX_BUFFERED_FETCHES: usize = 2;
+/// A poll takes another batch only while it has taken fewer bytes of uncompressed batches.
+const MAX_POLL_BYTES: usize = DECOMPRESSED_BUDGET;
 
 /// The position in a partition.
 #[derive(Debug)]
@@ -245,7 +247,7 @@ impl Assignment {
     }
 
     /// Takes up to `max_records` buffered records, one partition at a time, and advances the positions. Takes fewer
-    /// once [`DECOMPRESSED_BUDGET`] is used up.
+    /// once [`DECOMPRESSED_BUDGET`] or [`MAX_POLL_BYTES`] is used up.
     ///
     /// A batch that cannot be decompressed fails its partition, whose position stays before that batch. It is fetched
     /// again at the time that `retry_at` returns for the number of failures.
@@ -258,7 +260,8 @@ impl Assignment {
         let unpaused = self.partitions.values().filter(|partition| !partition.paused);
         let next_fetches = unpaused.filter_map(|partition| partition.fetched.front());
         let decompressed_bytes = next_fetches.map(FetchedPartition::decompressed_bytes).sum();
-        let mut taken = TakenRecords { batches: Vec::new(), remaining: max_records, decompressed_bytes };
+        let mut taken =
+            TakenRecords { batches: Vec::new(), remaining: max_records, decompressed_bytes, uncompressed_bytes: 0 };
 
         self.turn = self.postponed.take().unwrap_or(self.turn + 1) % count;
         let (before, after): (Vec<_>, Vec<_>) =
@@ -280,7 +283,7 @@ impl Assignment {
             } else if !partition.fetched.is_empty() {
                 self.postponed.get_or_insert(index);
             }
-            if taken.remaining == 0 {
+            if taken.is_full() {
                 break;
             }
         }
@@ -295,12 +298,28 @@ struct TakenRecords {
     remaining: usize,
     /// The size of the decompressed batches in `batches` and in the buffers of unpaused partitions.
     decompressed_bytes: usize,
+    /// The size of the records in `batches` that were fetched without compression.
+    uncompressed_bytes: usize,
+}
+
+impl TakenRecords {
+    fn is_full(&self) -> bool {
+        self.remaining == 0 || self.uncompressed_bytes >= MAX_POLL_BYTES
+    }
+
+    fn push(&mut self, batch: FetchedBatch) {
+        self.remaining -= batch.len();
+        if !batch.header().is_compressed() {
+            self.uncompressed_bytes += batch.range().len();
+        }
+        self.batches.push(batch);
+    }
 }
 
 impl AssignedPartition {
     /// Moves buffered records to `taken`, and advances the position.
     fn take(&mut self, taken: &mut TakenRecords) -> Result<(), ClientError> {
-        while taken.remaining > 0
+        while !taken.is_full()
             && let Some(fetched) = self.fetched.front_mut()
         {
             if fetched.needs_decompression() {
@@ -316,8 +335,7 @@ impl AssignedPartition {
                 self.leader_epoch = batch.leader_epoch();
                 self.read_from = self.topic_id;
                 batch.topic_id = self.topic_id;
-                taken.remaining -= batch.len();
-                taken.batches.push(batch);
+                taken.push(batch);
             }
             if fetched.is_empty() {
                 // Advance the position past any trailing control batches and aborted batches.
@@ -350,6 +368,11 @@ impl AssignedPartition {
             && !self.fetching
             && !waits
             && now >= self.not_before
+    }
+
+    /// Returns the size of the prefetch buffer, without decompressed batches.
+    pub(super) fn fetched_bytes(&self) -> usize {
+        self.fetched.iter().map(FetchedPartition::fetched_bytes).sum()
     }
 
     /// Returns whether the prefetch buffer is full.

@@ -195,6 +195,24 @@ fn a_backlog_is_decompressed_within_the_budget_and_no_partition_starves() {
 }
 
 #[test]
+fn a_poll_of_uncompressed_records_ends_at_the_byte_limit() {
+    let value = vec![0; MAX_POLL_BYTES / 2];
+    let mut assignment = Assignment::default();
+    assignment.set((0..3).map(name));
+    for partition in 0..3 {
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        builder.append(0, None, Some(value.as_slice()), std::iter::empty());
+        assignment.seek(&name(partition), ConsumerPosition::At(0));
+        deliver(&mut assignment, partition, &[builder.build().unwrap()]);
+    }
+    assert!(assignment.get(&name(0)).unwrap().fetched_bytes() > value.len());
+
+    assert_eq!(assignment.take(500, retry_at).len(), 2);
+    assert_eq!(assignment.take(500, retry_at).len(), 1);
+    assert_eq!(assignment.get(&name(0)).unwrap().fetched_bytes(), 0);
+}
+
+#[test]
 fn paused_partitions_do_not_occupy_the_decompression_budget() {
     let mut assignment = backlog(6);
     for _ in 0..6 {
