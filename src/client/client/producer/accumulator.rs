@@ -24,6 +24,7 @@ use super::delivery::{BatchDeliveryHandle, RecordDeliveryFuture};
 use super::failures::UnreportedSendFailures;
 use super::partition_queue::{CompressionRatio, UnsentBatch, UnsentBatchQueue};
 use super::partitioner::{StickyPartitioner, draw, partition_of_key};
+use super::size_limits::describe_oversized_record;
 use crate::ClientError;
 use crate::metrics::{ProducerCounters, ProducerSnapshot};
 
@@ -260,12 +261,7 @@ impl RecordAccumulator {
     }
 
     fn too_large(&self, bound: usize) -> ClientError {
-        let (limit, key) = if bound > self.config.max_request_size {
-            (self.config.max_request_size, "max.request.size")
-        } else {
-            (self.memory.limit, "buffer.memory")
-        };
-        let message = format!("the record takes up to {bound} bytes, and {key} allows {limit}");
+        let message = describe_oversized_record(bound, self.config.max_request_size, self.memory.limit);
         ClientError::with_message(ErrorCode::MESSAGE_TOO_LARGE, "send", Some(&message))
     }
 

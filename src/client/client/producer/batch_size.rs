@@ -36,9 +36,9 @@ const BATCH_LIMITS: &[&str] = &["max.message.bytes", "segment.bytes"];
 const REQUEST_LIMITS: &[&str] = &["socket.request.max.bytes"];
 
 /// Kafka's default for `max.message.bytes`.
-const DEFAULT_BATCH_LIMIT: usize = 1_048_588;
+pub(super) const DEFAULT_BATCH_LIMIT: usize = 1_048_588;
 /// Kafka's default for `socket.request.max.bytes`.
-const DEFAULT_REQUEST_LIMIT: usize = 100 << 20;
+pub(super) const DEFAULT_REQUEST_LIMIT: usize = 100 << 20;
 
 /// The limits to use if the cluster does not disclose them.
 #[derive(Clone, Copy)]

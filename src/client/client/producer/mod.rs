@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `accumulator`, `partition_queue` | the queues of unsent records and their memory, which are all that `send` touches |
 //! | [`partitioner`] | choosing the partition of a record |
+//! | `size_limits` | the message for an oversized record |
 //! | `partitions` | the state machine that schedules batches, assigns sequence numbers, and handles responses |
 //! | `transaction` | the state machine for beginning, committing and aborting transactions |
 //! | `machine` | the I/O-free core that connects the queues and both state machines |
@@ -32,6 +33,7 @@ pub mod partitioner;
 pub(crate) mod partitions;
 pub mod record_queue;
 mod sender;
+mod size_limits;
 #[doc(hidden)]
 pub mod transaction;
 
