@@ -69,6 +69,7 @@ names! {
     job_admin = "strandline._job_admin": delete_from_command, delete_job, jobs;
     latest = "strandline.scan._latest": latest;
     loops = "strandline.queue._loops": Loop, advise, warn;
+    mapping = "strandline.mapping": AsyncTopicMapping, TopicMapping;
     metrics = "strandline.metrics": Metrics;
     mirror = "strandline.mirror": Mirror, MirrorError;
     reduction = "strandline._sending.reduction": plain;

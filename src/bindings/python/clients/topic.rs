@@ -26,7 +26,7 @@ use strandline_python_scan::stream::StreamArguments;
 use strandline_python_scan::{guesses, scan, stream};
 use strandline_python_source::{ClusterSource, PickleReduction, reduced};
 
-use crate::clients::described;
+use crate::clients::{client, described};
 
 /// The timeout for a topic's `repr`, and for counting records before falling back to an estimate.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
@@ -490,6 +490,103 @@ impl Topic {
         };
         let callbacks = [on_assign, on_revoke, on_lost];
         stream::make(py, source, name, given, StreamArguments { max_wait, commit, stop_at_end, callbacks })
+    }
+
+    /// Load the latest value of each key into a read-only mapping that follows the topic.
+    ///
+    /// The call returns once the mapping reflects every record that was readable when the call began. A
+    /// background thread then applies new records, so lookups make no request. Tombstones delete their key.
+    /// Records without a key and records of aborted transactions are skipped.
+    ///
+    /// Parameters
+    /// ----------
+    /// key_format : str, default "binary"
+    ///     How to decode keys: `"binary"`, `"text"`, `"json"`, `"schema"`, or a numeric type such as
+    ///     `"int64"`. Binary and text keys can be looked up as either `bytes` or `str`.
+    /// value_format : str, default "binary"
+    ///     How to decode values: any key format. `"json"` decodes like `Message.json`, and `"schema"` like
+    ///     `Message.decode`.
+    /// timeout : float, str or timedelta, optional
+    ///     Maximum time to wait for the initial load, in seconds. By default, there is no limit.
+    ///
+    /// Returns
+    /// -------
+    /// TopicMapping
+    ///     A `collections.abc.Mapping`. Close it, or use it in a `with` block.
+    ///
+    /// Raises
+    /// ------
+    /// UnknownTopicOrPartitionError
+    ///     If the topic does not exist.
+    /// RequestTimedOutError
+    ///     If the timeout expires.
+    ///
+    /// Examples
+    /// --------
+    /// >>> import strandline as sl
+    /// >>> with sl.Cluster() as cluster, cluster.producer() as producer:
+    /// ...     topic = cluster.create_topic("stock", cleanup_policy="compact")
+    /// ...     _ = producer.send("stock", {"left": 5}, key="tea").result()
+    /// ...     with topic.mapping(key_format="text", value_format="json") as stock:
+    /// ...         print(stock["tea"])
+    /// ...         _ = producer.send("stock", {"left": 4}, key="tea").result()
+    /// ...         stock.catch_up()
+    /// ...         print(stock["tea"])
+    /// {'left': 5}
+    /// {'left': 4}
+    #[pyo3(signature = (*, key_format="binary", value_format="binary", timeout=None))]
+    fn mapping<'py>(
+        &self,
+        py: Python<'py>,
+        key_format: &str,
+        value_format: &str,
+        #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        let (source, name) = self.parts()?;
+        let connection = client::Client::new(source.clone());
+        names::mapping::TopicMapping.call(py, (connection, name, key_format, value_format, timeout))
+    }
+
+    /// Create the asyncio version of `mapping`.
+    ///
+    /// Await the result, or use it in an `async with` block, to load the mapping. Lookups are not awaited.
+    ///
+    /// Parameters
+    /// ----------
+    /// key_format : str, default "binary"
+    ///     How to decode keys, as in `mapping`.
+    /// value_format : str, default "binary"
+    ///     How to decode values, as in `mapping`.
+    /// timeout : float, str or timedelta, optional
+    ///     Maximum time to wait for the initial load, in seconds. By default, there is no limit.
+    ///
+    /// Returns
+    /// -------
+    /// AsyncTopicMapping
+    ///     A `collections.abc.Mapping` whose `catch_up` and `close` methods are coroutines.
+    ///
+    /// Examples
+    /// --------
+    /// >>> import asyncio
+    /// >>> import strandline as sl
+    /// >>> async def main():
+    /// ...     async with sl.Cluster() as cluster, cluster.async_producer() as producer:
+    /// ...         await producer.send("stock", {"left": 5}, key="tea")
+    /// ...         async with cluster.topic("stock").async_mapping(value_format="json") as stock:
+    /// ...             return stock["tea"]
+    /// >>> asyncio.run(main())
+    /// {'left': 5}
+    #[pyo3(signature = (*, key_format="binary", value_format="binary", timeout=None))]
+    fn async_mapping<'py>(
+        &self,
+        py: Python<'py>,
+        key_format: &str,
+        value_format: &str,
+        #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        let (source, name) = self.parts()?;
+        let connection = client::Client::new(source.clone());
+        names::mapping::AsyncTopicMapping.call(py, (connection, name, key_format, value_format, timeout))
     }
 
     /// Describe the topic's partitions and replication status.
