@@ -7,6 +7,7 @@
 //! | [`configs`] | describe and alter configs |
 //! | [`groups`] | list, describe and delete groups; their offsets |
 //! | [`share_groups`] | the jobs of share groups, and the offsets of groups of any kind |
+//! | [`share_stalls`] | the partitions in which one unfinished record stalls a share group |
 //! | [`acls`] | create, describe and delete ACLs |
 //! | [`users`] | describe and delete users, set their passwords |
 //! | [`quotas`] | describe and alter quotas |
@@ -50,6 +51,7 @@ pub mod record_counts;
 pub mod replicas;
 pub mod retention;
 pub mod share_groups;
+pub mod share_stalls;
 mod streams_groups;
 pub mod throttle;
 pub mod timeline;

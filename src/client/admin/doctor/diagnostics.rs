@@ -19,6 +19,7 @@ use crate::health::ClusterHealth;
 use crate::jobs::StreamingJobListing;
 use crate::quorum::QuorumDescription;
 use crate::share_groups::SharePartitionBacklog;
+use crate::share_stalls::SharePartitionStall;
 
 /// All the data collected in one doctor run.
 #[derive(Debug, Clone, Default)]
@@ -45,6 +46,8 @@ pub(super) struct ClusterDiagnostics {
     pub(super) transactions: Vec<OpenTransaction>,
     /// The group being examined, if any.
     pub(super) group: Option<GroupDiagnostics>,
+    /// The share group's stalled partitions; `None` if they were not requested.
+    pub(super) stalls: Option<Result<Vec<SharePartitionStall>>>,
     /// The jobs; `None` if they were not requested.
     pub(super) jobs: Option<Result<StreamingJobListing>>,
     /// The idle consumer being diagnosed, if any.

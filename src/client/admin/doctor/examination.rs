@@ -33,6 +33,7 @@ use crate::configs::ConfigResource;
 use crate::health::ClusterHealth;
 use crate::jobs::StreamingJobListing;
 use crate::record_counts::OffsetRange;
+use crate::share_stalls::SharePartitionStall;
 use crate::transactions::HangingTransaction;
 
 /// Timeout for the whole run. Once it expires, every remaining step times out immediately.
@@ -162,6 +163,7 @@ impl<'a> DiagnosticsCollector<'a> {
         self.add_offsets(view, &mut diagnostics).await;
         diagnostics.transactions = self.transactions(&diagnostics).await;
         self.resample_group(&mut diagnostics).await;
+        diagnostics.stalls = self.stalls(&diagnostics).await;
         diagnostics.now = self.clock().now();
         diagnostics
     }
@@ -504,6 +506,23 @@ impl<'a> DiagnosticsCollector<'a> {
         if let Some(group) = &mut diagnostics.group {
             group.second = Some(GroupStateSample { ends, ..second });
         }
+    }
+
+    /// Returns the stalled partitions of a share group that was sampled twice, or `None` for any other group.
+    async fn stalls(&self, diagnostics: &ClusterDiagnostics) -> Option<Result<Vec<SharePartitionStall>>> {
+        let group = diagnostics.group.as_ref()?;
+        if group.second.is_none() || group.first.jobs.is_empty() {
+            return None;
+        }
+
+        let mut starts = HashMap::new();
+        for (partition, backlog) in &group.first.jobs {
+            // Only the partitions in scope have an end offset.
+            if group.first.ends.contains_key(partition) {
+                starts.insert(partition.clone(), backlog.start);
+            }
+        }
+        Some(self.with_timeout("the stalled partitions", self.admin.share_group_stalls(&group.id, &starts)).await)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Checks whether a share group reads the topics in scope, has a backlog, or has discarded records.
+//! Checks whether a share group reads the topics in scope, has a backlog, is stalled, or has discarded records.
 
 use super::diagnostics::{ClusterDiagnostics, GroupDiagnostics};
 use super::report::{DiagnosticCode, DiagnosticReport, counted, truncated_list};
@@ -62,4 +62,18 @@ pub(super) fn add_findings(
         );
         report.warning(DiagnosticCode::JobsGivenUp, text);
     }
+    add_stalls(diagnostics, id, report);
+}
+
+/// Adds one finding about the partitions that wait for an unfinished job.
+fn add_stalls(diagnostics: &ClusterDiagnostics, id: &str, report: &mut DiagnosticReport) {
+    let stalls = match &diagnostics.stalls {
+        Some(Ok(stalls)) => stalls,
+        Some(Err(error)) => return report.not_checked(&format!("whether share group {id} is stalled"), error),
+        None => return,
+    };
+    let Some(first) = stalls.first() else { return };
+
+    let partitions = counted(stalls.len(), "partition");
+    report.warning(DiagnosticCode::QueueStalled, format!("Share group {id} is stalled in {partitions}. {first}."));
 }

@@ -127,6 +127,12 @@ impl AcquisitionLocks {
         self.partitions.values().all(|locked| locked.open.is_empty() && locked.decided.is_empty())
     }
 
+    /// Returns the lowest locked offset of each partition that has one.
+    pub(super) fn first_offsets(&self) -> Vec<(PartitionId, Offset)> {
+        let partitions = self.partitions.iter();
+        partitions.filter_map(|((_, partition), locked)| Some((*partition, locked.open.first()?.first))).collect()
+    }
+
     /// Returns whether a record is locked for this member.
     pub(super) fn is_locked(&self, partition: PartitionId, offset: Offset) -> bool {
         let mut partition_locks = self.partitions.iter().filter(|((_, known), _)| *known == partition);

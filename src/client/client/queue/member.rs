@@ -10,7 +10,7 @@ use strandline_protocol::messages::share_group_heartbeat::ShareGroupHeartbeatReq
 use strandline_protocol::{ApiKey, ErrorCode, Str};
 use tokio::task::JoinHandle;
 
-use super::{PartitionId, ShareConsumerInner, reader, start};
+use super::{PartitionId, ShareConsumerInner, reader, stalls, start};
 use crate::{ClientError, Result};
 
 /// The epoch with which a member leaves.
@@ -24,6 +24,8 @@ const LEADER_REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Sends heartbeats until the queue is closed or fails.
 pub(super) fn start(inner: &Arc<ShareConsumerInner>) -> JoinHandle<()> {
+    stalls::start(inner);
+
     let weak = Arc::downgrade(inner);
     let network = inner.network.clone();
     let what = format!("group {}", inner.config.group_id);

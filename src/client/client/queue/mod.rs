@@ -11,6 +11,7 @@
 //! | `session` | I/O-free share session state, which builds the reader's requests |
 //! | `locks` | I/O-free state for this member's record locks |
 //! | `demand` | I/O-free state that decides how many records to prefetch |
+//! | `stalls` | the task that warns when a slow job stalls its partition |
 //! | [`redrive`] | sending dead letters back to their topics |
 //!
 //! A broker locks each record (a "job") for one member, and redelivers it to another member if it is not acknowledged
@@ -23,6 +24,7 @@ mod reader;
 mod records;
 pub mod redrive;
 mod session;
+mod stalls;
 mod start;
 mod state;
 
