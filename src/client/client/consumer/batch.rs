@@ -187,6 +187,11 @@ impl DeflatedBatch {
         &self.offsets
     }
 
+    /// Returns the size of the records once they are decompressed, in bytes.
+    pub(crate) fn record_bytes(&self) -> usize {
+        self.without_body.range().len()
+    }
+
     /// Decompresses the records again.
     pub(crate) fn inflate(&self) -> FetchedBatch {
         let batch = self.without_body.clone();

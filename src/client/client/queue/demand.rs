@@ -1,7 +1,8 @@
 //! Decides how many records to prefetch, and from which broker. An I/O-free state machine.
 //!
 //! A prefetched record is locked for this member even while other members are idle. Prefetching is therefore limited to
-//! the number of records taken recently, plus the number of waiting callers.
+//! the number of records taken recently, plus the number of waiting callers. A waiting caller that processes
+//! batches gets at least one batch.
 //!
 //! Brokers that recently returned records are fetched from in turn, so that a single worker does not lock a record on
 //! each of them. All other brokers get a long-polling fetch, which returns when a record arrives.
@@ -21,6 +22,8 @@ const DEMAND_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct ShareFetchDemand {
     /// The number of callers waiting for a record.
     waiting: usize,
+    /// The number of records that a caller processes at a time, or 0 if it has not declared one.
+    batch_size: usize,
     /// When a caller last waited for a record, or took one.
     last: Duration,
     /// The times and counts of recently taken records.
@@ -39,6 +42,11 @@ pub(super) struct ShareFetchRequestLimits {
 }
 
 impl ShareFetchDemand {
+    /// Sets the number of records that a caller processes at a time.
+    pub(super) fn set_batch_size(&mut self, records: usize) {
+        self.batch_size = records;
+    }
+
     /// Records that a caller has started waiting.
     pub(super) fn begin(&mut self) {
         self.waiting += 1;
@@ -88,7 +96,8 @@ impl ShareFetchDemand {
             self.taken.pop_front();
         }
         let recent: usize = self.taken.iter().map(|(_, count)| count).sum();
-        let wanted = (recent + self.waiting).min(max_records);
+        let batch = if self.is_urgent() { self.batch_size } else { 0 };
+        let wanted = (recent + self.waiting).max(batch).min(max_records);
         let position = self.rich.iter().position(|(rich, _)| *rich == node);
         let requested: usize = if position.is_some() { self.rich.iter().map(|(_, want)| want).sum() } else { 0 };
         let available = ready + requested;
@@ -163,6 +172,17 @@ mod tests {
         assert!((240..=260).contains(&records), "{records}");
         assert_eq!(demand.ask(1, 200, MAX_RECORDS, ms(1000)), None);
         assert_eq!(demand.ask(1, 0, 100, ms(1000)), want(100, true));
+    }
+
+    #[test]
+    fn waiting_caller_gets_a_whole_batch() {
+        let mut demand = ShareFetchDemand::default();
+        demand.set_batch_size(32);
+        assert_eq!(demand.ask(1, 0, MAX_RECORDS, ms(0)), None);
+
+        demand.begin();
+        assert_eq!(demand.ask(1, 0, MAX_RECORDS, ms(0)), want(32, true));
+        assert_eq!(demand.ask(1, 0, 1, ms(0)), want(1, true));
     }
 
     #[test]

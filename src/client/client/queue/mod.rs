@@ -248,6 +248,11 @@ impl ShareConsumer {
         self.inner.state.lock().has_dead_letters = true;
     }
 
+    /// Declares that the caller processes `records` jobs at a time, so that one fetch can fill a batch.
+    pub fn set_batch_size(&self, records: usize) {
+        self.inner.state.lock().demand.set_batch_size(records);
+    }
+
     /// Returns a buffered job that is on its last delivery, even after [`ShareConsumer::stop`].
     pub fn take_last(&self) -> Option<ShareConsumerRecord> {
         self.inner.state.lock().take_last()

@@ -38,6 +38,14 @@ impl WaitingRecords {
         }
     }
 
+    /// Returns the uncompressed size of the records, in bytes.
+    pub(super) fn record_bytes(&self) -> usize {
+        match self {
+            WaitingRecords::Ready(batch) => batch.range().len(),
+            WaitingRecords::Deflated(batch) => batch.record_bytes(),
+        }
+    }
+
     pub(super) fn decompressed_bytes(&self) -> usize {
         match self {
             WaitingRecords::Ready(batch) => batch.decompressed_bytes(),

@@ -26,6 +26,8 @@ use crate::consumer::batch::DECOMPRESSED_BUDGET;
 
 /// How long a prefetched record waits for a caller before it is handed back to the group.
 const PREFETCH_TIMEOUT: Duration = Duration::from_secs(1);
+/// No fetch is sent while the prefetched records contain this many bytes.
+const PREFETCH_BUDGET: usize = 16 << 20;
 /// The maximum time a suspect is held back while waiting for slow brokers to respond.
 const ISOLATION_TIMEOUT: Duration = Duration::from_millis(750);
 /// Kafka's default of `share.delivery.count.limit`, for a group whose configs cannot be read.
@@ -134,6 +136,11 @@ impl ShareConsumerState {
         if self.is_stopped || self.is_isolating() {
             return None;
         }
+        let prefetched_bytes: usize = self.ready.iter().map(|ready| ready.records.record_bytes()).sum();
+        if prefetched_bytes >= PREFETCH_BUDGET {
+            return None;
+        }
+
         let is_careful = self.was_suspect || !self.suspects.is_empty();
         let max_records = if is_careful { max_records.min(self.demand.waiting()) } else { max_records };
         let ready = self.ready.iter().map(|ready| ready.records.len()).sum();
