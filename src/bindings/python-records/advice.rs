@@ -7,7 +7,7 @@ use pyo3::exceptions::PyAttributeError;
 use pyo3::prelude::*;
 use strandline_python_names as names;
 
-use crate::consumer::Consumer;
+use crate::consumer::{AsyncConsumer, Consumer};
 use crate::delivery::Delivery;
 use crate::message::Message;
 use crate::producer::Producer;
@@ -55,6 +55,21 @@ impl Message {
     #[getter]
     fn error(&self, py: Python<'_>) -> PyResult<()> {
         missing(py, "Message", "error")
+    }
+}
+
+#[pymethods]
+impl AsyncConsumer {
+    /// Not available: use `process_batches` or `poll` instead of aiokafka's `getmany`.
+    #[getter]
+    fn getmany(&self, py: Python<'_>) -> PyResult<()> {
+        missing(py, "AsyncConsumer", "getmany")
+    }
+
+    /// Not available: use `process_batches` or `poll` instead of confluent-kafka's `consume`.
+    #[getter]
+    fn consume(&self, py: Python<'_>) -> PyResult<()> {
+        missing(py, "AsyncConsumer", "consume")
     }
 }
 

@@ -355,6 +355,15 @@ impl Message {
         PyList::new(py, self.headers.iter().map(pair))
     }
 
+    /// The number of bytes in the key, the value and the headers.
+    #[getter]
+    fn _size(&self, py: Python<'_>) -> usize {
+        let key_size = self.key_bytes(py).map_or(0, <[u8]>::len);
+        let value_size = self.value_bytes(py).map_or(0, <[u8]>::len);
+        let header_sizes = self.headers.iter().map(|header| header.key.len() + header.value.map_or(0, <[u8]>::len));
+        key_size + value_size + header_sizes.sum::<usize>()
+    }
+
     /// The epoch of the leader that wrote the record, or `None` if the broker did not report it.
     #[getter]
     fn leader_epoch(&self) -> Option<LeaderEpoch> {

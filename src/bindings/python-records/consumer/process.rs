@@ -169,6 +169,13 @@ faces! {
             Ok(reader.config().group_id.clone())
         }
 
+        /// Return `max.poll.interval.ms` in seconds. It is also the time that the group waits for a member to rejoin.
+        fn _max_poll_interval(&self, py) -> f64 {
+            let inner = self.inner()?;
+            let reader = inner.reader(py)?;
+            Ok(reader.config().max_poll_interval.as_secs_f64())
+        }
+
         /// Continue at these offsets, in the partitions that are still assigned.
         fn _rewind(&self, py, positions: HashMap<PartitionArgument, Offset>) -> () {
             let inner = self.inner()?;
@@ -272,6 +279,80 @@ impl Consumer {
         names::process::process.get(slf.py())?.call((slf, handler), Some(&options))
     }
 
+    /// Process batches of messages in a thread pool, with retries and at-least-once delivery.
+    ///
+    /// This works like `process`, but `handler` receives a list of messages, which can come from several
+    /// partitions. All of them are complete when `handler` returns.
+    ///
+    /// If the handler raises an exception, the whole batch is retried. After the last retry, the batch is
+    /// split repeatedly to find the messages that fail alone. Only those are sent to `dead_letter`.
+    ///
+    /// Parameters
+    /// ----------
+    /// handler : callable
+    ///     Function to call with each non-empty list of `Message` objects. Passing an `async` function
+    ///     raises `TypeError`; use `AsyncConsumer.process_batches` instead.
+    /// max_records : int, default 100
+    ///     Maximum number of messages in a batch. A batch also ends once it contains 32 MiB.
+    /// max_wait : float, str or timedelta, default 0.1
+    ///     How long an idle worker waits for a partial batch to fill, in seconds.
+    /// workers : int, default 1
+    ///     Number of worker threads.
+    /// order : {"key", "partition", "none"}, default "key"
+    ///     Ordering guarantee, as for `process`. Messages with the same key, or from the same partition, can
+    ///     share a batch, where they appear in order.
+    /// retries : int, default 5
+    ///     Maximum number of retries for a failed batch, and for each message that then fails alone.
+    /// backoff : float, str or timedelta, default 1.0
+    ///     Delay before the first retry, in seconds. The delay doubles with each retry, up to one minute.
+    /// dead_letter : str or Topic, optional
+    ///     Dead-letter topic for messages that exhaust their retries. The `__dlq.errors.*` headers record
+    ///     each message's origin and error.
+    /// progress : bool or callable, default False
+    ///     Pass `True` to show a tqdm progress bar, or a function to be called as `progress(done, failed)`
+    ///     after each batch.
+    ///
+    /// Returns
+    /// -------
+    /// ProcessResult
+    ///     The number of messages that succeeded (`done`) and that exhausted their retries (`failed`).
+    ///
+    /// Examples
+    /// --------
+    /// >>> import strandline as sl
+    /// >>> with sl.Cluster() as cluster:
+    /// ...     with cluster.producer() as producer:
+    /// ...         for number in range(5):
+    /// ...             _ = producer.send("numbers", str(number))
+    /// ...     options = {"group_id": "sum", "start": "earliest", "stop_at_end": True}
+    /// ...     with cluster.consumer("numbers", **options) as consumer:
+    /// ...         consumer.process_batches(lambda batch: print(len(batch)), max_records=3, max_wait="5s")
+    /// 3
+    /// 2
+    /// ProcessResult(done=5, failed=0)
+    #[pyo3(
+        signature = (handler, *, max_records=100, max_wait=0.1, workers=1, order="key", retries=5, backoff=1.0, dead_letter=None, progress=None),
+        text_signature = "($self, handler, *, max_records=100, max_wait=0.1, workers=1, order='key', retries=5, backoff=1.0, dead_letter=None, progress=False)"
+    )]
+    #[allow(clippy::too_many_arguments)]
+    fn process_batches<'py>(
+        slf: &Bound<'py, Self>,
+        handler: &Bound<'py, PyAny>,
+        max_records: i64,
+        #[pyo3(from_py_with = arg::max_wait)] max_wait: f64,
+        workers: i64,
+        order: &str,
+        retries: i64,
+        #[pyo3(from_py_with = arg::backoff)] backoff: f64,
+        #[pyo3(from_py_with = arg::dead_letter)] dead_letter: Option<String>,
+        progress: Option<&Bound<'py, PyAny>>,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        let options = options(slf.py(), workers, order, retries, backoff, dead_letter.as_deref(), progress)?;
+        options.set_item("max_records", max_records)?;
+        options.set_item("max_wait", max_wait)?;
+        names::process::process.get(slf.py())?.call((slf, handler), Some(&options))
+    }
+
     /// Add the next messages to `inbox`; without one, only take part in the group. Returns whether the consumer is at its end.
     #[pyo3(signature = (inbox, seconds))]
     fn _poll(&self, py: Python<'_>, inbox: Option<Py<PyList>>, seconds: f64) -> PyResult<bool> {
@@ -342,6 +423,63 @@ impl AsyncConsumer {
         progress: Option<&Bound<'py, PyAny>>,
     ) -> PyResult<Bound<'py, PyAny>> {
         let options = options(slf.py(), workers, order, retries, backoff, dead_letter.as_deref(), progress)?;
+        names::process::process_later.get(slf.py())?.call((slf, handler), Some(&options))
+    }
+
+    /// Process batches of messages concurrently, with retries and at-least-once delivery.
+    ///
+    /// This is the asyncio version of `Consumer.process_batches`, with the same retry and commit behavior.
+    /// Cancelling the calling task also cancels the running handlers, and their messages are not committed.
+    ///
+    /// Parameters
+    /// ----------
+    /// handler : callable
+    ///     Coroutine function to await with each non-empty list of `Message` objects. A regular function
+    ///     also works, but blocks the event loop.
+    /// max_records : int, default 100
+    ///     Maximum number of messages in a batch. A batch also ends once it contains 32 MiB.
+    /// max_wait : float, str or timedelta, default 0.1
+    ///     How long an idle worker waits for a partial batch to fill, in seconds.
+    /// workers : int, default 1
+    ///     Maximum number of batches to process concurrently.
+    /// order : {"key", "partition", "none"}, default "key"
+    ///     Ordering guarantee, as for `process`. Messages with the same key, or from the same partition, can
+    ///     share a batch, where they appear in order.
+    /// retries : int, default 5
+    ///     Maximum number of retries for a failed batch, and for each message that then fails alone.
+    /// backoff : float, str or timedelta, default 1.0
+    ///     Delay before the first retry, in seconds. The delay doubles with each retry, up to one minute.
+    /// dead_letter : str or Topic, optional
+    ///     Dead-letter topic for messages that exhaust their retries. The `__dlq.errors.*` headers record
+    ///     each message's origin and error.
+    /// progress : bool or callable, default False
+    ///     Pass `True` to show a tqdm progress bar, or a function to be called as `progress(done, failed)`
+    ///     after each batch.
+    ///
+    /// Returns
+    /// -------
+    /// ProcessResult
+    ///     The number of messages that succeeded (`done`) and that exhausted their retries (`failed`).
+    #[pyo3(
+        signature = (handler, *, max_records=100, max_wait=0.1, workers=1, order="key", retries=5, backoff=1.0, dead_letter=None, progress=None),
+        text_signature = "($self, handler, *, max_records=100, max_wait=0.1, workers=1, order='key', retries=5, backoff=1.0, dead_letter=None, progress=False)"
+    )]
+    #[allow(clippy::too_many_arguments)]
+    fn process_batches<'py>(
+        slf: &Bound<'py, Self>,
+        handler: &Bound<'py, PyAny>,
+        max_records: i64,
+        #[pyo3(from_py_with = arg::max_wait)] max_wait: f64,
+        workers: i64,
+        order: &str,
+        retries: i64,
+        #[pyo3(from_py_with = arg::backoff)] backoff: f64,
+        #[pyo3(from_py_with = arg::dead_letter)] dead_letter: Option<String>,
+        progress: Option<&Bound<'py, PyAny>>,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        let options = options(slf.py(), workers, order, retries, backoff, dead_letter.as_deref(), progress)?;
+        options.set_item("max_records", max_records)?;
+        options.set_item("max_wait", max_wait)?;
         names::process::process_later.get(slf.py())?.call((slf, handler), Some(&options))
     }
 

@@ -295,6 +295,12 @@ impl NativeQueue {
         Ok(())
     }
 
+    /// Fetch at least this many messages at a time.
+    fn set_batch_size(&self, records: usize) -> PyResult<()> {
+        self.queue()?.set_batch_size(records);
+        Ok(())
+    }
+
     /// Return a message that has arrived with its last delivery, also after `stop`.
     fn take_last(slf: &Bound<'_, Self>) -> PyResult<Option<Py<QueueMessage>>> {
         slf.get().queue()?.take_last().map(|job| QueueMessage::create(slf, &job)).transpose()
