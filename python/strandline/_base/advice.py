@@ -25,6 +25,11 @@ _CLIENT_ADVICE = {
     **dict.fromkeys(("send", "produce"), "use producer().send(topic, value)"),
     **dict.fromkeys(("write", "send_table"), "use producer().send_table(topic, frame)"),
 }
+_BATCH_ADVICE = dict.fromkeys(
+    ("consume", "getmany"),
+    "use process_batches(handler, max_records=..., max_wait=...), which waits for a batch to fill, or "
+    "poll(max_records=..., timeout=...), which returns as soon as there is a message",
+)
 _ADVICE = {
     "strandline": {
         "list_topics": "use connect(address).topics()",
@@ -39,8 +44,9 @@ _ADVICE = {
     },
     "Delivery": {"get": "use result(timeout=...)"},
     "Message": {"error": "poll() raises errors; value, key and offset are attributes: message.value, without ()"},
+    "AsyncConsumer": _BATCH_ADVICE,
     "Consumer": {
-        "consume": "use poll(max_records=..., timeout=...)",
+        **_BATCH_ADVICE,
         "list_topics": _LIST_TOPICS,
         "topics": _LIST_TOPICS,
         "partitions_for_topic": "use client.topic(name).num_partitions for the partition count",
