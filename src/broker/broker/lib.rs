@@ -51,6 +51,7 @@ mod lifecycle;
 mod metadata;
 mod metrics;
 mod node;
+mod offset_lookup;
 mod partitions;
 mod peers;
 mod publisher;
@@ -111,6 +112,7 @@ pub use coordinators::copy_finalizer::{
 };
 pub use handlers::{can_be_refused, can_be_refused_for_a_topic};
 pub use node::LocalNode;
+pub use offset_lookup::{FetchIsolation, OffsetLookupError, PartitionOffsets, TimestampLookup};
 pub use releases::{AdvertisedKafkaRelease, KafkaRelease};
 pub use request_faults::{RequestFault, RequestFaultEffect, RequestFaultFilter, RequestFaults, TransportFault};
 pub use request_log::{RequestLog, RequestLogEntry, RequestLogPartitionEntry};

@@ -25,7 +25,7 @@ use crate::access::AccessControl;
 use crate::access::authorizer::AuthorizerResource;
 use crate::partitions::LocalPartitions;
 use crate::peers::broker_channel::InterBrokerChannel;
-use crate::{LocalNode, ObjectStoreCheckpoint};
+use crate::{LocalNode, ObjectStoreCheckpoint, PartitionOffsets};
 
 /// The broker's interface to the service that writes Iceberg tables.
 pub trait IcebergSinkService: Any + Debug + Send + Sync {
@@ -77,12 +77,12 @@ impl BrokerHandle {
         self.partitions.metadata.read(read)
     }
 
-    /// Returns this broker's replica of a partition.
+    /// Returns the offset lookups of a partition that this broker leads.
     ///
     /// # Errors
-    /// The same as for [`Broker::open_partition`](crate::Broker::open_partition).
-    pub async fn partition(&self, topic: &str, index: i32) -> Result<Arc<Partition>, ErrorCode> {
-        self.partitions.find(topic, index).await
+    /// The same as for [`Broker::leader_offsets`](crate::Broker::leader_offsets).
+    pub async fn leader_offsets(&self, topic: &str, index: i32) -> Result<PartitionOffsets, ErrorCode> {
+        PartitionOffsets::of_leader(&self.partitions, topic, index).await
     }
 
     /// Restricts compaction and `retention.ms` to records below the offset that `limit` returns for each partition.

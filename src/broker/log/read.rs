@@ -82,6 +82,12 @@ impl LogReader {
         self.shared.view.read().local_log_start
     }
 
+    /// Returns whether the first records are in tiered storage only.
+    pub fn has_remote_records(&self) -> bool {
+        let view = self.shared.view.read();
+        view.log_start < view.local_log_start
+    }
+
     /// The offset of the next record.
     pub fn log_end_offset(&self) -> Offset {
         self.shared.view.read().log_end
@@ -183,6 +189,17 @@ impl LogReader {
             }
         }
         Ok(None)
+    }
+
+    /// Returns whether a record at or after `timestamp` is still on disk below the log start offset. Retention removes
+    /// whole segments, so DeleteRecords must have deleted it. A segment that cannot be read may contain such a record.
+    pub fn has_deleted_record_since(&self, timestamp: Timestamp) -> bool {
+        let view = self.view();
+        let mut trimmed = view.segments.iter().take_while(|segment| segment.base_offset() < view.log_start);
+        trimmed.any(|segment| match find_timestamp(segment, timestamp, 0) {
+            Ok(found) => found.is_some_and(|found| found.offset < view.log_start),
+            Err(_) => true,
+        })
     }
 
     /// Returns the first record with the log's largest timestamp, or `None` if the log is empty.

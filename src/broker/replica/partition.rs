@@ -89,6 +89,8 @@ pub struct Partition {
     leader_epoch: AtomicI32,
     partition_epoch: AtomicI32,
     pub(super) high_watermark: AtomicI64,
+    /// The log end offset when this broker last became the leader.
+    epoch_start_offset: AtomicI64,
     /// The offset up to which the log is durable in the object store (see [`remote_dir`](super::remote_dir)).
     pub(super) stored_end: AtomicI64,
     /// The log end offset when the log was opened. The records before it are from earlier runs of the broker.
@@ -140,6 +142,7 @@ impl Partition {
             leader_epoch: AtomicI32::new(-1),
             partition_epoch: AtomicI32::new(-1),
             high_watermark: AtomicI64::new(high_watermark),
+            epoch_start_offset: AtomicI64::new(0),
             stored_end: AtomicI64::new(stored_end),
             min_in_sync_replicas: AtomicI32::new(spec.min_in_sync_replicas),
             throttled_as_leader: AtomicBool::new(false),
@@ -209,6 +212,10 @@ impl Partition {
             IsrUpdateOutcome::default()
         };
 
+        // A reader that sees this broker as the leader must also see the start of its epoch.
+        if let ReplicaRole::Leading(leadership) = &inner.role {
+            self.epoch_start_offset.store(leadership.epoch_start_offset(), Ordering::Release);
+        }
         self.leader.store(spec.leader, Ordering::Release);
         self.leader_epoch.store(spec.leader_epoch, Ordering::Release);
         self.partition_epoch.store(spec.partition_epoch, Ordering::Release);
@@ -477,13 +484,10 @@ impl Partition {
         }
     }
 
-    /// Returns whether this is a new leader whose high watermark has not reached the start of its epoch, so it does not
-    /// yet know which records are committed.
+    /// Returns whether a leader's high watermark has not reached the start of its epoch, so it does not yet know which
+    /// records are committed.
     pub fn is_catching_up(&self) -> bool {
-        match &self.inner.lock().role {
-            ReplicaRole::Leading(leadership) => leadership.epoch_start_offset() > leadership.high_watermark(),
-            ReplicaRole::Following => false,
-        }
+        self.epoch_start_offset.load(Ordering::Acquire) > self.high_watermark()
     }
 
     /// Returns the first record at or after `timestamp`.

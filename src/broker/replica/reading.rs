@@ -177,6 +177,11 @@ impl Partition {
         offset < self.local_log_start_offset() && offset >= self.log_start_offset()
     }
 
+    /// Returns whether the first records are in the object store, and not on this disk.
+    pub fn has_remote_records(&self) -> bool {
+        self.reader.has_remote_records()
+    }
+
     /// Returns the time until which a follower is throttled, or `None` if it may receive records now. A follower is
     /// throttled if it is out of sync, the partition is throttled, and the leader's quota is exceeded. `now` is a
     /// monotonic time.

@@ -175,15 +175,19 @@ impl RemoteLog<'_> {
         Ok(found.into_values().collect())
     }
 
-    /// Returns the first record at or after `timestamp`, and not before the log start offset.
+    /// Returns the first record at or after both `timestamp` and offset `start`.
     ///
     /// # Errors
     /// [`RemoteStorageError`].
-    pub async fn find_time(&self, timestamp: Timestamp) -> Result<Option<TimestampAndOffset>, RemoteStorageError> {
-        let late = self.state.segments.iter().filter(|segment| segment.max_timestamp >= timestamp);
-        for segment in late {
+    pub async fn find_time(
+        &self,
+        timestamp: Timestamp,
+        start: Offset,
+    ) -> Result<Option<TimestampAndOffset>, RemoteStorageError> {
+        let may_match = |segment: &&RemoteSegment| segment.max_timestamp >= timestamp && segment.end > start;
+        for segment in self.state.segments.iter().filter(may_match) {
             let tail = self.reader.tail(segment).await?;
-            let mut offset = tail.offset_before(timestamp).max(segment.start).max(self.state.log_start);
+            let mut offset = tail.offset_before(timestamp).max(segment.start).max(start);
             while offset < segment.end
                 && let Some(bytes) = self.read_segment(segment, offset, TIME_SEARCH_READ_BYTES, true).await?
             {
@@ -208,7 +212,7 @@ impl RemoteLog<'_> {
     /// [`RemoteStorageError`].
     pub async fn largest_timestamp(&self) -> Result<Option<TimestampAndOffset>, RemoteStorageError> {
         match self.state.segments.iter().map(|segment| segment.max_timestamp).max() {
-            Some(largest) => self.find_time(largest).await,
+            Some(largest) => self.find_time(largest, self.state.log_start).await,
             None => Ok(None),
         }
     }

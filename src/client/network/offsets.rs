@@ -48,6 +48,8 @@ pub struct ListedOffset {
     pub timestamp: Timestamp,
     /// The epoch of the leader that wrote the record; -1 if the broker did not return one.
     pub leader_epoch: LeaderEpoch,
+    /// Whether the broker knows that DeleteRecords deleted a record at or after the timestamp. Only Strandline reports it.
+    pub has_deleted_match: bool,
 }
 
 /// Retries `attempt` until it succeeds, fails with a non-retriable error, or `within` has elapsed. A persistent failure
@@ -317,6 +319,7 @@ pub fn list_offsets_each<'a>(
                             offset: answer.offset,
                             timestamp: answer.timestamp,
                             leader_epoch: answer.leader_epoch,
+                            has_deleted_match: answer.has_deleted_match,
                         }),
                         code => Err(ClientError::kafka(code, format!("offsets of {partition}"))
                             .for_request(ApiKey::ListOffsets)),

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use strandline_broker::FetchIsolation;
 use strandline_client::ClientError;
 use strandline_codecs::catalog::SCHEMAS_TOPIC;
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition, Uuid};
@@ -100,8 +101,16 @@ impl IcebergTables {
                 others.push(TopicPartition::new(topic, index));
                 continue;
             }
-            let found = self.broker.partition(topic, index).await;
-            let partition = found.map_err(|code| TableError::Partition(index, code.message()))?;
+
+            let offsets = self.broker.leader_offsets(topic, index).await;
+            let offsets = offsets.map_err(|code| TableError::Partition(index, code.message()))?;
+            let Ok(high_watermark) = offsets.end_offset(FetchIsolation::HighWatermark) else {
+                // This broker was just elected. The ListOffsets request below waits until it knows its high watermark.
+                others.push(TopicPartition::new(topic, index));
+                continue;
+            };
+
+            let partition = offsets.partition();
             let (reached, epoch) = next.get(&index).copied().unwrap_or((0, -1));
             let (known, end) = partition.end_offset_for(epoch);
             let lost_from = (epoch >= 0 && known >= 0 && end < reached).then_some(end);
@@ -112,7 +121,7 @@ impl IcebergTables {
                 others.push(TopicPartition::new(topic, index));
                 continue;
             }
-            let local = LocalPartition { reader: partition.log_reader(), end: partition.high_watermark() };
+            let local = LocalPartition { reader: partition.log_reader(), end: high_watermark };
             let source = LocalLogSource::new(topic, [(index, local)].into()).with_id(partition.topic_id());
             let range = source.bounds(true)?.into_iter().next();
             let range = range.ok_or(TableError::Partition(index, "it has no log"))?;

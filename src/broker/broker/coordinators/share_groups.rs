@@ -17,6 +17,7 @@ use super::CoordinatorRpcDispatcher;
 use super::share::ShareStatePersister;
 use crate::partitions::LocalPartitions;
 use crate::peers::broker_channel::InterBrokerChannel;
+use crate::{FetchIsolation, OffsetLookupError, PartitionOffsets};
 
 /// The special ListOffsets timestamps for the end and the start of a log.
 const LATEST: Timestamp = -1;
@@ -132,18 +133,8 @@ impl ShareGroupRpcDispatcher {
         });
         let Some((name, leader)) = found else { return Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) };
         if leader == self.partitions.node.id {
-            let partition = self.partitions.find(&name, index).await.map_err(to_retriable)?;
-            partition.check_leader().map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?;
-            return match timestamp {
-                LATEST if partition.is_catching_up() => Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
-                LATEST => Ok(partition.high_watermark()),
-                EARLIEST => Ok(partition.log_start_offset()),
-                timestamp => {
-                    let found =
-                        partition.offset_for_timestamp(timestamp).map_err(|_| ErrorCode::KAFKA_STORAGE_ERROR)?;
-                    Ok(found.map_or(-1, |found| found.offset))
-                }
-            };
+            let offsets = PartitionOffsets::of_leader(&self.partitions, &name, index).await.map_err(to_retriable)?;
+            return local_offset_at(&offsets, timestamp).await;
         }
         let partition = ListOffsetsPartition { partition_index: index, timestamp, ..Default::default() };
         let topic = ListOffsetsTopic { name: Str::from(name), partitions: vec![partition] };
@@ -156,6 +147,19 @@ impl ShareGroupRpcDispatcher {
             Some(answer) => Err(to_retriable(answer.error_code)),
             None => Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
         }
+    }
+}
+
+async fn local_offset_at(offsets: &PartitionOffsets, timestamp: Timestamp) -> Result<Offset, ErrorCode> {
+    let isolation = FetchIsolation::HighWatermark;
+    match timestamp {
+        LATEST => offsets.end_offset(isolation).map_err(to_retriable),
+        EARLIEST => Ok(offsets.partition().log_start_offset()),
+        timestamp => match offsets.offset_for_timestamp(timestamp, isolation, offsets.default_deadline()).await {
+            Ok(found) => Ok(found.record.map_or(-1, |record| record.offset)),
+            Err(OffsetLookupError::Unavailable(code)) => Err(to_retriable(code)),
+            Err(OffsetLookupError::Read(_)) => Err(ErrorCode::KAFKA_STORAGE_ERROR),
+        },
     }
 }
 

@@ -26,6 +26,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use strandline_common::ids::{LeaderEpoch, Offset};
 use strandline_config::broker as key;
 use strandline_log::TimestampAndOffset;
 use strandline_protocol::ErrorCode;
@@ -37,7 +38,7 @@ use strandline_replica::Partition;
 
 use super::{ApiHandlerOutcome, RequestContext, read_error_code, stale_leader};
 use crate::partitions::LocalPartitions;
-use crate::tiered::RemoteSegments;
+use crate::{FetchIsolation, OffsetLookupError, PartitionOffsets, TimestampLookup};
 
 /// The replica id of debugging requests, which any replica answers.
 const DEBUGGING: i32 = -2;
@@ -51,152 +52,142 @@ const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
+/// The parameters that all lookups of one request share.
+#[derive(Clone, Copy)]
+struct LookupParams {
+    version: i16,
+    isolation: FetchIsolation,
+    requires_leader: bool,
+    deadline: Duration,
+}
+
 pub(super) async fn handle(
     partitions: &LocalPartitions,
     context: &RequestContext,
     request: ListOffsetsRequest,
 ) -> ApiHandlerOutcome<ListOffsetsResponse> {
-    let reader = match request.replica_id {
-        0.. => ListOffsetsIsolation::Replica,
-        DEBUGGING => ListOffsetsIsolation::Anyone,
-        _ if request.isolation_level == 1 => ListOffsetsIsolation::Committed,
-        _ => ListOffsetsIsolation::Uncommitted,
+    let isolation = match request.replica_id {
+        0.. | DEBUGGING => FetchIsolation::LogEnd,
+        _ => FetchIsolation::for_consumer(request.isolation_level == 1),
     };
-    let timeout = match request.timeout_ms {
+    let timeout_ms = match request.timeout_ms {
         1.. => request.timeout_ms.into(),
         _ => partitions.node.values().get(key::REMOTE_LIST_OFFSETS_REQUEST_TIMEOUT_MS),
     };
-    let deadline = partitions.node.socket_clock.monotonic() + Duration::from_millis(timeout.unsigned_abs());
+    let params = LookupParams {
+        version: context.version,
+        isolation,
+        requires_leader: request.replica_id != DEBUGGING,
+        deadline: partitions.node.socket_clock.monotonic() + Duration::from_millis(timeout_ms.unsigned_abs()),
+    };
+
     let concurrency = if partitions.remote_segments.is_some() { MAX_CONCURRENT_LOOKUPS } else { 1 };
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let mut results = Vec::with_capacity(topic.partitions.len());
         for group in topic.partitions.chunks(concurrency) {
-            let look_up_partition = |requested| look_up(partitions, context, &topic.name, requested, reader, deadline);
-            let answers = join_all(group.iter().map(look_up_partition)).await;
-            results.extend(group.iter().zip(answers).map(|(requested, answer)| {
-                let partition_index = requested.partition_index;
-                match answer {
-                    Ok(found) => ListOffsetsPartitionResponse {
-                        partition_index,
-                        timestamp: found.timestamp,
-                        offset: found.offset,
-                        // The response has no leader epoch field before version 4.
-                        leader_epoch: if context.version >= 4 { found.leader_epoch } else { -1 },
-                        ..Default::default()
-                    },
-                    Err(error_code) => {
-                        ListOffsetsPartitionResponse { partition_index, error_code, ..Default::default() }
-                    }
-                }
-            }));
+            let lookups = group.iter().map(|requested| answer(partitions, &topic.name, requested, params));
+            results.extend(join_all(lookups).await);
         }
         topics.push(ListOffsetsTopicResponse { name: topic.name, partitions: results });
     }
+
     ApiHandlerOutcome::Reply(ListOffsetsResponse { topics, ..Default::default() })
 }
 
-/// The upper bound of the offsets that a requester may see.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum ListOffsetsIsolation {
-    /// The log end offset, on any replica.
-    Anyone,
-    /// The log end offset.
-    Replica,
-    /// The high watermark.
-    Uncommitted,
-    /// The last stable offset.
-    Committed,
+async fn answer(
+    partitions: &LocalPartitions,
+    topic: &str,
+    requested: &ListOffsetsPartition,
+    params: LookupParams,
+) -> ListOffsetsPartitionResponse {
+    let mut response =
+        ListOffsetsPartitionResponse { partition_index: requested.partition_index, ..Default::default() };
+    match look_up(partitions, topic, requested, params).await {
+        Ok(TimestampLookup { record, has_deleted_match }) => {
+            response.has_deleted_match = has_deleted_match;
+            if let Some(record) = record {
+                response.timestamp = record.timestamp;
+                response.offset = record.offset;
+                // The response has no leader epoch field before version 4.
+                response.leader_epoch = if params.version >= 4 { record.leader_epoch } else { -1 };
+            }
+        }
+        Err(OffsetLookupError::Unavailable(ErrorCode::OFFSET_NOT_AVAILABLE)) if params.version < 5 => {
+            response.error_code = ErrorCode::LEADER_NOT_AVAILABLE;
+        }
+        Err(OffsetLookupError::Unavailable(code)) => response.error_code = code,
+        Err(OffsetLookupError::Read(error)) => response.error_code = read_error_code(error),
+    }
+    response
 }
 
 async fn look_up(
     partitions: &LocalPartitions,
-    context: &RequestContext,
     topic: &str,
     requested: &ListOffsetsPartition,
-    reader: ListOffsetsIsolation,
-    deadline: Duration,
-) -> Result<TimestampAndOffset, ErrorCode> {
-    let none = TimestampAndOffset { timestamp: -1, offset: -1, leader_epoch: -1 };
-    // Each special timestamp requires a minimum request version.
-    let min_version = match requested.timestamp {
-        MAX_TIMESTAMP => 7,
-        EARLIEST_LOCAL => 8,
-        LATEST_TIERED => 9,
-        EARLIEST_PENDING_UPLOAD => 11,
-        t if t < EARLIEST_PENDING_UPLOAD => return Err(ErrorCode::UNSUPPORTED_VERSION),
-        _ => 1,
-    };
-    if context.version < min_version {
-        return Err(ErrorCode::UNSUPPORTED_VERSION);
+    params: LookupParams,
+) -> Result<TimestampLookup, OffsetLookupError> {
+    let LookupParams { version, isolation, requires_leader, deadline } = params;
+    if min_version(requested.timestamp).is_none_or(|min_version| version < min_version) {
+        return Err(ErrorCode::UNSUPPORTED_VERSION.into());
     }
+
     let partition = stale_leader::find_unless_fenced(partitions, topic, requested.partition_index).await?;
     partition.check_leader_epoch(requested.current_leader_epoch).map_err(|error| error.code())?;
-    if reader != ListOffsetsIsolation::Anyone {
+    if requires_leader {
         partition.check_leader().map_err(|error| error.code())?;
     }
-    let last = match reader {
-        ListOffsetsIsolation::Anyone | ListOffsetsIsolation::Replica => partition.log_end_offset(),
-        ListOffsetsIsolation::Uncommitted => partition.high_watermark(),
-        ListOffsetsIsolation::Committed => partition.last_stable_offset(),
-    };
-    let unknown = match context.version {
-        5.. => ErrorCode::OFFSET_NOT_AVAILABLE,
-        _ => ErrorCode::LEADER_NOT_AVAILABLE,
-    };
-    let is_catching_up = matches!(reader, ListOffsetsIsolation::Uncommitted | ListOffsetsIsolation::Committed)
-        && partition.is_catching_up();
-    let at = |offset| TimestampAndOffset { timestamp: -1, offset, leader_epoch: partition.epoch_of(offset) };
-    // Records that are not committed yet are treated as missing.
-    let if_visible = |found: Option<TimestampAndOffset>| match found {
-        Some(found) if found.offset < last => Ok(found),
-        _ if is_catching_up => Err(unknown),
-        _ => Ok(none),
-    };
-    match requested.timestamp {
-        LATEST if is_catching_up => Err(unknown),
-        LATEST => Ok(TimestampAndOffset { timestamp: -1, offset: last, leader_epoch: partition.leader_epoch() }),
-        EARLIEST => Ok(at(partition.log_start_offset())),
-        EARLIEST_LOCAL => Ok(at(partition.local_log_start_offset())),
+
+    let offsets = PartitionOffsets::new(partitions, &partition);
+    let record = match requested.timestamp {
+        LATEST => Some(position(offsets.end_offset(isolation)?, partition.leader_epoch())),
+        EARLIEST => Some(position_in(&partition, partition.log_start_offset())),
+        EARLIEST_LOCAL => Some(position_in(&partition, partition.local_log_start_offset())),
         LATEST_TIERED | EARLIEST_PENDING_UPLOAD => {
-            let is_tiered = partition.with_log(|log| log.config().tiered.is_some());
-            let Some(remote_segments) = partitions.remote_segments.as_ref().filter(|_| is_tiered) else {
-                return Ok(none);
-            };
-            let copied = remote_segments.copied_to(&partition, deadline).await?;
-            Ok(match (requested.timestamp, copied) {
-                (LATEST_TIERED, Some((end, leader_epoch))) => {
-                    TimestampAndOffset { timestamp: -1, offset: end - 1, leader_epoch }
-                }
-                (LATEST_TIERED, None) => none,
-                (_, copied) => at(copied.map_or(0, |(end, _)| end).max(partition.log_start_offset())),
-            })
+            upload_position(partitions, &partition, requested.timestamp, deadline).await?
         }
-        MAX_TIMESTAMP => {
-            let here = partition.offset_of_max_timestamp().map_err(read_error_code)?;
-            let old = match remote(partitions, &partition) {
-                Some(remote_segments) => remote_segments.largest_timestamp(&partition, deadline).await?,
-                None => None,
-            };
-            // On a tie, the remote record wins because it comes first.
-            if_visible(
-                old.into_iter().chain(here).reduce(|old, here| if here.timestamp > old.timestamp { here } else { old }),
-            )
-        }
-        timestamp => {
-            let old = match remote(partitions, &partition) {
-                Some(remote_segments) => remote_segments.find_time(&partition, timestamp, deadline).await?,
-                None => None,
-            };
-            match old {
-                Some(found) => if_visible(Some(found)),
-                None => if_visible(partition.offset_for_timestamp(timestamp).map_err(read_error_code)?),
-            }
-        }
+        MAX_TIMESTAMP => offsets.offset_of_max_timestamp(isolation, deadline).await?,
+        timestamp => return offsets.offset_for_timestamp(timestamp, isolation, deadline).await,
+    };
+    Ok(TimestampLookup { record, has_deleted_match: false })
+}
+
+/// Returns the first request version that supports a timestamp, or `None` for an unknown special timestamp.
+fn min_version(timestamp: i64) -> Option<i16> {
+    match timestamp {
+        MAX_TIMESTAMP => Some(7),
+        EARLIEST_LOCAL => Some(8),
+        LATEST_TIERED => Some(9),
+        EARLIEST_PENDING_UPLOAD => Some(11),
+        ..EARLIEST_PENDING_UPLOAD => None,
+        _ => Some(1),
     }
 }
 
-/// Returns the remote segments if the partition's first records exist only in the object store.
-fn remote<'a>(partitions: &'a LocalPartitions, partition: &Partition) -> Option<&'a RemoteSegments> {
-    partitions.remote_segments.as_deref().filter(|_| partition.is_remote(partition.log_start_offset()))
+/// Looks up [`LATEST_TIERED`] or [`EARLIEST_PENDING_UPLOAD`].
+async fn upload_position(
+    partitions: &LocalPartitions,
+    partition: &Partition,
+    timestamp: i64,
+    deadline: Duration,
+) -> Result<Option<TimestampAndOffset>, ErrorCode> {
+    let is_tiered = partition.with_log(|log| log.config().tiered.is_some());
+    let Some(remote_segments) = partitions.remote_segments.as_ref().filter(|_| is_tiered) else { return Ok(None) };
+
+    let copied = remote_segments.copied_to(partition, deadline).await?;
+    if timestamp == LATEST_TIERED {
+        return Ok(copied.map(|(end, leader_epoch)| position(end - 1, leader_epoch)));
+    }
+
+    let pending = copied.map_or(0, |(end, _)| end).max(partition.log_start_offset());
+    Ok(Some(position_in(partition, pending)))
+}
+
+fn position(offset: Offset, leader_epoch: LeaderEpoch) -> TimestampAndOffset {
+    TimestampAndOffset { timestamp: -1, offset, leader_epoch }
+}
+
+fn position_in(partition: &Partition, offset: Offset) -> TimestampAndOffset {
+    position(offset, partition.epoch_of(offset))
 }

@@ -22,6 +22,8 @@ mod share_states;
 mod stale_leader;
 mod throttled;
 
+pub(crate) use stale_leader::find_unless_fenced;
+
 use std::sync::Arc;
 use std::time::Duration;
 

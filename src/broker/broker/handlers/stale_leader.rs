@@ -50,7 +50,7 @@ pub(super) fn doubt(
 }
 
 /// Finds a partition for an offset lookup. The lookup takes the partition's lock, which a hung append may hold.
-pub(super) async fn find_unless_fenced(
+pub(crate) async fn find_unless_fenced(
     partitions: &LocalPartitions,
     topic: &str,
     index: i32,

@@ -1,5 +1,6 @@
 //! Reads records from the store for Fetch and ListOffsets.
 
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use strandline_replica::Partition;
 use strandline_tiered::{RemoteLog, RemoteLogState, RemoteSegment, RemoteStorageError};
 
 use super::{RemoteSegments, RemoteTransferDirection};
+use crate::TimestampLookup;
 
 /// How long a response waits for the store if it already has records from other partitions. This is enough for a cache
 /// hit or a local directory. A slower read continues in the background, and the next request gets its result.
@@ -138,16 +140,24 @@ impl RemoteSegments {
         Ok(Some(RemoteRecords { records, aborted }))
     }
 
-    async fn for_list_offsets<T>(
+    async fn for_list_offsets<T, F: Future<Output = Result<T, RemoteStorageError>>>(
         &self,
         partition: &Partition,
         deadline: Duration,
-        lookup: impl AsyncFnOnce(RemoteLog<'_>) -> Result<T, RemoteStorageError>,
+        lookup: impl Fn(Arc<RemoteLogState>) -> F,
     ) -> Result<T, ErrorCode> {
         let found = async {
             let state = self.state_up_to(partition, partition.local_log_start_offset()).await?;
-            lookup(RemoteLog { state: &state, reader: &self.cache }).await
+            match lookup(state).await {
+                // Retention may have deleted the segment since this replica read the state.
+                Err(error) if error.is_missing() => {
+                    self.states.get(partition, |_| false).await?;
+                    lookup(self.state_up_to(partition, partition.local_log_start_offset()).await?).await
+                }
+                found => found,
+            }
         };
+
         tokio::select! {
             biased;
             found = found => found.map_err(|error| {
@@ -158,7 +168,7 @@ impl RemoteSegments {
         }
     }
 
-    /// Returns the first record in the store at or after `timestamp`.
+    /// Returns the first record in the store at or after both `timestamp` and the log start offset.
     ///
     /// # Errors
     /// KAFKA_STORAGE_ERROR, or REQUEST_TIMED_OUT once the socket clock reaches `deadline`.
@@ -167,8 +177,19 @@ impl RemoteSegments {
         partition: &Partition,
         timestamp: Timestamp,
         deadline: Duration,
-    ) -> Result<Option<TimestampAndOffset>, ErrorCode> {
-        self.for_list_offsets(partition, deadline, async |log| log.find_time(timestamp).await).await
+    ) -> Result<TimestampLookup, ErrorCode> {
+        let lookup = |state: Arc<RemoteLogState>| async move {
+            let log = RemoteLog { state: &state, reader: &self.cache };
+            // The stored log start offset lags behind DeleteRecords.
+            let log_start = partition.log_start_offset().max(state.log_start);
+            let mut record = log.find_time(timestamp, 0).await?;
+            let has_deleted_match = record.is_some_and(|record| record.offset < log_start);
+            if has_deleted_match {
+                record = log.find_time(timestamp, log_start).await?;
+            }
+            Ok(TimestampLookup { record, has_deleted_match })
+        };
+        self.for_list_offsets(partition, deadline, lookup).await
     }
 
     /// Returns the first record with the largest timestamp in the store.
@@ -180,7 +201,10 @@ impl RemoteSegments {
         partition: &Partition,
         deadline: Duration,
     ) -> Result<Option<TimestampAndOffset>, ErrorCode> {
-        self.for_list_offsets(partition, deadline, async |log| log.largest_timestamp().await).await
+        let lookup = |state: Arc<RemoteLogState>| async move {
+            RemoteLog { state: &state, reader: &self.cache }.largest_timestamp().await
+        };
+        self.for_list_offsets(partition, deadline, lookup).await
     }
 
     /// Returns the size in bytes of a leader's records that exist only in the store. A segment that is partly on local
@@ -199,7 +223,7 @@ impl RemoteSegments {
             (segment.bytes as f64 * share) as i64
         };
         let is_remote = |segment: &&RemoteSegment| segment.end > start && segment.start < end;
-        let sum = async |log: RemoteLog<'_>| Ok(log.state.segments.iter().filter(is_remote).map(size).sum());
+        let sum = |state: Arc<RemoteLogState>| ready(Ok(state.segments.iter().filter(is_remote).map(size).sum()));
         self.for_list_offsets(partition, deadline, sum).await
     }
 
@@ -212,7 +236,7 @@ impl RemoteSegments {
         partition: &Partition,
         deadline: Duration,
     ) -> Result<Option<(Offset, i32)>, ErrorCode> {
-        let end = async |log: RemoteLog<'_>| Ok(log.state.end().map(|end| (end, log.state.epoch_of(end - 1))));
+        let end = |state: Arc<RemoteLogState>| ready(Ok(state.end().map(|end| (end, state.epoch_of(end - 1)))));
         self.for_list_offsets(partition, deadline, end).await
     }
 }

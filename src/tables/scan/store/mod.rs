@@ -123,7 +123,7 @@ impl ScanSource for ObjectStoreSource {
             let partition = *partition;
             self.runtime.spawn(async move {
                 let Some(state) = this.partitions.get(&partition) else { return Ok((partition, None)) };
-                let found = RemoteLog { state, reader: &this }.find_time(timestamp).await;
+                let found = RemoteLog { state, reader: &this }.find_time(timestamp, state.log_start).await;
                 found.map(|found| (partition, found)).map_err(|error| this.failed(partition, &error))
             })
         };

@@ -180,7 +180,7 @@ mod tests {
 
     #[test]
     fn unfiltered_search_picks_partitions_with_nearest_timestamps() {
-        let listed = |offset, timestamp| ListedOffset { offset, timestamp, leader_epoch: 0 };
+        let listed = |offset, timestamp| ListedOffset { offset, timestamp, leader_epoch: 0, has_deleted_match: false };
         let all: HashMap<i32, _> = (0..200).map(|index| (index, listed(5, i64::from(index)))).collect();
         assert_eq!(nearest(all.clone(), true), (136..200).collect::<Vec<_>>());
         assert_eq!(nearest(all, false), (0..64).collect::<Vec<_>>());

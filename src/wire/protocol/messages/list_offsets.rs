@@ -60,5 +60,7 @@ message! {
         /// -1 if there is no record with this timestamp or a later one.
         offset: i64       = -1,
         leader_epoch: i32 [4+] = -1,
+        /// Strandline extension: whether DeleteRecords is known to have deleted a record at or after the timestamp.
+        has_deleted_match: bool [6+] tag 10000 ignorable,
     }
 }
