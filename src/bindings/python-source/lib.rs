@@ -19,8 +19,8 @@ use pyo3::exceptions::PyUserWarning;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyMapping, PyTuple};
 use strandline_admin::Admin;
-use strandline_client::ConnectionFactory;
-use strandline_cluster::log_source;
+use strandline_client::{ClientError, ConnectionFactory};
+use strandline_cluster::{EmbeddedSource, LeaderWait, LocalCluster};
 use strandline_common::clock::{SharedClock, SystemClock};
 use strandline_common::ids::Timestamp;
 use strandline_config::adopt::NormalizedClientSettings;
@@ -34,7 +34,7 @@ use strandline_python_runtime::tokens::PyTokenProvider;
 use strandline_python_runtime::{Close, CloseFuture, CloseRegistry, closing, convert, errors, kinds, log};
 use strandline_registry::client::RegistryClient;
 use strandline_registry::client::settings::Settings;
-use strandline_scan::LocalLogSource;
+use strandline_scan::ScanError;
 use strandline_security::ClientSecurity;
 use strandline_security::token::OAuthTokenSource;
 use strandline_tiered::RemoteSegmentStore;
@@ -249,17 +249,34 @@ impl ClusterSource {
         self.brokers.as_ref()
     }
 
-    /// Returns a future that opens a topic's logs for direct reading, if the brokers run in this process.
-    pub fn log_source(
-        &self,
-        topic: &str,
-    ) -> Option<impl Future<Output = Result<LocalLogSource, ErrorCode>> + Send + use<>> {
-        let local = self.brokers.as_ref()?.local().clone();
-        if local.is_apart() {
-            return None;
+    /// Returns the cluster, if its brokers run in this process, so that their logs can be read directly.
+    fn embedded_cluster(&self) -> Option<&Arc<LocalCluster>> {
+        Some(self.brokers.as_ref()?.local()).filter(|cluster| !cluster.is_apart())
+    }
+
+    /// Returns how direct reads wait for a leader: as long as the admin client waits for a response.
+    fn leader_wait(&self) -> PyResult<LeaderWait> {
+        Ok(LeaderWait { clock: self.clock.clone(), runtime: runtime::handle()?.clone(), timeout: self.admin.timeout() })
+    }
+
+    /// Opens a topic's logs for direct reading. Returns `None` if the topic must be read with fetch requests, because
+    /// the brokers are in other processes or some records are only in the object store.
+    pub fn embedded_source(&self, py: Python<'_>, topic: &str) -> PyResult<Option<EmbeddedSource>> {
+        let Some(cluster) = self.embedded_cluster() else { return Ok(None) };
+        let opening = EmbeddedSource::open(cluster.clone(), topic, self.leader_wait()?);
+        let error = match runtime::wait(py, opening)? {
+            Ok(source) => return Ok(source),
+            Err(error) => error,
+        };
+
+        let ScanError::Client(ClientError::Kafka { code, .. }) = &error else { return Err(errors::scan(error)) };
+        // The leader may still be waiting for the object store. Fetch requests are retried until it is ready.
+        if *code == ErrorCode::KAFKA_STORAGE_ERROR && self.store()?.is_some() {
+            return Ok(None);
         }
-        let topic = topic.to_owned();
-        Some(async move { log_source(&local, &topic).await })
+        // Keep the exception type, which applications may catch, but report the real cause.
+        let cause = if self.is_cluster_closed() { "the cluster is closed" } else { code.message() };
+        Err(errors::coded(*code, format!("topic {topic}: {cause}")))
     }
 
     /// Resolves the relative paths in dynamic configs for embedded brokers. A remote broker resolves its own.

@@ -57,7 +57,7 @@ pub(crate) fn report(done: u64, total: u64) {
 }
 
 /// Completes when the work of the polling thread is cancelled.
-pub(crate) async fn cancelled() {
+pub async fn cancelled() {
     match CURRENT.with_borrow(Clone::clone) {
         Some(monitor) => monitor.cancellation.begun().await,
         None => std::future::pending().await,

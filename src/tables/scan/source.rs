@@ -17,7 +17,7 @@ use strandline_network::scheduler::FetchDemand;
 use super::{KafkaFetchSource, ScanError};
 
 /// The size of the chunks that a cursor over a log returns, in bytes.
-const CHUNK_BYTES: usize = 8 << 20;
+pub const CHUNK_BYTES: usize = 8 << 20;
 
 /// The half-open offset range `start..end` of one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -300,14 +300,15 @@ impl PartitionCursor for LogCursor {
         let read = self.local.reader.read(start, CHUNK_BYTES, self.local.end.max(end), true);
         let read = read.map_err(|error| self.scan_error(error))?;
         let Some(next_offset) = last_batch_end(&read.records) else {
+            if read.log_end_offset < end {
+                let partition = self.topic_partition.clone();
+                return Err(ScanError::Cut { partition, end, log_end: read.log_end_offset });
+            }
             self.range.start = end;
             return Ok(None);
         };
 
-        let aborted = match self.read_committed {
-            true => read.aborted_transactions(),
-            false => Vec::new(),
-        };
+        let aborted = if self.read_committed { read.aborted_transactions() } else { Vec::new() };
         let aborted = aborted.iter().map(|txn| (txn.producer_id, txn.first_offset)).collect();
 
         self.range.start = next_offset;
@@ -316,7 +317,7 @@ impl PartitionCursor for LogCursor {
 }
 
 /// Returns the offset after the last whole batch; `None` if there is none.
-pub(crate) fn last_batch_end(bytes: &[u8]) -> Option<Offset> {
+pub fn last_batch_end(bytes: &[u8]) -> Option<Offset> {
     strandline_record::batches(bytes).map_while(Result::ok).last().map(|batch| batch.next_offset())
 }
 

@@ -82,6 +82,6 @@ pub use new_cluster::{NewCluster, NewFile, NewNode};
 pub use runner::BrokerState;
 pub use running::{BoundBroker, RunningBroker, StartError};
 pub use settings::{BrokerSettings, SettingsError};
-pub use tables::log_source;
+pub use tables::{EmbeddedSource, LeaderWait};
 pub use transition::is_expected_warning;
 pub use written_cluster::{AddedNode, WrittenCluster};

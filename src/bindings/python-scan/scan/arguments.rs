@@ -8,9 +8,8 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use strandline_common::ids::Offset;
-use strandline_protocol::ErrorCode;
 use strandline_python_names as names;
-use strandline_python_runtime::{self as runtime, errors};
+use strandline_python_runtime::errors;
 use strandline_python_source as source;
 use strandline_scan::formats::{DetectedPayloadFormat, for_reading};
 use strandline_scan::scan::{BATCH_ROWS, INFERRED_FROM, ScanBound};
@@ -164,7 +163,7 @@ pub(crate) fn resolve_scan<'py>(
     let catalog = origin.catalog()?;
     let follows = given.follows;
     let headers = given.headers;
-    let read_to_end = given.read_to_end || origin.shares_directory();
+    let read_to_end = given.read_to_end || given.strict || origin.shares_directory();
     let source = base.as_ref().map_or_else(|| open(py, origin, topic), |base| Ok(base.source().clone()))?;
     let source = if given.check_crcs { source } else { source.without_crc_checks().unwrap_or(source) };
     let partitions = options.partitions.clone();
@@ -314,21 +313,10 @@ pub(crate) fn open(py: Python<'_>, origin: &TopicOrigin<'_>, topic: &str) -> PyR
         TopicOrigin::Store(source, _) => return Ok(Arc::new((*source).clone())),
     };
     source.check_failure()?;
-    if let Some(opening) = source.log_source(topic) {
-        match runtime::wait(py, opening)? {
-            Ok(source) => return Ok(Arc::new(source)),
-            // Some records are only in the object store.
-            Err(ErrorCode::OFFSET_MOVED_TO_TIERED_STORAGE) => {}
-            // The leader may still be waiting for the object store. Fall back to fetch requests, which are retried
-            // until the leader is ready.
-            Err(ErrorCode::KAFKA_STORAGE_ERROR) if source.store()?.is_some() => {}
-            // Keep the exception type, which applications may catch, but report the real cause.
-            Err(code) if source.is_cluster_closed() => {
-                return Err(errors::coded(code, format!("topic {topic}: the cluster is closed")));
-            }
-            Err(code) => return Err(errors::coded(code, format!("topic {topic}: {}", code.message()))),
-        }
+    if let Some(embedded) = source.embedded_source(py, topic)? {
+        return Ok(Arc::new(embedded));
     }
+
     let admin = source.admin()?;
     store_logs::checked(py, source, KafkaFetchSource::new(admin.network().clone(), topic, admin.timeout()))
 }

@@ -16,7 +16,6 @@ use strandline_client::{ClientError, Result};
 use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
 use strandline_common::shutdown::Shutdown;
 use strandline_network::NetworkClient;
-use strandline_network::offsets::{EARLIEST_LOCAL, local_start};
 use strandline_network::scheduler::FetchEstimates;
 use strandline_protocol::ErrorCode;
 
@@ -95,17 +94,6 @@ impl KafkaFetchSource {
         self.network.view().cluster_id.clone()
     }
 
-    /// Returns the first offset on the partition leader's local disk. Earlier records are in an object store.
-    ///
-    /// # Errors
-    /// Fails if the request to the cluster fails.
-    pub fn local_start(&self, partition: i32) -> std::result::Result<Offset, ScanError> {
-        let network = self.network.clone();
-        let name = self.name(partition);
-        let within = self.within;
-        self.wait(async move { local_start(&network, &name, within).await })
-    }
-
     /// Returns `false` if the cached metadata shows that the topic was recreated with a different ID.
     fn is_same(&self) -> bool {
         let id = self.network.view().topic_id(&self.topic);
@@ -140,18 +128,14 @@ impl KafkaFetchSource {
         TopicPartition::new(&*self.topic, partition)
     }
 
-    /// Returns whether any of these ranges starts in the brokers' object store.
-    pub(crate) fn has_tiered_records(&self, ranges: &[PartitionOffsetRange]) -> std::result::Result<bool, ScanError> {
+    /// Returns the offsets that are only in the brokers' object store, for each of these ranges that may start there.
+    pub(crate) fn tiered_ranges(
+        &self,
+        ranges: &[PartitionOffsetRange],
+    ) -> std::result::Result<Vec<PartitionOffsetRange>, ScanError> {
         let source = self.clone();
-        let partitions: Vec<i32> = ranges.iter().map(|range| range.partition).collect();
-        let local_starts = self.wait(async move {
-            match source.lookup_offsets(&partitions, EARLIEST_LOCAL, false).await {
-                // Brokers too old to support this lookup have no tiered storage.
-                Err(error) if error.code() == Some(ErrorCode::UNSUPPORTED_VERSION) => Ok(BTreeMap::new()),
-                result => result,
-            }
-        })?;
-        Ok(ranges.iter().any(|range| local_starts.get(&range.partition).is_some_and(|start| range.start < *start)))
+        let ranges = ranges.to_vec();
+        self.wait(async move { source.lookup_tiered_ranges(&ranges).await })
     }
 
     pub(crate) fn sampled_rows(&self) -> Option<Arc<SampledRows>> {

@@ -8,7 +8,7 @@ use futures_util::future::{join, maybe_done, try_join};
 use strandline_client::{ClientError, Result};
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_network::metadata::{CachedTopicMetadata, MetadataSnapshot};
-use strandline_network::offsets::{EARLIEST, LATEST, list_offsets, list_offsets_each, retrying};
+use strandline_network::offsets::{EARLIEST, EARLIEST_LOCAL, LATEST, list_offsets, list_offsets_each, retrying};
 use strandline_network::{BrokerConnectionPurpose, MetadataRequestScope, NetworkClient, preconnect};
 use strandline_protocol::ErrorCode;
 
@@ -61,6 +61,34 @@ impl KafkaFetchSource {
         let wanted: HashMap<_, _> = partitions.iter().map(|index| (self.name(*index), timestamp)).collect();
         let found = list_offsets(&self.network, &wanted, read_committed, self.within).await?;
         Ok(found.into_iter().map(|(name, listed)| (name.partition, listed.offset)).collect())
+    }
+
+    /// See [`KafkaFetchSource::tiered_ranges`].
+    pub(super) async fn lookup_tiered_ranges(
+        &self,
+        ranges: &[PartitionOffsetRange],
+    ) -> Result<Vec<PartitionOffsetRange>> {
+        let partitions: Vec<i32> = ranges.iter().map(|range| range.partition).collect();
+        let local_starts = match self.lookup_offsets(&partitions, EARLIEST_LOCAL, false).await {
+            // Brokers too old to support this lookup have no tiered storage.
+            Err(error) if error.code() == Some(ErrorCode::UNSUPPORTED_VERSION) => BTreeMap::new(),
+            result => result?,
+        };
+
+        let starts_earlier = |range: &&PartitionOffsetRange| {
+            local_starts.get(&range.partition).is_some_and(|start| range.start < *start)
+        };
+        let partitions: Vec<i32> = ranges.iter().filter(starts_earlier).map(|range| range.partition).collect();
+        if partitions.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        // Deletions raise both offsets. Looking up the log start last keeps deleted records from counting as tiered.
+        let log_starts = self.lookup_offsets(&partitions, EARLIEST, false).await?;
+        let tiered = partitions
+            .into_iter()
+            .filter_map(|partition| to_range(partition, log_starts.get(&partition), local_starts.get(&partition)));
+        Ok(tiered.filter(|range| range.start < range.end).collect())
     }
 
     /// Returns the current offset ranges of the partitions in `only`, or of all partitions.

@@ -47,16 +47,10 @@ impl ObjectStoreThenBrokerSource {
     /// fails.
     pub fn check(&self) -> Result<(), ScanError> {
         let bounds = self.brokers.bounds(false)?;
-        if !self.brokers.has_tiered_records(&bounds)? {
-            return Ok(());
+        match self.brokers.tiered_ranges(&bounds)?.first() {
+            Some(tiered) => self.stored(tiered.partition, tiered.end).map(drop),
+            None => Ok(()),
         }
-        for range in bounds {
-            let local_start = self.brokers.local_start(range.partition)?;
-            if range.start < local_start {
-                return self.stored(range.partition, local_start).map(drop);
-            }
-        }
-        Ok(())
     }
 
     /// Returns a source for the partition's tiered records. Fails unless the store contains the records up to `end`.
@@ -121,13 +115,21 @@ impl ScanSource for ObjectStoreThenBrokerSource {
         ranges: &[PartitionOffsetRange],
         options: RangeReadOptions,
     ) -> Result<Option<Box<dyn PartitionCursor>>, ScanError> {
-        if self.brokers.has_tiered_records(ranges)? { Ok(None) } else { self.brokers.open_concurrent(ranges, options) }
+        if self.brokers.tiered_ranges(ranges)?.is_empty() {
+            self.brokers.open_concurrent(ranges, options)
+        } else {
+            Ok(None)
+        }
     }
 
     fn open(&self, range: PartitionOffsetRange, read_committed: bool) -> Result<Box<dyn PartitionCursor>, ScanError> {
-        let end = self.brokers.local_start(range.partition)?.min(range.end);
+        // The store may still contain deleted records, so a range that starts among them is left to the brokers, which
+        // report the deletion.
+        let tiered = self.brokers.tiered_ranges(&[range])?.pop().filter(|tiered| tiered.start <= range.start);
+
         let mut stored = None;
-        if range.start < end {
+        if let Some(tiered) = tiered.filter(|_| range.start < range.end) {
+            let end = tiered.end.min(range.end);
             let old = PartitionOffsetRange { end, ..range };
             match self.stored(range.partition, end).and_then(|source| source.open(old, read_committed)) {
                 Ok(cursor) => stored = Some((cursor, end)),
