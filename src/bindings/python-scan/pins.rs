@@ -13,7 +13,7 @@ use strandline_python_names as names;
 use strandline_python_runtime::{self as runtime, errors};
 use strandline_python_source::{self as source, ClusterSource};
 use strandline_scan::scan::ScanBound;
-use strandline_scan::{PartitionOffsetRange, TopicScan};
+use strandline_scan::{PartitionOffsetRange, TopicScan, without_old_expiries};
 
 use crate::origin::TopicOrigin;
 use crate::position;
@@ -130,10 +130,9 @@ impl RangeCheck {
 
         let reached = partitions_within_limit(py, scan)?;
         expired.retain(|range| reached.contains(&range.partition.partition));
-        if let Some(cluster) = self.cluster.upgrade().filter(|cluster| !cluster.is_cluster_closed())
-            && let Some(retention) = runtime::wait(py, cluster.admin()?.topic_retention(scan.topic()))?
-        {
-            expired.retain(|range| !range.is_idle(&retention, cluster.now()));
+        if let Some(cluster) = self.cluster.upgrade().filter(|cluster| !cluster.is_cluster_closed()) {
+            let checking = without_old_expiries(expired, cluster.admin()?, cluster.now());
+            expired = runtime::wait(py, checking)?.map_err(errors::scan)?;
         }
         self.report(py, &expired.iter().map(ToString::to_string).collect::<Vec<_>>())
     }

@@ -17,6 +17,8 @@ pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct TopicRetention {
     /// `retention.ms` if records expire by their producer timestamps (`CreateTime`); otherwise `i64::MAX`.
     pub max_age_ms: i64,
+    /// Whether `retention.bytes` is set.
+    pub has_size_limit: bool,
     /// Whether `cleanup.policy` includes compaction.
     pub is_compacted: bool,
 }
@@ -33,7 +35,8 @@ impl Admin {
             let limit: i64 = value("retention.ms")?.parse().ok()?;
             let expires = limit >= 0 && policy.contains("delete") && value("message.timestamp.type")? == "CreateTime";
             let max_age_ms = if expires { limit } else { i64::MAX };
-            Some(TopicRetention { max_age_ms, is_compacted: policy.contains("compact") })
+            let has_size_limit = value("retention.bytes") != Some("-1");
+            Some(TopicRetention { max_age_ms, has_size_limit, is_compacted: policy.contains("compact") })
         })
     }
 }

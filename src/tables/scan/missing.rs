@@ -1,13 +1,17 @@
 //! Rows that a scan would have returned, but that retention or DeleteRecords has deleted.
 //!
 //! Deleted offsets are known exactly, but the timestamps of deleted records are not. Once a partition has lost records,
-//! a time range therefore counts as complete only if the log still contains a record from before the range.
+//! a time range therefore counts as complete only if the log still contains a record from before the range, or if
+//! `retention.ms` explains the deletion and has not reached the range yet.
 
+use std::collections::HashMap;
 use std::fmt;
 use std::ops::Range;
 
+use strandline_admin::Admin;
 use strandline_admin::retention::TopicRetention;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
+use strandline_network::offsets::list_offsets;
 use strandline_record::batches;
 
 use crate::ScanError;
@@ -56,11 +60,40 @@ pub struct ExpiredTimeRange {
 }
 
 impl ExpiredTimeRange {
-    /// Returns whether the partition is merely idle: it is empty, and retention has not reached the time range yet.
-    pub fn is_idle(&self, retention: &TopicRetention, now: Timestamp) -> bool {
-        let expires = retention.max_age_ms != i64::MAX;
-        self.log.start == self.log.end && expires && self.start_time >= now.saturating_sub(retention.max_age_ms)
+    fn is_within(&self, retention: &TopicRetention, now: Timestamp) -> bool {
+        retention.max_age_ms != i64::MAX && self.start_time >= now.saturating_sub(retention.max_age_ms)
     }
+
+    fn is_log_empty(&self) -> bool {
+        self.log.start == self.log.end
+    }
+}
+
+/// Drops the partitions of one topic whose deleted records merely expired before the time range began.
+///
+/// `retention.ms` cannot delete a record that is younger than its limit, but `retention.bytes` and DeleteRecords can.
+/// A partition with records is therefore kept if its topic has a size limit, or its leader reports a deleted match.
+///
+/// # Errors
+/// Fails if the offset lookup fails.
+pub async fn without_old_expiries(
+    mut expired: Vec<ExpiredTimeRange>,
+    admin: &Admin,
+    now: Timestamp,
+) -> Result<Vec<ExpiredTimeRange>, ScanError> {
+    let Some(first) = expired.first() else { return Ok(expired) };
+    let retention = admin.topic_retention(&first.partition.topic).await;
+    let Some(retention) = retention.filter(|retention| first.is_within(retention, now)) else { return Ok(expired) };
+
+    expired.retain(|range| !range.is_log_empty());
+    if expired.is_empty() || retention.has_size_limit {
+        return Ok(expired);
+    }
+
+    let lookups: HashMap<_, _> = expired.iter().map(|range| (range.partition.clone(), range.start_time)).collect();
+    let found = list_offsets(admin.network(), &lookups, false, admin.timeout()).await?;
+    expired.retain(|range| found.get(&range.partition).is_none_or(|found| found.has_deleted_match));
+    Ok(expired)
 }
 
 impl fmt::Display for ExpiredTimeRange {

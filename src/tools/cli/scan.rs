@@ -30,7 +30,7 @@ use strandline_scan::store::ObjectStoreSource;
 use strandline_scan::store::data_dir::DataDirTopicSource;
 use strandline_scan::{
     Binary, ColumnForm, ExpiredTimeRange, GapPolicy, KafkaFetchSource, LocalLogSource, PrimitiveSerdeFormat,
-    ScanColumn, ScanError, ScanOptions, ScanSchema, TopicScan, ValueSchemas,
+    ScanColumn, ScanError, ScanOptions, ScanSchema, TopicScan, ValueSchemas, without_old_expiries,
 };
 
 use super::Failure;
@@ -167,7 +167,7 @@ impl ScanTopic {
         if let Some(opened) = opened {
             let schemas = self.schemas(|form| in_dir(&opened, form))?;
             return connect::run_outside(|connector| {
-                self.write(self.topic_in(&opened, &connector)?, options, schemas, &catalog_in(&opened), &|_| false)
+                self.write(self.topic_in(&opened, &connector)?, options, schemas, &catalog_in(&opened), &Ok)
             });
         }
         if let Some(url) = url {
@@ -193,7 +193,7 @@ impl ScanTopic {
                     topic.topic_id,
                     topic.partitions,
                 );
-                self.write(Arc::new(source), options, schemas, &(Arc::new(|_| Ok(None)) as SchemaLookup), &|_| false)
+                self.write(Arc::new(source), options, schemas, &(Arc::new(|_| Ok(None)) as SchemaLookup), &Ok)
             });
         }
         let values = self.connect.values(ConfigScope::Admin, &[])?;
@@ -202,11 +202,9 @@ impl ScanTopic {
             let source = Arc::new(KafkaFetchSource::new(admin.network().clone(), &self.topic, admin.timeout()));
             let schemas = self.schemas(|form| self.in_registry(&connector, form));
             let catalog = || self.connect.catalog(self.schema_registry.as_deref(), &connector);
-            let retention = std::cell::LazyCell::new(|| connector.runtime.block_on(admin.topic_retention(&self.topic)));
-            let is_idle = |expired: &ExpiredTimeRange| {
-                retention.as_ref().is_some_and(|retention| expired.is_idle(retention, connector.clock.now()))
-            };
-            let done = schemas.and_then(|schemas| self.write(source, options, schemas, &catalog()?, &is_idle));
+            let unexplained =
+                |expired| connector.runtime.block_on(without_old_expiries(expired, &admin, connector.clock.now()));
+            let done = schemas.and_then(|schemas| self.write(source, options, schemas, &catalog()?, &unexplained));
             admin.close();
             done
         })
@@ -292,12 +290,12 @@ impl ScanTopic {
         options: ScanOptions,
         schemas: Schemas,
         catalog: &SchemaLookup,
-        is_idle: &dyn Fn(&ExpiredTimeRange) -> bool,
+        unexplained: &dyn Fn(Vec<ExpiredTimeRange>) -> Result<Vec<ExpiredTimeRange>, ScanError>,
     ) -> Result<(), Failure> {
         let scan_schema = options.scan_schema.clone();
         let pinned = (options.start.clone(), options.end.clone());
         let scan = TopicScan::searching(source, options, self.read_to_end)?.with_gap_policy(GapPolicy::Skip);
-        for expired in scan.expired_time_ranges(scan.initial_logs())?.iter().filter(|expired| !is_idle(expired)) {
+        for expired in unexplained(scan.expired_time_ranges(scan.initial_logs())?)? {
             eprintln!("strandline: {expired}");
         }
         let first = scan.initial_logs().iter().map(|log| log.start).max().unwrap_or(0);
