@@ -13,6 +13,7 @@
 //! Rows are buffered in the reader rather than in a future, so calls are cancel-safe.
 
 mod control;
+mod empty_offsets;
 mod ending;
 mod row_buffer;
 mod widening;
@@ -204,6 +205,9 @@ impl TopicTailReader {
                 self.position_new_partitions().await?;
                 if let Some(start) = self.start {
                     self.buffer.skip_before(start, &mut self.started);
+                }
+                if self.skip_empty_offsets() && self.commits {
+                    self.auto_commit().await?;
                 }
                 let has_last_rows = !self.revoked.is_empty() && !self.buffer.batches.is_empty();
                 if self.events.as_ref().is_some_and(|events| !events.is_empty()) && !has_last_rows {
