@@ -170,7 +170,7 @@ def relation(connection: Any, client: Readable, found: Found, wanted: Collection
     table = found.table
     topic = client.topic(table.topic)
     columns = table.columns_for_query(wanted)
-    kept = latest.select(topic, found.live_records, None, is_whole=False)
+    kept = latest.at_checkpoint(found.live_records)
     schema = pa.schema([table.schema.field(name) for name in columns])
     rows = pa.Table.from_batches(table.rows(topic, kept, columns), schema)
     typed = connection.from_arrow(rows).project(table.select_list(columns))

@@ -155,7 +155,8 @@ def _scans(
             # A point-in-time state also needs the later records, which show whether compaction affects the result.
             records = records if is_latest and as_of is not None else part.within(records.ranges)
         if is_latest:
-            records = latest.select(topic, records, as_of, is_whole=True)
+            has_end = end not in (None, "latest") and as_of is None
+            records = latest.select(topic, records, as_of, is_whole=True, has_end=has_end)
         scans[name] = latest.shaped(topic, records, **options)
     return scans
 

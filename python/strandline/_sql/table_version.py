@@ -137,7 +137,7 @@ class TableVersion:
 
     def snapshot(self) -> NativeScan:
         """Return the current record of each row. Only the keys are read."""
-        return latest.select(self.cursor.topic, self._records, None, is_whole=False)
+        return latest.at_checkpoint(self._records)
 
     def _records_since(self, bookmark: Bookmark | None) -> NativeScan | None:
         """Return the records after a bookmark, or `None` if this version is not a continuation of the bookmark."""
@@ -162,7 +162,7 @@ class TableVersion:
         if records is None:
             return None
         topic = self.cursor.topic
-        upserts = latest.select(topic, records, None, is_whole=False)
+        upserts = latest.at_checkpoint(records)
         reader = latest.shaped(topic, records, columns=["key"], tombstones="deleted")._native.batches(False)
         tombstones: set[bytes] = set()
         count = 0

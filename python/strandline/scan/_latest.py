@@ -30,21 +30,36 @@ def latest(topic: Topic | DataDirTopic, as_of: int | None, options: dict[str, An
     record_options = {name: options.pop(name) for name in RECORD_OPTIONS if name in options}
     records = topic.scan(**record_options)._native
     is_whole = record_options.get("start") in (None, "earliest")
+    has_end = record_options.get("end") not in (None, "latest")
     with Display():
-        return shaped(topic, select(topic, records, as_of, is_whole=is_whole), **options)
+        return shaped(topic, select(topic, records, as_of, is_whole=is_whole, has_end=has_end), **options)
 
 
-def select(topic: Topic | DataDirTopic, records: NativeScan, as_of: int | None, *, is_whole: bool) -> NativeScan:
-    """Select the latest record per key. If `is_whole`, warn when the topic's oldest records were deleted."""
-    selected, may_lack_history = records.last_records(as_of)
+def select(
+    topic: Topic | DataDirTopic, records: NativeScan, as_of: int | None, *, is_whole: bool, has_end: bool
+) -> NativeScan:
+    """Select the latest record per key for a user's read, and warn if keys may be missing.
+
+    Set `is_whole` if the user did not choose a start, and `has_end` if the user chose where `records` ends. Otherwise
+    the selection may include later records, which have replaced those that compaction removed during the search.
+    """
+    selected, may_lack_history = records.last_records(as_of, not has_end)
     if is_whole:
         _warn_of_deleted(topic, records)
+
     if may_lack_history:
+        cutoff = "end" if as_of is None else "as_of"
         warnings.warn(
-            f"compaction has removed records of topic {records.topic}, so a key that was updated after as_of may "
+            f"compaction has removed records of topic {records.topic}, so a key that was updated after {cutoff} may "
             "be missing or have an older value: increase min.compaction.lag.ms to retain more history in the future",
             stacklevel=3,
         )
+    return selected
+
+
+def at_checkpoint(records: NativeScan) -> NativeScan:
+    """Select the latest record per key from a job's output, which `min.compaction.lag.ms` protects."""
+    selected, _ = records.last_records(None, False)
     return selected
 
 

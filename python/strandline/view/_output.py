@@ -47,7 +47,7 @@ class ResultTopic:
         self._upgrade_configs()
         self.lineage = lineage_of_topic(log.client, spec.name)
         self._topic = log.client.topic(spec.name)
-        records = latest.select(self._topic, self._topic._job_scan(columns=["offset"])._native, None, is_whole=False)
+        records = latest.at_checkpoint(self._topic._job_scan(columns=["offset"])._native)
         rows = latest.shaped(self._topic, records, columns=["key", "value", "offset"]).to_pyarrow()
         self.kept = KeptResult(rows["key"], rows["value"], rows["offset"])
         # The loaded records, while their values in `kept` are not JSON yet.

@@ -1,4 +1,7 @@
 //! Finds the last record of each key in a scan, by the rule in `index/keys.rs`. Records without a key are skipped.
+//!
+//! Compaction may remove a key's record before the search reaches it, in favor of a record beyond the scan's end. After
+//! a pass that has seen gaps, the search therefore checks whether the log has grown, and reads the new records too.
 
 use std::collections::BTreeMap;
 
@@ -22,35 +25,79 @@ pub struct LatestByKeySearch {
     reader: ScanReader,
     /// If set, only records before this time are considered.
     before: Option<Timestamp>,
+    /// Whether the search may continue beyond the scan's end offsets.
+    is_open_ended: bool,
+    /// Whether the log contains records that were not considered, because of `before` or the scan's end.
     has_later: bool,
+    has_gaps: bool,
+    lost: Vec<LostRange>,
     keys: KeyIndex,
 }
 
 impl LatestByKeySearch {
-    /// Starts a search over `scan`, optionally limited to records with timestamps earlier than `before`.
+    /// Starts a search over `scan`, optionally limited to records with timestamps earlier than `before`. Set
+    /// `is_open_ended` if the scan's end offsets only stand for the end of the log.
     ///
     /// # Errors
     /// The errors of [`TopicScan::with_shape`].
-    pub fn new(scan: &TopicScan, before: Option<Timestamp>) -> Result<LatestByKeySearch, ScanError> {
-        let scan_schema = ScanSchema::from_columns(&[
-            ScanColumn::Partition,
-            ScanColumn::Offset,
-            ScanColumn::Timestamp,
-            ScanColumn::Key,
-            ScanColumn::Tombstone,
-        ]);
-        let reader = scan.with_shape(scan_schema)?.reader();
-        Ok(LatestByKeySearch { scan: scan.clone(), reader, before, has_later: false, keys: KeyIndex::default() })
+    pub fn new(
+        scan: &TopicScan,
+        before: Option<Timestamp>,
+        is_open_ended: bool,
+    ) -> Result<LatestByKeySearch, ScanError> {
+        Ok(LatestByKeySearch {
+            scan: scan.clone(),
+            reader: key_reader(scan)?,
+            before,
+            is_open_ended,
+            has_later: false,
+            has_gaps: false,
+            lost: Vec::new(),
+            keys: KeyIndex::default(),
+        })
     }
 
-    /// Reads the next batch of keys. Returns `false` when the scan is exhausted.
+    /// Reads the next batch of keys. Returns `false` when the search is complete.
     ///
     /// # Errors
     /// The errors of [`ScanReader::next_batch`].
     pub fn advance(&mut self) -> Result<bool, ScanError> {
-        let Some(batch) = self.reader.next_batch()? else { return Ok(false) };
+        let batch = self.reader.next_batch()?;
+        self.lost.extend(self.reader.take_lost());
+        let Some(batch) = batch else { return self.start_next_pass() };
+
         check_capacity(self.keys.head_count() + batch.num_rows())?;
         self.add(&batch);
+        Ok(true)
+    }
+
+    /// Starts reading the records that may have replaced those missing from the last pass. Returns `false` if there are
+    /// none, or they are beyond a fixed end.
+    fn start_next_pass(&mut self) -> Result<bool, ScanError> {
+        if !self.reader.progress().has_gaps() {
+            return Ok(false);
+        }
+        self.has_gaps = true;
+
+        let logs = self.scan.source.bounds(self.scan.read_committed)?;
+        let log_ends: BTreeMap<i32, Offset> = logs.iter().map(|log| (log.partition, log.end)).collect();
+        let mut tails = self.scan.ranges.clone();
+        for tail in &mut tails {
+            tail.start = tail.end;
+            tail.end = log_ends.get(&tail.partition).map_or(tail.end, |log_end| tail.end.max(*log_end));
+        }
+        if tails.iter().all(|tail| tail.start == tail.end) {
+            return Ok(false);
+        }
+        if !self.is_open_ended {
+            self.has_later = true;
+            return Ok(false);
+        }
+
+        for (range, tail) in self.scan.ranges.iter_mut().zip(&tails) {
+            range.end = tail.end;
+        }
+        self.reader = key_reader(&TopicScan { ranges: tails, ..self.scan.clone() })?;
         Ok(true)
     }
 
@@ -78,12 +125,12 @@ impl LatestByKeySearch {
 
     /// Takes the deleted offsets that the search has skipped since the last call.
     pub fn take_lost(&mut self) -> Vec<LostRange> {
-        self.reader.take_lost()
+        std::mem::take(&mut self.lost)
     }
 
-    /// Returns whether compaction may have replaced a record older than the `before` cutoff with a newer record.
+    /// Returns whether compaction may have replaced a record with one after the `before` cutoff or the scan's end.
     pub fn may_lack_history(&self) -> bool {
-        self.has_later && self.reader.progress().has_gaps()
+        self.has_later && self.has_gaps
     }
 
     /// Returns a scan of the latest records found.
@@ -94,4 +141,15 @@ impl LatestByKeySearch {
         }
         self.scan.with_selection(SelectedOffsetsByPartition::new(offsets), self.before)
     }
+}
+
+fn key_reader(scan: &TopicScan) -> Result<ScanReader, ScanError> {
+    let scan_schema = ScanSchema::from_columns(&[
+        ScanColumn::Partition,
+        ScanColumn::Offset,
+        ScanColumn::Timestamp,
+        ScanColumn::Key,
+        ScanColumn::Tombstone,
+    ]);
+    Ok(scan.with_shape(scan_schema)?.reader())
 }
