@@ -4588,7 +4588,7 @@ class _Scannable:
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
         read_to_end : bool, default False
-            If `end` is a time, search to the end of a remote topic for out-of-order records.
+            If `end` is a time, search to the end of a remote topic for out-of-order records. Implied by `strict`.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
@@ -4654,7 +4654,7 @@ class _Scannable:
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
         read_to_end : bool, default False
-            If `end` is a time, search to the end of a remote topic for out-of-order records.
+            If `end` is a time, search to the end of a remote topic for out-of-order records. Implied by `strict`.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
@@ -4720,7 +4720,7 @@ class _Scannable:
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
         read_to_end : bool, default False
-            If `end` is a time, search to the end of a remote topic for out-of-order records.
+            If `end` is a time, search to the end of a remote topic for out-of-order records. Implied by `strict`.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
@@ -4772,7 +4772,7 @@ class _Scannable:
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
         read_to_end : bool, default False
-            If `end` is a time, search to the end of a remote topic for out-of-order records.
+            If `end` is a time, search to the end of a remote topic for out-of-order records. Implied by `strict`.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
@@ -4841,7 +4841,7 @@ class _Scannable:
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
         read_to_end : bool, default False
-            If `end` is a time, search to the end of a remote topic for out-of-order records.
+            If `end` is a time, search to the end of a remote topic for out-of-order records. Implied by `strict`.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
@@ -4908,7 +4908,7 @@ class _Scannable:
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
         read_to_end : bool, default False
-            If `end` is a time, search to the end of a remote topic for out-of-order records.
+            If `end` is a time, search to the end of a remote topic for out-of-order records. Implied by `strict`.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
@@ -4968,7 +4968,7 @@ class _Scannable:
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
         read_to_end : bool, default False
-            If `end` is a time, search to the end of a remote topic for out-of-order records.
+            If `end` is a time, search to the end of a remote topic for out-of-order records. Implied by `strict`.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
@@ -5022,7 +5022,7 @@ class _Scannable:
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
         read_to_end : bool, default False
-            If `end` is a time, search to the end of a remote topic for out-of-order records.
+            If `end` is a time, search to the end of a remote topic for out-of-order records. Implied by `strict`.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
@@ -5141,12 +5141,14 @@ class _Scannable:
             Use `"read_uncommitted"` to include records from open and aborted transactions.
         read_to_end : bool, default False
             If `end` is a time, search to the end of the topic for out-of-order records. By default, a scan
-            over the network stops searching after about 16 MiB and warns that rows may be missing.
+            over the network stops searching after about 16 MiB and warns that rows may be missing. A strict
+            scan always searches to the end.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value. Without it, a
             tombstone looks the same as an empty JSON object.
         strict : bool, default False
-            Raise instead of warning if requested rows are missing, or if `commit` detects an overlapping run.
+            Raise instead of warning if requested rows are missing, if `commit` detects an overlapping run, or
+            if a `with` block would commit rows without reading any.
         check_crcs : bool, default True
             Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
 
@@ -7101,6 +7103,19 @@ class NativeScan:
     @property
     def is_tracked(self) -> bool:
         """Whether reading the scan affects what a `with` block commits."""
+    @property
+    def is_unread(self) -> bool:
+        """Whether the program has neither read nor committed the scan, nor passed it to a worker."""
+    @property
+    def has_failed(self) -> bool:
+        """Whether a read has failed."""
+    @property
+    def is_strict(self) -> bool:
+        """Whether the scan was created with `strict=True`."""
+    def mark_failed(self) -> None:
+        """Record that a read has failed, so that the rows received so far are not committed."""
+    def mark_handed_out(self) -> None:
+        """Record that the program has taken the scan's splits for its workers."""
     def mark_begun(self) -> None:
         """Record that the program has begun to receive rows that an untracked reader has buffered."""
     def forget_reads(self) -> None:
@@ -7159,9 +7174,9 @@ class NativeScan:
         """The formats of its keys and its values."""
     def displayed(self) -> NativeScan:
         """Return the same rows for a person, with the format "auto" in place of each that was not named; this reads them."""
-    def last_records(self, before: int | None) -> tuple[NativeScan, bool]:
+    def last_records(self, before: int | None, is_open_ended: bool) -> tuple[NativeScan, bool]:
         """Return the scan of the last record of each key, among those `before` a time in milliseconds if there is one. Also
-        return whether compaction may have removed such a record.
+        return whether compaction may have removed such a record. An open-ended search may read beyond the scan's end.
         """
     def format_of_fields(self, reads_all: bool) -> Literal["json", "schema"] | None:
         """Return "json" or "schema" for a reader that needs fields, from a sample or from all records; `None` if no value has

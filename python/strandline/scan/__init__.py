@@ -174,7 +174,7 @@ class Scan(ScanConversions):
     def _parts(self, count: int | None = None) -> list[Scan]:
         """Split the scan into tasks for Dask, Ray or Spark."""
         offsets = sum(end - start for start, end in self._ranges.values())
-        return self.splits(max(1, len(self._ranges), offsets // _SPLIT_OFFSETS) if count is None else count)
+        return self._split(max(1, len(self._ranges), offsets // _SPLIT_OFFSETS) if count is None else count)
 
     def count(self) -> int:
         """Count the records without decoding them.
@@ -282,7 +282,8 @@ class Scan(ScanConversions):
         The scan must have been created with `start=committed(group_id)`. It keeps its group when pickled.
 
         This method commits the whole scan, whether or not you have read it. A `with` block commits only
-        what the program has received, and nothing if the block raises an exception.
+        what the program has received, and nothing if the block raises an exception or a read fails. If the block
+        reads none of its rows, it warns and commits them, or raises if the scan is strict.
 
         If another run has moved the group since the scan was created, this method warns, and keeps any
         later offsets. Brokers expire a group's offsets after `offsets.retention.minutes` (one week by
@@ -436,6 +437,12 @@ class Scan(ScanConversions):
         ...     [pickle.loads(pickle.dumps(part)).count() for part in parts]
         [3, 3, 3]
         """
+        parts = self._split(count)
+        self._native.mark_handed_out()
+        return parts
+
+    def _split(self, count: int) -> list[Scan]:
+        """Split the scan without assuming that anything will read the parts."""
         # Validate `count` first, because `reading.fixed` may read every record.
         self._native.untracked().splits(count)
         return [Scan(part) for part in reading.fixed(self._native).splits(count)]

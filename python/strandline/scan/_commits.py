@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import os
 import warnings
+from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from strandline._base.progress import reported
-from strandline.errors import OffsetOutOfRangeError
+from strandline.errors import InvalidRequestError, OffsetOutOfRangeError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -42,12 +43,31 @@ def tracked_batches(scan: NativeScan, reader: NativeBatches, progress: Progress)
         yield batch
 
 
+@contextmanager
+def read_attempt(scan: NativeScan) -> Iterator[None]:
+    """Record a failure to read, convert or store a scan's rows, in case the application catches the exception."""
+    try:
+        yield
+    except BaseException:
+        scan.mark_failed()
+        raise
+
+
 def commit_received(scan: NativeScan, *, has_forked: bool) -> None:
     """Commit the offsets of the received rows when a `with` block exits, or warn if that is not possible."""
+    if scan.is_unread:
+        _report_unread(scan)
+
     if not _has_rows(scan, scan.unreceived(has_forked)):
         scan.commit(scan.positions)
     elif (last_row := scan.last_yielded) is not None:
         scan.commit(_positions_after(scan, *last_row))
+    elif scan.has_failed:
+        warnings.warn(
+            f"nothing was committed for group {scan.group_id}, because a read of its scan of {scan.topic} failed, so "
+            "the next run gets the same rows: fix the error that the block caught, or call commit() to skip the rows",
+            stacklevel=3,
+        )
     else:
         warnings.warn(
             f"nothing was committed for group {scan.group_id}, because the block read only part of its scan of "
@@ -55,6 +75,27 @@ def commit_received(scan: NativeScan, *, has_forked: bool) -> None:
             "to skip the unread rows",
             stacklevel=3,
         )
+
+
+def _report_unread(scan: NativeScan) -> None:
+    """Warn, or raise if the scan is strict, if the scan has rows that are about to be committed unread."""
+    if not _has_rows(scan, scan.ranges):
+        return
+
+    advice = (
+        "to skip rows on purpose, call commit() inside the block; to keep them for the next run, enter the with "
+        "block only if you will read them, and run lazy queries inside it"
+    )
+    if scan.is_strict:
+        raise InvalidRequestError(
+            f"nothing was committed for group {scan.group_id}, because the block read none of the rows of its scan of "
+            f"{scan.topic}: {advice}"
+        )
+    warnings.warn(
+        f"group {scan.group_id} commits its scan of {scan.topic} although the block read none of the rows, so later "
+        f"runs skip them: {advice}",
+        stacklevel=4,
+    )
 
 
 def _has_rows(scan: NativeScan, ranges: list[tuple[int, int, int]]) -> bool:

@@ -83,7 +83,7 @@ class ScanConversions:
         >>> table.to_pydict()
         {'offset': [0, 1], 'value': [b'tea', b'jam']}
         """
-        with Display(progress, self._native.topic) as report:
+        with commits.read_attempt(self._native), Display(progress, self._native.topic) as report:
             return reading.table(self._native, False, report)
 
     def to_batches(self, *, progress: Progress = False) -> Iterator[pyarrow.RecordBatch]:
@@ -148,16 +148,17 @@ class ScanConversions:
         0      UA     11
         1      AA      4
         """
-        needs("pandas", "Scan.to_pandas")
-        needs("pyarrow", "Scan.to_pandas")
-        from strandline.scan._for_pandas import restore_dtypes, to_frame
+        with commits.read_attempt(self._native):
+            needs("pandas", "Scan.to_pandas")
+            needs("pyarrow", "Scan.to_pandas")
+            from strandline.scan._for_pandas import restore_dtypes, to_frame
 
-        if "nrows" in options:
-            raise TypeError(f"unexpected keyword argument 'nrows': use limit({options['nrows']}).to_pandas()")
-        with Display(progress, self._native.topic) as report:
-            table = reading.table(self._native, True, report)
-        frame = to_frame(table, **options)
-        return frame if options.get("types_mapper") else restore_dtypes(frame, table, self._native)
+            if "nrows" in options:
+                raise TypeError(f"unexpected keyword argument 'nrows': use limit({options['nrows']}).to_pandas()")
+            with Display(progress, self._native.topic) as report:
+                table = reading.table(self._native, True, report)
+            frame = to_frame(table, **options)
+            return frame if options.get("types_mapper") else restore_dtypes(frame, table, self._native)
 
     def to_polars(self, *, progress: Progress | None = None) -> polars.DataFrame:
         """Read the scan into a polars DataFrame.
@@ -185,11 +186,12 @@ class ScanConversions:
         >>> df["delay"].mean()
         7.5
         """
-        needs("polars", "Scan.to_polars")
-        from strandline.scan._for_polars import to_polars
+        with commits.read_attempt(self._native):
+            needs("polars", "Scan.to_polars")
+            from strandline.scan._for_polars import to_polars
 
-        with Display(progress, self._native.topic) as report:
-            return to_polars(self._native, report)
+            with Display(progress, self._native.topic) as report:
+                return to_polars(self._native, report)
 
     def to_numpy(self, dtype: DTypeLike, shape: int | Sequence[int] | None = None) -> NDArray[Any]:
         """Read the raw record values into one NumPy array, with a single copy.
@@ -221,11 +223,12 @@ class ScanConversions:
         ...     cluster.topic("vectors").scan().to_numpy("float32").shape
         (2, 3)
         """
-        needs("numpy", "Scan.to_numpy")
-        from strandline.scan._for_numpy import to_numpy
+        with commits.read_attempt(self._native):
+            needs("numpy", "Scan.to_numpy")
+            from strandline.scan._for_numpy import to_numpy
 
-        array: NDArray[Any] = to_numpy(self._native, dtype, shape)
-        return array
+            array: NDArray[Any] = to_numpy(self._native, dtype, shape)
+            return array
 
     def scan_polars(self) -> polars.LazyFrame:
         """Expose the scan as a polars LazyFrame.
@@ -246,10 +249,11 @@ class ScanConversions:
         ...     lazy.filter(pl.col("offset") > 6).select("value").collect().to_series().to_list()
         ['7', '8']
         """
-        needs("polars", "Scan.scan_polars")
-        from strandline.scan._for_polars import scan_polars
+        with commits.read_attempt(self._native):
+            needs("polars", "Scan.scan_polars")
+            from strandline.scan._for_polars import scan_polars
 
-        return scan_polars(reading.for_queries(self._native))
+            return scan_polars(reading.for_queries(self._native))
 
     def to_duckdb(self, connection: duckdb.DuckDBPyConnection | None = None) -> duckdb.DuckDBPyRelation:
         """Expose the scan as a DuckDB relation.
@@ -275,14 +279,15 @@ class ScanConversions:
         ...     flights.aggregate("key, count(*) as flights").order("key").fetchall()
         [('AA', 1), ('UA', 2)]
         """
-        module = needs("duckdb", "Scan.to_duckdb")
-        needs("pyarrow.dataset", "Scan.to_duckdb")
-        from strandline.scan._dataset import DuckDataset
+        with commits.read_attempt(self._native):
+            module = needs("duckdb", "Scan.to_duckdb")
+            needs("pyarrow.dataset", "Scan.to_duckdb")
+            from strandline.scan._dataset import DuckDataset
 
-        dataset = DuckDataset(reading.for_queries(self._native))
-        warn_case_collision(dataset.schema)
-        relation: duckdb.DuckDBPyRelation = (connection or module).from_arrow(dataset)
-        return relation
+            dataset = DuckDataset(reading.for_queries(self._native))
+            warn_case_collision(dataset.schema)
+            relation: duckdb.DuckDBPyRelation = (connection or module).from_arrow(dataset)
+            return relation
 
     def dataset(self) -> pyarrow.dataset.Dataset:
         """Expose the scan as a pyarrow Dataset.
@@ -293,10 +298,11 @@ class ScanConversions:
             A dataset that supports any filter, and pushes down column selection and filters on `offset` and
             `partition`.
         """
-        needs("pyarrow.dataset", "Scan.dataset")
-        from strandline.scan._dataset import ScanDataset
+        with commits.read_attempt(self._native):
+            needs("pyarrow.dataset", "Scan.dataset")
+            from strandline.scan._dataset import ScanDataset
 
-        return ScanDataset(reading.for_queries(self._native))
+            return ScanDataset(reading.for_queries(self._native))
 
     @older_names(where="path")
     def write_parquet(self, path: PathName, *, progress: Progress | None = None, **options: Any) -> int:
@@ -320,8 +326,9 @@ class ScanConversions:
         int
             The number of rows written.
         """
-        needs("pyarrow.parquet", "Scan.write_parquet")
-        from strandline.scan._parquet import write
+        with commits.read_attempt(self._native):
+            needs("pyarrow.parquet", "Scan.write_parquet")
+            from strandline.scan._parquet import write
 
-        with Display(progress, self._native.topic) as report:
-            return write(self._native, path, report, options)
+            with Display(progress, self._native.topic) as report:
+                return write(self._native, path, report, options)

@@ -109,7 +109,8 @@ impl Iterator for WarningReader {
         if foreign::is_shut_out() {
             return Some(Err(exiting()));
         }
-        self.read().transpose()
+        let next = self.read();
+        Receipt::note_result(self.receipt.as_ref(), next).transpose()
     }
 }
 
@@ -224,7 +225,7 @@ impl NativeBatches {
                 self.outgrown.store(true, Ordering::Relaxed);
                 Ok(None)
             }
-            Err(other) => Err(errors::scan(other)),
+            Err(other) => Receipt::note_result(self.receipt.as_ref(), Err(errors::scan(other))),
         }
     }
 

@@ -14,8 +14,14 @@ type Ranges = Vec<PartitionOffsetRange>;
 /// The read progress of one scan.
 #[derive(Default)]
 struct Ledger {
-    /// Whether any read has started. A `with` block that reads nothing commits the whole scan.
+    /// Whether any read has started.
     has_reads: bool,
+    /// Whether the application has taken the scan or its splits for other processes to read.
+    has_workers: bool,
+    /// Whether a read has failed. Only the reads since then count.
+    has_failed: bool,
+    /// Whether the application has committed the scan explicitly.
+    is_committed: bool,
     /// The ranges covered by completed reads.
     received: Ranges,
     /// The ranges of splits handed out for workers, which are trusted to read them.
@@ -50,17 +56,38 @@ impl ReadTracker {
 
     /// Records that `split` was handed out, and returns its tracker.
     pub(crate) fn delegate(&self, split: &TopicScan) -> ReadTracker {
-        let mut ledger = self.ledger.lock();
-        ledger.has_reads = true;
-        ledger.delegated.extend(split.ranges());
+        self.ledger.lock().delegated.extend(split.ranges());
         ReadTracker { is_split: true, ..self.for_part(split) }
     }
 
-    /// Records that the scan was pickled. A pickled split is assumed to be sent to a worker.
+    /// Records that the application has taken rows for its workers.
+    pub(crate) fn note_handed_out(&self) {
+        self.ledger.lock().has_workers = true;
+    }
+
+    /// Records that the scan was pickled, and so is assumed to be sent to a worker.
     pub(crate) fn note_pickled(&self) {
+        let mut ledger = self.ledger.lock();
+        ledger.has_workers = true;
         if self.is_split {
-            self.ledger.lock().pickled.extend(&self.scope);
+            ledger.pickled.extend(&self.scope);
         }
+    }
+
+    /// Records that a read has failed. The application may have lost the rows that it had received before.
+    pub(crate) fn note_failure(&self) {
+        let mut ledger = self.ledger.lock();
+        *ledger = Ledger { has_reads: true, has_failed: true, is_committed: ledger.is_committed, ..Ledger::default() };
+    }
+
+    /// Returns whether the application has neither read nor committed the scan, nor passed it to a worker.
+    pub(crate) fn is_unread(&self) -> bool {
+        let ledger = self.ledger.lock();
+        !ledger.has_reads && !ledger.has_workers && !ledger.is_committed
+    }
+
+    pub(crate) fn has_failed(&self) -> bool {
+        self.ledger.lock().has_failed
     }
 
     /// Returns the receipt for one read of `scan`.
@@ -68,15 +95,17 @@ impl ReadTracker {
         Receipt { tracker: self.clone(), ranges: scan.ranges().to_vec(), has_limit: scan.parts().limit.is_some() }
     }
 
-    /// Returns the ranges that the application has not received, or no ranges if it never started a read.
+    /// Returns the ranges that the application has not received, or no ranges if it has not started a read.
     ///
     /// A process that reads splits itself must finish every split that cannot have reached another process (by pickling
     /// or forking).
     pub(crate) fn unreceived(&self, has_forked: bool) -> Ranges {
         let ledger = self.ledger.lock();
-        if !ledger.has_reads {
+        let is_untouched = !ledger.has_reads && ledger.delegated.is_empty();
+        if is_untouched || ledger.is_committed {
             return Vec::new();
         }
+
         let with_workers = if ledger.has_split_reads && !has_forked { &ledger.pickled } else { &ledger.delegated };
         let mut accounted = with_workers.clone();
         accounted.extend(&ledger.received);
@@ -90,7 +119,7 @@ impl ReadTracker {
 
     /// Marks every row as received, after an explicit commit.
     pub(crate) fn receive_all(&self) {
-        self.ledger.lock().received.clone_from(&self.scope);
+        self.ledger.lock().is_committed = true;
     }
 
     /// Clears all recorded reads, so that a retry does not inherit the reads of a failed `with` block.
@@ -113,6 +142,14 @@ impl Receipt {
         ledger.has_split_reads |= self.tracker.is_split && !self.has_limit;
     }
 
+    /// Passes on the result of a step of the read, and records a failure.
+    pub(crate) fn note_result<T, E>(receipt: Option<&Receipt>, result: Result<T, E>) -> Result<T, E> {
+        if let (Some(receipt), Err(_)) = (receipt, &result) {
+            receipt.tracker.note_failure();
+        }
+        result
+    }
+
     /// Records that `to_batches` is yielding the reader's most recent batch.
     pub(crate) fn yielded(&self, reader: &ScanReader) {
         let mut ledger = self.tracker.ledger.lock();
@@ -121,9 +158,10 @@ impl Receipt {
 
     /// Records that the reader has returned its last batch.
     pub(crate) fn finish(&self, reader: &ScanReader) {
-        let received = match reader.has_stopped_early() {
-            true => prefix(&self.ranges, reader.last_row()),
-            false => self.tracker.scope.clone(),
+        let received = if reader.has_stopped_early() {
+            prefix(&self.ranges, reader.last_row())
+        } else {
+            self.tracker.scope.clone()
         };
         self.tracker.ledger.lock().received.extend(received);
     }

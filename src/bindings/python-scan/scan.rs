@@ -268,9 +268,9 @@ impl NativeScan {
     }
 
     /// Return the scan of the last record of each key, among those `before` a time in milliseconds if there is one. Also
-    /// return whether compaction may have removed such a record.
-    fn last_records(&self, py: Python<'_>, before: Option<i64>) -> PyResult<(NativeScan, bool)> {
-        let mut search = LatestByKeySearch::new(self.readable()?, before).map_err(errors::scan)?;
+    /// return whether compaction may have removed such a record. An open-ended search may read beyond the scan's end.
+    fn last_records(&self, py: Python<'_>, before: Option<i64>, is_open_ended: bool) -> PyResult<(NativeScan, bool)> {
+        let mut search = LatestByKeySearch::new(self.readable()?, before, is_open_ended).map_err(errors::scan)?;
         let mut has_more = true;
         // Each batch is a separate call, so that Ctrl-C interrupts the read.
         while has_more {
@@ -363,6 +363,34 @@ impl NativeScan {
     fn unreceived(&self, has_forked: bool) -> Vec<(i32, Offset, Offset)> {
         let ranges = self.tracker.as_ref().map(|tracker| tracker.unreceived(has_forked)).unwrap_or_default();
         ranges.iter().map(|range| (range.partition, range.start, range.end)).collect()
+    }
+
+    /// Whether the program has neither read nor committed the scan, nor passed it to a worker.
+    #[getter]
+    fn is_unread(&self) -> bool {
+        self.tracker.as_ref().is_some_and(ReadTracker::is_unread)
+    }
+
+    /// Whether a read has failed.
+    #[getter]
+    fn has_failed(&self) -> bool {
+        self.tracker.as_ref().is_some_and(ReadTracker::has_failed)
+    }
+
+    /// Whether the scan was created with `strict=True`.
+    #[getter]
+    fn is_strict(&self) -> bool {
+        self.range_check.is_strict
+    }
+
+    /// Record that a read has failed, so that the rows received so far are not committed.
+    fn mark_failed(&self) {
+        self.tracker.iter().for_each(ReadTracker::note_failure);
+    }
+
+    /// Record that the program has taken the scan's splits for its workers.
+    fn mark_handed_out(&self) {
+        self.tracker.iter().for_each(ReadTracker::note_handed_out);
     }
 
     /// The partition and offset of the furthest row that `to_batches` has yielded.

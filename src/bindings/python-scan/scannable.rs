@@ -39,7 +39,7 @@ limit : int, optional
 isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
     Use `"read_uncommitted"` to include records from open and aborted transactions.
 read_to_end : bool, default False
-    If `end` is a time, search to the end of a remote topic for out-of-order records.
+    If `end` is a time, search to the end of a remote topic for out-of-order records. Implied by `strict`.
 tombstones : str, optional
     Add a boolean column with this name that is `True` for records with a null value.
 strict : bool, default False
@@ -135,12 +135,14 @@ macro_rules! scannable {
             ///     Use `"read_uncommitted"` to include records from open and aborted transactions.
             /// read_to_end : bool, default False
             ///     If `end` is a time, search to the end of the topic for out-of-order records. By default, a scan
-            ///     over the network stops searching after about 16 MiB and warns that rows may be missing.
+            ///     over the network stops searching after about 16 MiB and warns that rows may be missing. A strict
+            ///     scan always searches to the end.
             /// tombstones : str, optional
             ///     Add a boolean column with this name that is `True` for records with a null value. Without it, a
             ///     tombstone looks the same as an empty JSON object.
             /// strict : bool, default False
-            ///     Raise instead of warning if requested rows are missing, or if `commit` detects an overlapping run.
+            ///     Raise instead of warning if requested rows are missing, if `commit` detects an overlapping run, or
+            ///     if a `with` block would commit rows without reading any.
             /// check_crcs : bool, default True
             ///     Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
             ///

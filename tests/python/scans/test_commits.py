@@ -1,5 +1,6 @@
 """Tests that a consumer group's scan commits only the rows that the application received, and only once."""
 
+import io
 import multiprocessing
 import pickle
 from collections.abc import Callable
@@ -12,7 +13,7 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
-from strandline.errors import IllegalGenerationError
+from strandline.errors import IllegalGenerationError, InvalidRecordError
 
 
 @pytest.fixture
@@ -71,7 +72,6 @@ def test_a_partial_read_commits_nothing(trips: sl.Topic, read: str) -> None:
 
 
 COMPLETE_READS: dict[str, Callable[[sl.Scan], object]] = {
-    "nothing": lambda scan: (scan.count(), scan.schema, scan._repr_html_(), scan.scan_polars()),
     "preview first": lambda scan: (repr(scan.head()), scan.drop("key").to_pandas()),
     "batches": lambda scan: list(scan.to_batches()),
     "exact limit": lambda scan: scan.limit(30).to_pyarrow(),
@@ -86,15 +86,77 @@ COMPLETE_READS: dict[str, Callable[[sl.Scan], object]] = {
     "shared splits": lambda scan: [
         read(part) for read, part in zip((pa.table, pickle.dumps), scan.splits(2), strict=True)
     ],
+    "pickled scan": pickle.dumps,
     "explicit commit": lambda scan: (next(scan.to_batches()), scan.commit()),
+    "explicit skip": lambda scan: scan.commit(),
 }
 
 
 @pytest.mark.parametrize("read", COMPLETE_READS)
-def test_complete_read_or_no_read_commits_everything(trips: sl.Topic, read: str) -> None:
-    with new_rows(trips) as new:
+def test_a_complete_read_commits_everything(trips: sl.Topic, read: str) -> None:
+    with new_rows(trips, strict=True) as new:
         COMPLETE_READS[read](new)
     assert new_rows(trips).count() == 0
+
+
+NO_READS: dict[str, Callable[[sl.Scan], object]] = {
+    "count": lambda scan: scan.count(),
+    "description": lambda scan: (scan.schema, repr(scan), scan._repr_html_()),
+    "polars": lambda scan: scan.scan_polars().filter(pl.col("id") > 3),
+    "duckdb": lambda scan: scan.to_duckdb().filter("id > 3"),
+    "dask": lambda scan: scan.to_dask(),
+}
+
+
+@pytest.mark.parametrize("use", NO_READS)
+def test_unread_rows_are_not_committed_silently(trips: sl.Topic, use: str) -> None:
+    with pytest.raises(ValueError, match="read none of the rows"), new_rows(trips, strict=True) as new:
+        NO_READS[use](new)
+    assert new_rows(trips).count() == 30
+
+    with pytest.warns(UserWarning, match=r"read none of the rows.*commit\(\)") as caught, new_rows(trips) as new:
+        NO_READS[use](new)
+    assert caught[0].filename == __file__
+    assert new_rows(trips).count() == 0
+
+    with new_rows(trips, strict=True) as new:
+        NO_READS[use](new)
+
+
+class FullDisk(io.BytesIO):
+    def write(self, data: Any) -> int:
+        raise OSError("the disk is full")
+
+
+FAILED_READS: dict[str, Callable[[sl.Scan, Path], object]] = {
+    "before reading": lambda scan, directory: scan.write_parquet(directory / "missing" / "trips.parquet"),
+    "after reading": lambda scan, _: scan.write_parquet(FullDisk()),
+    "after another read": lambda scan, _: (scan.to_pyarrow(), scan.write_parquet(FullDisk())),
+    "conversion": lambda scan, _: scan.to_pandas(types_mapper=lambda kind: int(str(kind))),
+    "numpy": lambda scan, _: scan.to_numpy("float64"),
+}
+
+
+@pytest.mark.parametrize("read", FAILED_READS)
+def test_a_failed_read_commits_nothing(trips: sl.Topic, tmp_path: Path, read: str) -> None:
+    with pytest.warns(UserWarning, match="nothing was committed.*failed"), new_rows(trips) as new:  # noqa: SIM117
+        with pytest.raises((OSError, ValueError)):
+            FAILED_READS[read](new, tmp_path)
+    assert new_rows(trips).count() == 30
+
+    with new_rows(trips, strict=True) as new:
+        with pytest.raises((OSError, ValueError)):
+            FAILED_READS[read](new, tmp_path)
+        new.write_parquet(tmp_path / "second-attempt.parquet")
+    assert new_rows(trips).count() == 0
+
+
+def test_batches_before_an_undecodable_record_are_not_committed(trips: sl.Topic, producer: sl.Producer) -> None:
+    producer.send(trips, "not JSON", partition=2).result()
+    with pytest.warns(UserWarning, match="nothing was committed.*failed"), new_rows(trips) as new:  # noqa: SIM117
+        with pytest.raises(InvalidRecordError):
+            list(new.to_batches())
+    assert new_rows(trips).count() == 31
 
 
 def test_sql_and_write_parquet_count_as_reads(cluster: sl.Cluster, trips: sl.Topic, tmp_path: Path) -> None:

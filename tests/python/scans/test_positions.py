@@ -177,7 +177,7 @@ def test_with_block_commits_scan_only_on_success(cluster: sl.Cluster, twenty: sl
         raise ZeroDivisionError
     with twenty.scan(group).drop("headers") as new, cluster.producer() as producer:
         producer.send(twenty.name, "during the run", partition=1).result()
-        assert new.count() == 20
+        assert new.to_pyarrow().num_rows == 20
     assert (twenty.scan(group).count(), twenty.scan(group, partitions=[0]).count()) == (1, 0)
     for scan in (twenty.scan(), twenty.scan(group).limit(1), twenty.scan(group, "1h"), twenty.scan(group).head()):
         with pytest.raises(ValueError, match=r"no group|would skip"), scan:
@@ -203,7 +203,7 @@ def test_end_before_committed_offset_does_not_rewind_group(topic: sl.Topic, put:
     counts = []
     for end in ("latest", 2, "earliest", "latest"):
         with topic.scan(sl.committed(topic.name), end) as scan:
-            counts.append(scan.count())
+            counts.append(scan.to_pyarrow().num_rows)
     assert counts == [6, 0, 0, 0]
     assert topic.scan({0: 4}, 2).positions == {0: 4}
 
