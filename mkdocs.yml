@@ -188,6 +188,8 @@ nav:
           - Run: reference/python/run.md
           - Scan: reference/python/scan.md
           - Stream: reference/python/stream.md
+          - TopicMapping: reference/python/topic-mapping.md
+          - AsyncTopicMapping: reference/python/async-topic-mapping.md
           - Topic: reference/python/topic.md
           - Transaction: reference/python/transaction.md
           - View: reference/python/view.md

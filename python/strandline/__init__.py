@@ -81,6 +81,7 @@ if TYPE_CHECKING:
     from strandline._jobs.run import Run
     from strandline._jobs.status import JobStatus
     from strandline.export import Export, day, hour
+    from strandline.mapping import AsyncTopicMapping, TopicMapping
     from strandline.mirror import Mirror, MirrorStatus
     from strandline.pipeline import LivePipeline, Pipeline, PipelineStatus, rows, sessions, state, table
     from strandline.postgres import Capture, Sink
@@ -92,6 +93,7 @@ else:
         "_jobs.run": ("Run",),
         "_jobs.status": ("JobStatus",),
         "export": ("Export", "day", "hour"),
+        "mapping": ("AsyncTopicMapping", "TopicMapping"),
         "mirror": ("Mirror", "MirrorStatus"),
         "pipeline": ("LivePipeline", "Pipeline", "PipelineStatus", "rows", "sessions", "state", "table"),
         "postgres": ("Capture", "Sink"),
@@ -123,6 +125,7 @@ __all__ = [
     "AsyncDelivery",
     "AsyncProducer",
     "AsyncQueue",
+    "AsyncTopicMapping",
     "AsyncTransaction",
     "Broker",
     "Capture",
@@ -168,6 +171,7 @@ __all__ = [
     "StrandlineError",
     "Stream",
     "Topic",
+    "TopicMapping",
     "TopicPartition",
     "Transaction",
     "View",

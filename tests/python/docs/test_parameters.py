@@ -21,17 +21,19 @@ INTERNAL_CONSTRUCTORS = {
     f"strandline.{name}"
     for name in [
         "AsyncQueue",
+        "AsyncTopicMapping",
         "Differences",
         "Group",
         "Hits",
         "Jobs",
-        "QueueMessage",
         "Metrics",
         "Queue",
+        "QueueMessage",
         "Requests",
         "Run",
         "Scan",
         "Stream",
+        "TopicMapping",
         "ViewRun",
     ]
 }

@@ -1,0 +1,296 @@
+"""Keeps a mapping current from a background thread, which runs its own event loop.
+
+While a `Reader` applies records, the follower periodically *checks* the topic: it looks up the partitions and their end
+offsets. Once the reader has reached a check's offsets, the mapping contains everything written before that check began.
+This one fact defines the end of the initial load, `catch_up` and `staleness`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections import deque
+from concurrent.futures import Future
+from contextlib import suppress
+from typing import TYPE_CHECKING, NamedTuple, NoReturn
+
+from strandline import errors
+from strandline._base.clock import monotonic
+from strandline._base.system import after_fork
+from strandline.mapping._reader import LOG, RETRY_DELAY, Reader
+from strandline.types import TopicPartition
+
+if TYPE_CHECKING:
+    from collections.abc import Hashable
+
+    from strandline._base.clients import Connected
+    from strandline.mapping._formats import Formats
+    from strandline.mapping._latest import Record
+
+# The interval between checks, in seconds.
+CHECK_INTERVAL = 1.0
+# The staleness at which a warning is logged, in seconds.
+STALE_AFTER = 10.0
+# How often positions are compared during a check, in seconds. Transaction markers move them without any message.
+_POSITION_INTERVAL = 0.02
+# The most unreached checks to remember. Beyond that, a new check replaces the last one.
+_MAX_PENDING_CHECKS = 60
+# The number of the check that ends a load. Unlike the others, it does not wait for open transactions.
+_LOAD = 0
+
+
+class Failure(NamedTuple):
+    """Why a mapping cannot be read."""
+
+    kind: type[errors.KafkaError]
+    message: str
+    cause: BaseException | None = None
+
+    def raise_error(self) -> NoReturn:
+        """Raise a new exception, because raising the same one again would keep extending its traceback."""
+        raise self.kind(self.message) from self.cause
+
+
+class _Check(NamedTuple):
+    number: int
+    began_at: float
+    # The end offsets that the reader has not reached yet.
+    ends: dict[TopicPartition, int]
+    # The number of deletions that were applied before the check began.
+    deletion_count: int
+
+
+class Follower:
+    """The state behind a mapping. Any thread can use the public attributes and methods."""
+
+    def __init__(self, client: Connected, topic: str, formats: Formats) -> None:
+        """Initialize without connecting."""
+        self.topic = topic
+        self.current: dict[Hashable, Record] = {}
+        self.failure: Failure | None = Failure(
+            errors.InvalidRequestError, f"the mapping of topic {topic!r} is not loaded: await it, or use async with"
+        )
+        # When the latest check that the reader has reached began.
+        self.fresh_at = monotonic()
+        self._client = client
+        self._formats = formats
+        self._topic_id: str | None = None
+        self._is_loaded = False
+        self._last_error: errors.KafkaError | None = None
+        self._wake = asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
+        self._finished: Future[None] = Future()
+        # A running future cannot be cancelled by one of its waiters.
+        self._finished.set_running_or_notify_cancel()
+        # Protects `failure` from concurrent writers, and the attributes below.
+        self._lock = threading.RLock()
+        self._is_stopped = False
+        self._last_check = _LOAD
+        # The number of the check that each caller waits for.
+        self._waiters: list[tuple[int, Future[None]]] = []
+
+    def load(self) -> Future[None]:
+        """Start the thread if necessary. The future completes when the mapping is loaded or has failed."""
+        with self._lock:
+            if self._task is None and not self._is_stopped:
+                loop = asyncio.new_event_loop()
+                self._task = loop.create_task(self._follow())
+                _RUNNING.add(self)
+                threading.Thread(target=self._run, args=[self._task], name="strandline-mapping", daemon=True).start()
+            return self._wait_for(None if self._is_loaded else _LOAD)
+
+    def catch_up(self) -> Future[None]:
+        """Request a check. The future completes when the reader has reached it or has failed."""
+        with self._lock:
+            future = self._wait_for(self._last_check + 1)
+            if self._task is not None and not self._is_stopped:
+                self._task.get_loop().call_soon_threadsafe(self._wake.set)
+            return future
+
+    def close(self) -> Future[None]:
+        """Stop following the topic. The future completes when the connections are closed."""
+        with self._lock:
+            if self._stop(Failure(errors.ClosedError, f"the mapping of topic {self.topic!r} is closed")):
+                if self._task is None:
+                    self._finished.set_result(None)
+                else:
+                    self._task.get_loop().call_soon_threadsafe(self._task.cancel)
+        return self._finished
+
+    def describe_delay(self) -> str:
+        """Return why the reader may be behind."""
+        if self._last_error is not None:
+            return str(self._last_error)
+        return "a broker may be unavailable, a transaction may be open, or records may arrive faster than they are read"
+
+    def _wait_for(self, check: int | None) -> Future[None]:
+        future: Future[None] = Future()
+        if check is None or self._is_stopped:
+            future.set_result(None)
+        else:
+            self._waiters.append((check, future))
+        return future
+
+    def _release(self, reached: float) -> None:
+        """Complete the futures that wait for checks up to this number."""
+        with self._lock:
+            waiters = self._waiters
+            self._waiters = [(check, future) for check, future in waiters if check > reached and not future.cancelled()]
+        for check, future in waiters:
+            if check <= reached and future.set_running_or_notify_cancel():
+                future.set_result(None)
+
+    def _stop(self, failure: Failure) -> bool:
+        """Make all later calls fail. Return `False` if they already do."""
+        with self._lock:
+            if self._is_stopped:
+                return False
+            self._is_stopped = True
+            self.failure = failure
+            self.current = {}
+        self._release(float("inf"))
+        return True
+
+    def _abandon(self) -> None:
+        """Fail in a forked child, where the thread does not exist and the lock may be held."""
+        self._lock = threading.RLock()
+        self._is_stopped = True
+        self._finished = Future()
+        self._finished.set_result(None)
+        problem = f"the mapping of topic {self.topic!r} was created before os.fork()"
+        self.failure = Failure(errors.ForkedError, f"{problem}: create a new one in the child process")
+
+    def _run(self, task: asyncio.Task[None]) -> None:
+        loop = task.get_loop()
+        try:
+            loop.run_until_complete(task)
+        except BaseException as error:
+            self._fail(error)
+        finally:
+            loop.close()
+            _RUNNING.discard(self)
+            self._finished.set_result(None)
+
+    def _fail(self, error: BaseException) -> None:
+        kind = type(error) if isinstance(error, errors.KafkaError) else errors.KafkaError
+        message = f"the mapping of topic {self.topic!r} has stopped: {str(error) or repr(error)}"
+        if self._stop(Failure(kind, message, error)) and self._is_loaded and kind is not errors.ClosedError:
+            LOG.error("%s", message)
+
+    async def _follow(self) -> None:
+        """Read the topic, and reload it whenever records that matter to the mapping have disappeared."""
+        while True:
+            reader = Reader(self._client, self._formats, self._wake.set)
+            try:
+                await self._read(reader)
+            except errors.OffsetOutOfRangeError as error:
+                with suppress(errors.RequestTimedOutError, errors.NetworkError):
+                    await self._count_partitions()
+                message = "the mapping of topic %r is reloading, because records were deleted or truncated: %s"
+                LOG.warning(message, self.topic, error)
+            finally:
+                await reader.consumer.close()
+            await asyncio.sleep(RETRY_DELAY)
+
+    async def _read(self, reader: Reader) -> None:
+        """Run the reader and the checks until one of them fails."""
+        while (load := await self._try_check(reader, _LOAD)) is None:
+            await asyncio.sleep(RETRY_DELAY)
+
+        tasks = [asyncio.create_task(work) for work in (reader.run(), self._check_forever(reader, load), self._watch())]
+        try:
+            await asyncio.gather(*tasks)
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def _check_forever(self, reader: Reader, load: _Check) -> NoReturn:
+        pending = deque([load])
+        checked_at = load.began_at
+        while True:
+            self._wake.clear()
+            is_requested = self._is_check_requested()
+            if is_requested or monotonic() >= checked_at + CHECK_INTERVAL:
+                checked_at = monotonic()
+                with self._lock:
+                    self._last_check += 1
+                check = await self._try_check(reader, self._last_check)
+                if check is not None:
+                    if len(pending) >= _MAX_PENDING_CHECKS:
+                        pending.pop()
+                    pending.append(check)
+
+            while pending and await reader.has_reached(pending[0].ends):
+                self._reach(reader, pending.popleft())
+
+            delay = _POSITION_INTERVAL if pending else checked_at + CHECK_INTERVAL - monotonic()
+            timer = asyncio.get_running_loop().call_later(delay, self._wake.set)
+            await self._wake.wait()
+            timer.cancel()
+
+    def _is_check_requested(self) -> bool:
+        with self._lock:
+            return bool(self._waiters) and self._waiters[-1][0] > self._last_check
+
+    async def _try_check(self, reader: Reader, number: int) -> _Check | None:
+        """Assign any new partitions and look up the end offsets. Return `None` after a transient error."""
+        began_at = monotonic()
+        deletion_count = reader.records.deletion_count
+        admin = self._client.async_admin()
+        count = None
+        try:
+            count = await self._count_partitions()
+            if added := [TopicPartition(self.topic, index) for index in range(len(reader.partitions), count)]:
+                reader.add_partitions(await admin.earliest_offsets(added))
+            ends = await (reader.consumer if number == _LOAD else admin).latest_offsets(reader.partitions)
+        except errors.KafkaError as error:
+            is_deleted = count is None and isinstance(error, errors.UnknownTopicOrPartitionError)
+            if is_deleted or not error.retriable or not self._is_loaded:
+                raise
+            self._last_error = error
+            return None
+        self._last_error = None
+        return _Check(number, began_at, ends, deletion_count)
+
+    async def _count_partitions(self) -> int:
+        """Return the number of partitions. Raise if the topic was deleted."""
+        [topic] = await self._client.async_admin().describe_topics([self.topic])
+        self._topic_id = self._topic_id or topic.id
+        if topic.id is not None and topic.id != self._topic_id:
+            raise errors.UnknownTopicOrPartitionError("the topic was deleted and recreated: create a new mapping")
+        return len(topic.partitions)
+
+    def _reach(self, reader: Reader, check: _Check) -> None:
+        reader.records.forget_deletions(check.deletion_count)
+        with self._lock:
+            if not self._is_stopped:
+                # During a reload, lookups have used the previous reader's records until now.
+                self.current = reader.records.current
+                self.fresh_at = check.began_at
+                self.failure = None
+                self._is_loaded = True
+        self._release(check.number)
+
+    async def _watch(self) -> NoReturn:
+        """Warn each time the mapping becomes stale. A check cannot do this, because its requests may hang."""
+        was_stale = True
+        while True:
+            await asyncio.sleep(CHECK_INTERVAL)
+            staleness = monotonic() - self.fresh_at
+            if staleness >= STALE_AFTER and not was_stale:
+                message = "the mapping of topic %r may lack the records of the last %.0f s: %s"
+                LOG.warning(message, self.topic, staleness, self.describe_delay())
+            was_stale = staleness >= STALE_AFTER
+
+
+_RUNNING: set[Follower] = set()
+
+
+def _abandon_all() -> None:
+    # The followers stay in the set, because freeing their event loops would affect the parent's file descriptors.
+    for follower in _RUNNING:
+        follower._abandon()
+
+
+after_fork(_abandon_all)
