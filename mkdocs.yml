@@ -104,6 +104,7 @@ nav:
       - By feature:
           - reference/clients.md
           - reference/scans.md
+          - reference/mappings.md
           - reference/embedded-clusters.md
           - reference/data-directories.md
           - reference/external-clusters.md
