@@ -281,7 +281,8 @@ class Follower:
             if staleness >= STALE_AFTER and not was_stale:
                 message = "the mapping of topic %r may lack the records of the last %.0f s: %s"
                 LOG.warning(message, self.topic, staleness, self.describe_delay())
-            was_stale = staleness >= STALE_AFTER
+            # A long initial load is no reason to warn.
+            was_stale = staleness >= STALE_AFTER or not self._is_loaded
 
 
 _RUNNING: set[Follower] = set()
