@@ -32,6 +32,7 @@ from strandline.errors import KafkaError
 from strandline.export import Export
 from strandline.export._specs import TimePart
 from strandline.group import Group
+from strandline.mapping import AsyncTopicMapping, TopicMapping
 from strandline.mirror import Mirror
 from strandline.pipeline import Pipeline
 from strandline.pipeline._specs import Sessions
@@ -84,6 +85,7 @@ from strandline.typing import (
     LazyFrame,
     Mask,
     Model,
+    MappingFormat,
     Moment,
     Moments,
     Names,
@@ -5370,6 +5372,93 @@ class Topic(_Scannable):
         ...             print(next(stream).to_pylist())
         [{'offset': 0, 'key': 'UA'}]
         [{'offset': 1, 'key': 'AA'}]
+        """
+    def mapping(
+        self,
+        *,
+        key_format: MappingFormat = "binary",
+        value_format: MappingFormat = "binary",
+        timeout: Duration | None = None,
+    ) -> TopicMapping:
+        """Load the latest value of each key into a read-only mapping that follows the topic.
+
+        The call returns once the mapping reflects every record that was readable when the call began. A
+        background thread then applies new records, so lookups make no request. Tombstones delete their key.
+        Records without a key and records of aborted transactions are skipped.
+
+        Parameters
+        ----------
+        key_format : str, default "binary"
+            How to decode keys: `"binary"`, `"text"`, `"json"`, `"schema"`, or a numeric type such as
+            `"int64"`. Binary and text keys can be looked up as either `bytes` or `str`.
+        value_format : str, default "binary"
+            How to decode values: any key format. `"json"` decodes like `Message.json`, and `"schema"` like
+            `Message.decode`.
+        timeout : float, str or timedelta, optional
+            Maximum time to wait for the initial load, in seconds. By default, there is no limit.
+
+        Returns
+        -------
+        TopicMapping
+            A `collections.abc.Mapping`. Close it, or use it in a `with` block.
+
+        Raises
+        ------
+        UnknownTopicOrPartitionError
+            If the topic does not exist.
+        RequestTimedOutError
+            If the timeout expires.
+
+        Examples
+        --------
+        >>> import strandline as sl
+        >>> with sl.Cluster() as cluster, cluster.producer() as producer:
+        ...     topic = cluster.create_topic("stock", cleanup_policy="compact")
+        ...     _ = producer.send("stock", {"left": 5}, key="tea").result()
+        ...     with topic.mapping(key_format="text", value_format="json") as stock:
+        ...         print(stock["tea"])
+        ...         _ = producer.send("stock", {"left": 4}, key="tea").result()
+        ...         stock.catch_up()
+        ...         print(stock["tea"])
+        {'left': 5}
+        {'left': 4}
+        """
+    def async_mapping(
+        self,
+        *,
+        key_format: MappingFormat = "binary",
+        value_format: MappingFormat = "binary",
+        timeout: Duration | None = None,
+    ) -> AsyncTopicMapping:
+        """Create the asyncio version of `mapping`.
+
+        Await the result, or use it in an `async with` block, to load the mapping. Lookups are not awaited.
+
+        Parameters
+        ----------
+        key_format : str, default "binary"
+            How to decode keys, as in `mapping`.
+        value_format : str, default "binary"
+            How to decode values, as in `mapping`.
+        timeout : float, str or timedelta, optional
+            Maximum time to wait for the initial load, in seconds. By default, there is no limit.
+
+        Returns
+        -------
+        AsyncTopicMapping
+            A `collections.abc.Mapping` whose `catch_up` and `close` methods are coroutines.
+
+        Examples
+        --------
+        >>> import asyncio
+        >>> import strandline as sl
+        >>> async def main():
+        ...     async with sl.Cluster() as cluster, cluster.async_producer() as producer:
+        ...         await producer.send("stock", {"left": 5}, key="tea")
+        ...         async with cluster.topic("stock").async_mapping(value_format="json") as stock:
+        ...             return stock["tea"]
+        >>> asyncio.run(main())
+        {'left': 5}
         """
     def describe(self) -> TopicStatus:
         """Describe the topic's partitions and replication status.

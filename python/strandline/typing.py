@@ -195,6 +195,9 @@ KeyReading: TypeAlias = Format | Literal["auto", "json", "schema", "avro", "prot
 ValueReading: TypeAlias = KeyReading | Literal["debezium"]
 """A format for decoding values."""
 
+MappingFormat: TypeAlias = Format | Literal["json", "schema", "avro", "protobuf", "json-schema"]
+"""A format for decoding the keys or values of a topic mapping."""
+
 ReadSchema: TypeAlias = ArrowSchema | type[Any] | Mapping[str, Any]
 """A schema for reading values: an Arrow schema, a dict of field names to Arrow types, or a model class."""
 
@@ -364,6 +367,7 @@ __all__ = [
     "Input",
     "KeyReading",
     "LazyFrame",
+    "MappingFormat",
     "Mask",
     "MirrorOptions",
     "Model",
