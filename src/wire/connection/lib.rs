@@ -168,6 +168,7 @@ impl Connection {
                 Connection::establish(connector, (host, port), connected, None, options, on_progress).await
             });
         }
+
         let connecting = Box::pin(async move { connector.transport.connect(host, port).await });
         Connection::establish(connector, (host, port), connecting, None, options, on_progress)
     }
@@ -193,6 +194,7 @@ impl Connection {
                     return Err(ClientError::timeout(format!("connecting to {address}"), timeout));
                 }
             };
+
             if let Some(tls) = &connector.security.tls {
                 on_progress(ConnectStage::Handshaking);
                 let timeout = options.request_timeout;
@@ -203,8 +205,10 @@ impl Connection {
                     }
                 };
             }
+
             on_progress(ConnectStage::Asking);
             let connection = Connection::open(connector, stream, address, expected, options).await?;
+
             on_progress(ConnectStage::LoggingIn);
             connection.log_in(&|| on_progress(ConnectStage::LoggingIn)).await?;
             Ok(connection)
@@ -239,8 +243,10 @@ impl Connection {
             partial_transfer_at: AtomicU64::new(0),
             muted_until: AtomicU64::new(0),
         });
-        let (renewals, due) = mpsc::unbounded_channel();
-        connector.spawn(run(shared.clone(), stream, (queue, due), connector.clone(), options.clone()));
+
+        let (renewals, renewal_queue) = mpsc::unbounded_channel();
+        connector.spawn(run(shared.clone(), stream, (queue, renewal_queue), connector.clone(), options.clone()));
+
         let connection = Connection {
             shared,
             outgoing,
@@ -251,6 +257,7 @@ impl Connection {
             options,
             connector: connector.clone(),
         };
+
         let versions = connection.negotiate(expected).await?;
         let _ = connection.versions.set(versions);
         Ok(Arc::new(connection))
@@ -264,18 +271,21 @@ impl Connection {
             cluster_id,
             node_id: node_id.unwrap_or(-1),
         };
-        let newest = ApiKey::ApiVersions.spec().served.max;
-        let mut version = newest;
-        let mut response = self.api_versions(&request, newest).await?;
+
+        let max_version = ApiKey::ApiVersions.spec().served.max;
+        let mut version = max_version;
+        let mut response = self.api_versions(&request, max_version).await?;
         if response.error_code == ErrorCode::UNSUPPORTED_VERSION {
             let supported = response.api_keys.iter().find(|api| api.api_key == ApiKey::ApiVersions as i16);
-            version = supported.map_or(0, |api| api.max_version.min(newest)).max(0);
+            version = supported.map_or(0, |api| api.max_version.min(max_version)).max(0);
             response = self.api_versions(&request, version).await?;
         }
+
         if response.error_code != ErrorCode::NONE {
             let context = format!("ApiVersions {version} to {}", self.shared.address);
             return Err(ClientError::kafka(response.error_code, context));
         }
+
         let versions = response.api_keys.iter().filter_map(|api| {
             Some((ApiKey::from_i16(api.api_key)?, ApiVersionRange::new(api.min_version, api.max_version)))
         });
@@ -352,6 +362,7 @@ impl Connection {
                 return Ok(version);
             }
         }
+
         Err(ClientError::UnsupportedVersion {
             address: self.shared.address.clone(),
             api,
@@ -427,6 +438,7 @@ impl Connection {
         let clock = &self.connector.clock;
         let started_at = clock.monotonic();
         TransferProgress::register(&self.shared);
+
         let mut remaining = timeout;
         loop {
             tokio::select! {
@@ -438,6 +450,7 @@ impl Connection {
                 }
                 () = clock.sleep(remaining) => {}
             }
+
             // Time spent throttled by a quota does not count toward the timeout.
             let silent_since = started_at.max(self.muted_until()).max(self.awaited_since());
             remaining = (silent_since + timeout).saturating_sub(clock.monotonic());
@@ -445,6 +458,7 @@ impl Connection {
                 break;
             }
         }
+
         // Responses arrive in order, so all later responses are late too.
         self.close(&format!("{api} took longer than {} ms", timeout.as_millis()));
         Err(ClientError::timeout(format!("{api} to {}", self.shared.address), timeout))
@@ -471,10 +485,12 @@ impl Connection {
         if self.is_closed() {
             return Err(self.closed_error());
         }
+
         let correlation = self.correlation.fetch_add(1, Ordering::Relaxed) & i32::MAX;
         let client_id = Some(self.options.client_id.clone());
         let header = RequestHeader { api_key, api_version, correlation_id: correlation, client_id };
         let frame = encode_any_request(&header, request)?;
+
         self.shared.touch(&self.connector);
         self.enqueue(OutgoingRequest { frame, correlation, reply }, is_login)
     }
@@ -483,6 +499,7 @@ impl Connection {
         let response = decode_response::<R>(frame, version);
         let (_, mut response) =
             response.map_err(|cause| ClientError::Response { address: self.shared.address.clone(), cause })?;
+
         if version >= first_client_throttled_version(R::KEY) {
             self.mute(&mut response, version);
         }
@@ -582,29 +599,31 @@ fn handshake_failed(address: &Arc<str>, host: &str, cause: &io::Error) -> Client
 async fn run(
     shared: Arc<ConnectionState>,
     stream: BoxStream,
-    (queue, due): (mpsc::UnboundedReceiver<OutgoingRequest>, mpsc::UnboundedReceiver<Reauthentication>),
+    (queue, renewal_queue): (mpsc::UnboundedReceiver<OutgoingRequest>, mpsc::UnboundedReceiver<Reauthentication>),
     connector: ConnectionFactory,
     options: ConnectionOptions,
 ) {
-    let _release = ConnectionCloseGuard(&shared);
+    let _close_guard = ConnectionCloseGuard(&shared);
     let (reader, writer) = tokio::io::split(stream);
-    let closed = |cause: &str| ClientError::disconnected(&shared.address, cause);
+
+    let disconnected = |cause: &str| ClientError::disconnected(&shared.address, cause);
     let cause = tokio::select! {
         cause = read(reader, &shared, &connector, &options.buffers) => {
             shared.is_closed_by_peer.store(true, Ordering::Relaxed);
             match tls_errors::after_handshake(&cause) {
                 _ if is_other_server(&cause) => ClientError::invalid(format!("{} {cause}", shared.address)),
                 Some(message) => ClientError::Tls { address: shared.address.clone(), cause: message.into() },
-                None => closed(&cause.to_string()),
+                None => disconnected(&cause.to_string()),
             }
         }
         cause = write(writer, &shared, queue, &connector) => {
-            cause.map_or_else(|cause| closed(&cause.to_string()), |()| closed("it was closed"))
+            cause.map_or_else(|cause| disconnected(&cause.to_string()), |()| disconnected("it was closed"))
         }
-        () = idle(&shared, &connector, options.max_idle) => closed("it was idle for connections.max.idle.ms"),
-        () = shared.close.notified() => closed("it was closed"),
-        cause = renew(due, &connector) => cause,
+        () = idle(&shared, &connector, options.max_idle) => disconnected("it was idle for connections.max.idle.ms"),
+        () = shared.close.notified() => disconnected("it was closed"),
+        cause = renew(renewal_queue, &connector) => cause,
     };
+
     tracing::debug!(address = %shared.address, %cause, "connection closed");
     // This connection may be the only one that would have expired the pool.
     options.buffers.release();
@@ -634,7 +653,8 @@ async fn write(
         if muted_until > 0 {
             connector.clock.sleep(Duration::from_millis(muted_until).saturating_sub(connector.clock.monotonic())).await;
         }
-        let written = match reply {
+
+        let write_completion = match reply {
             RequestCompletionSender::Response(reply) => {
                 shared.waiting.lock().push_back((correlation, reply));
                 if shared.in_flight.load(Ordering::Relaxed) == 0 {
@@ -643,24 +663,26 @@ async fn write(
                 shared.in_flight.fetch_add(1, Ordering::Release);
                 None
             }
-            RequestCompletionSender::Write(written) => Some(written),
+            RequestCompletionSender::Write(write_completion) => Some(write_completion),
         };
+
         while frame.has_remaining() {
             if writer.write_buf(&mut frame).await? == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
-            let is_oldest = shared.in_flight.load(Ordering::Relaxed) <= usize::from(written.is_none());
+            let is_oldest = shared.in_flight.load(Ordering::Relaxed) <= usize::from(write_completion.is_none());
             if is_oldest && frame.has_remaining() {
                 shared.record_partial_transfer(connector);
             }
         }
+
         // TLS may buffer the last bytes until the stream is flushed.
-        if written.is_some() || queue.is_empty() {
+        if write_completion.is_some() || queue.is_empty() {
             writer.flush().await?;
         }
-        if let Some(written) = written {
+        if let Some(write_completion) = write_completion {
             // The caller may have cancelled.
-            let _ = written.send(Bytes::new());
+            let _ = write_completion.send(Bytes::new());
         }
     }
     Ok(())

@@ -28,12 +28,13 @@ pub(super) struct Reauthentication {
 
 /// Runs each scheduled reauthentication. Returns only if one fails.
 pub(super) async fn renew(
-    mut due: mpsc::UnboundedReceiver<Reauthentication>,
+    mut renewal_queue: mpsc::UnboundedReceiver<Reauthentication>,
     connector: &ConnectionFactory,
 ) -> ClientError {
-    while let Some(Reauthentication { connection, after }) = due.recv().await {
+    while let Some(Reauthentication { connection, after }) = renewal_queue.recv().await {
         connector.clock.sleep(after).await;
         let Some(connection) = connection.upgrade() else { break };
+
         let _held = connection.hold();
         if let Err(error) = connection.log_in(&|| {}).await {
             // This listener has accepted authentication before, so the credentials are not at fault and a new
@@ -99,9 +100,11 @@ impl Connection {
         let context = format!("login at {}{user} by {}", self.address(), login.mechanism);
         let login_error = |code, message: &str| ClientError::with_message(code, context.as_str(), Some(message));
         let no_login = "this listener does not use authentication: set security.protocol to PLAINTEXT or SSL";
+
         let (Ok(version), Ok(_)) = (self.version(ApiKey::SaslAuthenticate), self.version(ApiKey::SaslHandshake)) else {
             return Err(login_error(ErrorCode::ILLEGAL_SASL_STATE, no_login));
         };
+
         let mechanism = Str::from_static(login.mechanism.name());
         let handshake = self.call_sasl(&SaslHandshakeRequest { mechanism }, 1).await?;
         match handshake.error_code {
@@ -115,6 +118,7 @@ impl Connection {
             ErrorCode::ILLEGAL_SASL_STATE => return Err(login_error(handshake.error_code, no_login)),
             code => return Err(ClientError::kafka(code, context)),
         }
+
         let host = self.address().rsplit_once(':').map_or(&**self.address(), |(host, _)| host);
         let (mut exchange, mut message) = login
             .begin(host, &self.connector.http_transport(), &self.connector.clock)
@@ -123,6 +127,7 @@ impl Connection {
                 true => ClientError::disconnected(self.address(), error.message),
                 false => login_error(ErrorCode::SASL_AUTHENTICATION_FAILED, &error.message),
             })?;
+
         loop {
             on_progress();
             let request = SaslAuthenticateRequest { auth_bytes: message.into() };
@@ -135,6 +140,7 @@ impl Connection {
                     false => error,
                 });
             }
+
             let next = exchange.next(&response.auth_bytes);
             match next.map_err(|error| login_error(ErrorCode::SASL_AUTHENTICATION_FAILED, &error.to_string()))? {
                 Some(next) => message = next,

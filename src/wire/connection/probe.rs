@@ -33,6 +33,7 @@ impl Connection {
             if response.error_code != ErrorCode::UNSUPPORTED_SASL_MECHANISM {
                 return Ok(());
             }
+
             let names: Vec<&str> = response.mechanisms.iter().map(|name| &**name).collect();
             let mechanisms = match names.as_slice() {
                 [several @ .., last] if !several.is_empty() => format!("{} or {last}", several.join(", ")),
@@ -43,6 +44,7 @@ impl Connection {
                 "this listener requires authentication with {mechanisms}: set security.protocol to {protocol}, \
                  sasl.mechanism, and either a username and password or a token"
             );
+
             let context = format!("login at {}", self.address());
             Err(ClientError::with_message(ErrorCode::SASL_AUTHENTICATION_FAILED, context, Some(&message)))
         })

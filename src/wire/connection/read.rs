@@ -39,17 +39,18 @@ pub(super) async fn read(
     connector: &ConnectionFactory,
     buffers: &ResponseBuffers,
 ) -> io::Error {
-    let has_taken = Notify::new();
+    let buffer_taken = Notify::new();
     let take_buffer = |len| {
-        has_taken.notify_one();
+        buffer_taken.notify_one();
         buffers.take(len, connector.clock.monotonic())
     };
     let expire_buffers = async {
         loop {
-            has_taken.notified().await;
+            buffer_taken.notified().await;
             buffers.expire(&connector.clock).await;
         }
     };
+
     tokio::select! {
         biased;
         error = deliver_responses(reader, shared, connector, take_buffer) => error,
@@ -72,17 +73,21 @@ async fn deliver_responses(
             Err(error) => return error,
         };
         is_first = false;
+
         shared.touch(connector);
         shared.await_response();
+
         let Some((expected, reply)) = shared.waiting.lock().pop_front() else {
             return io::Error::new(io::ErrorKind::InvalidData, "the broker sent a response without a request");
         };
         shared.in_flight.fetch_sub(1, Ordering::Relaxed);
+
         let correlation = frame.first_chunk().map(|id| i32::from_be_bytes(*id));
         if correlation != Some(expected) {
             let text = format!("the broker responded to request {correlation:?}, but {expected} was expected");
             return io::Error::new(io::ErrorKind::InvalidData, text);
         }
+
         // The caller may have cancelled.
         let _ = reply.send(frame);
     }
@@ -103,31 +108,37 @@ async fn read_frame(
         buffer.reserve(READ_AHEAD);
         read_some(reader, buffer).await?;
     };
+
     if is_first && buffer.starts_with(&tls_errors::ALERT) {
         return Err(io::Error::new(io::ErrorKind::InvalidData, tls_errors::UnexpectedTlsResponse));
     }
     if is_first && buffer.starts_with(b"HTTP") {
         return Err(io::Error::new(io::ErrorKind::InvalidData, NonKafkaServerError));
     }
+
     let size = usize::try_from(size).ok().filter(|size| *size <= MAX_RESPONSE).ok_or_else(|| {
         io::Error::new(io::ErrorKind::InvalidData, format!("the size of the response is invalid: {size} bytes"))
     })?;
+
     if (MIN_POOLED_RESPONSE..=TRUSTED_RESPONSE).contains(&size) {
-        let mut whole = take_buffer(4 + size)?;
+        let mut pooled = take_buffer(4 + size)?;
         // A table retains the responses that it was read from, so its buffers are freshly allocated rather than reused.
-        whole.prepare_to_fill();
+        pooled.prepare_to_fill();
+
         let mut filled = buffer.len().min(4 + size);
-        whole.bytes_mut()[..filled].copy_from_slice(&buffer[..filled]);
+        pooled.bytes_mut()[..filled].copy_from_slice(&buffer[..filled]);
         buffer.advance(filled);
+
         while filled < 4 + size {
             on_progress();
-            match reader.read(&mut whole.bytes_mut()[filled..]).await? {
+            match reader.read(&mut pooled.bytes_mut()[filled..]).await? {
                 0 => return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the broker closed it")),
                 read => filled += read,
             }
         }
-        return Ok(whole.freeze().slice(4..));
+        return Ok(pooled.freeze().slice(4..));
     }
+
     while buffer.len() < 4 + size {
         on_progress();
         let missing = 4 + size - buffer.len();
@@ -136,6 +147,7 @@ async fn read_frame(
         }
         read_some(reader, buffer).await?;
     }
+
     let mut frame = buffer.split_to(4 + size).freeze();
     Ok(frame.split_off(4))
 }

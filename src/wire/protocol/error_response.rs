@@ -123,6 +123,7 @@ pub fn remove(
     if is_allowed.iter().all(|is_allowed| *is_allowed) {
         return None;
     }
+
     let mut removed = request.clone_any();
     for (request, is_kept) in [(request, true), (&mut *removed, false)] {
         let mut decisions = is_allowed.iter();
@@ -132,6 +133,7 @@ pub fn remove(
             }
         });
     }
+
     Some((removed, !is_allowed.contains(&true)))
 }
 
@@ -140,6 +142,7 @@ pub fn has_topic_errors(api: ApiKey) -> bool {
     let version = api.spec().served.max;
     // Some versions have only the name, and some only the id.
     let topic = TopicNameAndId { name: "t".to_owned(), id: Some(Uuid([1; 16])) };
+
     let mut request = new_request(api);
     let mut has_topic = false;
     request.each_field(version, &mut |field| {
@@ -147,6 +150,7 @@ pub fn has_topic_errors(api: ApiKey) -> bool {
             has_topic |= list.push(&mut |mut item| set_topic(&mut item, version, &topic));
         }
     });
+
     let response = refuse_any(api, &mut *request, version, ErrorCode::UNKNOWN_SERVER_ERROR);
     has_topic
         && response.is_some_and(|mut response| refuse_topics(&mut *response, version, Some(&topic), ErrorCode::NONE))
@@ -200,6 +204,7 @@ pub fn refuse_topics(
 ) -> bool {
     let refusal = ErrorResponseParams { version, code, items_first: false };
     let mut is_refused = false;
+
     response.each_field(version, &mut |field| {
         let FieldValueMut::List(list) = field.value else { return };
         for index in 0..list.count() {
@@ -208,14 +213,16 @@ pub fn refuse_topics(
                 Some(topic) => is_topic(&mut item, version, topic),
                 None => has_topic_name(&mut item, version),
             };
+
             let FieldValueMut::Struct(item) = item else { continue };
             if !is_match {
                 is_refused |= refuse_topics(item, version, topic, code);
                 continue;
             }
-            let named = read_struct(item, version);
+
+            let identifiers = read_struct(item, version);
             is_refused |= list.replace(index, &mut |new| match new {
-                FieldValueMut::Struct(new) => refusal.fill_item(new, &named),
+                FieldValueMut::Struct(new) => refusal.fill_item(new, &identifiers),
                 _ => false,
             });
         }
@@ -377,12 +384,14 @@ impl ErrorResponseParams {
             }
             _ => {}
         });
+
         let mut has_items = false;
         if error.is_none() || self.items_first {
             for list in lists {
                 has_items |= self.fill_list(list, named);
             }
         }
+
         match error {
             Some(error) if !has_items => *error = self.code,
             _ => return has_items,
@@ -416,9 +425,10 @@ impl ErrorResponseParams {
                     });
                 }
             }
-            let Some(meaning) = identifier_kind(field.name) else { return };
-            let is_free = matches!(named, EchoedRequestField::Struct(_)) || is_named != Some(true);
-            let is_copied = is_free && copy(named, meaning, &mut field.value);
+
+            let Some(identifier) = identifier_kind(field.name) else { return };
+            let may_copy = matches!(named, EchoedRequestField::Struct(_)) || is_named != Some(true);
+            let is_copied = may_copy && copy(named, identifier, &mut field.value);
             is_named = Some(is_copied || is_named == Some(true));
         });
         is_named
@@ -430,6 +440,7 @@ impl ErrorResponseParams {
         let lists = fields
             .iter()
             .filter_map(|(_, value)| if let EchoedRequestField::List(items) = value { Some(items) } else { None });
+
         let mut has_items = false;
         for item in lists.flatten() {
             let refusal = ErrorResponseParams { items_first: false, ..*self };
@@ -449,8 +460,9 @@ impl ErrorResponseParams {
 fn copy(named: &EchoedRequestField, wanted: &str, to: &mut FieldValueMut<'_>) -> bool {
     match (named, to) {
         (EchoedRequestField::Struct(fields), to) => {
-            let same = fields.iter().find(|(name, _)| identifier_kind(name) == Some(wanted));
-            same.is_some_and(|(_, value)| !matches!(value, EchoedRequestField::Struct(_)) && copy(value, wanted, to))
+            let matching_field = fields.iter().find(|(name, _)| identifier_kind(name) == Some(wanted));
+            matching_field
+                .is_some_and(|(_, value)| !matches!(value, EchoedRequestField::Struct(_)) && copy(value, wanted, to))
         }
         (EchoedRequestField::Text(text), FieldValueMut::Text(to)) => {
             **to = text.clone();

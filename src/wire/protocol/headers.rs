@@ -34,12 +34,16 @@ impl RequestHeader {
         decoder.at(&FieldPath { message: "RequestHeader", field: "api_key" });
         let key = decoder.i16()?;
         let api_key = ApiKey::from_i16(key).ok_or_else(|| decoder.error(DecodeErrorKind::UnknownApi(key)))?;
+
         decoder.at(&FieldPath { message: "RequestHeader", field: "api_version" });
         let api_version = decoder.i16()?;
+
         decoder.at(&FieldPath { message: "RequestHeader", field: "correlation_id" });
         let correlation_id = decoder.i32()?;
+
         decoder.at(&FieldPath { message: "RequestHeader", field: "client_id" });
         let client_id = decoder.nullable_string(false)?;
+
         if api_key.request_header_version(api_version) >= 2 {
             decoder.at(&FieldPath { message: "RequestHeader", field: "tagged_fields" });
             decoder.skip_tagged_fields()?;

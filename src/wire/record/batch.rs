@@ -88,6 +88,7 @@ impl<'a> Batch<'a> {
             return Err(BatchError::Incomplete { needed: LOG_OVERHEAD, available: bytes.len() });
         };
         let length = i32::from_be_bytes(field(overhead, LENGTH_AT));
+
         // Check the magic byte first: it has the same position in every format, and a batch in an older format may be
         // shorter than the v2 header.
         if let Some(&magic) = bytes.get(MAGIC_AT)
@@ -99,6 +100,7 @@ impl<'a> Batch<'a> {
         if length < (HEADER_LEN - LOG_OVERHEAD) as i32 {
             return Err(BatchError::Length { base_offset: base_offset_of(overhead), length });
         }
+
         let needed = LOG_OVERHEAD + length as usize;
         match (bytes.get(..needed), bytes.first_chunk()) {
             (Some(bytes), Some(header)) => Ok(Batch { header, bytes }),
@@ -362,6 +364,7 @@ impl<'a> Batch<'a> {
     /// than `limit` bytes.
     pub fn recompressed(&self, compression: Compression, limit: usize) -> Result<Bytes, BatchError> {
         let body = self.body(limit)?;
+
         let mut copy = Vec::with_capacity(HEADER_LEN + body.as_bytes().len() / 2);
         copy.extend_from_slice(self.header);
         compression.compress(body.as_bytes(), &mut copy).map_err(|cause| BatchError::Compression {
@@ -369,10 +372,12 @@ impl<'a> Batch<'a> {
             codec: compression.codec(),
             cause,
         })?;
+
         let attributes = (self.attributes() & !CODEC_BITS) | i16::from(compression.codec().id());
         put(&mut copy, ATTRIBUTES_AT, &attributes.to_be_bytes());
         let length = (copy.len() - LOG_OVERHEAD) as i32;
         put(&mut copy, LENGTH_AT, &length.to_be_bytes());
+
         seal(&mut copy);
         Ok(Bytes::from(copy))
     }

@@ -114,15 +114,17 @@ impl BatchBuilder {
         } else if timestamp > self.max_timestamp {
             self.max_timestamp = timestamp;
         }
-        let delta = timestamp.wrapping_sub(self.base_timestamp);
+
+        let timestamp_delta = timestamp.wrapping_sub(self.base_timestamp);
         let mut header_count = 0;
         let mut headers_len = 0;
         for header in headers.clone() {
             header_count += 1;
             headers_len += bytes_len(Some(header.key)) + bytes_len(header.value);
         }
+
         let length = 1
-            + varlong_len(delta)
+            + varlong_len(timestamp_delta)
             + varint_len(index)
             + bytes_len(key)
             + bytes_len(value)
@@ -132,12 +134,13 @@ impl BatchBuilder {
         self.buffer.reserve(length + MAX_VARINT);
         // Encode all fields before the key into one array, so that they are appended with a single copy.
         let mut head = [0; 3 * MAX_VARINT + MAX_VARLONG + 1];
-        let mut at = write_varint(&mut head, length as i32);
-        at += 1; // the attributes, 0
-        at += write_varlong(&mut head[at..], delta);
-        at += write_varint(&mut head[at..], index);
-        at += write_varint(&mut head[at..], key.map_or(-1, |key| key.len() as i32));
-        self.buffer.extend_from_slice(&head[..at]);
+        let mut head_len = write_varint(&mut head, length as i32);
+        head_len += 1; // the attributes, 0
+        head_len += write_varlong(&mut head[head_len..], timestamp_delta);
+        head_len += write_varint(&mut head[head_len..], index);
+        head_len += write_varint(&mut head[head_len..], key.map_or(-1, |key| key.len() as i32));
+        self.buffer.extend_from_slice(&head[..head_len]);
+
         if let Some(key) = key {
             self.buffer.extend_from_slice(key);
         }
@@ -147,6 +150,7 @@ impl BatchBuilder {
             push_bytes(&mut self.buffer, Some(header.key));
             push_bytes(&mut self.buffer, header.value);
         }
+
         self.count += 1;
         index
     }
@@ -172,18 +176,22 @@ impl BatchBuilder {
         for index in self.count..self.count.checked_add(other.count)? {
             let length = usize::try_from(read_varint(bytes, &mut at)?).ok()?;
             let end = at + length;
+
             at += 1; // the attributes, 0
             let timestamp = other.base_timestamp.wrapping_add(read_varlong(bytes, &mut at)?);
             read_varint(bytes, &mut at)?;
-            let delta = timestamp.wrapping_sub(self.base_timestamp);
-            let rest = bytes.get(at..end)?;
+            let timestamp_delta = timestamp.wrapping_sub(self.base_timestamp);
+            let payload = bytes.get(at..end)?;
+
             let mut head = [0; 2 * MAX_VARINT + MAX_VARLONG + 1];
-            let mut len = write_varint(&mut head, (1 + varlong_len(delta) + varint_len(index) + rest.len()) as i32);
-            len += 1;
-            len += write_varlong(&mut head[len..], delta);
-            len += write_varint(&mut head[len..], index);
-            self.buffer.extend_from_slice(&head[..len]);
-            self.buffer.extend_from_slice(rest);
+            let mut head_len =
+                write_varint(&mut head, (1 + varlong_len(timestamp_delta) + varint_len(index) + payload.len()) as i32);
+            head_len += 1;
+            head_len += write_varlong(&mut head[head_len..], timestamp_delta);
+            head_len += write_varint(&mut head[head_len..], index);
+
+            self.buffer.extend_from_slice(&head[..head_len]);
+            self.buffer.extend_from_slice(payload);
             at = end;
         }
         Some(())
@@ -268,20 +276,22 @@ impl BatchBuilder {
         let BatchBuilder { options, mut buffer, count, base_timestamp, max_timestamp, .. } = self;
         let codec = options.compression.codec();
         if codec != Codec::None {
-            let mut packed = Vec::with_capacity(buffer.len() / 2 + 128);
-            packed.resize(HEADER_LEN, 0);
+            let mut compressed = Vec::with_capacity(buffer.len() / 2 + 128);
+            compressed.resize(HEADER_LEN, 0);
             options
                 .compression
-                .compress(&buffer[HEADER_LEN..], &mut packed)
+                .compress(&buffer[HEADER_LEN..], &mut compressed)
                 .map_err(|cause| BatchError::Compression { base_offset: options.base_offset, codec, cause })?;
-            buffer = packed;
+            buffer = compressed;
         }
+
         let length = i32::try_from(buffer.len() - LOG_OVERHEAD).map_err(|_| BatchError::Contradiction {
             base_offset: options.base_offset,
             what: "length of the batch",
             found: buffer.len() as i64,
             expected: i64::from(i32::MAX),
         })?;
+
         let mut attributes = i16::from(codec.id());
         for (set, bit) in [
             (options.timestamp_type == TimestampType::LogAppendTime, LOG_APPEND_TIME_BIT),
@@ -290,6 +300,7 @@ impl BatchBuilder {
         ] {
             attributes |= if set { bit } else { 0 };
         }
+
         let header = &mut buffer[..HEADER_LEN];
         put(header, 0, &options.base_offset.to_be_bytes());
         put(header, LENGTH_AT, &length.to_be_bytes());
@@ -303,6 +314,7 @@ impl BatchBuilder {
         put(header, PRODUCER_EPOCH_AT, &options.producer.epoch.to_be_bytes());
         put(header, BASE_SEQUENCE_AT, &options.producer.base_sequence.to_be_bytes());
         put(header, COUNT_AT, &count.to_be_bytes());
+
         seal(&mut buffer);
         Ok(buffer)
     }

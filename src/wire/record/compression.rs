@@ -230,20 +230,25 @@ fn spare(out: &mut Vec<u8>, capacity: usize) -> Cursor<&mut Vec<u8>> {
 /// allocating a window whose size (up to 128 MiB) is controlled by the input.
 fn decompress_zstd(input: &[u8], limit: usize, out: &mut Vec<u8>) -> Result<(), CompressionError> {
     const MIN_CAPACITY: usize = 64 * 1024;
+
     ZSTD_DECOMPRESSOR.with_borrow_mut(|cached| {
         let decompressor = match cached {
             Some(decompressor) => decompressor,
             None => cached.insert(DCtx::try_create().ok_or_else(|| malformed("could not allocate a zstd context"))?),
         };
-        let claimed = declared_zstd_size(input)?;
-        if claimed.is_some_and(|claimed| claimed > limit as u64) {
+
+        let declared_size = declared_zstd_size(input)?;
+        if declared_size.is_some_and(|declared_size| declared_size > limit as u64) {
             return Err(CompressionError::TooLarge { limit });
         }
+
         // The output is bounded by both the declared size and the most that the blocks can expand to. The declared size
         // may be false, so start with an estimate based on the input's size, and retry with more if that is too small.
-        let blocks = (input.len() / MIN_ZSTD_BLOCK_LEN + 1).saturating_mul(MAX_ZSTD_BLOCK_OUTPUT);
-        let max_capacity = claimed.map_or(blocks, |claimed| (claimed as usize).min(blocks)).min(limit);
+        let max_expansion = (input.len() / MIN_ZSTD_BLOCK_LEN + 1).saturating_mul(MAX_ZSTD_BLOCK_OUTPUT);
+        let max_capacity =
+            declared_size.map_or(max_expansion, |declared_size| (declared_size as usize).min(max_expansion)).min(limit);
         let mut capacity = input.len().saturating_mul(8).max(MIN_CAPACITY).min(max_capacity);
+
         loop {
             match decompressor.decompress(&mut spare(out, capacity), input) {
                 Ok(written) if written > limit => return Err(CompressionError::TooLarge { limit }),

@@ -42,6 +42,7 @@ impl ControlRecordType {
         if i16::from_be_bytes(*version) < 0 {
             return None;
         }
+
         Some(match i16::from_be_bytes(*id) {
             0 => ControlRecordType::Abort,
             1 => ControlRecordType::Commit,
@@ -92,6 +93,7 @@ impl EndTxnMarker {
         if !batch.is_control() {
             return Ok(None);
         }
+
         let malformed = |what| BatchError::Record { base_offset: batch.base_offset(), index: 0, what };
         let Some(record) = batch.records(batch.body_bytes()).next().transpose()? else { return Ok(None) };
         let committed = match record.key.and_then(ControlRecordType::from_key) {
@@ -100,6 +102,7 @@ impl EndTxnMarker {
             Some(_) => return Ok(None),
             None => return Err(malformed("its key is not that of a control record")),
         };
+
         let epoch = record.value.and_then(|value| value.get(2..)?.first_chunk()).copied();
         let epoch = epoch.ok_or_else(|| malformed("its value is not that of a transaction marker"))?;
         Ok(Some(EndTxnMarker { committed, coordinator_epoch: i32::from_be_bytes(epoch) }))

@@ -44,6 +44,7 @@ impl Batch<'_> {
     ) -> Result<Option<Bytes>, BatchError> {
         let body = self.body(limit)?;
         let base_timestamp = delete_horizon.unwrap_or(self.base_timestamp());
+
         let mut kept = Vec::with_capacity(body.as_bytes().len());
         let mut count = 0i32;
         let mut max_timestamp = -1;
@@ -55,6 +56,7 @@ impl Batch<'_> {
                 write_record(&mut kept, &record, self.base_offset(), base_timestamp);
             }
         }
+
         if count == 0 {
             return Ok(None);
         }
@@ -67,6 +69,7 @@ impl Batch<'_> {
     /// Any [`BatchError`] from reading the records.
     pub fn starting_at(&self, first: Offset, limit: usize) -> Result<Bytes, BatchError> {
         let body = self.body(limit)?;
+
         let mut kept = Vec::new();
         let mut count = 0;
         let mut max_timestamp = -1;
@@ -77,6 +80,7 @@ impl Batch<'_> {
                 write_record(&mut kept, &record, first, self.base_timestamp());
             }
         }
+
         let mut copy = Vec::from(match count {
             0 => self.emptied(),
             _ => self.with_records(&kept, count, max_timestamp, self.base_timestamp(), None)?,
@@ -97,6 +101,7 @@ impl Batch<'_> {
         mut replace: impl FnMut(RecordKeyValueHeaders) -> Result<RecordKeyValueHeaders, E>,
     ) -> Result<Bytes, E> {
         let body = self.body(limit)?;
+
         let mut replaced = Vec::with_capacity(body.as_bytes().len());
         let mut count = 0;
         for record in body.iter() {
@@ -112,6 +117,7 @@ impl Batch<'_> {
             write_record(&mut replaced, &record, self.base_offset(), self.base_timestamp());
             count += 1;
         }
+
         Ok(self.with_records(&replaced, count, self.max_timestamp(), self.base_timestamp(), None)?)
     }
 
@@ -132,6 +138,7 @@ impl Batch<'_> {
             codec,
             cause,
         })?;
+
         let length = (copy.len() - LOG_OVERHEAD) as i32;
         put(&mut copy, LENGTH_AT, &length.to_be_bytes());
         put(&mut copy, COUNT_AT, &count.to_be_bytes());
@@ -143,35 +150,39 @@ impl Batch<'_> {
             let attributes = self.attributes() | DELETE_HORIZON_BIT;
             put(&mut copy, ATTRIBUTES_AT, &attributes.to_be_bytes());
         }
+
         seal(&mut copy);
         Ok(Bytes::from(copy))
     }
 }
 
 fn write_record(out: &mut Vec<u8>, record: &RecordView<'_>, base_offset: i64, base_timestamp: Timestamp) {
-    let offset = (record.offset - base_offset) as i32;
-    let timestamp = record.timestamp.wrapping_sub(base_timestamp);
+    let offset_delta = (record.offset - base_offset) as i32;
+    let timestamp_delta = record.timestamp.wrapping_sub(base_timestamp);
     let headers = record.headers.as_bytes();
-    let count = record.headers.len() as i32;
+    let header_count = record.headers.len() as i32;
+
     let bytes_len = |bytes: Option<&[u8]>| bytes.map_or(1, |bytes| varint_len(bytes.len() as i32) + bytes.len());
     let length = 1
-        + varlong_len(timestamp)
-        + varint_len(offset)
+        + varlong_len(timestamp_delta)
+        + varint_len(offset_delta)
         + bytes_len(record.key)
         + bytes_len(record.value)
-        + varint_len(count)
+        + varint_len(header_count)
         + headers.len();
+
     let mut head = [0; 2 * MAX_VARINT + MAX_VARLONG + 1];
-    let mut at = write_varint(&mut head, length as i32);
-    at += 1; // the attributes, 0
-    at += write_varlong(&mut head[at..], timestamp);
-    at += write_varint(&mut head[at..], offset);
-    out.extend_from_slice(&head[..at]);
+    let mut head_len = write_varint(&mut head, length as i32);
+    head_len += 1; // the attributes, 0
+    head_len += write_varlong(&mut head[head_len..], timestamp_delta);
+    head_len += write_varint(&mut head[head_len..], offset_delta);
+    out.extend_from_slice(&head[..head_len]);
+
     for bytes in [record.key, record.value] {
         push_varint(out, bytes.map_or(-1, |bytes| bytes.len() as i32));
         out.extend_from_slice(bytes.unwrap_or(&[]));
     }
-    push_varint(out, count);
+    push_varint(out, header_count);
     out.extend_from_slice(headers);
 }
 

@@ -147,9 +147,11 @@ impl<'a> Batch<'a> {
         if self.last_offset_delta() != count - 1 {
             return Err(self.contradiction("last offset delta", self.last_offset_delta().into(), i64::from(count) - 1));
         }
+
         if !self.is_compressed() {
             return self.validate_records(self.body_bytes());
         }
+
         scratch.clear();
         match self.decompress_into(limit.min(MAX_UNLOCKED_BYTES), scratch) {
             Err(BatchError::Compression { cause: CompressionError::TooLarge { .. }, .. })
@@ -168,7 +170,8 @@ impl<'a> Batch<'a> {
 
     fn validate_records(&self, body: &[u8]) -> Result<BatchValidationSummary, BatchError> {
         let count = self.record_count();
-        let base = self.base_timestamp();
+        let base_timestamp = self.base_timestamp();
+
         let mut at = 0;
         let mut first_null_key = None;
         let mut max = i64::MIN;
@@ -182,6 +185,7 @@ impl<'a> Batch<'a> {
             if record.key.is_none() && first_null_key.is_none() {
                 first_null_key = Some(index);
             }
+
             if record.timestamp_delta > max {
                 (max, index_of_max) = (record.timestamp_delta, index);
             }
@@ -190,8 +194,11 @@ impl<'a> Batch<'a> {
         if at != body.len() {
             return Err(self.contradiction("length of the records", body.len() as i64, at as i64));
         }
+
         let (max, min, index_of_max) = match self.timestamp_type() {
-            TimestampType::CreateTime => (base.saturating_add(max), base.saturating_add(min), index_of_max),
+            TimestampType::CreateTime => {
+                (base_timestamp.saturating_add(max), base_timestamp.saturating_add(min), index_of_max)
+            }
             TimestampType::LogAppendTime => (self.max_timestamp(), self.max_timestamp(), 0),
         };
         Ok(BatchValidationSummary {
@@ -272,6 +279,7 @@ impl<'a> Iterator for RecordIter<'a> {
             }
             return None;
         }
+
         let record = match read_record(self.body, &mut self.at) {
             Ok(record) => record,
             Err(what) => return Some(Err(self.fail(what))),
@@ -280,6 +288,7 @@ impl<'a> Iterator for RecordIter<'a> {
         if record.offset_delta < 0 || record.offset_delta > self.last_delta {
             return Some(Err(self.fail("its offset is outside the batch")));
         }
+
         self.index += 1;
         Some(Ok(RecordView {
             offset: self.base_offset.saturating_add(i64::from(record.offset_delta)),
@@ -325,12 +334,14 @@ fn read_record<'a>(body: &'a [u8], at: &mut usize) -> Result<RawRecord<'a>, &'st
     let offset_delta = read_varint(record, &mut at).ok_or("its offset is incomplete")?;
     let key = read_bytes(record, &mut at).ok_or("its key is longer than the record")?;
     let value = read_bytes(record, &mut at).ok_or("its value is longer than the record")?;
+
     let count = read_varint(record, &mut at).ok_or("its header count is incomplete")?;
     let count = usize::try_from(count).map_err(|_| "its header count is negative")?;
     let headers = Headers { bytes: &record[at..], count };
     for _ in 0..count {
         read_header(record, &mut at).ok_or("a header is longer than the record")?;
     }
+
     if at != record.len() {
         return Err("it has bytes after its last field");
     }

@@ -27,6 +27,7 @@ pub(super) fn compress(input: &[u8], out: &mut Vec<u8>) -> Result<(), Compressio
     out.extend_from_slice(&MAGIC);
     out.extend_from_slice(&1i32.to_be_bytes());
     out.extend_from_slice(&1i32.to_be_bytes());
+
     ENCODER.with_borrow_mut(|encoder| {
         for block in input.chunks(BLOCK) {
             let start = out.len();
@@ -45,12 +46,14 @@ pub(super) fn decompress(input: &[u8], limit: usize, out: &mut Vec<u8>) -> Resul
     if !input.starts_with(&MAGIC) {
         return decompress_block(input, limit, out);
     }
+
     let mut rest = input;
     while !rest.is_empty() {
         if rest.starts_with(&MAGIC) {
             rest = rest.get(FRAME_HEADER..).ok_or_else(|| malformed("its xerial header is incomplete"))?;
             continue;
         }
+
         let (length, after) = rest.split_first_chunk().ok_or_else(|| {
             malformed(
                 "the length of a block is \
@@ -60,6 +63,7 @@ pub(super) fn decompress(input: &[u8], limit: usize, out: &mut Vec<u8>) -> Resul
         let length =
             usize::try_from(i32::from_be_bytes(*length)).map_err(|_| malformed("the length of a block is negative"))?;
         let block = after.get(..length).ok_or_else(|| malformed("a block is longer than the batch"))?;
+
         decompress_block(block, limit - (out.len() - start), out).map_err(|error| match error {
             CompressionError::TooLarge { .. } => CompressionError::TooLarge { limit },
             other => other,

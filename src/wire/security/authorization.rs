@@ -27,6 +27,7 @@ pub fn log_in(
 ) -> Result<String, String> {
     let (scheme, value) = header.split_once(' ').ok_or("the header has no scheme")?;
     let value = value.trim();
+
     if scheme.eq_ignore_ascii_case("bearer") {
         let message = oauthbearer::OAuthBearerClient::first(&Secret::new(value), &[]);
         return exchange(logins, SaslMechanism::OauthBearer, users, wall, message, |_| None);
@@ -34,12 +35,14 @@ pub fn log_in(
     if !scheme.eq_ignore_ascii_case("basic") {
         return Err(format!("the scheme is {scheme}: it must be Basic or Bearer"));
     }
-    let pair = STANDARD.decode(value).ok().and_then(|pair| String::from_utf8(pair).ok());
-    let pair = pair.ok_or("the header is not in base64")?;
-    let (user, password) = pair.split_once(':').ok_or("the header has no password")?;
+
+    let credentials = STANDARD.decode(value).ok().and_then(|credentials| String::from_utf8(credentials).ok());
+    let credentials = credentials.ok_or("the header is not in base64")?;
+    let (user, password) = credentials.split_once(':').ok_or("the header has no password")?;
     if user.contains('\0') || password.contains('\0') {
         return Err("the header has a zero byte".to_owned());
     }
+
     let mut last_error = "the listener has no mechanism for passwords".to_owned();
     for mechanism in &logins.mechanisms {
         let hash = match mechanism {
@@ -48,6 +51,7 @@ pub fn log_in(
             SaslMechanism::ScramSha512 => Some(scram::ScramHashAlgorithm::Sha512),
             SaslMechanism::OauthBearer | SaslMechanism::Gssapi => continue,
         };
+
         let logged_in = match hash {
             None => exchange(logins, *mechanism, users, wall, format!("\0{user}\0{password}").into_bytes(), |_| None),
             Some(hash) => {
@@ -77,6 +81,7 @@ fn exchange(
     session
         .handshake(mechanism.name(), 1, Duration::ZERO)
         .map_err(|_| format!("the listener does not offer {mechanism}"))?;
+
     let mut message = first;
     loop {
         match session.respond(&message, users, Duration::ZERO, wall) {

@@ -77,6 +77,7 @@ impl SaslClientLogin {
         let mechanism = SaslMechanism::named(name).ok_or_else(|| unknown(name))?;
         let module = keys.get(key::SASL_JAAS_CONFIG).map(|text| jaas::parse(&text)).transpose();
         let module = module.map_err(|problem| SecurityConfigError(format!("sasl.jaas.config: {problem}")))?;
+
         let credentials = match mechanism {
             SaslMechanism::OauthBearer => SaslClientCredentials::Tokens {
                 tokens: OAuthTokenCache::new(match tokens {
@@ -114,12 +115,12 @@ impl SaslClientLogin {
         match &self.credentials {
             SaslClientCredentials::Tokens { tokens, extensions } => {
                 let token = tokens.current(transport, clock).await?;
-                let first = oauthbearer::OAuthBearerClient::first(&token.value, extensions);
-                Ok((SaslClientExchange::OauthBearer(oauthbearer::OAuthBearerClient::default()), first))
+                let first_message = oauthbearer::OAuthBearerClient::first(&token.value, extensions);
+                Ok((SaslClientExchange::OauthBearer(oauthbearer::OAuthBearerClient::default()), first_message))
             }
             SaslClientCredentials::Kerberos(initiator) => {
-                let (client, first) = initiator.begin(host).await?;
-                Ok((SaslClientExchange::Kerberos(Box::new(client)), first))
+                let (client, first_message) = initiator.begin(host).await?;
+                Ok((SaslClientExchange::Kerberos(Box::new(client)), first_message))
             }
             SaslClientCredentials::Password { user, password, is_token } => {
                 let hash = match self.mechanism {
@@ -127,11 +128,13 @@ impl SaslClientLogin {
                     SaslMechanism::ScramSha512 => scram::ScramHashAlgorithm::Sha512,
                     _ => return Ok((SaslClientExchange::Plain, plain::first(user, password))),
                 };
+
                 let nonce = STANDARD_NO_PAD.encode(rand::random::<[u8; 24]>());
                 let extensions = [("tokenauth", "true")];
                 let extensions = if *is_token { &extensions[..] } else { &[] };
-                let (client, first) = scram::ScramClient::first(hash, user, password.clone(), nonce, extensions);
-                Ok((SaslClientExchange::Scram(Box::new(client)), first))
+                let (client, first_message) =
+                    scram::ScramClient::first(hash, user, password.clone(), nonce, extensions);
+                Ok((SaslClientExchange::Scram(Box::new(client)), first_message))
             }
         }
     }
@@ -168,6 +171,7 @@ fn password(
     let option = |name: &str| module.and_then(|module| module.option(name)).cloned();
     let user = keys.client_only(key::SASL_USERNAME).or_else(|| Some(option("username")?.reveal().to_owned()));
     let password = keys.client_only(key::SASL_PASSWORD).map(Secret::new).or_else(|| option("password"));
+
     let is_token = keys.client_only(key::SASL_TOKENAUTH)
         || option("tokenauth").is_some_and(|value| value.reveal().eq_ignore_ascii_case("true"));
     if is_token && mechanism == SaslMechanism::Plain {
@@ -175,6 +179,7 @@ fn password(
                         sasl.mechanism to one of them";
         return Err(SecurityConfigError(message.to_owned()));
     }
+
     match (user.filter(|user| !user.is_empty()), password) {
         (Some(user), Some(password)) => Ok(SaslClientCredentials::Password { user, password, is_token }),
         (user, _) => {
@@ -195,17 +200,19 @@ fn token_source(
     if let Some(subject) = option("unsecuredLoginStringClaim_sub") {
         return Ok(Arc::new(UnsignedTokenSource { subject: subject.reveal().to_owned() }));
     }
+
     let url = keys.get(key::SASL_OAUTHBEARER_TOKEN_ENDPOINT_URL).ok_or_else(|| {
         let message = "OAUTHBEARER needs tokens: set sasl.oauthbearer.token.endpoint.url, or in Python \
                         sasl_oauth_token_provider";
         SecurityConfigError(message.to_owned())
     })?;
-    let parsed = HttpUrl::parse(&url).ok_or_else(|| {
+    let endpoint_url = HttpUrl::parse(&url).ok_or_else(|| {
         let url = redact_url(&url);
         SecurityConfigError(format!(
             "sasl.oauthbearer.token.endpoint.url is {url}: it must be https://HOST/PATH or http://..."
         ))
     })?;
+
     let id = keys.get(key::SASL_OAUTHBEARER_CLIENT_CREDENTIALS_CLIENT_ID);
     let id = id.or_else(|| Some(option("clientId")?.reveal().to_owned()));
     let secret = keys.get(key::SASL_OAUTHBEARER_CLIENT_CREDENTIALS_CLIENT_SECRET).map(Secret::new);
@@ -214,15 +221,16 @@ fn token_source(
                         sasl.oauthbearer.client.credentials.client.secret must be set too";
         return Err(SecurityConfigError(message.to_owned()));
     };
+
     let scope = keys.get(key::SASL_OAUTHBEARER_SCOPE).or_else(|| Some(option("scope")?.reveal().to_owned()));
-    let millis = keys.get(key::SASL_LOGIN_READ_TIMEOUT_MS).and_then(|millis| u64::try_from(millis).ok());
+    let timeout_ms = keys.get(key::SASL_LOGIN_READ_TIMEOUT_MS).and_then(|timeout_ms| u64::try_from(timeout_ms).ok());
     Ok(Arc::new(OAuthTokenEndpoint {
-        tls: parsed.is_secure.then(|| TlsClient::new(&TlsSettings::from_config(keys)?, true)).transpose()?,
-        url: parsed,
+        tls: endpoint_url.is_secure.then(|| TlsClient::new(&TlsSettings::from_config(keys)?, true)).transpose()?,
+        url: endpoint_url,
         client: (id, secret),
         scope,
         encodes: keys.client_only(key::SASL_OAUTHBEARER_HEADER_URLENCODE),
-        timeout: Duration::from_millis(millis.filter(|millis| *millis > 0).unwrap_or(10_000)),
+        timeout: Duration::from_millis(timeout_ms.filter(|timeout_ms| *timeout_ms > 0).unwrap_or(10_000)),
     }))
 }
 

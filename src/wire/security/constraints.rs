@@ -33,16 +33,18 @@ impl CertificateAuthorities<'_> {
     /// the certificate has no subject alternative names.
     pub(crate) fn allow_client(&self, der: &CertificateDer<'_>) -> bool {
         let Ok((_, certificate)) = X509Certificate::from_der(der) else { return false };
+
         let has_usage = |certificate: &X509Certificate<'_>, allows: fn(&KeyUsage) -> bool| {
             certificate.key_usage().is_ok_and(|usage| usage.is_none_or(|usage| allows(usage.value)))
         };
-        let has_names = certificate.subject_alternative_name().is_ok_and(|names| names.is_some());
+        let has_alternative_names = certificate.subject_alternative_name().is_ok_and(|names| names.is_some());
         // Host names are ASCII, so dropping the zero bytes of UTF-16 and UTF-32 decodes every ASN.1 string type.
-        let text =
+        let decode_name =
             |name: &[u8]| name.iter().filter(|byte| **byte != 0).map(|byte| char::from(*byte)).collect::<String>();
-        let names = certificate.subject().iter_common_name().map(|name| text(name.as_slice()));
-        let hosts = names.filter(|name| !has_names && name.contains('.'));
+        let names = certificate.subject().iter_common_name().map(|name| decode_name(name.as_slice()));
+        let hosts = names.filter(|name| !has_alternative_names && name.contains('.'));
         let hosts: Vec<ServerName<'_>> = hosts.filter_map(|name| ServerName::try_from(name).ok()).collect();
+
         has_usage(&certificate, KeyUsage::digital_signature)
             && self.has_chain(&certificate, |ca, is_trusted| {
                 (is_trusted || has_usage(ca, KeyUsage::key_cert_sign))
@@ -64,22 +66,24 @@ impl CertificateAuthorities<'_> {
         let is_current = |ca: &X509Certificate<'_>| {
             (ca.validity().not_before.timestamp()..=ca.validity().not_after.timestamp()).contains(&now)
         };
+
         let trusted: Vec<_> = self.trusted.iter().filter_map(|der| parse(der)).collect();
         let presented = self.presented.iter().take(MAX_PRESENTED).filter_map(|der| parse(der));
         let presented: Vec<_> = presented.filter(|ca| ca.is_ca() && is_current(ca)).collect();
         let is_root = |ca: &X509Certificate<'_>| {
             ca.issuer().as_raw() == ca.subject().as_raw() || !trusted.iter().any(|other| self.has_signed(other, ca))
         };
+
         let mut unused: Vec<_> =
             trusted.iter().map(|ca| (ca, true)).chain(presented.iter().map(|ca| (ca, false))).collect();
-        let mut reached = vec![certificate];
-        while let Some(below) = reached.pop() {
-            for (ca, is_trusted) in unused.extract_if(.., |(ca, _)| self.has_signed(ca, below)) {
+        let mut pending = vec![certificate];
+        while let Some(subject) = pending.pop() {
+            for (ca, is_trusted) in unused.extract_if(.., |(ca, _)| self.has_signed(ca, subject)) {
                 if allows(ca, is_trusted) {
                     if is_trusted && is_root(ca) {
                         return true;
                     }
-                    reached.push(ca);
+                    pending.push(ca);
                 }
             }
         }
@@ -108,6 +112,7 @@ fn may_sign(ca: &X509Certificate<'_>, host: &ServerName<'_>) -> bool {
         Ok(Some(constraints)) => constraints.value,
         other => return other.is_ok(),
     };
+
     let matches = |subtrees: &Option<Vec<GeneralSubtree<'_>>>| -> Vec<bool> {
         subtrees.iter().flatten().filter_map(|subtree| contains(&subtree.base, host)).collect()
     };
@@ -131,8 +136,9 @@ fn contains(subtree: &GeneralName<'_>, host: &ServerName<'_>) -> Option<bool> {
                 IpAddr::V6(address) => address.octets().to_vec(),
             };
             let (network, mask) = range.split_at(range.len() / 2);
-            let same = host.iter().zip(network).zip(mask).all(|((host, network), mask)| (host ^ network) & mask == 0);
-            Some(network.len() == host.len() && same)
+            let is_in_network =
+                host.iter().zip(network).zip(mask).all(|((host, network), mask)| (host ^ network) & mask == 0);
+            Some(network.len() == host.len() && is_in_network)
         }
         _ => None,
     }

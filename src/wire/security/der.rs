@@ -23,6 +23,7 @@ pub fn value(der: &[u8], tag: u8) -> Option<(&[u8], &[u8])> {
     if *first != tag {
         return None;
     }
+
     let (length, rest) = match short {
         ..=0x7F => (usize::from(*short), rest),
         0x81..=0x84 => {
@@ -59,6 +60,7 @@ pub fn dotted(id: &[u8]) -> String {
             part = 0;
         }
     }
+
     // The first two arcs are encoded as a single number.
     if let Some(first) = parts.first().copied() {
         let top = (first / 40).min(2);

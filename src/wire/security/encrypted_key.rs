@@ -104,14 +104,17 @@ pub fn traditional(cipher: &str, data: &[u8], password: &str) -> Result<Vec<u8>,
         "AES-256-CBC" => PrivateKeyCipher::Aes256,
         _ => return Err(format!("its key is encrypted with {name}, which is not supported: {CONVERT}")),
     };
+
     let iv = hex::decode(iv).map_err(|_| damaged())?;
     let salt = iv.get(..8).ok_or_else(damaged)?;
+
     let mut key = Vec::new();
-    let mut last = Vec::new();
+    let mut digest = Vec::new();
     while key.len() < cipher.key_length() {
-        last = Md5::new().chain_update(&last).chain_update(password).chain_update(salt).finalize().to_vec();
-        key.extend(&last);
+        digest = Md5::new().chain_update(&digest).chain_update(password).chain_update(salt).finalize().to_vec();
+        key.extend(&digest);
     }
+
     cipher.decrypt(&key[..cipher.key_length()], &iv, data).ok_or_else(wrong_password)
 }
 
@@ -158,6 +161,7 @@ fn salt_and_rounds(parameters: &[u8]) -> Result<(&[u8], NonZeroU32), String> {
         Some((salt, number(value(rest, INTEGER)?.0)?))
     };
     let (salt, rounds) = read().ok_or_else(damaged)?;
+
     let rounds = u32::try_from(rounds).ok().filter(|rounds| u64::from(*rounds) <= MAX_ROUNDS);
     let rounds = rounds.and_then(NonZeroU32::new);
     Ok((salt, rounds.ok_or_else(too_many_rounds)?))
@@ -170,6 +174,7 @@ fn pbes2(parameters: &[u8], data: &[u8], password: &str) -> Result<Vec<u8>, Stri
         }
         _ => damaged(),
     })?;
+
     if parameters.kdf.pbkdf2().is_some_and(|kdf| u64::from(kdf.iteration_count) > MAX_ROUNDS) {
         return Err(too_many_rounds());
     }
@@ -182,6 +187,7 @@ fn pbes2(parameters: &[u8], data: &[u8], password: &str) -> Result<Vec<u8>, Stri
             return Err(damaged());
         }
     }
+
     match parameters.decrypt(password, data) {
         Ok(content) if is_key(&content) => Ok(content),
         Err(pkcs5::Error::AlgorithmParametersInvalid { .. }) => Err(damaged()),
@@ -210,9 +216,10 @@ fn pkcs12_bytes(purpose: u8, length: usize, salt: &[u8], rounds: NonZeroU32, pas
     const BLOCK: usize = 64;
     // The password is encoded as null-terminated UTF-16.
     let password: Vec<u8> = password.encode_utf16().chain([0]).flat_map(u16::to_be_bytes).collect();
-    let filled =
+    let repeat_to_blocks =
         |text: &[u8]| -> Vec<u8> { text.iter().copied().cycle().take(text.len().div_ceil(BLOCK) * BLOCK).collect() };
-    let mut input = [filled(salt), filled(&password)].concat();
+    let mut input = [repeat_to_blocks(salt), repeat_to_blocks(&password)].concat();
+
     let mut derived = Vec::new();
     loop {
         let mut part = sha1(&[&[purpose; BLOCK][..], &input].concat());
@@ -224,6 +231,7 @@ fn pkcs12_bytes(purpose: u8, length: usize, salt: &[u8], rounds: NonZeroU32, pas
             derived.truncate(length);
             return derived;
         }
+
         // Add `part` plus 1 to each input block, treating both as big-endian integers.
         for block in input.chunks_mut(BLOCK) {
             let mut carry = 1;

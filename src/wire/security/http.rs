@@ -45,17 +45,19 @@ impl HttpUrl {
             "http" => false,
             _ => return None,
         };
-        let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
-        let (authority, path) = rest.split_at(end);
+
+        let authority_end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
+        let (authority, path) = rest.split_at(authority_end);
         let (host, port) = match authority.rsplit_once(':') {
             Some((host, port)) if !port.ends_with(']') => (host, port.parse().ok()?),
             _ => (authority, if is_secure { 443 } else { 80 }),
         };
         let host = host.trim_start_matches('[').trim_end_matches(']');
-        let is_plain = !host.is_empty() && !text.contains(['@', ' ', '\r', '\n']);
+        let is_valid = !host.is_empty() && !text.contains(['@', ' ', '\r', '\n']);
+
         let path = path.split('#').next().unwrap_or_default();
         let path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
-        is_plain.then(|| HttpUrl { is_secure, host: host.to_owned(), port, path })
+        is_valid.then(|| HttpUrl { is_secure, host: host.to_owned(), port, path })
     }
 
     /// Returns `host:port`, with brackets around an IPv6 address.
@@ -143,6 +145,7 @@ pub fn exchange_through<'a>(
         let fail = |problem| describe_failure(proxy, url, problem);
         let mut request = build_request(proxy, url, headers, content).map_err(fail)?;
         request.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+
         let mut connection = connect(proxy, transport, tls, url).await.map_err(fail)?;
         connection.round_trip(request, content.largest).await.map_err(fail)
     })
@@ -176,6 +179,7 @@ fn build_request(
     for (name, value) in headers.iter().map(|(name, value)| (*name, value.as_str())).chain(kind) {
         request = request.header(name, value);
     }
+
     let body = Full::new(Bytes::copy_from_slice(content.body.map_or(&[][..], |(_, body)| body)));
     request.body(body).map_err(|error| describe_error(&error))
 }
@@ -186,9 +190,10 @@ async fn connect(
     tls: Option<&TlsClient>,
     url: &HttpUrl,
 ) -> Result<HttpConnection, String> {
-    let first = proxy.map_or(url, |proxy| &proxy.url);
-    let stream = transport.connect(&first.host, first.port).await.map_err(|cause| cause.to_string())?;
-    let mut stream = secured(stream, tls, first).await?;
+    let first_hop = proxy.map_or(url, |proxy| &proxy.url);
+    let stream = transport.connect(&first_hop.host, first_hop.port).await.map_err(|cause| cause.to_string())?;
+    let mut stream = secured(stream, tls, first_hop).await?;
+
     if let Some(proxy) = proxy.filter(|_| url.is_secure) {
         stream = tunnel(stream, &url.authority(), proxy.authorization.as_ref()).await?;
         stream = secured(stream, tls, url).await?;
@@ -246,6 +251,7 @@ impl HttpConnection {
         let receiving = async move {
             let (head, mut frames) =
                 sender.send_request(request).await.map_err(|error| describe_error(&error))?.into_parts();
+
             let mut body = Vec::new();
             while let Some(frame) = frames.frame().await {
                 body.extend_from_slice(&frame.map_err(|error| describe_error(&error))?.into_data().unwrap_or_default());
@@ -265,6 +271,7 @@ fn tunnel(stream: impl TransportStream, authority: &str, authorization: Option<&
     let request =
         authorization.iter().fold(request, |request, secret| request.header(PROXY_AUTHORIZATION, secret.reveal()));
     let request = request.body(Full::new(Bytes::new())).map_err(|error| describe_error(&error));
+
     Box::pin(async move {
         let (mut sender, connection) =
             lenient().handshake(TokioIo::new(stream)).await.map_err(|error| describe_error(&error))?;
@@ -273,6 +280,7 @@ fn tunnel(stream: impl TransportStream, authority: &str, authorization: Option<&
             if !response.status().is_success() {
                 return Err(format!("it rejected the tunnel with HTTP status {}", response.status().as_u16()));
             }
+
             let upgraded = hyper::upgrade::on(response).await.map_err(|error| describe_error(&error))?;
             Ok(Box::new(TokioIo::new(upgraded)) as BoxStream)
         };

@@ -58,25 +58,28 @@ fn find_certificate(
     let parsed = certificates.iter().enumerate().filter_map(|(index, der)| Some((index, parse(der)?)));
     let mut parsed: Vec<(usize, X509Certificate<'_>)> = parsed.collect();
     parsed.sort_by_key(|(_, certificate)| Reverse(certificate.validity().not_after.timestamp()));
-    let other = || match certificates {
+
+    let no_match_error = || match certificates {
         [] => "its key has no certificate".to_owned(),
         _ => "its key does not match any of its certificates".to_owned(),
     };
+
     if let PrivateKeyDer::Pkcs8(pkcs8) = key
         && with_public_key(pkcs8.secret_pkcs8_der(), &[]).is_some()
     {
         // The key lacks its public key, and loads only when completed with the public key of the matching certificate.
         let complete = |public: &[u8]| with_public_key(pkcs8.secret_pkcs8_der(), public).map(PrivatePkcs8KeyDer::from);
-        let own = parsed
+        let matching = parsed
             .iter()
             .find_map(|(index, certificate)| Some((*index, load(complete(public_key(certificate))?.into()).ok()?)));
-        return own.ok_or_else(other);
+        return matching.ok_or_else(no_match_error);
     }
-    let signing = load(key.clone_key()).map_err(|_| explain_unusable_key(key))?;
-    let spki = signing.public_key().map(|public| public.to_vec()).unwrap_or_default();
+
+    let signing_key = load(key.clone_key()).map_err(|_| explain_unusable_key(key))?;
+    let spki = signing_key.public_key().map(|public| public.to_vec()).unwrap_or_default();
     let public = || value(value(value(&spki, SEQUENCE)?.0, SEQUENCE)?.1, BIT_STRING)?.0.get(1..);
-    let own = parsed.iter().find(|(_, certificate)| Some(public_key(certificate)) == public());
-    own.map(|(index, _)| (*index, signing)).ok_or_else(other)
+    let matching = parsed.iter().find(|(_, certificate)| Some(public_key(certificate)) == public());
+    matching.map(|(index, _)| (*index, signing_key)).ok_or_else(no_match_error)
 }
 
 fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
@@ -90,6 +93,7 @@ fn public_key<'a>(certificate: &'a X509Certificate<'_>) -> &'a [u8] {
 /// Returns the certificate at index `leaf`, followed by the certificates of its issuers.
 fn chain(leaf: usize, certificates: &[CertificateDer<'static>]) -> Vec<CertificateDer<'static>> {
     let parsed: Vec<Option<X509Certificate<'_>>> = certificates.iter().map(parse).collect();
+
     let mut chain = vec![leaf];
     let mut next = 0;
     while let Some(certificate) = chain.get(next).map(|index| &parsed[*index]) {
@@ -102,6 +106,7 @@ fn chain(leaf: usize, certificates: &[CertificateDer<'static>]) -> Vec<Certifica
         }
         next += 1;
     }
+
     chain.into_iter().map(|index| certificates[index].clone()).collect()
 }
 
@@ -130,19 +135,21 @@ fn explain_unusable_key(key: &PrivateKeyDer<'_>) -> String {
         }
         _ => None,
     };
-    let known = |name: String| {
+
+    let display_name = |name: String| {
         let found = UNSUPPORTED.iter().find(|(number, _)| *number == name);
         found.map_or(name, |(_, name)| (*name).to_owned())
     };
+
     match kind {
         Some((name, key)) if name == RSA => rsa(key).unwrap_or_else(damaged),
         Some((name, curve)) if name == EC => {
-            let curve =
-                value(curve, OBJECT_ID).map_or("that it defines itself".to_owned(), |(name, _)| known(dotted(name)));
+            let curve = value(curve, OBJECT_ID)
+                .map_or("that it defines itself".to_owned(), |(name, _)| display_name(dotted(name)));
             format!("its key is on the curve {curve}, which is not supported: generate one on prime256v1 or secp384r1")
         }
         Some((name, _)) => {
-            let kind = known(name);
+            let kind = display_name(name);
             format!("its key type is {kind}, which is not supported: generate an RSA, ECDSA or Ed25519 key")
         }
         None => damaged(),

@@ -58,6 +58,7 @@ impl OAuthIssuer {
             subject_claim: keys.get(key::SASL_OAUTHBEARER_SUB_CLAIM_NAME),
             skew: i64::from(keys.get(key::SASL_OAUTHBEARER_CLOCK_SKEW_SECONDS)),
         };
+
         let url = keys.get(key::SASL_OAUTHBEARER_JWKS_ENDPOINT_URL);
         let place = match url {
             None if keys.get(key::SASL_SERVER_CALLBACK_HANDLER_CLASS).as_deref() == Some(key::UNSIGNED_TOKENS) => {
@@ -93,6 +94,7 @@ impl OAuthIssuer {
             JwksSource::File(path) => read_file(path)?,
             _ => Vec::new(),
         };
+
         let refresh = u64::try_from(keys.get(key::SASL_OAUTHBEARER_JWKS_ENDPOINT_REFRESH_MS)).unwrap_or(0);
         let refresh = Duration::from_millis(refresh).max(MIN_REFRESH_INTERVAL);
         Ok(OAuthIssuer { place, expected, keys: RwLock::new(known), refresh, wanted: Notify::new() })
@@ -118,14 +120,14 @@ impl OAuthIssuer {
     /// Refreshes the keys for as long as it runs. Completes only if the issuer uses no keys.
     pub fn keep_current(self: Arc<Self>, transport: SharedTransport, clock: SharedClock) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let mut changed: Option<files::ModificationTime> = None;
+            let mut last_modified: Option<files::ModificationTime> = None;
             loop {
-                let next = match &self.place {
+                let delay = match &self.place {
                     JwksSource::Nowhere => return,
                     JwksSource::File(path) => {
-                        let now = files::changed(path);
-                        if now != changed {
-                            changed = now;
+                        let modified = files::changed(path);
+                        if modified != last_modified {
+                            last_modified = modified;
                             self.replace(read_file(path).map_err(|error| error.to_string()));
                         }
                         FILE_POLL_INTERVAL
@@ -135,18 +137,19 @@ impl OAuthIssuer {
                             fetched = fetch(&transport, tls.as_ref(), url) => fetched,
                             () = clock.sleep(FETCH_TIMEOUT) => Err(format!("{} did not respond within {FETCH_TIMEOUT:?}", url.host)),
                         };
-                        let next = if fetched.is_ok() { self.refresh } else { FETCH_TIMEOUT };
+                        let delay = if fetched.is_ok() { self.refresh } else { FETCH_TIMEOUT };
                         self.replace(fetched);
-                        next
+                        delay
                     }
                 };
-                let early = async {
+
+                let early_refresh = async {
                     clock.sleep(MIN_REFRESH_INTERVAL).await;
                     self.wanted.notified().await;
                 };
                 tokio::select! {
-                    () = clock.sleep(next) => {}
-                    () = early => {}
+                    () = clock.sleep(delay) => {}
+                    () = early_refresh => {}
                 }
             }
         })

@@ -40,21 +40,24 @@ pub fn read(
     key_password: Option<&str>,
     decrypts_keys: bool,
 ) -> Result<KeystoreEntries, String> {
-    let body = bytes.len().checked_sub(DIGEST).filter(|body| *body >= 12).ok_or("it is truncated")?;
+    let body_len = bytes.len().checked_sub(DIGEST).filter(|body_len| *body_len >= 12).ok_or("it is truncated")?;
     if let Some(password) = password {
-        let digest = sha1(&[&utf16(password), WHITENER, &bytes[..body]]);
-        if digest != bytes[body..] {
+        let digest = sha1(&[&utf16(password), WHITENER, &bytes[..body_len]]);
+        if digest != bytes[body_len..] {
             return Err("the password is wrong, or the file is damaged".to_owned());
         }
     }
-    let mut rest = &bytes[4..body];
+
+    let mut rest = &bytes[4..body_len];
     let version = number(&mut rest)?;
     let count = number(&mut rest)?;
+
     let mut entries = KeystoreEntries::default();
     for _ in 0..count {
         let kind = number(&mut rest)?;
         text(&mut rest)?;
         take(&mut rest, 8)?;
+
         match kind {
             1 => {
                 let sealed = sized(&mut rest)?;
@@ -109,6 +112,7 @@ fn unseal(sealed: &[u8], password: &str) -> Result<Vec<u8>, String> {
     let salt = &data[..DIGEST];
     let ciphertext = &data[DIGEST..end];
     let checksum = &data[end..];
+
     let password = utf16(password);
     let mut key = Vec::with_capacity(ciphertext.len());
     let mut mask = salt.to_vec();
@@ -116,6 +120,7 @@ fn unseal(sealed: &[u8], password: &str) -> Result<Vec<u8>, String> {
         mask = sha1(&[&password, &mask]);
         key.extend(chunk.iter().zip(&mask).map(|(byte, mask)| byte ^ mask));
     }
+
     if sha1(&[&password, &key]) != checksum {
         return Err("the key password is wrong (ssl.key.password)".to_owned());
     }

@@ -42,14 +42,17 @@ pub fn keys(json: &[u8]) -> Result<Vec<JsonWebKey>, String> {
 fn key(json: &Value) -> Option<JsonWebKey> {
     let text = |name: &str| json.get(name).and_then(Value::as_str);
     let bytes = |name: &str| URL_SAFE_NO_PAD.decode(text(name)?.trim_end_matches('=')).ok();
-    let may_verify = |operations: &Value| operations.as_array().is_some_and(|all| all.contains(&"verify".into()));
-    let given = |name: &str| json.get(name).filter(|value| !value.is_null());
-    if given("use").is_some_and(|purpose| purpose != "sig")
-        || given("alg").is_some_and(|algorithm| !algorithm.is_string())
-        || given("key_ops").is_some_and(|operations| !may_verify(operations))
+    let may_verify =
+        |operations: &Value| operations.as_array().is_some_and(|operations| operations.contains(&"verify".into()));
+    let field = |name: &str| json.get(name).filter(|value| !value.is_null());
+
+    if field("use").is_some_and(|purpose| purpose != "sig")
+        || field("alg").is_some_and(|algorithm| !algorithm.is_string())
+        || field("key_ops").is_some_and(|operations| !may_verify(operations))
     {
         return None;
     }
+
     let material = match text("kty")? {
         "RSA" => JwkKeyMaterial::Rsa { n: bytes("n")?, e: bytes("e")? },
         "EC" => JwkKeyMaterial::Ec([vec![4], bytes("x")?, bytes("y")?].concat()),
@@ -108,6 +111,7 @@ pub fn check(
             "its header requires the extensions {critical}, and none is supported"
         )));
     }
+
     let algorithm = header.get("alg").and_then(Value::as_str).unwrap_or("none");
     let id = header.get("kid").and_then(Value::as_str);
     let matches_id = |key: &&JsonWebKey| id.is_none() || key.id.is_none() || key.id.as_deref() == id;
@@ -115,9 +119,11 @@ pub fn check(
     if candidates.peek().is_none() {
         return Err(JwtRejection::UnknownKey(id.unwrap_or_default().to_owned()));
     }
+
     if !candidates.any(|key| is_signed(key, algorithm, signed.as_bytes(), &signature)) {
         return Err(JwtRejection::Other(format!("its signature is wrong (algorithm {algorithm})")));
     }
+
     check_claims(token, expected, now)
 }
 
@@ -125,6 +131,7 @@ fn is_signed(key: &JsonWebKey, algorithm: &str, message: &[u8], signature: &[u8]
     if key.algorithm.as_ref().is_some_and(|only| only != algorithm) {
         return false;
     }
+
     match &key.material {
         JwkKeyMaterial::Rsa { n, e } => {
             let parameters: &'static RsaParameters = match algorithm {
@@ -160,22 +167,25 @@ pub fn check_claims(
 ) -> Result<(String, Timestamp), JwtRejection> {
     let claims = claims(token).ok_or("its claims are invalid")?;
     let seconds = |name: &str| claims.get(name).and_then(Value::as_f64).map(|seconds| seconds as i64);
+
     let now = now / 1000;
     let expires = seconds("exp").ok_or("it has no exp claim")?;
     let issued = seconds("iat").ok_or("it has no iat claim")?;
     if now >= expires.saturating_add(expected.skew) {
         return Err("it has expired".into());
     }
-    if claims.get("nbf").is_some_and(|begins| !begins.is_number() && !begins.is_null()) {
+    if claims.get("nbf").is_some_and(|not_before| !not_before.is_number() && !not_before.is_null()) {
         return Err("its nbf claim is not a number".into());
     }
-    if issued > now + expected.skew || seconds("nbf").is_some_and(|begins| begins > now + expected.skew) {
+    if issued > now + expected.skew || seconds("nbf").is_some_and(|not_before| not_before > now + expected.skew) {
         return Err("it is not valid yet".into());
     }
+
     let text = |name: &str| claims.get(name).and_then(Value::as_str);
     if expected.issuer.is_some() && text("iss") != expected.issuer.as_deref() {
         return Err(JwtRejection::Other(format!("its issuer is {:?}", text("iss").unwrap_or_default())));
     }
+
     let audiences: Vec<&str> = match claims.get("aud") {
         Some(Value::Array(all)) => all.iter().filter_map(Value::as_str).collect(),
         other => other.and_then(Value::as_str).into_iter().collect(),
@@ -183,6 +193,7 @@ pub fn check_claims(
     if !expected.audiences.is_empty() && !expected.audiences.iter().any(|known| audiences.contains(&known.as_str())) {
         return Err(JwtRejection::Other(format!("its audience is {audiences:?}")));
     }
+
     let user = text(&expected.subject_claim).filter(|user| !user.trim().is_empty());
     let user = user.ok_or_else(|| JwtRejection::Other(format!("it has no {}", expected.subject_claim)))?;
     Ok((user.to_owned(), expires.saturating_mul(1000)))

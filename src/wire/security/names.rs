@@ -29,6 +29,7 @@ const NAMES: [(&str, &str); 9] = [
 /// Returns the subject of a certificate as Java prints it.
 pub fn subject(der: &CertificateDer<'_>) -> Option<String> {
     let (_, certificate) = X509Certificate::from_der(der).ok()?;
+
     let mut text = String::new();
     let parts: Vec<_> = certificate.subject().iter_rdn().collect();
     for part in parts.iter().rev() {
@@ -39,6 +40,7 @@ pub fn subject(der: &CertificateDer<'_>) -> Option<String> {
             if index > 0 {
                 text.push('+');
             }
+
             let id = attribute.attr_type().to_id_string();
             match (NAMES.iter().find(|(known, _)| *known == id), attribute.as_str()) {
                 (Some((_, name)), Ok(value)) => text.push_str(&format!("{name}={}", escaped(value))),
@@ -88,13 +90,15 @@ impl SslPrincipalMapper {
     /// An error whose message quotes the invalid rule.
     pub fn parse(text: &str) -> Result<SslPrincipalMapper, SecurityConfigError> {
         let mut rules = Vec::new();
-        let groups = Regex::new(r"\$(\d+)").map_err(|cause| SecurityConfigError(cause.to_string()))?;
+        let group_reference = Regex::new(r"\$(\d+)").map_err(|cause| SecurityConfigError(cause.to_string()))?;
+
         let mut rest = text.trim();
         while !rest.is_empty() {
             let syntax_error = || {
                 let form = "DEFAULT, or RULE:pattern/replacement/ with L or U at its end";
                 SecurityConfigError(format!("ssl.principal.mapping.rules has {rest}: a rule must be {form}"))
             };
+
             let after = if let Some(after) = rest.strip_prefix("DEFAULT") {
                 rules.push(SslPrincipalMappingRule::Default);
                 after
@@ -103,11 +107,12 @@ impl SslPrincipalMapper {
                 let (replacement, after) = split_at_slash(after).ok_or_else(syntax_error)?;
                 let case = after.chars().next().filter(|case| matches!(case, 'L' | 'U'));
                 // Rewrite Java's `$1` as `${1}`, because the `regex` crate would read `$1_` as a group name.
-                let replacement = groups.replace_all(&replacement, "$${$1}").into_owned();
+                let replacement = group_reference.replace_all(&replacement, "$${$1}").into_owned();
                 let pattern = Regex::new(&format!("^(?:{pattern})$")).map_err(|_| syntax_error())?;
                 rules.push(SslPrincipalMappingRule::Replace { pattern, replacement, case });
                 after.strip_prefix(['L', 'U']).unwrap_or(after)
             };
+
             let after = after.trim_start();
             rest = match after.strip_prefix(',') {
                 Some(next) => next.trim_start(),

@@ -40,22 +40,25 @@ fn to(values: &ConfigValues, name: &str, mechanism: &str) -> Result<ClientSecuri
     if protocol == SecurityProtocol::Plaintext {
         return Ok(ClientSecurity::default());
     }
-    let named = |error| SecurityConfigError(format!("connections to other nodes on listener {name}: {error}"));
+
+    let with_context = |error| SecurityConfigError(format!("connections to other nodes on listener {name}: {error}"));
     let keys = SecurityConfigReader::of_listener(values, name).of_mechanism(mechanism);
     let is_kerberos = protocol.has_login() && SaslMechanism::named(mechanism) == Some(SaslMechanism::Gssapi);
     if is_kerberos && keys.own(key::SASL_JAAS_CONFIG).flatten().is_none() {
-        return Err(named(SecurityConfigError(format!(
+        return Err(with_context(SecurityConfigError(format!(
             "their mechanism is GSSAPI, which is Kafka's default, and {} is not set: name a keytab there, or choose another \
              mechanism with sasl.mechanism.inter.broker.protocol and sasl.mechanism.controller.protocol",
             keys.name_of(key::SASL_JAAS_CONFIG)
         ))));
     }
-    let tls = protocol.has_tls().then(|| TlsSettings::from_config(&keys)).transpose().map_err(named)?;
+
+    let tls = protocol.has_tls().then(|| TlsSettings::from_config(&keys)).transpose().map_err(with_context)?;
     let login = protocol
         .has_login()
         .then(|| SaslClientLogin::from_config(mechanism, &keys, None))
         .transpose()
-        .map_err(named)?;
+        .map_err(with_context)?;
+
     Ok(ClientSecurity {
         tls: tls.map(|settings| TlsClient::unchecked(settings, true)),
         login: login.map(Arc::new),
@@ -122,6 +125,7 @@ fn login_module(keys: &SecurityConfigReader<'_>, mechanism: &str) -> Option<Jaas
 /// An error whose message describes a setting that cannot work.
 pub fn review(values: &ConfigValues, now: Timestamp) -> Result<Vec<String>, SecurityConfigError> {
     let mut warnings = open_listeners(values)?;
+
     for (name, (mechanism_key, mechanism), role) in inter_node_listeners(values)? {
         let protocol = listener::protocol_of(values, &name)?;
         let keys = SecurityConfigReader::of_listener(values, &name);
@@ -132,6 +136,7 @@ pub fn review(values: &ConfigValues, now: Timestamp) -> Result<Vec<String>, Secu
         }
         warnings.extend(missing_permission_warning(values, &name, &mechanism));
     }
+
     warnings.extend(review_certificates(values, now)?);
     warnings.dedup();
     Ok(warnings)
@@ -168,6 +173,7 @@ impl CertificateHostnameMonitor {
         // Ignore errors here, because the listener configuration is validated at startup.
         let advertised = listener::advertised(values).ok()?;
         let host = advertised.into_iter().find(|endpoint| endpoint.name == name)?.host;
+
         let entry = (name.to_owned(), host.clone());
         if presented.names_host(&host)? {
             self.known.insert(entry);
@@ -188,23 +194,24 @@ type InterNodeListener = (String, (&'static str, String), ListenerRole);
 
 /// Returns the listeners through which this node connects to other nodes.
 fn inter_node_listeners(values: &ConfigValues) -> Result<Vec<InterNodeListener>, String> {
-    let mut links = Vec::new();
+    let mut listeners = Vec::new();
     if !has_others(values)? {
-        return Ok(links);
+        return Ok(listeners);
     }
+
     if let Some(name) = controllers(values) {
         let mechanism_key = key::SASL_MECHANISM_CONTROLLER_PROTOCOL;
-        links.push((name, (mechanism_key.name(), values.get(mechanism_key)), ListenerRole::Controller));
+        listeners.push((name, (mechanism_key.name(), values.get(mechanism_key)), ListenerRole::Controller));
     }
     if listener::has_role(values, "broker") {
         let mechanism_key = key::SASL_MECHANISM_INTER_BROKER_PROTOCOL;
-        links.push((
+        listeners.push((
             listener::inter_broker(values)?,
             (mechanism_key.name(), values.get(mechanism_key)),
             ListenerRole::Client,
         ));
     }
-    Ok(links)
+    Ok(listeners)
 }
 
 /// Returns whether the cluster may have other nodes.
@@ -240,10 +247,12 @@ fn check_login(
             "{mechanism_key} is {mechanism}, and listener {name} accepts {accepted}: other nodes could not log in; add {mechanism} to {key}"
         )));
     }
+
     let Some(module) = login_module(keys, mechanism) else { return Ok(()) };
     let Some(user) = module.option("username").map(|user| user.reveal().to_owned()) else { return Ok(()) };
     let is_known = module.options("user_").any(|(known, _)| known == user);
     let jaas = keys.of_mechanism(mechanism).name_of(key::SASL_JAAS_CONFIG);
+
     match SaslMechanism::named(mechanism) {
         Some(SaslMechanism::Plain) if !is_known => Err(SecurityConfigError(format!(
             "{jaas} logs in as {user}, and has no user_{user}: other nodes could not log in; add user_{user}=\"PASSWORD\""
@@ -276,11 +285,13 @@ fn missing_permission_warning(values: &ConfigValues, name: &str, mechanism: &str
     if values.get(broker::AUTHORIZER_CLASS_NAME).is_empty() {
         return None;
     }
+
     let user = principal(values, name, mechanism)?.to_string();
-    let supers = values.get(broker::SUPER_USERS);
-    if supers.split(';').any(|known| known.trim() == user) {
+    let super_users = values.get(broker::SUPER_USERS);
+    if super_users.split(';').any(|known| known.trim() == user) {
         return None;
     }
+
     let advice = match user.as_str() {
         "User:ANONYMOUS" => {
             format!("enable authentication on the listener: add {name}:SASL_SSL to listener.security.protocol.map")
@@ -301,10 +312,12 @@ fn open_listeners(values: &ConfigValues) -> Result<Vec<String>, String> {
         }
         _ => false,
     };
+
     let has_users = clients.iter().any(|spec| !is_open(spec));
     if !has_users || !values.get(broker::AUTHORIZER_CLASS_NAME).is_empty() {
         return Ok(Vec::new());
     }
+
     let is_local = |host: &str| matches!(host, "localhost" | "127.0.0.1" | "::1");
     let specs = clients.into_iter().chain(listener::bound(values, ListenerRole::Controller)?);
     let open = specs.filter(|spec| is_open(spec) && !is_local(&spec.endpoint.host));

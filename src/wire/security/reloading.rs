@@ -67,6 +67,7 @@ impl<C> ReloadingTlsConfig<C> {
         if files == last.files || files.iter().any(|(_, changed)| changed.is_none()) {
             return;
         }
+
         last.files = files;
         match (self.read)(&last.settings) {
             Ok(config) => {

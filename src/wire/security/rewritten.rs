@@ -76,17 +76,19 @@ impl CertificateRewrittenAsV3 {
         now: UnixTime,
         algorithms: &WebPkiSupportedAlgorithms,
     ) -> Result<(), Error> {
-        let over_original = |algorithm: &&'static dyn SignatureVerificationAlgorithm| RewrittenCertSignatureVerifier {
+        let wrap_algorithm = |algorithm: &&'static dyn SignatureVerificationAlgorithm| RewrittenCertSignatureVerifier {
             algorithm: *algorithm,
             rewritten: self,
         };
-        let algorithms: Vec<RewrittenCertSignatureVerifier<'_>> = algorithms.all.iter().map(over_original).collect();
+        let algorithms: Vec<RewrittenCertSignatureVerifier<'_>> = algorithms.all.iter().map(wrap_algorithm).collect();
         let algorithms: Vec<&dyn SignatureVerificationAlgorithm> =
             algorithms.iter().map(|algorithm| algorithm as _).collect();
+
         let parsed = ParsedCertificate::try_from(&self.certificate)?;
         if owner == TlsPeerRole::Server {
             return verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, &algorithms);
         }
+
         // rustls offers this check for servers only.
         let parsed = EndEntityCert::try_from(&self.certificate).map_err(|_| CertificateError::BadEncoding)?;
         let usage = KeyUsage::client_auth();
@@ -156,16 +158,19 @@ impl<'a> X509CertificateFields<'a> {
         let (content, _) = value(certificate, SEQUENCE)?;
         let (signed, signature) = whole(content)?;
         let (content, _) = value(signed, SEQUENCE)?;
+
         // Version 1 is the default, so its version field is omitted.
         let (version, content) = match value(content, VERSION) {
             Some((version, rest)) => (value(version, INTEGER)?.0.first()?.checked_add(1)?, rest),
             None => (1, content),
         };
+
         let mut rest = content;
         for _ in 0..6 {
             rest = whole(rest)?.1;
         }
         let fields = &content[..content.len() - rest.len()];
+
         let mut extensions = Vec::new();
         while !rest.is_empty() {
             let (field, after) = whole(rest)?;
@@ -180,6 +185,7 @@ impl<'a> X509CertificateFields<'a> {
             }
             rest = after;
         }
+
         let is_valid = (1..=3).contains(&version) && (version == 3 || extensions.is_empty());
         is_valid.then_some(X509CertificateFields { version, signed, fields, extensions, signature })
     }
@@ -191,6 +197,7 @@ impl<'a> X509CertificateFields<'a> {
             true => Vec::new(),
             false => wrap(EXTENSIONS, &[&wrap(SEQUENCE, &extensions)]),
         };
+
         let version = wrap(VERSION, &[&[INTEGER, 1, 2]]);
         let signed = wrap(SEQUENCE, &[&version, self.fields, &extensions]);
         let certificate = wrap(SEQUENCE, &[&signed, self.signature]).into();

@@ -92,13 +92,14 @@ pub(crate) fn identity(
 ) -> Result<Arc<CertifiedKey>, SecurityConfigError> {
     let KeystoreContent { mut certificates, mut keys } = read(store, passwords, KeystorePurpose::Identity)?;
     if let Some(source) = key_source {
-        let other = read(source, passwords, KeystorePurpose::Identity)?;
-        if other.keys.is_empty() {
+        let key_content = read(source, passwords, KeystorePurpose::Identity)?;
+        if key_content.keys.is_empty() {
             return Err(source.fail("it has no private key"));
         }
-        keys = other.keys;
-        certificates.extend(other.certificates);
+        keys = key_content.keys;
+        certificates.extend(key_content.certificates);
     }
+
     identity::certified(&keys, &certificates, provider).map(Arc::new).map_err(|problem| store.fail(problem))
 }
 
@@ -122,11 +123,13 @@ fn read(
     let bytes = source.read()?;
     let passwords = (passwords.0.map(Secret::reveal), passwords.1.map(Secret::reveal));
     let text = pem::text(&bytes);
+
     let decode = || match &text {
         Some(text) => from_pem(text, passwords, purpose),
         None if bytes.starts_with(&jks::MAGIC) => from_jks(&bytes, passwords, purpose),
         None => from_der(&bytes, passwords, purpose),
     };
+
     let is_plain_pem = text.is_some() && passwords == (None, None);
     let purpose_tag = [purpose as u8];
     let inputs =
@@ -142,6 +145,7 @@ fn from_jks(
 ) -> Result<KeystoreContent, String> {
     let decrypts_keys = purpose == KeystorePurpose::Identity;
     let jks::KeystoreEntries { keys, certificates } = jks::read(bytes, password, key_password, decrypts_keys)?;
+
     let mut content = KeystoreContent::default();
     for (key, chain) in keys {
         content.keys.push(PrivatePkcs8KeyDer::from(key).into());
@@ -166,7 +170,7 @@ fn from_pkcs12(bytes: &[u8], password: Option<&str>) -> Result<KeystoreContent, 
 
 fn from_pem(text: &str, passwords: KeystorePasswords<'_>, purpose: KeystorePurpose) -> Result<KeystoreContent, String> {
     let mut content = KeystoreContent::default();
-    let mut others = Vec::new();
+    let mut other_labels = Vec::new();
     for pem::PemBlock { label, cipher, bytes } in pem::blocks(text)? {
         match label.as_str() {
             // A TRUSTED CERTIFICATE block has trust settings after the certificate, so keep only the first DER value.
@@ -177,10 +181,11 @@ fn from_pem(text: &str, passwords: KeystorePasswords<'_>, purpose: KeystorePurpo
             label if label.ends_with("PRIVATE KEY") && purpose == KeystorePurpose::Identity => {
                 content.keys.push(private_key(label, cipher.as_deref(), bytes, passwords)?);
             }
-            _ => others.push(label),
+            _ => other_labels.push(label),
         }
     }
-    match others.first() {
+
+    match other_labels.first() {
         Some(other) if content.certificates.is_empty() && content.keys.is_empty() => {
             Err(unexpected_block_message(other))
         }
@@ -208,6 +213,7 @@ fn private_key(
     if let Some(cipher) = cipher {
         bytes = encrypted_key::traditional(cipher, &bytes, password()?)?;
     }
+
     Ok(match label {
         "RSA PRIVATE KEY" => PrivateKeyDer::Pkcs1(bytes.into()),
         "EC PRIVATE KEY" => PrivateKeyDer::Sec1(bytes.into()),
@@ -235,7 +241,7 @@ fn from_der(
     passwords: KeystorePasswords<'_>,
     purpose: KeystorePurpose,
 ) -> Result<KeystoreContent, String> {
-    let unknown = || match bytes {
+    let unknown_format = || match bytes {
         [] => "it is empty".to_owned(),
         [0xCE, 0xCE, 0xCE, 0xCE, ..] => {
             "it is a JCEKS store: convert it with keytool -importkeystore -srckeystore FILE -destkeystore NEW.p12"
@@ -243,14 +249,17 @@ fn from_der(
         }
         _ => "it is not in PEM, DER, PKCS12 or JKS format".to_owned(),
     };
+
     let mut content = KeystoreContent::default();
     let mut rest = bytes;
     while !rest.is_empty() {
-        let (item, after) = whole(rest).ok_or_else(unknown)?;
-        let (inner, _) = value(item, SEQUENCE).ok_or_else(unknown)?;
-        let (first, second) = whole(inner).ok_or_else(unknown)?;
+        let (item, after) = whole(rest).ok_or_else(unknown_format)?;
+        let (inner, _) = value(item, SEQUENCE).ok_or_else(unknown_format)?;
+        let (first, second) = whole(inner).ok_or_else(unknown_format)?;
         let label = match (first.first(), second.first()) {
-            (Some(&INTEGER), Some(&SEQUENCE)) if value(first, INTEGER).and_then(|(v, _)| number(v)) == Some(3) => {
+            (Some(&INTEGER), Some(&SEQUENCE))
+                if value(first, INTEGER).and_then(|(version, _)| number(version)) == Some(3) =>
+            {
                 return from_pkcs12(bytes, passwords.0);
             }
             (Some(&SEQUENCE), Some(&SEQUENCE)) => "CERTIFICATE",
@@ -264,8 +273,9 @@ fn from_der(
                         .to_owned(),
                 );
             }
-            _ => return Err(unknown()),
+            _ => return Err(unknown_format()),
         };
+
         if label == "CERTIFICATE" {
             content.certificates.push(item.to_vec().into());
         } else if purpose == KeystorePurpose::Identity {
@@ -273,7 +283,8 @@ fn from_der(
         }
         rest = after;
     }
-    if bytes.is_empty() { Err(unknown()) } else { Ok(content) }
+
+    if bytes.is_empty() { Err(unknown_format()) } else { Ok(content) }
 }
 
 #[cfg(test)]

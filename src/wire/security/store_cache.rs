@@ -28,6 +28,7 @@ impl<T: Clone> KeystoreCache<T> {
             entries[index..].rotate_left(1);
             return Ok(value);
         }
+
         let value = decrypt()?;
         if let Some(mut entries) = self.0.try_lock() {
             if entries.len() == CAPACITY {

@@ -84,15 +84,16 @@ impl TlsSettings {
     pub fn from_config(keys: &SecurityConfigReader<'_>) -> Result<TlsSettings, SecurityConfigError> {
         let secret = |text: Option<String>| text.filter(|text| !text.is_empty()).map(Secret::new);
         let inline = |key: &'static str, text| secret(text).map(|text| KeystoreSource::Inline(key, text));
-        let path = |key: &'static str, text: Option<String>| {
-            text.filter(|text| !text.is_empty()).map(|path| KeystoreSource::File(key, path))
+        let file = |key: &'static str, text: Option<String>| {
+            text.filter(|text| !text.is_empty()).map(|file| KeystoreSource::File(key, file))
         };
+
         let store = inline(key::SSL_KEYSTORE_CERTIFICATE_CHAIN.name(), keys.get(key::SSL_KEYSTORE_CERTIFICATE_CHAIN))
-            .or_else(|| path(key::SSL_KEYSTORE_LOCATION.name(), keys.get(key::SSL_KEYSTORE_LOCATION)))
-            .or_else(|| path(key::SSL_CERTIFICATE_LOCATION.name(), keys.client_only(key::SSL_CERTIFICATE_LOCATION)));
-        let own_key = inline(key::SSL_KEYSTORE_KEY.name(), keys.get(key::SSL_KEYSTORE_KEY))
-            .or_else(|| path(key::SSL_KEY_LOCATION.name(), keys.client_only(key::SSL_KEY_LOCATION)));
-        let identity = match (store, own_key) {
+            .or_else(|| file(key::SSL_KEYSTORE_LOCATION.name(), keys.get(key::SSL_KEYSTORE_LOCATION)))
+            .or_else(|| file(key::SSL_CERTIFICATE_LOCATION.name(), keys.client_only(key::SSL_CERTIFICATE_LOCATION)));
+        let private_key = inline(key::SSL_KEYSTORE_KEY.name(), keys.get(key::SSL_KEYSTORE_KEY))
+            .or_else(|| file(key::SSL_KEY_LOCATION.name(), keys.client_only(key::SSL_KEY_LOCATION)));
+        let identity = match (store, private_key) {
             (Some(store), key) => Some(TlsIdentitySource {
                 store,
                 key,
@@ -104,13 +105,14 @@ impl TlsSettings {
             }
             (None, None) => None,
         };
+
         let trust = inline(key::SSL_TRUSTSTORE_CERTIFICATES.name(), keys.get(key::SSL_TRUSTSTORE_CERTIFICATES))
-            .or_else(|| path(key::SSL_TRUSTSTORE_LOCATION.name(), keys.get(key::SSL_TRUSTSTORE_LOCATION)));
-        let checks = keys.get(key::SSL_ENDPOINT_IDENTIFICATION_ALGORITHM);
+            .or_else(|| file(key::SSL_TRUSTSTORE_LOCATION.name(), keys.get(key::SSL_TRUSTSTORE_LOCATION)));
+        let identification_algorithm = keys.get(key::SSL_ENDPOINT_IDENTIFICATION_ALGORITHM);
         Ok(TlsSettings {
             identity,
             trust: trust.map(|trust| (trust, secret(keys.get(key::SSL_TRUSTSTORE_PASSWORD)))),
-            checks_name: !checks.is_empty() && !checks.eq_ignore_ascii_case("none"),
+            checks_name: !identification_algorithm.is_empty() && !identification_algorithm.eq_ignore_ascii_case("none"),
             versions: keys.get(key::SSL_ENABLED_PROTOCOLS),
             suites: keys.get(key::SSL_CIPHER_SUITES),
         })
@@ -147,6 +149,7 @@ impl TlsSettings {
             let name = |suite: &dyn std::fmt::Debug| format!("{suite:?}").replace("TLS13_", "TLS_");
             provider.cipher_suites.retain(|suite| wanted.contains(&name(&suite.suite()).as_str()));
         }
+
         if provider.cipher_suites.is_empty() {
             let known = SUITES.map(|(java, _)| java).join(", ");
             let suites = self.suites.join(",");
@@ -262,14 +265,15 @@ impl TlsClient {
 fn load(settings: &TlsSettings, verifies: bool) -> Result<Arc<ClientConfig>, SecurityConfigError> {
     let provider = settings.provider()?;
     let trust = settings.trust(&provider, verifies)?;
-    let own = settings.identity.as_ref().map(|source| source.load(&provider)).transpose()?;
+    let identity = settings.identity.as_ref().map(|source| source.load(&provider)).transpose()?;
+
     let builder = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&settings.versions()?)
         .map_err(|cause| SecurityConfigError(format!("ssl.cipher.suites and ssl.enabled.protocols: {cause}")))?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(trust));
-    let config = match own {
-        Some(own) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own))),
+    let config = match identity {
+        Some(identity) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))),
         None => builder.with_no_client_auth(),
     };
     Ok(Arc::new(config))

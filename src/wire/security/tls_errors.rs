@@ -14,12 +14,12 @@ fn as_tls_error(error: &io::Error) -> Option<&Error> {
 
 /// Describes why a client's handshake with `host` failed. The text is meant to follow a mention of the broker.
 pub fn explain(error: &io::Error, host: &str) -> String {
-    let closed = matches!(
+    let is_closed = matches!(
         error.kind(),
         io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe
     );
     match as_tls_error(error) {
-        None if closed => "it closed the connection during the TLS handshake: its port may not use TLS \
+        None if is_closed => "it closed the connection during the TLS handshake: its port may not use TLS \
                            (security.protocol PLAINTEXT or SASL_PLAINTEXT)"
             .to_owned(),
         None => error.to_string(),
@@ -75,7 +75,7 @@ fn describe_protocol_error(error: &Error) -> String {
 
 /// Describes what is wrong with a certificate, as a phrase that follows "the certificate".
 fn fault(problem: &CertificateError) -> String {
-    let known = match problem {
+    let description = match problem {
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => "has expired",
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
             "is not valid yet: check this machine's clock"
@@ -102,13 +102,14 @@ fn fault(problem: &CertificateError) -> String {
         },
         other => return format!("is refused ({})", words(other)),
     };
-    known.to_owned()
+    description.to_owned()
 }
 
 /// Converts a rustls variant name into words: `UnknownCA` becomes `unknown CA`.
 fn words(value: &dyn Debug) -> String {
     let name = format!("{value:?}");
     let name = name.split(['(', ' ', '{']).next().unwrap_or_default();
+
     let mut words = String::new();
     let mut previous = None;
     for letter in name.chars() {
@@ -119,6 +120,7 @@ fn words(value: &dyn Debug) -> String {
         words.push(letter);
         previous = Some(letter);
     }
+
     let lower = |word: &str| match word.chars().all(char::is_uppercase) {
         true => word.to_owned(),
         false => word.to_lowercase(),

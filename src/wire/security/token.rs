@@ -101,20 +101,22 @@ impl OAuthTokenCache {
         clock: &'a SharedClock,
     ) -> BoxFuture<'a, Result<OAuthToken, OAuthTokenError>> {
         Box::pin(async move {
-            let mut kept = self.kept.lock().await;
+            let mut cached = self.kept.lock().await;
             let now = clock.now();
-            if let Some((token, renew)) = &*kept
-                && now < *renew
+            if let Some((token, renew_at)) = &*cached
+                && now < *renew_at
             {
                 return Ok(token.clone());
             }
+
             match self.source.fetch(transport, clock).await {
                 Ok(token) => {
                     let lifetime = token.expires.map_or(0, |expires| expires.saturating_sub(now));
-                    *kept = Some((token.clone(), now.saturating_add((lifetime as f64 * REFRESH_FACTOR) as Timestamp)));
+                    *cached =
+                        Some((token.clone(), now.saturating_add((lifetime as f64 * REFRESH_FACTOR) as Timestamp)));
                     Ok(token)
                 }
-                Err(error) => match &*kept {
+                Err(error) => match &*cached {
                     Some((token, _)) if token.expires.is_some_and(|expires| now < expires) => Ok(token.clone()),
                     _ => Err(error),
                 },
@@ -144,21 +146,23 @@ impl OAuthTokenSource for OAuthTokenEndpoint {
     fn fetch<'a>(&'a self, transport: &'a SharedTransport, clock: &'a SharedClock) -> OAuthTokenFuture<'a> {
         Box::pin(async move {
             let encode = |text: &str| if self.encodes { form_encoded(text) } else { text.to_owned() };
-            let client = format!("{}:{}", encode(&self.client.0), encode(self.client.1.reveal()));
+            let credentials = format!("{}:{}", encode(&self.client.0), encode(self.client.1.reveal()));
             let headers = [
-                ("authorization", format!("Basic {}", STANDARD.encode(client))),
+                ("authorization", format!("Basic {}", STANDARD.encode(credentials))),
                 ("accept", "application/json".to_owned()),
             ];
+
             let scope = self.scope.as_deref().map(|scope| format!("&scope={}", form_encoded(scope)));
             let form = format!("grant_type=client_credentials{}", scope.unwrap_or_default());
-            let temporary =
+
+            let retriable_error =
                 |message| OAuthTokenError { message: format!("the token endpoint at {message}"), retriable: true };
             let response = tokio::select! {
                 response = http::send(transport, self.tls.as_ref(), &self.url, &headers, Some(&form)) => {
-                    response.map_err(temporary)?
+                    response.map_err(retriable_error)?
                 }
                 () = clock.sleep(self.timeout) => {
-                    return Err(temporary(format!("{} did not respond within {:?}", self.url.host, self.timeout)));
+                    return Err(retriable_error(format!("{} did not respond within {:?}", self.url.host, self.timeout)));
                 }
             };
             token_of(&self.url.host, &response, clock.now())
@@ -174,11 +178,12 @@ pub fn token_of(
 ) -> Result<OAuthToken, OAuthTokenError> {
     let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
     if !matches!(response.status, 200 | 201) {
-        let word = |name: &str| body.get(name).and_then(Value::as_str).map(|text| format!(": {text}"));
-        let reason = word("error").unwrap_or_default() + &word("error_description").unwrap_or_default();
+        let detail = |name: &str| body.get(name).and_then(Value::as_str).map(|text| format!(": {text}"));
+        let reason = detail("error").unwrap_or_default() + &detail("error_description").unwrap_or_default();
         let message = format!("the token endpoint at {host} returned {}{reason}", response.status);
         return Err(OAuthTokenError { message, retriable: is_temporary(response.status) });
     }
+
     let token = body.get("access_token").and_then(Value::as_str).filter(|token| !token.is_empty());
     let token =
         token.ok_or_else(|| OAuthTokenError::lasting(format!("the response from {host} has no access_token")))?;

@@ -106,6 +106,7 @@ impl ServerCertVerifier for ServerCertificateVerifier {
     ) -> Result<ServerCertVerified, Error> {
         let Some((authorities, roots)) = &self.authorities else { return Ok(ServerCertVerified::assertion()) };
         let intermediates = &issuers(intermediates);
+
         let verified = authorities.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
         let verified = match verified {
             Err(Error::InvalidCertificate(CertificateError::Other(cause))) => {
@@ -125,6 +126,7 @@ impl ServerCertVerifier for ServerCertificateVerifier {
             }
             verified => verified,
         };
+
         match verified {
             // rustls checks the name last, so a name error means that all other checks passed.
             Err(Error::InvalidCertificate(
@@ -191,16 +193,18 @@ fn with_reason(
     else {
         return error;
     };
+
     let parse = |der| X509Certificate::from_der(der).ok().map(|(_, certificate)| certificate);
     let presented: Vec<X509Certificate<'_>> =
         std::iter::once(end_entity).chain(intermediates).filter_map(|der| parse(der)).collect();
     let issuers = trusted.iter().filter_map(|der| parse(der)).filter(|trusted| {
         presented.iter().any(|certificate| certificate.issuer().as_raw() == trusted.subject().as_raw())
     });
-    let weak = presented.iter().find_map(weak_signature);
-    let weak = weak.or_else(|| presented.iter().skip(1).find_map(weak_key));
-    let weak = weak.or_else(|| issuers.into_iter().find_map(|issuer| weak_key(&issuer)));
-    weak.map_or(error, |reason| CertificateError::Other(OtherError(Arc::new(WeakCertificateError(reason)))).into())
+
+    let weakness = presented.iter().find_map(weak_signature);
+    let weakness = weakness.or_else(|| presented.iter().skip(1).find_map(weak_key));
+    let weakness = weakness.or_else(|| issuers.into_iter().find_map(|issuer| weak_key(&issuer)));
+    weakness.map_or(error, |reason| CertificateError::Other(OtherError(Arc::new(WeakCertificateError(reason)))).into())
 }
 
 /// Returns an error message if the certificate was signed with a weak algorithm.
@@ -301,6 +305,7 @@ impl ClientCertVerifier for ClientCertificateVerifier {
             }
             verified => verified,
         };
+
         let authorities =
             CertificateAuthorities { provider: &self.provider, presented: intermediates, trusted: &self.trusted, now };
         match verified {
@@ -352,6 +357,7 @@ pub(super) fn is_for(certificate: &X509Certificate<'_>, name: &ServerName<'_>) -
         Some(domain) => host.split_once('.').is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(domain)),
         None => pattern.eq_ignore_ascii_case(&host),
     };
+
     match certificate.subject_alternative_name() {
         Ok(Some(names)) => names.value.general_names.iter().any(|known| match (known, name) {
             (GeneralName::DNSName(pattern), ServerName::DnsName(_)) => matches_host(pattern),

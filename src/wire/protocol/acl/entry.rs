@@ -121,6 +121,7 @@ impl AclFilter {
             AclPatternFilter::Only(pattern) => acl.pattern == pattern,
             AclPatternFilter::Any | AclPatternFilter::Match => true,
         };
+
         pattern_matches
             && self.kind.is_none_or(|kind| acl.kind == kind)
             && self.name.as_ref().is_none_or(name_matches)

@@ -279,15 +279,18 @@ impl Decoder {
         item_size: usize,
     ) -> Result<Option<(usize, usize)>, DecodeError> {
         let Some(count) = self.len(flexible, false)? else { return Ok(None) };
+
         let remaining = self.remaining();
         let most = remaining / min_len.max(1);
         if count > most {
             return Err(self.error(DecodeErrorKind::CountTooHigh { count, remaining, most }));
         }
+
         match self.memory.checked_sub(count.saturating_mul(item_size)) {
             Some(memory) => self.memory = memory,
             None => return Err(self.error(DecodeErrorKind::TooMuchMemory { count, frame: self.frame.len() })),
         }
+
         Ok(Some((count, count.min(TRUSTED_BYTES / item_size.max(1)))))
     }
 
@@ -311,14 +314,16 @@ impl Decoder {
             if size > remaining {
                 return Err(self.error(DecodeErrorKind::Truncated { needed: size, remaining }));
             }
-            let outer = std::mem::replace(&mut self.end, self.position + size);
+
+            let outer_end = std::mem::replace(&mut self.end, self.position + size);
             let end = self.end;
             if known(self, tag)? && self.position != end {
                 let left = end - self.position;
                 return Err(self.error(DecodeErrorKind::TaggedFieldTooLong { tag, left }));
             }
+
             self.position = end;
-            self.end = outer;
+            self.end = outer_end;
         }
         Ok(())
     }

@@ -137,6 +137,7 @@ impl Encoder {
         if bytes.len() < MIN_SPLICE_LEN {
             return self.put(bytes);
         }
+
         if !self.head.is_empty() {
             let head = std::mem::replace(&mut self.head, Vec::with_capacity(CAPACITY_AFTER_SPLICE));
             if self.is_empty() {
@@ -146,6 +147,7 @@ impl Encoder {
                 self.done.push_back(Bytes::from(head));
             }
         }
+
         self.done_len += bytes.len();
         self.done.push_back(bytes.clone());
     }
@@ -222,6 +224,7 @@ impl Encoder {
                 return Err(self.error(EncodeErrorKind::TooLong(len)));
             }
         }
+
         match (flexible, short) {
             (true, _) => self.uvarint(len.map_or(0, |len| len as u32 + 1)),
             (false, true) => self.i16(len.map_or(-1, |len| len as i16)),
@@ -269,14 +272,15 @@ impl TaggedFieldsEncoder {
     /// Adds `value` with `tag`. Tags must be added in increasing order.
     pub fn put<T: WireCodec>(
         &mut self,
-        place: &'static FieldPath,
+        path: &'static FieldPath,
         tag: u32,
         value: &T,
         version: MessageVersion,
     ) -> Result<(), EncodeError> {
         let mut value_encoder = Encoder::new();
-        value_encoder.at(place);
+        value_encoder.at(path);
         value.write(&mut value_encoder, version)?;
+
         self.fields.uvarint(tag);
         self.fields.uvarint(value_encoder.len() as u32);
         self.fields.append(value_encoder);

@@ -58,8 +58,9 @@ impl KerberosInitiator {
         keys: &SecurityConfigReader<'_>,
         module: Option<&JaasLoginModule>,
     ) -> Result<KerberosInitiator, SecurityConfigError> {
-        let own = keys.client_only(key::SASL_KERBEROS_KEYTAB).map(|path| (key::SASL_KERBEROS_KEYTAB.name(), path));
-        let tickets = match own.or_else(|| Some(("keyTab in sasl.jaas.config", keytab_of(module)?))) {
+        let keytab_setting =
+            keys.client_only(key::SASL_KERBEROS_KEYTAB).map(|path| (key::SASL_KERBEROS_KEYTAB.name(), path));
+        let tickets = match keytab_setting.or_else(|| Some(("keyTab in sasl.jaas.config", keytab_of(module)?))) {
             Some((key, path)) => {
                 let cache = to_c_string(key, format!("MEMORY:strandline-{:032x}", rand::random::<u128>()))?;
                 KerberosTicketSource::Keytab { keytab: keytab(key, &path)?, cache }
@@ -72,6 +73,7 @@ impl KerberosInitiator {
                 )
             }
         };
+
         let service = keys.get(key::SASL_KERBEROS_SERVICE_NAME).or_else(|| option(module, "serviceName"));
         let service = service.unwrap_or_else(|| SERVICE.to_owned());
         if service.is_empty() || service.contains(['/', '@']) {
@@ -80,6 +82,7 @@ impl KerberosInitiator {
                  kafka for kafka/HOST@REALM"
             )));
         }
+
         let principal = keys.client_only(key::SASL_KERBEROS_PRINCIPAL).or_else(|| option(module, "principal"));
         let host = keys.client_only(key::SASL_KERBEROS_DOMAIN_NAME);
         Ok(KerberosInitiator { service, host, principal, tickets, outcomes: Mutex::default() })
@@ -94,17 +97,20 @@ impl KerberosInitiator {
     pub(crate) async fn begin(self: &Arc<Self>, host: &str) -> Result<(KerberosSaslClient, Vec<u8>), OAuthTokenError> {
         let initiator = self.clone();
         let host = self.host.as_deref().unwrap_or(host).to_owned();
+
         // The library blocks on DNS and the KDC.
-        let beginning = tokio::task::spawn_blocking(move || {
+        let task = tokio::task::spawn_blocking(move || {
             let mut outcomes = initiator.outcomes.lock();
             let _login = super::exit::login();
+
             let was_refused = outcomes.get(&host).is_some_and(|outcome| outcome.was_refused.load(Ordering::Relaxed));
             if let (true, KerberosTicketSource::Keytab { cache, .. }) = (was_refused, &initiator.tickets) {
                 GssApiLibrary::destroy_cache(cache);
                 outcomes.clear();
             }
+
             let outcome = outcomes.entry(host.clone()).or_default();
-            let begun = match (initiator.first(&host, outcome), &initiator.tickets) {
+            let result = match (initiator.first(&host, outcome), &initiator.tickets) {
                 // The library tries to replace expired tickets only every 30 seconds, so clear the cache and retry.
                 (
                     Err(KerberosError { reason: KerberosErrorKind::Expired, .. }),
@@ -113,14 +119,15 @@ impl KerberosInitiator {
                     GssApiLibrary::destroy_cache(cache);
                     initiator.first(&host, outcome)
                 }
-                (begun, _) => begun,
+                (result, _) => result,
             };
-            begun.map_err(|problem| OAuthTokenError {
+
+            result.map_err(|problem| OAuthTokenError {
                 message: initiator.explain(&problem, &host),
                 retriable: problem.reason == KerberosErrorKind::Unreachable,
             })
         });
-        beginning.await.unwrap_or_else(|error| Err(OAuthTokenError { message: error.to_string(), retriable: true }))
+        task.await.unwrap_or_else(|error| Err(OAuthTokenError { message: error.to_string(), retriable: true }))
     }
 
     fn first(
@@ -133,11 +140,13 @@ impl KerberosInitiator {
             KerberosTicketSource::Cache(cache) => cache.iter().map(|cache| (c"ccache", cache.as_c_str())).collect(),
             KerberosTicketSource::Keytab { keytab, cache } => vec![(c"client_keytab", keytab), (c"ccache", cache)],
         };
+
         let name = self.principal.as_deref().map(|principal| library.principal(principal)).transpose()?;
         let own = library.credential(name.as_ref(), GssCredentialUsage::Initiate, &store)?;
         let mut context = Context::new(library);
         let service = library.service(&self.service, host)?;
         let (token, is_proved) = context.initiate(&own, &service, &[])?;
+
         let stage = if is_proved { KerberosClientStage::Offer } else { KerberosClientStage::Proof };
         let target = format!("{}/{host}", self.service);
         let has_keytab = matches!(self.tickets, KerberosTicketSource::Keytab { .. });
@@ -204,6 +213,7 @@ fn check_ticket_cache_allowed(module: Option<&JaasLoginModule>) -> Result<(), Se
             return reject(&format!("the option {name}: it must be spelled {correct}"));
         }
     }
+
     let flag = |name: &str| option(module, name).map(|value| !value.eq_ignore_ascii_case("false"));
     match (flag("useKeyTab"), flag("useTicketCache")) {
         (Some(true), None | Some(false)) => reject(

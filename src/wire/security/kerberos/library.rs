@@ -151,6 +151,7 @@ impl GssApiLibrary {
             let message = "Kerberos (GSSAPI) does not work on Windows: use SCRAM or OAUTHBEARER, or run in WSL";
             return Err(KerberosError::other(message.to_owned()));
         }
+
         let name = std::env::var(VARIABLE).ok().filter(|name| !name.is_empty()).unwrap_or_else(|| FILE.to_owned());
         let library = open(&name).map_err(|cause| {
             KerberosError::other(format!(
@@ -183,17 +184,24 @@ impl GssApiLibrary {
         if major & ERROR == 0 {
             return Ok(major & CONTINUE != 0);
         }
-        let text = |status: u32, kind: c_int| {
+
+        let status_text = |status: u32, kind: c_int| {
             let mut buffer = GssBuffer::empty();
             // SAFETY: all pointers are valid during the call, and null selects the default mechanism.
             unsafe { (self.gss_display_status)(&mut 0, status, kind, null(), &mut 0, &mut buffer) };
             String::from_utf8_lossy(&self.take(buffer)).trim_end_matches('\0').to_owned()
         };
+
         // Prefer the minor status's text, which is more specific. The library returns "Success" or "Unknown code 0" if
         // it has no such text.
-        let exact = Some(minor).filter(|minor| *minor != 0).map(|minor| text(minor, 2));
-        let exact = exact.filter(|text| !["", "Success", "Unknown code 0"].contains(&text.as_str()));
-        Err(KerberosError::from_status(major & ERROR, minor as i32, exact.unwrap_or_else(|| text(major, 1))))
+        let minor_text = Some(minor).filter(|minor| *minor != 0).map(|minor| status_text(minor, 2));
+        let minor_text =
+            minor_text.filter(|status_text| !["", "Success", "Unknown code 0"].contains(&status_text.as_str()));
+        Err(KerberosError::from_status(
+            major & ERROR,
+            minor as i32,
+            minor_text.unwrap_or_else(|| status_text(major, 1)),
+        ))
     }
 
     /// Imports a principal name such as `alice@REALM`.
@@ -228,17 +236,20 @@ impl GssApiLibrary {
             store.iter().map(|(key, value)| GssKeyValuePair { key: key.as_ptr(), value: value.as_ptr() }).collect();
         let pairs = GssKeyValueSet { count: pairs.len() as u32, elements: pairs.as_ptr() };
         let store = if store.is_empty() { null() } else { &raw const pairs };
+
         let mechanism = GssOid::from_bytes(KERBEROS);
         let name = name.map_or(null_mut(), |name| name.1);
-        let only = GssOidSet { count: 1, elements: &mechanism };
+        let mechanisms = GssOidSet { count: 1, elements: &mechanism };
+
         let mut minor = 0;
-        let mut found = Credential(self, null_mut());
+        let mut credential = Credential(self, null_mut());
         let usage = usage as c_int;
         let acquire = self.gss_acquire_cred_from;
         // SAFETY: all pointers are valid during the call. The name, the store and the last two results may be null.
-        let major =
-            unsafe { acquire(&mut minor, name, u32::MAX, &only, usage, store, &mut found.1, null_mut(), null_mut()) };
-        self.check(major, minor).map(|_| found)
+        let major = unsafe {
+            acquire(&mut minor, name, u32::MAX, &mechanisms, usage, store, &mut credential.1, null_mut(), null_mut())
+        };
+        self.check(major, minor).map(|_| credential)
     }
 
     /// Returns `default_realm` of `krb5.conf`.
@@ -326,7 +337,7 @@ impl Context {
     /// server has proved its identity. The first call may block on the KDC.
     pub(super) fn initiate(
         &mut self,
-        own: &Credential,
+        credential: &Credential,
         service: &Name,
         token: &[u8],
     ) -> Result<(Vec<u8>, bool), KerberosError> {
@@ -336,12 +347,13 @@ impl Context {
         let mut minor = 0;
         let mut flags = 0;
         let mut output = GssBuffer::empty();
+
         // SAFETY: the owners of the handles outlive the call, all pointers are valid during it, and only optional
         // arguments are null.
         let major = unsafe {
             (library.gss_init_sec_context)(
                 &mut minor,
-                own.1,
+                credential.1,
                 &mut self.1,
                 service.1,
                 &mechanism,
@@ -356,6 +368,7 @@ impl Context {
             )
         };
         let output = library.take(output);
+
         let continues = library.check(major, minor)?;
         if !continues && flags & MUTUAL == 0 {
             return Err(KerberosError::other("the broker has not proved its identity"));
@@ -366,7 +379,7 @@ impl Context {
     /// Processes the client's token. Returns the server's token, and the client's principal once it is authenticated.
     pub(super) fn accept(
         &mut self,
-        own: &Credential,
+        credential: &Credential,
         token: &[u8],
     ) -> Result<(Vec<u8>, Option<String>), KerberosError> {
         let library = self.0;
@@ -374,13 +387,14 @@ impl Context {
         let mut minor = 0;
         let mut client = Name(library, null_mut());
         let mut output = GssBuffer::empty();
+
         // SAFETY: the owners of the handles outlive the call, all pointers are valid during it, and only optional
         // arguments are null.
         let major = unsafe {
             (library.gss_accept_sec_context)(
                 &mut minor,
                 &mut self.1,
-                own.1,
+                credential.1,
                 &input,
                 null_mut(),
                 &mut client.1,
@@ -395,12 +409,14 @@ impl Context {
         if library.check(major, minor)? {
             return Ok((output, None));
         }
+
         let mut text = GssBuffer::empty();
         // SAFETY: `client` owns the name, all pointers are valid during the call, and only an optional argument is
         // null.
         let major = unsafe { (library.gss_display_name)(&mut minor, client.1, &mut text, null_mut()) };
         let text = library.take(text);
         library.check(major, minor)?;
+
         let principal =
             String::from_utf8(text).map_err(|_| KerberosError::other("the client's principal is not UTF-8"))?;
         Ok((output, Some(principal)))

@@ -103,6 +103,7 @@ impl KerberosPrincipalRule {
         if !numbers.captures_iter(format).all(|found| found[1].parse().is_ok_and(|index: usize| index <= components)) {
             return None;
         }
+
         let filter = part(3).map(|filter| Regex::new(&format!("^(?:{filter})$"))).transpose().ok()?;
         let substitution = match part(4).zip(part(5)) {
             Some((pattern, replacement)) => Some((
@@ -112,6 +113,7 @@ impl KerberosPrincipalRule {
             )),
             None => None,
         };
+
         let case = part(7).and_then(|case| case.chars().next());
         Some(KerberosPrincipalRule { components, format: format.to_owned(), filter, substitution, case })
     }
@@ -120,11 +122,13 @@ impl KerberosPrincipalRule {
         if parts.len() - 1 != self.components {
             return None;
         }
+
         let part = |found: &Captures<'_>| found[1].parse().ok().and_then(|index: usize| parts.get(index).copied());
         let name = numbers.replace_all(&self.format, |found: &Captures<'_>| part(found).unwrap_or_default().to_owned());
         if self.filter.as_ref().is_some_and(|filter| !filter.is_match(&name)) {
             return None;
         }
+
         let user = match &self.substitution {
             Some((pattern, replacement, limit)) => pattern.replacen(&name, *limit, replacement.as_str()).into_owned(),
             None => name.into_owned(),

@@ -31,6 +31,7 @@ impl KerberosAcceptor {
         let name = keys.name_of(key::SASL_JAAS_CONFIG);
         let module = keys.own(key::SASL_JAAS_CONFIG).flatten().map(|text| jaas::parse(&text)).transpose();
         let module = module.map_err(|problem| SecurityConfigError(format!("{name}: {problem}")))?;
+
         let path = keytab_of(module.as_ref()).ok_or_else(|| {
             SecurityConfigError(format!(
                 "sasl.enabled.mechanisms has GSSAPI, which is Kafka's default, and {name} names no keytab: set it to \
@@ -43,6 +44,7 @@ impl KerberosAcceptor {
             principal: option(module.as_ref(), "principal").filter(|principal| principal != "*"),
             rules: KerberosPrincipalRules::parse(&keys.get(key::SASL_KERBEROS_PRINCIPAL_TO_LOCAL_RULES))?,
         };
+
         // Only warn: the key may be added to the keytab later, and the listener's other mechanisms work without it.
         if let Err(KerberosError { text, .. }) = acceptor.begin() {
             let principal = acceptor.principal.as_deref().unwrap_or("any principal");
@@ -91,12 +93,12 @@ impl KerberosSaslServer {
     }
 
     fn answer(&mut self, message: &[u8], acceptor: &KerberosAcceptor) -> Result<SaslResponse, SaslResponse> {
-        let (mut context, own) = match std::mem::take(&mut self.0) {
+        let (mut context, credential) = match std::mem::take(&mut self.0) {
             KerberosServerStage::First => acceptor.begin().map_err(|problem| SaslResponse::Refused {
                 message: "Authentication failed: the broker cannot use its Kerberos library or its keytab".to_owned(),
                 cause: problem.text,
             })?,
-            KerberosServerStage::Ticket(context, own) => (context, own),
+            KerberosServerStage::Ticket(context, credential) => (context, credential),
             KerberosServerStage::Nothing(context, user) => return self.offer(context, user),
             KerberosServerStage::Choice(mut context, user) => {
                 // The client's choice may end with an authorization ID. As in Kafka, only the ticket determines the
@@ -109,12 +111,13 @@ impl KerberosSaslServer {
                 return Ok(SaslResponse::Accepted { message: Vec::new(), user, expires: None, is_delegated: false });
             }
         };
+
         if message.is_empty() {
             return Err(refused(KerberosError::other("the client sent no ticket")));
         }
-        let (token, principal) = context.accept(&own, message).map_err(refused)?;
+        let (token, principal) = context.accept(&credential, message).map_err(refused)?;
         self.0 = match principal {
-            None => KerberosServerStage::Ticket(context, own),
+            None => KerberosServerStage::Ticket(context, credential),
             Some(principal) if token.is_empty() => return self.offer(context, acceptor.user(&principal)?),
             Some(principal) => KerberosServerStage::Nothing(context, acceptor.user(&principal)?),
         };

@@ -53,6 +53,7 @@ pub fn read(message: &[u8]) -> Result<OAuthInitialResponse, SaslError> {
     if !header.starts_with("n,") || !header.ends_with(',') {
         return Err(syntax_error.into());
     }
+
     let pairs = rest.strip_suffix(&SEPARATOR.repeat(2)).ok_or(syntax_error)?;
     let mut token = None;
     let mut extensions = Vec::new();
@@ -67,6 +68,7 @@ pub fn read(message: &[u8]) -> Result<OAuthInitialResponse, SaslError> {
             return Err("an OAUTHBEARER extension has a name that is not made of letters".into());
         }
     }
+
     let token = token.filter(|token| !token.reveal().is_empty()).ok_or(syntax_error)?;
     Ok(OAuthInitialResponse { token, extensions })
 }

@@ -15,14 +15,16 @@ pub fn first(user: &str, password: &Secret) -> Vec<u8> {
 pub fn read(message: &[u8]) -> Result<(&str, &str), SaslError> {
     let text = std::str::from_utf8(message).map_err(|_| "the PLAIN message is not UTF-8")?;
     let mut parts = text.split('\0');
-    let (Some(acts_as), Some(user), Some(password), None) = (parts.next(), parts.next(), parts.next(), parts.next())
+    let (Some(authorization_id), Some(user), Some(password), None) =
+        (parts.next(), parts.next(), parts.next(), parts.next())
     else {
         return Err("the PLAIN message must have an authorization id, a user and a password".into());
     };
+
     if user.is_empty() || password.is_empty() {
         return Err("the PLAIN message has no user or no password".into());
     }
-    if !acts_as.is_empty() && acts_as != user {
+    if !authorization_id.is_empty() && authorization_id != user {
         return Err("the authorization id must be empty or the user".into());
     }
     Ok((user, password))

@@ -137,19 +137,24 @@ impl ScramClient {
         if !nonce.starts_with(&self.nonce) {
             return Err("the broker's SCRAM nonce does not continue the client's".into());
         }
+
         let salt = field(challenge, "s").and_then(|text| BASE64.decode(text).ok()).ok_or(invalid)?;
         let iterations: u32 = field(challenge, "i").and_then(|text| text.parse().ok()).ok_or(invalid)?;
-        let allowed = NonZeroU32::new(iterations).filter(|_| (MIN_ITERATIONS..=MAX_ITERATIONS).contains(&iterations));
-        let allowed = allowed.ok_or_else(|| {
+        let rounds = NonZeroU32::new(iterations).filter(|_| (MIN_ITERATIONS..=MAX_ITERATIONS).contains(&iterations));
+        let rounds = rounds.ok_or_else(|| {
             SaslError(format!("the broker requested {iterations} SCRAM iterations: the minimum is {MIN_ITERATIONS}"))
         })?;
-        let salted = self.hash.salted(&self.password, &salt, allowed);
+
+        let salted_password = self.hash.salted(&self.password, &salt, rounds);
         let bare = format!("c=biws,r={nonce}");
-        let authenticated = format!("{},{challenge},{bare}", self.first_bare);
-        let client_key = self.hash.sign(&salted, b"Client Key");
-        let signature = self.hash.sign(&self.hash.digest(&client_key), authenticated.as_bytes());
+        let auth_message = format!("{},{challenge},{bare}", self.first_bare);
+
+        let client_key = self.hash.sign(&salted_password, b"Client Key");
+        let signature = self.hash.sign(&self.hash.digest(&client_key), auth_message.as_bytes());
         let proof = BASE64.encode(xor(&client_key, &signature));
-        self.signature = Some(self.hash.sign(&self.hash.sign(&salted, b"Server Key"), authenticated.as_bytes()));
+
+        self.signature =
+            Some(self.hash.sign(&self.hash.sign(&salted_password, b"Server Key"), auth_message.as_bytes()));
         Ok(format!("{bare},p={proof}").into_bytes())
     }
 }
@@ -174,17 +179,19 @@ impl ScramClientFirstMessage {
     pub fn read(message: &[u8]) -> Result<ScramClientFirstMessage, SaslError> {
         let syntax_error = "the first SCRAM message must be n,,n=USER,r=NONCE";
         let text = std::str::from_utf8(message).map_err(|_| syntax_error)?;
-        let end = text.match_indices(',').nth(1).ok_or(syntax_error)?.0 + 1;
-        let (header, bare) = text.split_at(end);
+        let header_len = text.match_indices(',').nth(1).ok_or(syntax_error)?.0 + 1;
+        let (header, bare) = text.split_at(header_len);
         if !header.starts_with("n,") {
             return Err("SCRAM with channel binding is not supported".into());
         }
+
         let user = field(bare, "n").filter(|user| !user.is_empty()).ok_or(syntax_error)?;
         let nonce = field(bare, "r").filter(|nonce| !nonce.is_empty()).ok_or(syntax_error)?;
-        let acts_as = header[2..].trim_end_matches(',').trim_start_matches("a=");
-        if !acts_as.is_empty() && acts_as != user {
+        let authorization_id = header[2..].trim_end_matches(',').trim_start_matches("a=");
+        if !authorization_id.is_empty() && authorization_id != user {
             return Err("the authorization id must be empty or the user".into());
         }
+
         Ok(ScramClientFirstMessage {
             user: unescape(user).ok_or("the SCRAM user has an invalid escape: only =2C and =3D exist")?,
             is_token: field(bare, "tokenauth").is_some_and(|value| value.eq_ignore_ascii_case("true")),
@@ -230,25 +237,29 @@ impl ScramServer {
         let (bare, proof) = text.rsplit_once(",p=").ok_or(syntax_error)?;
         let proof = BASE64.decode(proof).map_err(|_| syntax_error)?;
         let header = field(bare, "c").and_then(|text| BASE64.decode(text).ok()).ok_or(syntax_error)?;
+
         // librdkafka before 2.6.1 sends its own nonce twice.
         let nonce_matches = field(bare, "r").is_some_and(|nonce| nonce.ends_with(&self.nonce));
         if header != self.header.as_bytes() || !nonce_matches {
             return Err("the second SCRAM message does not continue the first".into());
         }
-        let authenticated = format!("{},{bare}", self.authenticated);
-        let signature = self.hash.sign(&self.credential.stored_key, authenticated.as_bytes());
+
+        let auth_message = format!("{},{bare}", self.authenticated);
+        let signature = self.hash.sign(&self.credential.stored_key, auth_message.as_bytes());
         if proof.len() != signature.len() {
             return Ok(None);
         }
-        let key = self.hash.digest(&xor(&proof, &signature));
+
+        let stored_key = self.hash.digest(&xor(&proof, &signature));
         // Compare through an HMAC, so that the comparison runs in constant time.
         let comparison_key = hmac::Key::new(self.hash.hmac(), self.nonce.as_bytes());
-        if hmac::verify(&comparison_key, &key, hmac::sign(&comparison_key, &self.credential.stored_key).as_ref())
+        if hmac::verify(&comparison_key, &stored_key, hmac::sign(&comparison_key, &self.credential.stored_key).as_ref())
             .is_err()
         {
             return Ok(None);
         }
-        let signature = self.hash.sign(&self.credential.server_key, authenticated.as_bytes());
+
+        let signature = self.hash.sign(&self.credential.server_key, auth_message.as_bytes());
         Ok(Some(format!("v={}", BASE64.encode(signature)).into_bytes()))
     }
 }

@@ -132,6 +132,7 @@ impl SaslServerExchange {
             SaslMechanism::ScramSha256 => scram::ScramHashAlgorithm::Sha256,
             SaslMechanism::ScramSha512 => scram::ScramHashAlgorithm::Sha512,
         };
+
         match std::mem::replace(&mut self.state, SaslExchangeState::Start) {
             SaslExchangeState::Challenged(name, user, server) => match (server.verify(message), user) {
                 (Ok(Some(message)), Some(ClaimedScramIdentity { user, expires, is_delegated })) => {
@@ -188,6 +189,7 @@ impl SaslServerExchange {
             let error_message = String::from_utf8_lossy(&oauthbearer::refusal()).into_owned();
             return SaslResponse::Refused { message: error_message, cause: cause.clone() };
         }
+
         let presented = match oauthbearer::read(message) {
             Ok(presented) => presented,
             Err(error) => return SaslResponse::refused(self.mechanism, error.to_string()),
