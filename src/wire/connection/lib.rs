@@ -245,7 +245,7 @@ impl Connection {
         });
 
         let (renewals, renewal_queue) = mpsc::unbounded_channel();
-        connector.spawn(run(shared.clone(), stream, (queue, renewal_queue), connector.clone(), options.clone()));
+        connector.spawn(run(shared.clone(), stream, queue, renewal_queue, connector.clone(), options.clone()));
 
         let connection = Connection {
             shared,
@@ -354,11 +354,11 @@ impl Connection {
     /// # Errors
     /// [`ClientError::UnsupportedVersion`] if there is none.
     pub fn version(&self, api: ApiKey) -> Result<i16> {
-        let ours = api.spec().served;
-        let theirs = self.versions.get().and_then(|all| all.iter().find(|(known, _)| *known == api));
-        if let Some((_, theirs)) = theirs {
-            let version = ours.max.min(theirs.max);
-            if version >= ours.min && version >= theirs.min {
+        let client_range = api.spec().served;
+        let broker_entry = self.versions.get().and_then(|versions| versions.iter().find(|(key, _)| *key == api));
+        if let Some((_, broker_range)) = broker_entry {
+            let version = client_range.max.min(broker_range.max);
+            if version >= client_range.min && version >= broker_range.min {
                 return Ok(version);
             }
         }
@@ -366,8 +366,8 @@ impl Connection {
         Err(ClientError::UnsupportedVersion {
             address: self.shared.address.clone(),
             api,
-            broker: theirs.map_or_else(|| "none".to_owned(), |(_, theirs)| theirs.to_string()),
-            client: ours.to_string(),
+            broker: broker_entry.map_or_else(|| "none".to_owned(), |(_, broker_range)| broker_range.to_string()),
+            client: client_range.to_string(),
         })
     }
 
@@ -445,7 +445,8 @@ impl Connection {
                 biased;
                 reply = &mut receiver => {
                     let reply = reply.map_err(|_| self.closed_error())?;
-                    self.shared.has_served_request.fetch_or(api != ApiKey::ApiVersions && !reply.is_empty(), Ordering::Relaxed);
+                    let is_served = api != ApiKey::ApiVersions && !reply.is_empty();
+                    self.shared.has_served_request.fetch_or(is_served, Ordering::Relaxed);
                     return Ok(reply);
                 }
                 () = clock.sleep(remaining) => {}
@@ -496,9 +497,8 @@ impl Connection {
     }
 
     fn decode<R: Request>(&self, frame: Bytes, version: i16) -> Result<R::Response> {
-        let response = decode_response::<R>(frame, version);
-        let (_, mut response) =
-            response.map_err(|cause| ClientError::Response { address: self.shared.address.clone(), cause })?;
+        let (_, mut response) = decode_response::<R>(frame, version)
+            .map_err(|cause| ClientError::Response { address: self.shared.address.clone(), cause })?;
 
         if version >= first_client_throttled_version(R::KEY) {
             self.mute(&mut response, version);
@@ -590,16 +590,18 @@ fn first_client_throttled_version(api: ApiKey) -> i16 {
 fn handshake_failed(address: &Arc<str>, host: &str, cause: &io::Error) -> ClientError {
     let address = address.clone();
     let message = tls_errors::explain(cause, host).into();
-    match tls_errors::is_lasting(cause) {
-        true => ClientError::Tls { address, cause: message },
-        false => ClientError::Disconnected { address, kind: Some(io::ErrorKind::UnexpectedEof), cause: message },
+    if tls_errors::is_lasting(cause) {
+        ClientError::Tls { address, cause: message }
+    } else {
+        ClientError::Disconnected { address, kind: Some(io::ErrorKind::UnexpectedEof), cause: message }
     }
 }
 
 async fn run(
     shared: Arc<ConnectionState>,
     stream: BoxStream,
-    (queue, renewal_queue): (mpsc::UnboundedReceiver<OutgoingRequest>, mpsc::UnboundedReceiver<Reauthentication>),
+    queue: mpsc::UnboundedReceiver<OutgoingRequest>,
+    renewal_queue: mpsc::UnboundedReceiver<Reauthentication>,
     connector: ConnectionFactory,
     options: ConnectionOptions,
 ) {
@@ -651,7 +653,8 @@ async fn write(
     while let Some(OutgoingRequest { mut frame, correlation, reply }) = queue.recv().await {
         let muted_until = shared.muted_until.load(Ordering::Relaxed);
         if muted_until > 0 {
-            connector.clock.sleep(Duration::from_millis(muted_until).saturating_sub(connector.clock.monotonic())).await;
+            let throttle_time = Duration::from_millis(muted_until).saturating_sub(connector.clock.monotonic());
+            connector.clock.sleep(throttle_time).await;
         }
 
         let write_completion = match reply {

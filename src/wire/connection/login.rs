@@ -111,21 +111,21 @@ impl Connection {
             ErrorCode::NONE => {}
             ErrorCode::UNSUPPORTED_SASL_MECHANISM => {
                 let offered: Vec<&str> = handshake.mechanisms.iter().map(|name| &**name).collect();
-                let error_message =
-                    format!("the broker offers {}: set sasl.mechanism to one of them", offered.join(", "));
-                return Err(login_error(handshake.error_code, &error_message));
+                let message = format!("the broker offers {}: set sasl.mechanism to one of them", offered.join(", "));
+                return Err(login_error(handshake.error_code, &message));
             }
             ErrorCode::ILLEGAL_SASL_STATE => return Err(login_error(handshake.error_code, no_login)),
             code => return Err(ClientError::kafka(code, context)),
         }
 
         let host = self.address().rsplit_once(':').map_or(&**self.address(), |(host, _)| host);
-        let (mut exchange, mut message) = login
-            .begin(host, &self.connector.http_transport(), &self.connector.clock)
-            .await
-            .map_err(|error| match error.retriable {
-                true => ClientError::disconnected(self.address(), error.message),
-                false => login_error(ErrorCode::SASL_AUTHENTICATION_FAILED, &error.message),
+        let (mut exchange, mut message) =
+            login.begin(host, &self.connector.http_transport(), &self.connector.clock).await.map_err(|error| {
+                if error.retriable {
+                    ClientError::disconnected(self.address(), error.message)
+                } else {
+                    login_error(ErrorCode::SASL_AUTHENTICATION_FAILED, &error.message)
+                }
             })?;
 
         loop {
@@ -135,15 +135,17 @@ impl Connection {
             if response.error_code != ErrorCode::NONE {
                 let message = exchange.explain(response.error_message.as_deref());
                 let error = ClientError::with_message(response.error_code, context, message.as_deref());
-                return Err(match exchange.note_refusal() {
-                    true => ClientError::disconnected(self.address(), error.to_string()),
-                    false => error,
-                });
+                if exchange.note_refusal() {
+                    return Err(ClientError::disconnected(self.address(), error.to_string()));
+                }
+                return Err(error);
             }
 
-            let next = exchange.next(&response.auth_bytes);
-            match next.map_err(|error| login_error(ErrorCode::SASL_AUTHENTICATION_FAILED, &error.to_string()))? {
-                Some(next) => message = next,
+            let next_message = exchange
+                .next(&response.auth_bytes)
+                .map_err(|error| login_error(ErrorCode::SASL_AUTHENTICATION_FAILED, &error.to_string()))?;
+            match next_message {
+                Some(next_message) => message = next_message,
                 None => return Ok(Duration::from_millis(u64::try_from(response.session_lifetime_ms).unwrap_or(0))),
             }
         }

@@ -86,7 +86,9 @@ impl NodeDialer {
                 }
                 Err(ClientError::Kafka { code: ErrorCode::REBOOTSTRAP_REQUIRED, .. }) => {
                     let error = self.wrong_node(&route);
-                    if self.wrong_routes.lock().insert(route, clock.monotonic() + WRONG_NODE_BACKOFF).is_none() {
+                    let retry_at = clock.monotonic() + WRONG_NODE_BACKOFF;
+                    let is_first_failure = self.wrong_routes.lock().insert(route, retry_at).is_none();
+                    if is_first_failure {
                         tracing::warn!(%error, "an address leads to the wrong node: retrying");
                     }
                     Err(error)
@@ -105,7 +107,8 @@ impl NodeDialer {
         Box::pin(connect_to_any(addresses, self.connector.clock.clone(), connect))
     }
 
-    fn wrong_node(&self, (node, address): &NodeRoute) -> ClientError {
+    fn wrong_node(&self, route: &NodeRoute) -> ClientError {
+        let (node, address) = route;
         let cluster_id = self.cluster_id.as_deref().unwrap_or_default();
         let cause = format!(
             "the peer is not node {node} of cluster {cluster_id}: check for a stale DNS record, or a wrong address or \

@@ -77,14 +77,14 @@ async fn deliver_responses(
         shared.touch(connector);
         shared.await_response();
 
-        let Some((expected, reply)) = shared.waiting.lock().pop_front() else {
+        let Some((expected_id, reply)) = shared.waiting.lock().pop_front() else {
             return io::Error::new(io::ErrorKind::InvalidData, "the broker sent a response without a request");
         };
         shared.in_flight.fetch_sub(1, Ordering::Relaxed);
 
         let correlation = frame.first_chunk().map(|id| i32::from_be_bytes(*id));
-        if correlation != Some(expected) {
-            let text = format!("the broker responded to request {correlation:?}, but {expected} was expected");
+        if correlation != Some(expected_id) {
+            let text = format!("the broker responded to request {correlation:?}, but {expected_id} was expected");
             return io::Error::new(io::ErrorKind::InvalidData, text);
         }
 
@@ -116,20 +116,22 @@ async fn read_frame(
         return Err(io::Error::new(io::ErrorKind::InvalidData, NonKafkaServerError));
     }
 
-    let size = usize::try_from(size).ok().filter(|size| *size <= MAX_RESPONSE).ok_or_else(|| {
-        io::Error::new(io::ErrorKind::InvalidData, format!("the size of the response is invalid: {size} bytes"))
-    })?;
+    let Some(size) = usize::try_from(size).ok().filter(|size| *size <= MAX_RESPONSE) else {
+        let message = format!("the size of the response is invalid: {size} bytes");
+        return Err(io::Error::new(io::ErrorKind::InvalidData, message));
+    };
+    let frame_len = 4 + size;
 
     if (MIN_POOLED_RESPONSE..=TRUSTED_RESPONSE).contains(&size) {
-        let mut pooled = take_buffer(4 + size)?;
+        let mut pooled = take_buffer(frame_len)?;
         // A table retains the responses that it was read from, so its buffers are freshly allocated rather than reused.
         pooled.prepare_to_fill();
 
-        let mut filled = buffer.len().min(4 + size);
+        let mut filled = buffer.len().min(frame_len);
         pooled.bytes_mut()[..filled].copy_from_slice(&buffer[..filled]);
         buffer.advance(filled);
 
-        while filled < 4 + size {
+        while filled < frame_len {
             on_progress();
             match reader.read(&mut pooled.bytes_mut()[filled..]).await? {
                 0 => return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the broker closed it")),
@@ -139,16 +141,16 @@ async fn read_frame(
         return Ok(pooled.freeze().slice(4..));
     }
 
-    while buffer.len() < 4 + size {
+    while buffer.len() < frame_len {
         on_progress();
-        let missing = 4 + size - buffer.len();
+        let missing = frame_len - buffer.len();
         if buffer.capacity() == buffer.len() || missing <= TRUSTED_RESPONSE {
             buffer.reserve(missing.min(TRUSTED_RESPONSE));
         }
         read_some(reader, buffer).await?;
     }
 
-    let mut frame = buffer.split_to(4 + size).freeze();
+    let mut frame = buffer.split_to(frame_len).freeze();
     Ok(frame.split_off(4))
 }
 

@@ -43,11 +43,12 @@ message! {
 
 /// Flattens `topics` into a list of topic partitions.
 pub fn partitions(topics: &[TopicIndexes]) -> Vec<TopicPartition> {
-    let topic_partitions = |topic: &TopicIndexes| {
+    let mut partitions = Vec::new();
+    for topic in topics {
         let name = topic.topic.to_string();
-        topic.partitions.iter().map(move |index| TopicPartition::new(name.clone(), *index)).collect::<Vec<_>>()
-    };
-    topics.iter().flat_map(topic_partitions).collect()
+        partitions.extend(topic.partitions.iter().map(|index| TopicPartition::new(name.clone(), *index)));
+    }
+    partitions
 }
 
 /// Decodes an assignment; empty bytes are an empty assignment.

@@ -85,20 +85,22 @@ impl RequestedResourceId {
         match value {
             FieldValueMut::Text(name) => item.name = Some(name.clone()),
             FieldValueMut::Struct(fields) => {
-                fields.each_field(version, &mut |field| match (identifier_kind(field.name), read(field.value, version))
-                {
-                    (Some("group_id" | "transactional_id"), Some(EchoedRequestField::Text(name))) => {
-                        item.name = Some(name)
+                fields.each_field(version, &mut |field| {
+                    let identifier = identifier_kind(field.name);
+                    match (identifier, read(field.value, version)) {
+                        (Some("group_id" | "transactional_id"), Some(EchoedRequestField::Text(name))) => {
+                            item.name = Some(name);
+                        }
+                        (Some("topic" | "resource_name"), Some(EchoedRequestField::Text(name))) => {
+                            item.name = Some(name).filter(|name| !name.is_empty());
+                        }
+                        (Some("topic_id"), Some(EchoedRequestField::Id(id))) => {
+                            item.id = Some(id).filter(|id| *id != Uuid::ZERO);
+                        }
+                        (Some("resource_type"), Some(EchoedRequestField::Int(kind))) => item.kind = Some(kind),
+                        _ => {}
                     }
-                    (Some("topic" | "resource_name"), Some(EchoedRequestField::Text(name))) => {
-                        item.name = Some(name).filter(|name| !name.is_empty());
-                    }
-                    (Some("topic_id"), Some(EchoedRequestField::Id(id))) => {
-                        item.id = Some(id).filter(|id| *id != Uuid::ZERO)
-                    }
-                    (Some("resource_type"), Some(EchoedRequestField::Int(kind))) => item.kind = Some(kind),
-                    _ => {}
-                })
+                });
             }
             _ => {}
         }
@@ -116,7 +118,9 @@ pub fn remove(
 ) -> Option<(Box<dyn AnyMessage>, bool)> {
     let mut is_allowed = Vec::new();
     request.each_field(version, &mut |field| {
-        if let (true, FieldValueMut::List(items)) = (field.name.starts_with(list), field.value) {
+        if field.name.starts_with(list)
+            && let FieldValueMut::List(items) = field.value
+        {
             items.each_item(&mut |item| is_allowed.push(allows(&RequestedResourceId::from_item(item, version))));
         }
     });
@@ -128,13 +132,16 @@ pub fn remove(
     for (request, is_kept) in [(request, true), (&mut *removed, false)] {
         let mut decisions = is_allowed.iter();
         request.each_field(version, &mut |field| {
-            if let (true, FieldValueMut::List(items)) = (field.name.starts_with(list), field.value) {
+            if field.name.starts_with(list)
+                && let FieldValueMut::List(items) = field.value
+            {
                 items.retain(&mut |_| decisions.next() == Some(&is_kept));
             }
         });
     }
 
-    Some((removed, !is_allowed.contains(&true)))
+    let is_all_removed = !is_allowed.contains(&true);
+    Some((removed, is_all_removed))
 }
 
 /// Returns whether an error response of `api` has a separate error for each topic.
@@ -146,7 +153,9 @@ pub fn has_topic_errors(api: ApiKey) -> bool {
     let mut request = new_request(api);
     let mut has_topic = false;
     request.each_field(version, &mut |field| {
-        if let (true, FieldValueMut::List(list)) = (is_topics(field.name), field.value) {
+        if is_topics(field.name)
+            && let FieldValueMut::List(list) = field.value
+        {
             has_topic |= list.push(&mut |mut item| set_topic(&mut item, version, &topic));
         }
     });
@@ -161,21 +170,33 @@ pub type RequestSplitByTopic = (Box<dyn AnyMessage>, Option<Box<dyn AnyMessage>>
 
 /// Splits `request` into the part for `topic` and the remainder. Returns `None` if the request does not name the topic.
 pub fn split(request: &dyn AnyMessage, version: i16, topic: &TopicNameAndId) -> Option<RequestSplitByTopic> {
-    let keep = |is_wanted: bool| {
-        let mut part = request.clone_any();
-        let mut count = 0;
-        part.each_field(version, &mut |field| {
-            if let (true, FieldValueMut::List(list)) = (is_topics(field.name), field.value) {
-                list.retain(&mut |mut item| {
-                    let is_kept = is_topic(&mut item, version, topic) == is_wanted;
-                    count += usize::from(is_kept);
-                    is_kept
-                });
-            }
-        });
-        (count > 0).then_some(part)
-    };
-    Some((keep(true)?, keep(false)))
+    let topic_part = filter_topics(request, version, topic, true)?;
+    let remainder = filter_topics(request, version, topic, false);
+    Some((topic_part, remainder))
+}
+
+/// Copies `request` with only `topic` if `keep_matching`, or else with only the other topics. Returns `None` if no topic
+/// is left.
+fn filter_topics(
+    request: &dyn AnyMessage,
+    version: i16,
+    topic: &TopicNameAndId,
+    keep_matching: bool,
+) -> Option<Box<dyn AnyMessage>> {
+    let mut part = request.clone_any();
+    let mut kept_count = 0;
+    part.each_field(version, &mut |field| {
+        if is_topics(field.name)
+            && let FieldValueMut::List(list) = field.value
+        {
+            list.retain(&mut |mut item| {
+                let is_kept = is_topic(&mut item, version, topic) == keep_matching;
+                kept_count += usize::from(is_kept);
+                is_kept
+            });
+        }
+    });
+    (kept_count > 0).then_some(part)
 }
 
 /// Appends the items of `part` to `response`.
@@ -343,14 +364,24 @@ fn has_topic_name(item: &mut FieldValueMut<'_>, version: i16) -> bool {
 fn set_topic(item: &mut FieldValueMut<'_>, version: i16, topic: &TopicNameAndId) -> bool {
     let mut is_set = false;
     match item {
-        FieldValueMut::Text(text) => (**text, is_set) = (topic.name.as_str().into(), true),
+        FieldValueMut::Text(text) => {
+            **text = topic.name.as_str().into();
+            is_set = true;
+        }
         FieldValueMut::Struct(item) => {
             item.each_field(version, &mut |field| match (identifier_kind(field.name), field.value) {
-                (Some("topic"), FieldValueMut::Text(text)) => (*text, is_set) = (topic.name.as_str().into(), true),
-                (Some("topic"), FieldValueMut::NullableText(text)) => {
-                    (*text, is_set) = (Some(topic.name.as_str().into()), true)
+                (Some("topic"), FieldValueMut::Text(text)) => {
+                    *text = topic.name.as_str().into();
+                    is_set = true;
                 }
-                (Some("topic_id"), FieldValueMut::Id(id)) => (*id, is_set) = (topic.id.unwrap_or_default(), true),
+                (Some("topic"), FieldValueMut::NullableText(text)) => {
+                    *text = Some(topic.name.as_str().into());
+                    is_set = true;
+                }
+                (Some("topic_id"), FieldValueMut::Id(id)) => {
+                    *id = topic.id.unwrap_or_default();
+                    is_set = true;
+                }
                 // Add a partition, because some responses report errors only per partition.
                 (_, FieldValueMut::List(partitions)) => drop(partitions.push(&mut |_| true)),
                 _ => {}
@@ -393,10 +424,12 @@ impl ErrorResponseParams {
         }
 
         match error {
-            Some(error) if !has_items => *error = self.code,
-            _ => return has_items,
+            Some(error) if !has_items => {
+                *error = self.code;
+                true
+            }
+            _ => has_items,
         }
-        true
     }
 
     /// Like `fill`, for a list item. Returns `false` if the item has identifier fields and `named` supplies none of

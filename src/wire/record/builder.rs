@@ -184,9 +184,9 @@ impl BatchBuilder {
             let payload = bytes.get(at..end)?;
 
             let mut head = [0; 2 * MAX_VARINT + MAX_VARLONG + 1];
-            let mut head_len =
-                write_varint(&mut head, (1 + varlong_len(timestamp_delta) + varint_len(index) + payload.len()) as i32);
-            head_len += 1;
+            let new_length = 1 + varlong_len(timestamp_delta) + varint_len(index) + payload.len();
+            let mut head_len = write_varint(&mut head, new_length as i32);
+            head_len += 1; // the attributes, 0
             head_len += write_varlong(&mut head[head_len..], timestamp_delta);
             head_len += write_varint(&mut head[head_len..], index);
 
@@ -293,12 +293,14 @@ impl BatchBuilder {
         })?;
 
         let mut attributes = i16::from(codec.id());
-        for (set, bit) in [
-            (options.timestamp_type == TimestampType::LogAppendTime, LOG_APPEND_TIME_BIT),
-            (options.transactional, TRANSACTIONAL_BIT),
-            (options.control, CONTROL_BIT),
-        ] {
-            attributes |= if set { bit } else { 0 };
+        if options.timestamp_type == TimestampType::LogAppendTime {
+            attributes |= LOG_APPEND_TIME_BIT;
+        }
+        if options.transactional {
+            attributes |= TRANSACTIONAL_BIT;
+        }
+        if options.control {
+            attributes |= CONTROL_BIT;
         }
 
         let header = &mut buffer[..HEADER_LEN];

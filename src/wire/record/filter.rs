@@ -76,17 +76,21 @@ impl Batch<'_> {
         for record in body.iter() {
             let record = record?;
             if record.offset >= first {
-                (count, max_timestamp) = (count + 1, record.timestamp.max(max_timestamp));
+                count += 1;
+                max_timestamp = record.timestamp.max(max_timestamp);
                 write_record(&mut kept, &record, first, self.base_timestamp());
             }
         }
 
-        let mut copy = Vec::from(match count {
+        let rebuilt = match count {
             0 => self.emptied(),
             _ => self.with_records(&kept, count, max_timestamp, self.base_timestamp(), None)?,
-        });
+        };
+
+        let mut copy = Vec::from(rebuilt);
+        let last_offset_delta = (self.last_offset() - first) as i32;
         put(&mut copy, 0, &first.to_be_bytes());
-        put(&mut copy, LAST_DELTA_AT, &((self.last_offset() - first) as i32).to_be_bytes());
+        put(&mut copy, LAST_DELTA_AT, &last_offset_delta.to_be_bytes());
         seal(&mut copy);
         Ok(Bytes::from(copy))
     }

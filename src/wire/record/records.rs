@@ -174,8 +174,8 @@ impl<'a> Batch<'a> {
 
         let mut at = 0;
         let mut first_null_key = None;
-        let mut max = i64::MIN;
-        let mut min = i64::MAX;
+        let mut max_delta = i64::MIN;
+        let mut min_delta = i64::MAX;
         let mut index_of_max = 0;
         for index in 0..count {
             let record = read_record(body, &mut at).map_err(|what| self.malformed(index, what))?;
@@ -186,27 +186,28 @@ impl<'a> Batch<'a> {
                 first_null_key = Some(index);
             }
 
-            if record.timestamp_delta > max {
-                (max, index_of_max) = (record.timestamp_delta, index);
+            if record.timestamp_delta > max_delta {
+                max_delta = record.timestamp_delta;
+                index_of_max = index;
             }
-            min = min.min(record.timestamp_delta);
+            min_delta = min_delta.min(record.timestamp_delta);
         }
         if at != body.len() {
             return Err(self.contradiction("length of the records", body.len() as i64, at as i64));
         }
 
-        let (max, min, index_of_max) = match self.timestamp_type() {
+        let (max_timestamp, min_timestamp, index_of_max_timestamp) = match self.timestamp_type() {
             TimestampType::CreateTime => {
-                (base_timestamp.saturating_add(max), base_timestamp.saturating_add(min), index_of_max)
+                (base_timestamp.saturating_add(max_delta), base_timestamp.saturating_add(min_delta), index_of_max)
             }
             TimestampType::LogAppendTime => (self.max_timestamp(), self.max_timestamp(), 0),
         };
         Ok(BatchValidationSummary {
             record_count: count,
             first_null_key,
-            max_timestamp: max,
-            min_timestamp: min,
-            index_of_max_timestamp: index_of_max,
+            max_timestamp,
+            min_timestamp,
+            index_of_max_timestamp,
         })
     }
 

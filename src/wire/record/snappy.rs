@@ -54,17 +54,14 @@ pub(super) fn decompress(input: &[u8], limit: usize, out: &mut Vec<u8>) -> Resul
             continue;
         }
 
-        let (length, after) = rest.split_first_chunk().ok_or_else(|| {
-            malformed(
-                "the length of a block is \
-             incomplete",
-            )
-        })?;
+        let (length, after) =
+            rest.split_first_chunk().ok_or_else(|| malformed("the length of a block is incomplete"))?;
         let length =
             usize::try_from(i32::from_be_bytes(*length)).map_err(|_| malformed("the length of a block is negative"))?;
         let block = after.get(..length).ok_or_else(|| malformed("a block is longer than the batch"))?;
 
-        decompress_block(block, limit - (out.len() - start), out).map_err(|error| match error {
+        let remaining_limit = limit - (out.len() - start);
+        decompress_block(block, remaining_limit, out).map_err(|error| match error {
             CompressionError::TooLarge { .. } => CompressionError::TooLarge { limit },
             other => other,
         })?;

@@ -44,10 +44,8 @@ impl ClientSecurity {
         tokens: Option<Arc<dyn OAuthTokenSource>>,
     ) -> Result<ClientSecurity, SecurityConfigError> {
         let verifies = keys.client_only(key::ENABLE_SSL_CERTIFICATE_VERIFICATION);
-        let tls = match protocol.has_tls() {
-            true => Some(TlsClient::new(&TlsSettings::from_config(keys)?, verifies)?),
-            false => None,
-        };
+        let tls =
+            if protocol.has_tls() { Some(TlsClient::new(&TlsSettings::from_config(keys)?, verifies)?) } else { None };
         let login = protocol.has_login().then(|| SaslClientLogin::from_config(mechanism, keys, tokens)).transpose()?;
         Ok(ClientSecurity { tls, login: login.map(Arc::new), proxy: None })
     }
@@ -79,13 +77,16 @@ impl SaslClientLogin {
         let module = module.map_err(|problem| SecurityConfigError(format!("sasl.jaas.config: {problem}")))?;
 
         let credentials = match mechanism {
-            SaslMechanism::OauthBearer => SaslClientCredentials::Tokens {
-                tokens: OAuthTokenCache::new(match tokens {
-                    Some(tokens) => tokens,
+            SaslMechanism::OauthBearer => {
+                let source = match tokens {
+                    Some(source) => source,
                     None => token_source(keys, module.as_ref())?,
-                }),
-                extensions: extensions(keys, module.as_ref()),
-            },
+                };
+                SaslClientCredentials::Tokens {
+                    tokens: OAuthTokenCache::new(source),
+                    extensions: extensions(keys, module.as_ref()),
+                }
+            }
             SaslMechanism::Gssapi => kerberos(keys, module.as_ref())?,
             _ => password(mechanism, keys, module.as_ref())?,
         };

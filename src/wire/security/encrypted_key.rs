@@ -156,11 +156,9 @@ fn algorithm(der: &[u8]) -> Option<(DerAlgorithmIdentifier<'_>, &[u8])> {
 
 /// Parses the salt and the number of rounds at the start of `parameters`.
 fn salt_and_rounds(parameters: &[u8]) -> Result<(&[u8], NonZeroU32), String> {
-    let read = || {
-        let (salt, rest) = value(parameters, OCTET_STRING)?;
-        Some((salt, number(value(rest, INTEGER)?.0)?))
-    };
-    let (salt, rounds) = read().ok_or_else(damaged)?;
+    let (salt, rest) = value(parameters, OCTET_STRING).ok_or_else(damaged)?;
+    let (rounds, _) = value(rest, INTEGER).ok_or_else(damaged)?;
+    let rounds = number(rounds).ok_or_else(damaged)?;
 
     let rounds = u32::try_from(rounds).ok().filter(|rounds| u64::from(*rounds) <= MAX_ROUNDS);
     let rounds = rounds.and_then(NonZeroU32::new);

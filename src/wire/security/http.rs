@@ -175,8 +175,8 @@ fn build_request(
         request = request.uri(&url.path);
     }
 
-    let kind = content.body.map(|(kind, _)| ("content-type", kind));
-    for (name, value) in headers.iter().map(|(name, value)| (*name, value.as_str())).chain(kind) {
+    let content_type = content.body.map(|(content_type, _)| ("content-type", content_type));
+    for (name, value) in headers.iter().map(|(name, value)| (*name, value.as_str())).chain(content_type) {
         request = request.header(name, value);
     }
 
@@ -249,12 +249,13 @@ impl HttpConnection {
     ) -> Result<(HttpClientResponse, HeaderMap), String> {
         let HttpConnection { sender, driver } = self;
         let receiving = async move {
-            let (head, mut frames) =
-                sender.send_request(request).await.map_err(|error| describe_error(&error))?.into_parts();
+            let response = sender.send_request(request).await.map_err(|error| describe_error(&error))?;
+            let (head, mut frames) = response.into_parts();
 
             let mut body = Vec::new();
             while let Some(frame) = frames.frame().await {
-                body.extend_from_slice(&frame.map_err(|error| describe_error(&error))?.into_data().unwrap_or_default());
+                let frame = frame.map_err(|error| describe_error(&error))?;
+                body.extend_from_slice(&frame.into_data().unwrap_or_default());
                 if body.len() > largest {
                     return Err(format!("its response has more than {largest} bytes"));
                 }
@@ -267,9 +268,10 @@ impl HttpConnection {
 
 /// Opens a CONNECT tunnel to `authority` through the proxy at the other end of `stream`.
 fn tunnel(stream: impl TransportStream, authority: &str, authorization: Option<&Secret>) -> HttpFuture<BoxStream> {
-    let request = Request::connect(authority).header("host", authority);
-    let request =
-        authorization.iter().fold(request, |request, secret| request.header(PROXY_AUTHORIZATION, secret.reveal()));
+    let mut request = Request::connect(authority).header("host", authority);
+    if let Some(secret) = authorization {
+        request = request.header(PROXY_AUTHORIZATION, secret.reveal());
+    }
     let request = request.body(Full::new(Bytes::new())).map_err(|error| describe_error(&error));
 
     Box::pin(async move {

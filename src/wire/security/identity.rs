@@ -69,17 +69,28 @@ fn find_certificate(
     {
         // The key lacks its public key, and loads only when completed with the public key of the matching certificate.
         let complete = |public: &[u8]| with_public_key(pkcs8.secret_pkcs8_der(), public).map(PrivatePkcs8KeyDer::from);
-        let matching = parsed
-            .iter()
-            .find_map(|(index, certificate)| Some((*index, load(complete(public_key(certificate))?.into()).ok()?)));
+        let matching = parsed.iter().find_map(|(index, certificate)| {
+            let completed_key = complete(public_key(certificate))?;
+            let signing_key = load(completed_key.into()).ok()?;
+            Some((*index, signing_key))
+        });
         return matching.ok_or_else(no_match_error);
     }
 
     let signing_key = load(key.clone_key()).map_err(|_| explain_unusable_key(key))?;
     let spki = signing_key.public_key().map(|public| public.to_vec()).unwrap_or_default();
-    let public = || value(value(value(&spki, SEQUENCE)?.0, SEQUENCE)?.1, BIT_STRING)?.0.get(1..);
-    let matching = parsed.iter().find(|(_, certificate)| Some(public_key(certificate)) == public());
+    let public = subject_public_key(&spki);
+    let matching = parsed.iter().find(|(_, certificate)| Some(public_key(certificate)) == public);
     matching.map(|(index, _)| (*index, signing_key)).ok_or_else(no_match_error)
+}
+
+/// Returns the key bytes of a DER `SubjectPublicKeyInfo`.
+fn subject_public_key(spki: &[u8]) -> Option<&[u8]> {
+    let (content, _) = value(spki, SEQUENCE)?;
+    let (_algorithm, rest) = value(content, SEQUENCE)?;
+    let (bit_string, _) = value(rest, BIT_STRING)?;
+    // The first byte counts the unused bits.
+    bit_string.get(1..)
 }
 
 fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
@@ -115,24 +126,8 @@ fn explain_unusable_key(key: &PrivateKeyDer<'_>) -> String {
     let damaged = || "its private key is damaged, or of an unknown kind".to_owned();
     let kind = match key {
         PrivateKeyDer::Pkcs1(key) => return rsa(key.secret_pkcs1_der()).unwrap_or_else(damaged),
-        PrivateKeyDer::Sec1(key) => {
-            let curve = || {
-                let (content, _) = value(key.secret_sec1_der(), SEQUENCE)?;
-                let rest = value(value(content, INTEGER)?.1, OCTET_STRING)?.1;
-                Some((EC.to_owned(), value(rest, PARAMETERS)?.0))
-            };
-            curve()
-        }
-        PrivateKeyDer::Pkcs8(key) => {
-            let algorithm = || {
-                let (content, _) = value(key.secret_pkcs8_der(), SEQUENCE)?;
-                let (algorithm, rest) = value(value(content, INTEGER)?.1, SEQUENCE)?;
-                let (name, parameters) = value(algorithm, OBJECT_ID)?;
-                let name = dotted(name);
-                Some(if name == RSA { (name, value(rest, OCTET_STRING)?.0) } else { (name, parameters) })
-            };
-            algorithm()
-        }
+        PrivateKeyDer::Sec1(key) => sec1_algorithm(key.secret_sec1_der()),
+        PrivateKeyDer::Pkcs8(key) => pkcs8_algorithm(key.secret_pkcs8_der()),
         _ => None,
     };
 
@@ -154,6 +149,30 @@ fn explain_unusable_key(key: &PrivateKeyDer<'_>) -> String {
         }
         None => damaged(),
     }
+}
+
+/// Returns the algorithm identifier and the curve parameters of a SEC1 key.
+fn sec1_algorithm(der: &[u8]) -> Option<(String, &[u8])> {
+    let (content, _) = value(der, SEQUENCE)?;
+    let (_version, rest) = value(content, INTEGER)?;
+    let (_private_key, rest) = value(rest, OCTET_STRING)?;
+    let (parameters, _) = value(rest, PARAMETERS)?;
+    Some((EC.to_owned(), parameters))
+}
+
+/// Returns the algorithm identifier of a PKCS8 key, with the key itself for RSA, or else the algorithm's parameters.
+fn pkcs8_algorithm(der: &[u8]) -> Option<(String, &[u8])> {
+    let (content, _) = value(der, SEQUENCE)?;
+    let (_version, rest) = value(content, INTEGER)?;
+    let (algorithm, rest) = value(rest, SEQUENCE)?;
+    let (name, parameters) = value(algorithm, OBJECT_ID)?;
+
+    let name = dotted(name);
+    if name == RSA {
+        let (key, _) = value(rest, OCTET_STRING)?;
+        return Some((name, key));
+    }
+    Some((name, parameters))
 }
 
 /// Explains why an RSA key cannot be used. `key` is the DER `SEQUENCE { version, modulus, ... }`.

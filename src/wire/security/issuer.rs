@@ -36,14 +36,48 @@ enum JwksSource {
     Web(HttpUrl, Option<TlsClient>),
 }
 
+impl JwksSource {
+    fn from_config(keys: &SecurityConfigReader<'_>) -> Result<JwksSource, SecurityConfigError> {
+        let Some(url) = keys.get(key::SASL_OAUTHBEARER_JWKS_ENDPOINT_URL) else {
+            if keys.get(key::SASL_SERVER_CALLBACK_HANDLER_CLASS).as_deref() == Some(key::UNSIGNED_TOKENS) {
+                return Ok(JwksSource::Nowhere);
+            }
+            let message = format!(
+                "sasl.oauthbearer.jwks.endpoint.url is not set: OAUTHBEARER needs the keys that tokens are signed with. \
+                 For development, sasl.server.callback.handler.class={} accepts tokens without a signature",
+                key::UNSIGNED_TOKENS
+            );
+            return Err(SecurityConfigError(message));
+        };
+
+        if let Some(path) = url.strip_prefix("file:") {
+            let path = format!("/{}", path.trim_start_matches('/'));
+            return Ok(JwksSource::File(strandline_common::os::path_in_url(&path).to_owned()));
+        }
+
+        let Some(parsed) = HttpUrl::parse(&url) else {
+            let url = redact_url(&url);
+            let expected = "it must be https://..., http://... or file:///...";
+            return Err(SecurityConfigError(format!("sasl.oauthbearer.jwks.endpoint.url is {url}: {expected}")));
+        };
+        let tls = if parsed.is_secure {
+            let settings = TlsSettings::from_config(keys)?.without_identity();
+            Some(TlsClient::new(&settings, true)?)
+        } else {
+            None
+        };
+        Ok(JwksSource::Web(parsed, tls))
+    }
+}
+
 /// The OAuth issuer that a listener trusts.
 #[derive(Debug)]
 pub struct OAuthIssuer {
-    place: JwksSource,
+    source: JwksSource,
     expected: ExpectedJwtClaims,
     keys: RwLock<Vec<JsonWebKey>>,
     refresh: Duration,
-    wanted: Notify,
+    refresh_requested: Notify,
 }
 
 impl OAuthIssuer {
@@ -59,45 +93,15 @@ impl OAuthIssuer {
             skew: i64::from(keys.get(key::SASL_OAUTHBEARER_CLOCK_SKEW_SECONDS)),
         };
 
-        let url = keys.get(key::SASL_OAUTHBEARER_JWKS_ENDPOINT_URL);
-        let place = match url {
-            None if keys.get(key::SASL_SERVER_CALLBACK_HANDLER_CLASS).as_deref() == Some(key::UNSIGNED_TOKENS) => {
-                JwksSource::Nowhere
-            }
-            None => {
-                let message = format!(
-                    "sasl.oauthbearer.jwks.endpoint.url is not set: OAUTHBEARER needs the keys that tokens are signed with. \
-                     For development, sasl.server.callback.handler.class={} accepts tokens without a signature",
-                    key::UNSIGNED_TOKENS
-                );
-                return Err(SecurityConfigError(message));
-            }
-            Some(url) => match url.strip_prefix("file:") {
-                Some(path) => {
-                    let path = format!("/{}", path.trim_start_matches('/'));
-                    JwksSource::File(strandline_common::os::path_in_url(&path).to_owned())
-                }
-                None => {
-                    let parsed = HttpUrl::parse(&url).ok_or_else(|| {
-                        let url = redact_url(&url);
-                        let must = "it must be https://..., http://... or file:///...";
-                        SecurityConfigError(format!("sasl.oauthbearer.jwks.endpoint.url is {url}: {must}"))
-                    })?;
-                    let tls = parsed
-                        .is_secure
-                        .then(|| TlsClient::new(&TlsSettings::from_config(keys)?.without_identity(), true));
-                    JwksSource::Web(parsed, tls.transpose()?)
-                }
-            },
-        };
-        let known = match &place {
+        let source = JwksSource::from_config(keys)?;
+        let initial_keys = match &source {
             JwksSource::File(path) => read_file(path)?,
             _ => Vec::new(),
         };
 
-        let refresh = u64::try_from(keys.get(key::SASL_OAUTHBEARER_JWKS_ENDPOINT_REFRESH_MS)).unwrap_or(0);
-        let refresh = Duration::from_millis(refresh).max(MIN_REFRESH_INTERVAL);
-        Ok(OAuthIssuer { place, expected, keys: RwLock::new(known), refresh, wanted: Notify::new() })
+        let refresh_ms = u64::try_from(keys.get(key::SASL_OAUTHBEARER_JWKS_ENDPOINT_REFRESH_MS)).unwrap_or(0);
+        let refresh = Duration::from_millis(refresh_ms).max(MIN_REFRESH_INTERVAL);
+        Ok(OAuthIssuer { source, expected, keys: RwLock::new(initial_keys), refresh, refresh_requested: Notify::new() })
     }
 
     /// Validates a token, and returns its user and expiry time.
@@ -105,13 +109,13 @@ impl OAuthIssuer {
     /// # Errors
     /// The reason that the token was rejected.
     pub fn check(&self, token: &str, now: Timestamp) -> Result<(String, Timestamp), String> {
-        let checked = match self.place {
+        let checked = match self.source {
             JwksSource::Nowhere => jwt::check_claims(token, &self.expected, now),
             _ => jwt::check(token, &self.keys.read(), &self.expected, now),
         };
         checked.map_err(|rejection| {
             if matches!(rejection, JwtRejection::UnknownKey(_)) {
-                self.wanted.notify_one();
+                self.refresh_requested.notify_one();
             }
             rejection.to_string()
         })
@@ -122,7 +126,7 @@ impl OAuthIssuer {
         Box::pin(async move {
             let mut last_modified: Option<files::ModificationTime> = None;
             loop {
-                let delay = match &self.place {
+                let delay = match &self.source {
                     JwksSource::Nowhere => return,
                     JwksSource::File(path) => {
                         let modified = files::changed(path);
@@ -145,7 +149,7 @@ impl OAuthIssuer {
 
                 let early_refresh = async {
                     clock.sleep(MIN_REFRESH_INTERVAL).await;
-                    self.wanted.notified().await;
+                    self.refresh_requested.notified().await;
                 };
                 tokio::select! {
                     () = clock.sleep(delay) => {}

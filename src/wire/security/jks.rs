@@ -61,8 +61,9 @@ pub fn read(
         match kind {
             1 => {
                 let sealed = sized(&mut rest)?;
-                let chain = number(&mut rest)?;
-                let chain = (0..chain).map(|_| certificate(&mut rest, version)).collect::<Result<Vec<_>, String>>()?;
+                let chain_len = number(&mut rest)?;
+                let chain =
+                    (0..chain_len).map(|_| certificate(&mut rest, version)).collect::<Result<Vec<_>, String>>()?;
                 if !decrypts_keys {
                     entries.certificates.extend(chain);
                     continue;

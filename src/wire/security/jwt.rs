@@ -103,9 +103,9 @@ pub fn check(
 ) -> Result<(String, Timestamp), JwtRejection> {
     let (signed, signature) = token.rsplit_once('.').ok_or("it is not a JSON web token")?;
     let signature = URL_SAFE_NO_PAD.decode(signature).map_err(|_| "its signature is not base64")?;
-    let header = signed.split('.').next().and_then(|header| URL_SAFE_NO_PAD.decode(header).ok());
+    let header_bytes = signed.split('.').next().and_then(|header| URL_SAFE_NO_PAD.decode(header).ok());
     let header: Value =
-        header.and_then(|header| serde_json::from_slice(&header).ok()).ok_or("its header is invalid")?;
+        header_bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()).ok_or("its header is invalid")?;
     if let Some(critical) = header.get("crit") {
         return Err(JwtRejection::Other(format!(
             "its header requires the extensions {critical}, and none is supported"

@@ -126,13 +126,13 @@ fn login_module(keys: &SecurityConfigReader<'_>, mechanism: &str) -> Option<Jaas
 pub fn review(values: &ConfigValues, now: Timestamp) -> Result<Vec<String>, SecurityConfigError> {
     let mut warnings = open_listeners(values)?;
 
-    for (name, (mechanism_key, mechanism), role) in inter_node_listeners(values)? {
+    for InterNodeListener { name, mechanism_key, mechanism, role } in inter_node_listeners(values)? {
         let protocol = listener::protocol_of(values, &name)?;
         let keys = SecurityConfigReader::of_listener(values, &name);
         // A node that is not a controller has no controller listener of its own to check.
         let accepts = role == ListenerRole::Client || listener::has_role(values, "controller");
         if protocol.has_login() && accepts {
-            check_login(&keys, (&name, role), (mechanism_key, &mechanism))?;
+            check_login(&keys, &name, role, mechanism_key, &mechanism)?;
         }
         warnings.extend(missing_permission_warning(values, &name, &mechanism));
     }
@@ -188,9 +188,14 @@ impl CertificateHostnameMonitor {
     }
 }
 
-/// A listener's name, the config key that selects its SASL mechanism together with that key's value, and the listener's
-/// role.
-type InterNodeListener = (String, (&'static str, String), ListenerRole);
+/// A listener through which this node connects to other nodes.
+struct InterNodeListener {
+    name: String,
+    /// The config key that selects `mechanism`.
+    mechanism_key: &'static str,
+    mechanism: String,
+    role: ListenerRole,
+}
 
 /// Returns the listeners through which this node connects to other nodes.
 fn inter_node_listeners(values: &ConfigValues) -> Result<Vec<InterNodeListener>, String> {
@@ -201,15 +206,21 @@ fn inter_node_listeners(values: &ConfigValues) -> Result<Vec<InterNodeListener>,
 
     if let Some(name) = controllers(values) {
         let mechanism_key = key::SASL_MECHANISM_CONTROLLER_PROTOCOL;
-        listeners.push((name, (mechanism_key.name(), values.get(mechanism_key)), ListenerRole::Controller));
+        listeners.push(InterNodeListener {
+            name,
+            mechanism_key: mechanism_key.name(),
+            mechanism: values.get(mechanism_key),
+            role: ListenerRole::Controller,
+        });
     }
     if listener::has_role(values, "broker") {
         let mechanism_key = key::SASL_MECHANISM_INTER_BROKER_PROTOCOL;
-        listeners.push((
-            listener::inter_broker(values)?,
-            (mechanism_key.name(), values.get(mechanism_key)),
-            ListenerRole::Client,
-        ));
+        listeners.push(InterNodeListener {
+            name: listener::inter_broker(values)?,
+            mechanism_key: mechanism_key.name(),
+            mechanism: values.get(mechanism_key),
+            role: ListenerRole::Client,
+        });
     }
     Ok(listeners)
 }
@@ -236,8 +247,10 @@ fn host(values: &ConfigValues, name: &str, role: ListenerRole) -> Result<String,
 /// Checks that a listener accepts the credentials that the nodes use to authenticate to each other.
 fn check_login(
     keys: &SecurityConfigReader<'_>,
-    (name, role): (&str, ListenerRole),
-    (mechanism_key, mechanism): (&str, &str),
+    name: &str,
+    role: ListenerRole,
+    mechanism_key: &str,
+    mechanism: &str,
 ) -> Result<(), SecurityConfigError> {
     let enabled = keys.get(key::SASL_ENABLED_MECHANISMS);
     if !enabled.iter().any(|known| known == mechanism) {
@@ -321,20 +334,21 @@ fn open_listeners(values: &ConfigValues) -> Result<Vec<String>, String> {
     let is_local = |host: &str| matches!(host, "localhost" | "127.0.0.1" | "::1");
     let specs = clients.into_iter().chain(listener::bound(values, ListenerRole::Controller)?);
     let open = specs.filter(|spec| is_open(spec) && !is_local(&spec.endpoint.host));
-    let message = |spec: ListenerSpec| {
-        let does = if spec.role == ListenerRole::Controller {
-            "act as a node of this cluster"
-        } else {
-            "read and write every topic"
-        };
-        let name = &spec.endpoint.name;
-        format!(
-            "listener {} has no authentication: anyone who can reach it can {does}. Add {name}:SASL_SSL to \
-             listener.security.protocol.map, or restrict access to its port",
-            spec.endpoint
-        )
+    Ok(open.map(|spec| open_listener_warning(&spec)).collect())
+}
+
+fn open_listener_warning(spec: &ListenerSpec) -> String {
+    let access = if spec.role == ListenerRole::Controller {
+        "act as a node of this cluster"
+    } else {
+        "read and write every topic"
     };
-    Ok(open.map(message).collect())
+    let name = &spec.endpoint.name;
+    format!(
+        "listener {} has no authentication: anyone who can reach it can {access}. Add {name}:SASL_SSL to \
+         listener.security.protocol.map, or restrict access to its port",
+        spec.endpoint
+    )
 }
 
 #[cfg(test)]

@@ -72,7 +72,8 @@ impl<C> ReloadingTlsConfig<C> {
         match (self.read)(&last.settings) {
             Ok(config) => {
                 tracing::info!("read changed certificates");
-                (last.config, last.unreadable) = (Ok(config), None);
+                last.config = Ok(config);
+                last.unreadable = None;
             }
             Err(error) => {
                 tracing::warn!(%error, "could not reload the certificates: the old ones stay in use");

@@ -193,10 +193,8 @@ impl<'a> X509CertificateFields<'a> {
     /// Returns the certificate in version 3 with these extensions.
     fn rewritten(&self, extensions: &[(String, &[u8])]) -> CertificateRewrittenAsV3 {
         let extensions: Vec<&[u8]> = extensions.iter().map(|(_, extension)| *extension).collect();
-        let extensions = match extensions.is_empty() {
-            true => Vec::new(),
-            false => wrap(EXTENSIONS, &[&wrap(SEQUENCE, &extensions)]),
-        };
+        let extensions =
+            if extensions.is_empty() { Vec::new() } else { wrap(EXTENSIONS, &[&wrap(SEQUENCE, &extensions)]) };
 
         let version = wrap(VERSION, &[&[INTEGER, 1, 2]]);
         let signed = wrap(SEQUENCE, &[&version, self.fields, &extensions]);

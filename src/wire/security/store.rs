@@ -132,17 +132,19 @@ fn read(
 
     let is_plain_pem = text.is_some() && passwords == (None, None);
     let purpose_tag = [purpose as u8];
+    let (password, key_password) = passwords;
     let inputs =
-        [Some(&bytes[..]), passwords.0.map(str::as_bytes), passwords.1.map(str::as_bytes), Some(&purpose_tag[..])];
+        [Some(&bytes[..]), password.map(str::as_bytes), key_password.map(str::as_bytes), Some(&purpose_tag[..])];
     let content = if is_plain_pem { decode() } else { DECRYPTED.get(&inputs, decode) };
     content.map_err(|problem| source.fail(problem))
 }
 
 fn from_jks(
     bytes: &[u8],
-    (password, key_password): KeystorePasswords<'_>,
+    passwords: KeystorePasswords<'_>,
     purpose: KeystorePurpose,
 ) -> Result<KeystoreContent, String> {
+    let (password, key_password) = passwords;
     let decrypts_keys = purpose == KeystorePurpose::Identity;
     let jks::KeystoreEntries { keys, certificates } = jks::read(bytes, password, key_password, decrypts_keys)?;
 
@@ -207,8 +209,9 @@ fn private_key(
     label: &str,
     cipher: Option<&str>,
     mut bytes: Vec<u8>,
-    (password, key_password): KeystorePasswords<'_>,
+    passwords: KeystorePasswords<'_>,
 ) -> Result<PrivateKeyDer<'static>, String> {
+    let (password, key_password) = passwords;
     let password = || key_password.or(password).ok_or("its key is encrypted: set ssl.key.password");
     if let Some(cipher) = cipher {
         bytes = encrypted_key::traditional(cipher, &bytes, password()?)?;

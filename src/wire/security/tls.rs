@@ -85,7 +85,7 @@ impl TlsSettings {
         let secret = |text: Option<String>| text.filter(|text| !text.is_empty()).map(Secret::new);
         let inline = |key: &'static str, text| secret(text).map(|text| KeystoreSource::Inline(key, text));
         let file = |key: &'static str, text: Option<String>| {
-            text.filter(|text| !text.is_empty()).map(|file| KeystoreSource::File(key, file))
+            text.filter(|text| !text.is_empty()).map(|path| KeystoreSource::File(key, path))
         };
 
         let store = inline(key::SSL_KEYSTORE_CERTIFICATE_CHAIN.name(), keys.get(key::SSL_KEYSTORE_CERTIFICATE_CHAIN))

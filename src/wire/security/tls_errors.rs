@@ -121,10 +121,7 @@ fn words(value: &dyn Debug) -> String {
         previous = Some(letter);
     }
 
-    let lower = |word: &str| match word.chars().all(char::is_uppercase) {
-        true => word.to_owned(),
-        false => word.to_lowercase(),
-    };
+    let lower = |word: &str| if word.chars().all(char::is_uppercase) { word.to_owned() } else { word.to_lowercase() };
     words.split(' ').map(lower).collect::<Vec<_>>().join(" ")
 }
 

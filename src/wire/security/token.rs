@@ -112,8 +112,8 @@ impl OAuthTokenCache {
             match self.source.fetch(transport, clock).await {
                 Ok(token) => {
                     let lifetime = token.expires.map_or(0, |expires| expires.saturating_sub(now));
-                    *cached =
-                        Some((token.clone(), now.saturating_add((lifetime as f64 * REFRESH_FACTOR) as Timestamp)));
+                    let renew_at = now.saturating_add((lifetime as f64 * REFRESH_FACTOR) as Timestamp);
+                    *cached = Some((token.clone(), renew_at));
                     Ok(token)
                 }
                 Err(error) => match &*cached {

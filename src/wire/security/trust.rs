@@ -59,13 +59,17 @@ impl ServerCertificateVerifier {
         trusted: Option<Vec<CertificateDer<'static>>>,
         checks_name: bool,
     ) -> Result<ServerCertificateVerifier, SecurityConfigError> {
-        let verifier = |trusted: &Vec<CertificateDer<'static>>| -> Result<_, SecurityConfigError> {
-            let roots = roots(trusted);
-            let verifier = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
-            let refused = |cause| SecurityConfigError(format!("the certificates of ssl.truststore.location: {cause}"));
-            Ok((verifier.map_err(refused)?, roots))
+        let authorities = match &trusted {
+            Some(trusted) => {
+                let roots = roots(trusted);
+                let verifier =
+                    WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone()).build().map_err(
+                        |cause| SecurityConfigError(format!("the certificates of ssl.truststore.location: {cause}")),
+                    )?;
+                Some((verifier, roots))
+            }
+            None => None,
         };
-        let authorities = trusted.as_ref().map(verifier).transpose()?;
         Ok(ServerCertificateVerifier { provider, authorities, trusted: trusted.unwrap_or_default(), checks_name })
     }
 
@@ -110,15 +114,10 @@ impl ServerCertVerifier for ServerCertificateVerifier {
         let verified = authorities.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
         let verified = match verified {
             Err(Error::InvalidCertificate(CertificateError::Other(cause))) => {
+                let algorithms = &self.provider.signature_verification_algorithms;
                 match CertificateRewrittenAsV3::from_certificate(end_entity) {
                     Some(rewritten) => rewritten
-                        .verify(
-                            TlsPeerRole::Server,
-                            roots,
-                            intermediates,
-                            now,
-                            &self.provider.signature_verification_algorithms,
-                        )
+                        .verify(TlsPeerRole::Server, roots, intermediates, now, algorithms)
                         .and_then(|()| rewritten.verify_name(server_name))
                         .map(|()| ServerCertVerified::assertion()),
                     None => Err(CertificateError::Other(cause).into()),

@@ -291,7 +291,8 @@ impl Decoder {
             None => return Err(self.error(DecodeErrorKind::TooMuchMemory { count, frame: self.frame.len() })),
         }
 
-        Ok(Some((count, count.min(TRUSTED_BYTES / item_size.max(1)))))
+        let initial_capacity = count.min(TRUSTED_BYTES / item_size.max(1));
+        Ok(Some((count, initial_capacity)))
     }
 
     /// Returns the error for a null that `version` does not allow.

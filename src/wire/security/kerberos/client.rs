@@ -67,10 +67,9 @@ impl KerberosInitiator {
             }
             None => {
                 check_ticket_cache_allowed(module)?;
-                let cache = option(module, "ticketCache");
-                KerberosTicketSource::Cache(
-                    cache.map(|path| to_c_string("ticketCache in sasl.jaas.config", path)).transpose()?,
-                )
+                let path = option(module, "ticketCache");
+                let cache = path.map(|path| to_c_string("ticketCache in sasl.jaas.config", path)).transpose()?;
+                KerberosTicketSource::Cache(cache)
             }
         };
 
@@ -104,7 +103,7 @@ impl KerberosInitiator {
             let _login = super::exit::login();
 
             let was_refused = outcomes.get(&host).is_some_and(|outcome| outcome.was_refused.load(Ordering::Relaxed));
-            if let (true, KerberosTicketSource::Keytab { cache, .. }) = (was_refused, &initiator.tickets) {
+            if was_refused && let KerberosTicketSource::Keytab { cache, .. } = &initiator.tickets {
                 GssApiLibrary::destroy_cache(cache);
                 outcomes.clear();
             }
@@ -142,21 +141,24 @@ impl KerberosInitiator {
         };
 
         let name = self.principal.as_deref().map(|principal| library.principal(principal)).transpose()?;
-        let own = library.credential(name.as_ref(), GssCredentialUsage::Initiate, &store)?;
+        let credential = library.credential(name.as_ref(), GssCredentialUsage::Initiate, &store)?;
         let mut context = Context::new(library);
         let service = library.service(&self.service, host)?;
-        let (token, is_proved) = context.initiate(&own, &service, &[])?;
+        let (token, is_proved) = context.initiate(&credential, &service, &[])?;
 
         let stage = if is_proved { KerberosClientStage::Offer } else { KerberosClientStage::Proof };
         let target = format!("{}/{host}", self.service);
         let has_keytab = matches!(self.tickets, KerberosTicketSource::Keytab { .. });
-        Ok((KerberosSaslClient { context, own, service, target, stage, has_keytab, outcome: outcome.clone() }, token))
+        let client =
+            KerberosSaslClient { context, credential, service, target, stage, has_keytab, outcome: outcome.clone() };
+        Ok((client, token))
     }
 
     /// Returns an error message that describes the problem and how to fix it.
-    fn explain(&self, KerberosError { reason, text }: &KerberosError, host: &str) -> String {
+    fn explain(&self, error: &KerberosError, host: &str) -> String {
+        let KerberosError { reason, text } = error;
         let principal = self.principal.as_deref().unwrap_or("the client's principal");
-        let (what, advice) = match (reason, &self.tickets) {
+        let (problem, advice) = match (reason, &self.tickets) {
             (
                 KerberosErrorKind::NoCredential | KerberosErrorKind::WrongKey,
                 KerberosTicketSource::Keytab { keytab, .. },
@@ -197,7 +199,7 @@ impl KerberosInitiator {
             ),
             (KerberosErrorKind::WrongKey | KerberosErrorKind::Other, _) => return text.clone(),
         };
-        format!("{what} ({text}): {advice}")
+        format!("{problem} ({text}): {advice}")
     }
 }
 
@@ -244,7 +246,7 @@ enum KerberosClientStage {
 #[derive(Debug)]
 pub struct KerberosSaslClient {
     context: Context,
-    own: Credential,
+    credential: Credential,
     service: Name,
     /// `SERVICE/HOST`
     target: String,
@@ -263,7 +265,7 @@ impl KerberosSaslClient {
     fn answer(&mut self, message: &[u8]) -> Result<Option<Vec<u8>>, KerberosError> {
         match self.stage {
             KerberosClientStage::Proof => {
-                let (token, is_proved) = self.context.initiate(&self.own, &self.service, message)?;
+                let (token, is_proved) = self.context.initiate(&self.credential, &self.service, message)?;
                 if is_proved {
                     self.stage = KerberosClientStage::Offer;
                 }

@@ -195,13 +195,9 @@ impl GssApiLibrary {
         // Prefer the minor status's text, which is more specific. The library returns "Success" or "Unknown code 0" if
         // it has no such text.
         let minor_text = Some(minor).filter(|minor| *minor != 0).map(|minor| status_text(minor, 2));
-        let minor_text =
-            minor_text.filter(|status_text| !["", "Success", "Unknown code 0"].contains(&status_text.as_str()));
-        Err(KerberosError::from_status(
-            major & ERROR,
-            minor as i32,
-            minor_text.unwrap_or_else(|| status_text(major, 1)),
-        ))
+        let minor_text = minor_text.filter(|text| !["", "Success", "Unknown code 0"].contains(&text.as_str()));
+        let text = minor_text.unwrap_or_else(|| status_text(major, 1));
+        Err(KerberosError::from_status(major & ERROR, minor as i32, text))
     }
 
     /// Imports a principal name such as `alice@REALM`.

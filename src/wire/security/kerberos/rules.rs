@@ -50,23 +50,28 @@ struct KerberosPrincipalRule {
 impl KerberosPrincipalRules {
     /// Parses the rules.
     pub(super) fn parse(texts: &[String]) -> Result<KerberosPrincipalRules, SecurityConfigError> {
-        let compiled = |pattern| Regex::new(pattern).map_err(|cause| SecurityConfigError(cause.to_string()));
-        let form = compiled(RULE)?;
-        let numbers = compiled(r"\$(\d+)")?;
-        let rule = |text: &String| match text.trim() {
-            "DEFAULT" => Ok(None),
-            text => form
-                .captures(text)
-                .and_then(|parts| KerberosPrincipalRule::from_captures(&parts, &numbers))
-                .map(Some)
-                .ok_or_else(|| {
-                    SecurityConfigError(format!(
-                        "sasl.kerberos.principal.to.local.rules has {text}: a rule must be DEFAULT, or like \
+        let compile = |pattern| Regex::new(pattern).map_err(|cause| SecurityConfigError(cause.to_string()));
+        let rule_syntax = compile(RULE)?;
+        let numbers = compile(r"\$(\d+)")?;
+
+        let mut rules = Vec::new();
+        for text in texts {
+            let text = text.trim();
+            if text == "DEFAULT" {
+                rules.push(None);
+                continue;
+            }
+
+            let rule =
+                rule_syntax.captures(text).and_then(|parts| KerberosPrincipalRule::from_captures(&parts, &numbers));
+            let Some(rule) = rule else {
+                return Err(SecurityConfigError(format!(
+                    "sasl.kerberos.principal.to.local.rules has {text}: a rule must be DEFAULT, or like \
                      RULE:[2:$1@$0](.*@REALM)s/@.*//, with valid patterns and no $N beyond its number of components"
-                    ))
-                }),
-        };
-        let rules = texts.iter().map(rule).collect::<Result<_, _>>()?;
+                )));
+            };
+            rules.push(Some(rule));
+        }
         Ok(KerberosPrincipalRules { rules, numbers })
     }
 
@@ -99,18 +104,18 @@ fn convert_java_replacement(replacement: &str) -> Option<String> {
 impl KerberosPrincipalRule {
     fn from_captures(parts: &Captures<'_>, numbers: &Regex) -> Option<KerberosPrincipalRule> {
         let part = |index| parts.get(index).map(|found| found.as_str());
-        let (components, format): (usize, _) = (part(1)?.parse().ok()?, part(2)?);
+        let components: usize = part(1)?.parse().ok()?;
+        let format = part(2)?;
         if !numbers.captures_iter(format).all(|found| found[1].parse().is_ok_and(|index: usize| index <= components)) {
             return None;
         }
 
         let filter = part(3).map(|filter| Regex::new(&format!("^(?:{filter})$"))).transpose().ok()?;
         let substitution = match part(4).zip(part(5)) {
-            Some((pattern, replacement)) => Some((
-                Regex::new(pattern).ok()?,
-                convert_java_replacement(replacement)?,
-                usize::from(part(6).is_none()),
-            )),
+            Some((pattern, replacement)) => {
+                let max_replacements = usize::from(part(6).is_none());
+                Some((Regex::new(pattern).ok()?, convert_java_replacement(replacement)?, max_replacements))
+            }
             None => None,
         };
 

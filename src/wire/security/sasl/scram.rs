@@ -146,16 +146,17 @@ impl ScramClient {
         })?;
 
         let salted_password = self.hash.salted(&self.password, &salt, rounds);
-        let bare = format!("c=biws,r={nonce}");
-        let auth_message = format!("{},{challenge},{bare}", self.first_bare);
+        let final_without_proof = format!("c=biws,r={nonce}");
+        let auth_message = format!("{},{challenge},{final_without_proof}", self.first_bare);
 
         let client_key = self.hash.sign(&salted_password, b"Client Key");
-        let signature = self.hash.sign(&self.hash.digest(&client_key), auth_message.as_bytes());
+        let stored_key = self.hash.digest(&client_key);
+        let signature = self.hash.sign(&stored_key, auth_message.as_bytes());
         let proof = BASE64.encode(xor(&client_key, &signature));
 
-        self.signature =
-            Some(self.hash.sign(&self.hash.sign(&salted_password, b"Server Key"), auth_message.as_bytes()));
-        Ok(format!("{bare},p={proof}").into_bytes())
+        let server_key = self.hash.sign(&salted_password, b"Server Key");
+        self.signature = Some(self.hash.sign(&server_key, auth_message.as_bytes()));
+        Ok(format!("{final_without_proof},p={proof}").into_bytes())
     }
 }
 
@@ -253,9 +254,8 @@ impl ScramServer {
         let stored_key = self.hash.digest(&xor(&proof, &signature));
         // Compare through an HMAC, so that the comparison runs in constant time.
         let comparison_key = hmac::Key::new(self.hash.hmac(), self.nonce.as_bytes());
-        if hmac::verify(&comparison_key, &stored_key, hmac::sign(&comparison_key, &self.credential.stored_key).as_ref())
-            .is_err()
-        {
+        let expected_tag = hmac::sign(&comparison_key, &self.credential.stored_key);
+        if hmac::verify(&comparison_key, &stored_key, expected_tag.as_ref()).is_err() {
             return Ok(None);
         }
 

@@ -144,31 +144,42 @@ impl SaslServerExchange {
                     SaslResponse::refused(mechanism, format!("the password of {} is wrong", quoted(&name)))
                 }
             },
-            _ => match scram::ScramClientFirstMessage::read(message) {
-                Err(error) => SaslResponse::refused(mechanism, error.to_string()),
-                Ok(hello) => {
-                    let known = if hello.is_token {
-                        accounts.delegation_token(hash, &hello.user, now).map(|token| {
-                            let user = token.owner;
-                            let expires = Some(token.expires);
-                            (ClaimedScramIdentity { user, expires, is_delegated: true }, token.credential)
-                        })
-                    } else {
-                        accounts.credential(hash, &hello.user).map(|credential| {
-                            (
-                                ClaimedScramIdentity { user: hello.user.clone(), expires: None, is_delegated: false },
-                                credential,
-                            )
-                        })
-                    };
-                    let (claimed, credential) = known.unzip();
-                    let credential = credential.unwrap_or_else(|| dummy_credential(&hello.user));
-                    let (server, challenge) = scram::ScramServer::challenge(hash, &hello, credential, nonce);
-                    self.state = SaslExchangeState::Challenged(hello.user, claimed, Box::new(server));
-                    SaslResponse::Continue(challenge)
-                }
-            },
+            _ => self.challenge(hash, message, accounts, nonce, now),
         }
+    }
+
+    /// Responds to the first SCRAM message. An unknown user is challenged too, so that it cannot be told from a known one.
+    fn challenge(
+        &mut self,
+        hash: scram::ScramHashAlgorithm,
+        message: &[u8],
+        accounts: &dyn SaslCredentialStore,
+        nonce: &str,
+        now: Timestamp,
+    ) -> SaslResponse {
+        let first = match scram::ScramClientFirstMessage::read(message) {
+            Ok(first) => first,
+            Err(error) => return SaslResponse::refused(self.mechanism, error.to_string()),
+        };
+
+        let account = if first.is_token {
+            accounts.delegation_token(hash, &first.user, now).map(|token| {
+                let identity =
+                    ClaimedScramIdentity { user: token.owner, expires: Some(token.expires), is_delegated: true };
+                (identity, token.credential)
+            })
+        } else {
+            accounts.credential(hash, &first.user).map(|credential| {
+                let identity = ClaimedScramIdentity { user: first.user.clone(), expires: None, is_delegated: false };
+                (identity, credential)
+            })
+        };
+        let (identity, credential) = account.unzip();
+        let credential = credential.unwrap_or_else(|| dummy_credential(&first.user));
+
+        let (server, challenge) = scram::ScramServer::challenge(hash, &first, credential, nonce);
+        self.state = SaslExchangeState::Challenged(first.user, identity, Box::new(server));
+        SaslResponse::Continue(challenge)
     }
 
     fn answer_ticket(&mut self, message: &[u8], accounts: &dyn SaslCredentialStore) -> SaslResponse {
