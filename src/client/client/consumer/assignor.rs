@@ -86,6 +86,7 @@ impl PartitionAssignor {
             }
             assignors.push(assignor);
         }
+
         if assignors.is_empty() {
             return Err(ClientError::invalid("partition.assignment.strategy is empty: it must name at least one"));
         }
@@ -100,21 +101,24 @@ impl PartitionAssignor {
     /// Assigns the partitions of `topics` (topic name to partition count) to the members that subscribe to them. The
     /// result contains an entry for every member.
     pub fn assign(self, members: &[AssignorMember], topics: &BTreeMap<String, usize>) -> MemberAssignments {
-        let mut shares: MemberAssignments = members.iter().map(|member| (member.id.clone(), Vec::new())).collect();
+        let mut assignments: MemberAssignments = members.iter().map(|member| (member.id.clone(), Vec::new())).collect();
         // Static members come first, sorted by instance id, so that they get the same partitions after a restart. Among
         // the others, members with fewer topics come first, because they cannot get partitions of other topics.
         let mut sorted: Vec<&AssignorMember> = members.iter().collect();
-        sorted.sort_by_key(|m| (m.instance_id.is_none(), m.instance_id.clone(), m.topics.len(), m.id.clone()));
+        sorted.sort_by_key(|member| {
+            (member.instance_id.is_none(), member.instance_id.clone(), member.topics.len(), member.id.clone())
+        });
+
         match self {
-            PartitionAssignor::Range => range(&sorted, topics, &mut shares),
-            PartitionAssignor::RoundRobin => round_robin(&sorted, topics, &mut shares),
-            PartitionAssignor::Sticky => sticky(&sorted, topics, &mut shares),
+            PartitionAssignor::Range => range(&sorted, topics, &mut assignments),
+            PartitionAssignor::RoundRobin => round_robin(&sorted, topics, &mut assignments),
+            PartitionAssignor::Sticky => sticky(&sorted, topics, &mut assignments),
             PartitionAssignor::CooperativeSticky => {
-                sticky(&sorted, topics, &mut shares);
-                withhold_unrevoked(&sorted, &mut shares);
+                sticky(&sorted, topics, &mut assignments);
+                withhold_unrevoked(&sorted, &mut assignments);
             }
         }
-        shares
+        assignments
     }
 }
 
@@ -122,19 +126,20 @@ fn add_to_assignment(shares: &mut MemberAssignments, member: &AssignorMember, pa
     shares.entry(member.id.clone()).or_default().push(partition);
 }
 
-fn range(members: &[&AssignorMember], topics: &BTreeMap<String, usize>, shares: &mut MemberAssignments) {
+fn range(members: &[&AssignorMember], topics: &BTreeMap<String, usize>, assignments: &mut MemberAssignments) {
     for (topic, count) in topics {
         let subscribers: Vec<_> = members.iter().filter(|member| member.topics.contains(topic)).collect();
         if subscribers.is_empty() {
             continue;
         }
+
         let per_member = count / subscribers.len();
         let remainder = count % subscribers.len();
-        let mut next = 0;
+        let mut next_partition = 0;
         for (index, member) in subscribers.iter().enumerate() {
             for _ in 0..per_member + usize::from(index < remainder) {
-                add_to_assignment(shares, member, TopicPartition::new(topic.as_str(), next));
-                next += 1;
+                add_to_assignment(assignments, member, TopicPartition::new(topic.as_str(), next_partition));
+                next_partition += 1;
             }
         }
     }
@@ -179,12 +184,14 @@ fn owners<'a>(members: &[&'a AssignorMember]) -> HashMap<&'a TopicPartition, Opt
             }
         }
     }
+
     owners.into_iter().map(|(partition, (_, owner))| (partition, owner)).collect()
 }
 
-fn sticky(members: &[&AssignorMember], topics: &BTreeMap<String, usize>, shares: &mut MemberAssignments) {
+fn sticky(members: &[&AssignorMember], topics: &BTreeMap<String, usize>, assignments: &mut MemberAssignments) {
     let owners = owners(members);
     let is_subscribed = |member: usize, partition: &TopicPartition| members[member].topics.contains(&partition.topic);
+
     let mut loads: Vec<Vec<TopicPartition>> = vec![Vec::new(); members.len()];
     let mut unassigned = Vec::new();
     for partition in all_partitions(topics) {
@@ -193,13 +200,16 @@ fn sticky(members: &[&AssignorMember], topics: &BTreeMap<String, usize>, shares:
             None => unassigned.push(partition),
         }
     }
+
     for partition in unassigned {
-        let least_loaded =
-            (0..members.len()).filter(|member| is_subscribed(*member, &partition)).min_by_key(|m| loads[*m].len());
+        let least_loaded = (0..members.len())
+            .filter(|member| is_subscribed(*member, &partition))
+            .min_by_key(|member| loads[*member].len());
         if let Some(member) = least_loaded {
             loads[member].push(partition);
         }
     }
+
     // Move one partition at a time from more loaded to less loaded members until the balance stops improving.
     loop {
         let mut order: Vec<usize> = (0..members.len()).collect();
@@ -217,9 +227,10 @@ fn sticky(members: &[&AssignorMember], topics: &BTreeMap<String, usize>, shares:
         let partition = loads[from].remove(at);
         loads[to].push(partition);
     }
+
     for (member, mut load) in members.iter().zip(loads) {
         load.sort();
-        shares.insert(member.id.clone(), load);
+        assignments.insert(member.id.clone(), load);
     }
 }
 

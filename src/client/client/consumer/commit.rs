@@ -66,6 +66,7 @@ impl Consumer {
             return;
         }
         self.next_commit = self.now() + self.config.auto_commit.unwrap_or_default();
+
         let Some((committer, member)) = self.committing() else { return };
         // If a commit is still in progress, the next one will include these offsets.
         let Ok(commit_guard) = self.committing.clone().try_lock_owned() else { return };
@@ -73,6 +74,7 @@ impl Consumer {
         if offsets.is_empty() {
             return;
         }
+
         let network = self.network.clone();
         let metrics = self.metrics();
         let started_at = self.now();
@@ -83,6 +85,7 @@ impl Consumer {
                 None => offsets::commit_once(&network, &committer, &offsets).await,
             };
             metrics.record_commit(started_at, &committed);
+
             // The next commit includes these offsets, so only repeated failures are logged.
             let subject = format!("auto-commit for group {}", committer.group);
             match committed {
@@ -113,13 +116,14 @@ impl Consumer {
         if self.config.auto_commit.is_none() {
             return events;
         }
+
         let commit = self.commit_now();
         let arrived = self.arrived.clone();
         let ended = Arc::new(AtomicBool::new(false));
-        let over = ended.clone();
+        let task_ended = ended.clone();
         let task = self.network.spawn(async move {
             commit.await;
-            over.store(true, Ordering::Release);
+            task_ended.store(true, Ordering::Release);
             arrived.notify_one();
         });
         self.last_commit = Some(PreRevokeCommitTask { ended, task });
@@ -197,6 +201,7 @@ impl Consumer {
         let assignment = self.assignment.clone();
         let commit_lock = self.committing.clone();
         let metrics = self.metrics();
+
         async move {
             let (committer, member) = committing?;
             let mut saved_metadata = commit_lock.lock().await;
@@ -209,6 +214,7 @@ impl Consumer {
                 }
                 None => with_saved_metadata(assignment.lock().positions(), &saved_metadata),
             };
+
             let started_at = network.connector().clock.monotonic();
             let committed = match member {
                 Some(member) => member.commit(committer, &offsets, config.api_timeout).await,

@@ -81,6 +81,7 @@ impl GroupMembershipDriver {
             true => Box::new(ConsumerMember::new(settings, Uuid::random().to_string())),
             false => Box::new(ClassicMember::new(settings)),
         };
+
         let state = Mutex::new(MembershipDriverState { member, outgoing: Vec::new(), wake_at: None });
         let link = SharedGroupState { network, config, group: group.into(), state, changed: Notify::new(), arrived };
         Ok(GroupMembershipDriver { link: Arc::new(link), task: None })
@@ -127,11 +128,13 @@ impl SharedGroupState {
         let now = self.network.connector().clock.monotonic();
         let mut state = self.state.lock();
         let (result, mut step) = event(&mut *state.member, now);
+
         let is_earlier = step.wake_at.is_some_and(|at| state.wake_at.is_none_or(|before| at < before));
         state.wake_at = step.wake_at;
         state.outgoing.append(&mut step.requests);
         let has_work = is_earlier || !state.outgoing.is_empty();
         drop(state);
+
         if has_work {
             self.changed.notify_one();
         }
@@ -167,6 +170,7 @@ impl SharedGroupState {
                 (std::mem::take(&mut state.outgoing), state.wake_at)
             };
             pending.extend(outgoing.into_iter().map(|outgoing| self.exchange(outgoing)));
+
             let wake = async {
                 match wake_at {
                     Some(at) => clock.sleep_until(at).await,
@@ -192,7 +196,7 @@ impl SharedGroupState {
         OutgoingMemberRequest { ticket, request }: OutgoingMemberRequest,
     ) -> (u64, Result<GroupMemberResponse>) {
         let timeout = self.network.config().request_timeout;
-        let answer = match request {
+        let response = match request {
             GroupMemberRequest::Join(request) => self.join(ticket, &request).await.map(GroupMemberResponse::Join),
             GroupMemberRequest::Assign(plan) => self.assign(&plan).await.map(GroupMemberResponse::Assigned),
             GroupMemberRequest::Sync(request) => self
@@ -214,23 +218,25 @@ impl SharedGroupState {
                 .await
                 .map(GroupMemberResponse::ConsumerHeartbeat),
         };
-        self.observe_response(&answer);
-        (ticket, answer)
+        self.observe_response(&response);
+        (ticket, response)
     }
 
     /// Invalidates the cached coordinator if the response requires it, and logs persistent failures.
-    fn observe_response(&self, answer: &Result<GroupMemberResponse>) {
-        let code = match answer {
-            Ok(answer) => answer.code(),
+    fn observe_response(&self, response: &Result<GroupMemberResponse>) {
+        let code = match response {
+            Ok(response) => response.code(),
             Err(error) => {
                 // Connection failures are logged separately.
                 tracing::debug!(group = %self.group, %error, "a request of a member has failed");
                 return;
             }
         };
+
         if matches!(code, ErrorCode::NOT_COORDINATOR | ErrorCode::COORDINATOR_NOT_AVAILABLE) {
             self.network.forget_coordinator(&self.group);
         }
+
         let subject = format!("group {}", self.group);
         match code {
             ErrorCode::NONE => self.network.troubles().passed(&subject),
@@ -278,21 +284,23 @@ impl SharedGroupState {
             self.coordinator(BrokerConnectionPurpose::Group)
         );
         let mut connection = connection?;
+
         if connection.in_flight() > 0 {
             // An earlier JoinGroup is still in flight and would block this one.
             connection.close("JoinGroup is sent again");
             connection = self.coordinator(BrokerConnectionPurpose::Join).await?;
         }
+
         // The coordinator responds once all members have joined, or after the rebalance timeout.
         let timeout = self.config.max_poll_interval.max(self.network.config().request_timeout) + Duration::from_secs(5);
-        let logged = async {
+        let log_if_slow = async {
             self.network.connector().clock.sleep(SLOW_JOIN_THRESHOLD).await;
             self.log_awaited_members(&request.member_id).await;
             std::future::pending::<Infallible>().await
         };
         tokio::select! {
             response = self.call_on_connection(&connection, ticket, |_| request.clone(), timeout) => response,
-            never = logged => match never {},
+            never = log_if_slow => match never {},
         }
     }
 
@@ -312,15 +320,18 @@ impl SharedGroupState {
             connection.call(&request).await
         };
         let Ok(described) = described.await else { return };
-        let name = |member: &DescribedGroupMember| match &*member.client_id {
+
+        let display_name = |member: &DescribedGroupMember| match &*member.client_id {
             "" => member.member_id.to_string(),
             client => client.to_owned(),
         };
+
         let members = described.groups.iter().flat_map(|group| &group.members);
         let others = members.filter(|member| *member.member_id != *own_id);
         let others: Vec<_> = others
-            .map(|member| format!("{} at {}", name(member), member.client_host.trim_start_matches('/')))
+            .map(|member| format!("{} at {}", display_name(member), member.client_host.trim_start_matches('/')))
             .collect();
+
         if !others.is_empty() {
             tracing::warn!(
                 "group {} is rebalancing and waits for its other members to poll ({}), or, if it is new, for more members to join \
@@ -349,6 +360,7 @@ impl SharedGroupState {
             self.check_membership()?;
             let remaining = (started_at + within).saturating_sub(clock.monotonic());
             let Err(error) = offsets::commit(&self.network, &committer, offsets, remaining).await else { break };
+
             let waited = clock.monotonic() - started_at;
             match self.on_commit_rejected(&committer, offsets, error.clone()) {
                 CommitErrorAction::Refused(error) => return Err(error),

@@ -137,8 +137,9 @@ impl Consumer {
         let position = |partition: &AssignedPartition| {
             if let ConsumerPosition::At(offset) = partition.place { Some(offset) } else { None }
         };
+
         IdleConsumer {
-            positions: assignment.iter().map(|one| ((*one.name).clone(), position(one))).collect(),
+            positions: assignment.iter().map(|partition| ((*partition.name).clone(), position(partition))).collect(),
             paused: names(&|partition| partition.paused && !self.silence.has_received),
             began_at_end: names(&|partition| self.has_skipped(partition)),
             read_committed: self.config.read_committed,
@@ -153,12 +154,15 @@ impl Consumer {
         topics.extend(self.missing().map(|topic| topic.to_string()));
         topics.sort();
         topics.dedup();
+
         let group = self.config.group_id.clone().filter(|_| self.subscription.is_shared());
         let connector = self.network.connector().clone();
         let config = self.network.config().clone();
+
         self.network.spawn(async move {
-            let question = DiagnosisScope { topics, group, reader: Some(reader.clone()) };
-            let report = examine(&connector, &config, &question).await;
+            let scope = DiagnosisScope { topics, group, reader: Some(reader.clone()) };
+            let report = examine(&connector, &config, &scope).await;
+
             let reasons: Vec<_> = report.findings.iter().filter(|finding| explains(finding, &reader)).collect();
             if !reasons.is_empty() {
                 let texts: Vec<&str> = reasons.iter().map(|finding| finding.text.as_str()).collect();

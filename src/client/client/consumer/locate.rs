@@ -49,10 +49,12 @@ impl Fetcher {
         let mut unknown = Vec::new();
         let mut resets = Vec::new();
         let mut unvalidated = Vec::new();
+
         for partition in self.assignment.lock().iter_mut() {
             if partition.locating || now < partition.not_before {
                 continue;
             }
+
             let sought = (TopicPartition::clone(&partition.name), partition.stamp);
             match partition.place {
                 ConsumerPosition::Unknown => unknown.push(sought),
@@ -68,36 +70,39 @@ impl Fetcher {
             }
             partition.locating = true;
         }
+
         if !unknown.is_empty() {
             let sought = unknown.clone();
-            self.spawn_lookup(sought, |this| async move { this.find_committed(unknown).await });
+            self.spawn_lookup(sought, |fetcher| async move { fetcher.find_committed(unknown).await });
         }
         if !resets.is_empty() {
             let sought = resets.iter().map(|(sought, _)| sought.clone()).collect();
-            self.spawn_lookup(sought, |this| async move { this.resolve_timestamps(resets).await });
+            self.spawn_lookup(sought, |fetcher| async move { fetcher.resolve_timestamps(resets).await });
         }
         if !unvalidated.is_empty() {
             let sought = unvalidated.iter().map(|unvalidated| unvalidated.sought.clone()).collect();
-            self.spawn_lookup(sought, |this| async move { this.validate_positions(unvalidated).await });
+            self.spawn_lookup(sought, |fetcher| async move { fetcher.validate_positions(unvalidated).await });
         }
     }
 
     /// Runs a lookup in the background.
-    fn spawn_lookup<F>(&self, sought: Vec<FetchPositionLookup>, search: impl FnOnce(Fetcher) -> F)
+    fn spawn_lookup<F>(&self, lookups: Vec<FetchPositionLookup>, lookup: impl FnOnce(Fetcher) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let this = self.clone();
-        let search = search(self.clone());
+        let fetcher = self.clone();
+        let lookup = lookup(self.clone());
+
         self.network.spawn(async move {
-            search.await;
-            for (name, stamp) in &sought {
-                if let Some(partition) = this.assignment.lock().unchanged(name, *stamp) {
+            lookup.await;
+            for (name, stamp) in &lookups {
+                if let Some(partition) = fetcher.assignment.lock().unchanged(name, *stamp) {
                     partition.locating = false;
                 }
             }
-            this.drive();
-            this.arrived.notify_one();
+
+            fetcher.drive();
+            fetcher.arrived.notify_one();
         });
     }
 
@@ -134,15 +139,16 @@ impl Fetcher {
 
     async fn find_committed(self, unknown: Vec<FetchPositionLookup>) {
         let names: Vec<_> = unknown.iter().map(|(name, _)| name.clone()).collect();
-        let within = self.network.config().request_timeout;
+        let timeout = self.network.config().request_timeout;
         let committed = match &self.config.group_id {
-            Some(group) => offsets::committed(&self.network, group, Some(&names), true, within).await,
+            Some(group) => offsets::committed(&self.network, group, Some(&names), true, timeout).await,
             None => Ok(HashMap::new()),
         };
         let committed = match committed {
             Ok(committed) => committed,
             Err(error) => return unknown.iter().for_each(|sought| self.on_lookup_failed(sought, error.clone())),
         };
+
         let now = self.network.connector().clock.now();
         for sought in &unknown {
             self.update_if_unchanged(sought, |partition| match committed.get(&sought.0) {
@@ -163,17 +169,18 @@ impl Fetcher {
             let topics: Vec<Arc<str>> = topics.into_iter().map(Arc::from).collect();
             let _ = self.network.refresh(MetadataRequestScope::Topics(&topics), false).await;
         }
+
         let wanted: Vec<_> = resets.iter().map(|((name, _), timestamp)| (name.clone(), *timestamp)).collect();
         let stamps: HashMap<_, _> = resets.into_iter().map(|(sought, _)| sought).collect();
-        let mut stale = false;
+        let mut needs_refresh = false;
         offsets::list_offsets_each(&self.network, &wanted, self.config.read_committed, |results| {
             for (name, result) in results {
                 let Some(stamp) = stamps.get(&name) else { continue };
-                let what = name.to_string();
+                let subject = name.to_string();
                 let sought = (name, *stamp);
                 match result {
                     Ok(listed) => {
-                        self.network.troubles().passed(&what);
+                        self.network.troubles().passed(&subject);
                         self.update_if_unchanged(&sought, |partition| {
                             partition.found(listed.offset, listed.leader_epoch);
                             partition.locating = false;
@@ -181,9 +188,9 @@ impl Fetcher {
                         });
                     }
                     Err(error) => {
-                        stale |= error.wants_metadata();
+                        needs_refresh |= error.wants_metadata();
                         if error.code().is_some() {
-                            self.network.note_trouble(&what, &error);
+                            self.network.note_trouble(&subject, &error);
                         }
                         self.on_lookup_failed(&sought, error);
                     }
@@ -194,7 +201,8 @@ impl Fetcher {
             self.arrived.notify_one();
         })
         .await;
-        if stale {
+
+        if needs_refresh {
             self.refresh_assigned();
         }
     }
@@ -211,27 +219,27 @@ impl Fetcher {
     async fn validate_with_leader(&self, leader: NodeId, requested: Vec<UnvalidatedFetchPosition>) {
         match self.epoch_ends(leader, &requested).await {
             Ok(Some(ends)) => {
-                for doubtful in &requested {
-                    match ends.get(&doubtful.sought.0) {
-                        Some(end) if end.error_code == ErrorCode::NONE => self.compared(doubtful, end),
+                for position in &requested {
+                    match ends.get(&position.sought.0) {
+                        Some(end) if end.error_code == ErrorCode::NONE => self.compared(position, end),
                         end => {
                             let code = end.map_or(ErrorCode::UNKNOWN_SERVER_ERROR, |end| end.error_code);
-                            let error = ClientError::kafka(code, format!("leader epochs of {}", doubtful.sought.0));
-                            self.on_lookup_failed(&doubtful.sought, error);
+                            let error = ClientError::kafka(code, format!("leader epochs of {}", position.sought.0));
+                            self.on_lookup_failed(&position.sought, error);
                             self.refresh_assigned();
                         }
                     }
                 }
             }
             // The broker does not support the request.
-            Ok(None) => requested.iter().for_each(|doubtful| {
-                self.update_if_unchanged(&doubtful.sought, |partition| {
-                    partition.compared_epoch = doubtful.leader_epoch;
+            Ok(None) => requested.iter().for_each(|position| {
+                self.update_if_unchanged(&position.sought, |partition| {
+                    partition.compared_epoch = position.leader_epoch;
                     Ok(())
                 });
             }),
             Err(error) => {
-                requested.iter().for_each(|doubtful| self.on_lookup_failed(&doubtful.sought, error.clone()));
+                requested.iter().for_each(|position| self.on_lookup_failed(&position.sought, error.clone()));
                 self.refresh_assigned();
             }
         }
@@ -247,19 +255,21 @@ impl Fetcher {
             Ok(version) if version >= MIN_CONSUMER_VERSION => version,
             _ => return Ok(None),
         };
+
         let mut topics: BTreeMap<&str, Vec<OffsetForLeaderPartition>> = BTreeMap::new();
-        for doubtful in requested {
-            let name = &doubtful.sought.0;
+        for position in requested {
+            let name = &position.sought.0;
             topics.entry(&name.topic).or_default().push(OffsetForLeaderPartition {
                 partition: name.partition,
-                current_leader_epoch: doubtful.leader_epoch,
-                leader_epoch: doubtful.epoch,
+                current_leader_epoch: position.leader_epoch,
+                leader_epoch: position.epoch,
             });
         }
         let topics =
             topics.into_iter().map(|(topic, partitions)| OffsetForLeaderTopic { topic: topic.into(), partitions });
         let request = OffsetForLeaderEpochRequest { replica_id: -1, topics: topics.collect() };
         let response = connection.call_at(&request, version, self.network.config().request_timeout).await?;
+
         let ends = response.topics.into_iter().flat_map(|topic| {
             let name = topic.topic.to_string();
             topic.partitions.into_iter().map(move |end| (TopicPartition::new(name.clone(), end.partition), end))
@@ -267,12 +277,12 @@ impl Fetcher {
         Ok(Some(ends.collect()))
     }
 
-    fn compared(&self, doubtful: &UnvalidatedFetchPosition, answer: &EpochEndOffset) {
-        let name = &doubtful.sought.0;
+    fn compared(&self, unvalidated: &UnvalidatedFetchPosition, epoch_end: &EpochEndOffset) {
+        let name = &unvalidated.sought.0;
         let now = self.network.connector().clock.now();
-        self.update_if_unchanged(&doubtful.sought, |partition| {
-            let end = if answer.leader_epoch < 0 { -1 } else { answer.end_offset };
-            match partition.compared(doubtful.from, doubtful.leader_epoch, end) {
+        self.update_if_unchanged(&unvalidated.sought, |partition| {
+            let end = if epoch_end.leader_epoch < 0 { -1 } else { epoch_end.end_offset };
+            match partition.compared(unvalidated.from, unvalidated.leader_epoch, end) {
                 LogDivergence::Nowhere => Ok(()),
                 LogDivergence::At { position } if self.config.offset_reset == OffsetResetStrategy::None => {
                     Err(ClientError::Truncated { partition: name.clone(), end, position })
@@ -286,8 +296,8 @@ impl Fetcher {
                     if end < 0 {
                         return partition.reset(self.config.offset_reset, now);
                     }
-                    partition.found(end, answer.leader_epoch);
-                    partition.compared_epoch = doubtful.leader_epoch;
+                    partition.found(end, epoch_end.leader_epoch);
+                    partition.compared_epoch = unvalidated.leader_epoch;
                     Ok(())
                 }
             }

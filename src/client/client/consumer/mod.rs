@@ -127,12 +127,14 @@ impl Consumer {
     /// [`ClientError::Invalid`] for invalid values.
     pub fn new(connector: ConnectionFactory, values: &ConfigValues) -> Result<Consumer> {
         let config = Arc::new(ConsumerConfig::new(values)?);
-        let connections = NetworkConfig::new(&connector, values)?;
-        let network = NetworkClient::new(connector, connections);
+        let network_config = NetworkConfig::new(&connector, values)?;
+        let network = NetworkClient::new(connector, network_config);
+
         let assignment = Arc::new(Mutex::new(Assignment::default()));
         let arrived = Arc::new(Notify::new());
         let waiting_call = arrived.clone();
         network.supervisor().on_failure(move |_| waiting_call.notify_one());
+
         let group = config
             .group_id
             .as_deref()
@@ -211,6 +213,7 @@ impl Consumer {
         if matches!(self.subscription, Subscription::Assigned) {
             return Err(ClientError::invalid("partitions were assigned: unsubscribe before subscribing to topics"));
         }
+
         self.subscription = subscription;
         self.denied_topics.clear();
         self.whole.clear();
@@ -251,13 +254,14 @@ impl Consumer {
             let offset = offset.unwrap_or_default();
             return Err(ClientError::invalid(format!("the offset of {name} is {offset}: it must be at least 0")));
         }
+
         self.subscription = Subscription::Assigned;
         {
             // The lock is held throughout, so that no position is looked up in between.
             let mut assignment = self.assignment.lock();
-            let before = assignment.names();
+            let already_assigned = assignment.names();
             assignment.set(partitions.iter().map(|(name, _)| name.clone()));
-            for (name, offset) in partitions.iter().filter(|(name, _)| !before.contains(name)) {
+            for (name, offset) in partitions.iter().filter(|(name, _)| !already_assigned.contains(name)) {
                 assignment.seek(name, offset.map_or(ConsumerPosition::Reset(EARLIEST), ConsumerPosition::At));
             }
         }
@@ -311,8 +315,9 @@ impl Consumer {
                     "this consumer has no topics: subscribe to some, or assign partitions, before polling",
                 ));
             }
+
             let member = self.group.as_ref().filter(|_| self.subscription.is_shared());
-            let _polling = member.map(|group| ConsumerPollGuard::begin(&group.link));
+            let _poll_guard = member.map(|group| ConsumerPollGuard::begin(&group.link));
             let max_records = max_records.unwrap_or(self.config.max_poll_records).max(1);
             let deadline = self.now() + timeout;
             loop {
@@ -324,6 +329,7 @@ impl Consumer {
                         return Ok(PollResult { events, batches: Vec::new() });
                     }
                 }
+
                 let batches = if self.last_commit.is_some() { Vec::new() } else { self.take_records(max_records)? };
                 // Taking records frees buffer space, so send the next fetch before the caller processes them.
                 let wake_at = self.fetcher.drive();
@@ -331,11 +337,13 @@ impl Consumer {
                     self.silence.on_record();
                     return Ok(PollResult { events: Vec::new(), batches });
                 }
+
                 let now = self.now();
                 self.without_records(now);
                 if now >= deadline {
                     return Ok(PollResult::default());
                 }
+
                 let wake_at = wake_at.into_iter().chain(self.next_auto_commit()).fold(deadline, Duration::min);
                 let wait = wake_at.saturating_sub(now).min(Duration::from_secs(1)).max(Duration::from_millis(1));
                 tokio::select! {
@@ -423,6 +431,7 @@ impl Consumer {
             if self.closed {
                 return;
             }
+
             let clock = self.network.connector().clock.clone();
             tokio::select! {
                 () = async {
@@ -440,6 +449,7 @@ impl Consumer {
                 } => {}
                 () = clock.sleep(timeout) => {}
             }
+
             self.shut_down();
         })
     }

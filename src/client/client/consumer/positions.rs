@@ -72,12 +72,12 @@ impl Consumer {
         all.iter().try_for_each(|partition| self.set_place(partition, ConsumerPosition::Reset(timestamp)))
     }
 
-    fn set_place(&mut self, partition: &TopicPartition, place: ConsumerPosition) -> Result<()> {
+    fn set_place(&mut self, partition: &TopicPartition, position: ConsumerPosition) -> Result<()> {
         self.check_open()?;
         let mut assignment = self.assignment.lock();
-        assignment.seek(partition, place);
-        let own = assignment.get_mut(partition).ok_or_else(|| not_assigned(partition))?;
-        (own.read_from, own.is_sought) = (Uuid::ZERO, true);
+        assignment.seek(partition, position);
+        let assigned = assignment.get_mut(partition).ok_or_else(|| not_assigned(partition))?;
+        (assigned.read_from, assigned.is_sought) = (Uuid::ZERO, true);
         drop(assignment);
         self.fetcher.drive();
         Ok(())
@@ -141,15 +141,16 @@ impl Consumer {
                         ConsumerPosition::Unknown | ConsumerPosition::Reset(_) => {}
                     }
                 }
+
                 self.fetcher.drive();
-                let left = deadline.saturating_sub(self.now());
-                if left.is_zero() {
+                let remaining = deadline.saturating_sub(self.now());
+                if remaining.is_zero() {
                     let error = ClientError::timeout(format!("the position in {partition}"), timeout);
                     return Err(error.because(self.network.trouble()));
                 }
                 tokio::select! {
                     () = self.arrived.notified() => {}
-                    () = self.network.connector().clock.sleep(left.min(Duration::from_millis(100))) => {}
+                    () = self.network.connector().clock.sleep(remaining.min(Duration::from_millis(100))) => {}
                 }
                 self.check_open()?;
             }

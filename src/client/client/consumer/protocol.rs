@@ -66,6 +66,7 @@ pub(super) fn read_subscription(
         }
         _ => (Vec::new(), -1),
     };
+
     Ok(AssignorMember {
         id: id.to_owned(),
         instance_id: instance_id.map(str::to_owned),

@@ -22,25 +22,29 @@ impl Consumer {
         if !self.events.is_empty() {
             return Ok(std::mem::take(&mut self.events));
         }
+
         let view = self.network.view();
         let topics = self.subscription.topics(&view);
         self.refresh_metadata(&view, &topics);
         self.report_denied_topic(&view, &topics)?;
+
         // The previous poll reported these partitions as revoked, so the caller has had a chance to commit them.
         for name in std::mem::take(&mut self.revoked) {
             self.assignment.lock().remove(&name);
         }
+
         let Some(group) = &mut self.group else { return Ok(Vec::new()) };
         // The topics that match a pattern are unknown until the first metadata response.
         let is_known = !view.brokers.is_empty() || !matches!(self.subscription, Subscription::Pattern(_));
-        let step = group.poll(is_known.then_some(&*topics), &view);
-        if step.wants_metadata && self.network.age() >= self.config.retry.first {
+        let effects = group.poll(is_known.then_some(&*topics), &view);
+        if effects.wants_metadata && self.network.age() >= self.config.retry.first {
             self.refresh_subscribed(&topics);
         }
-        match step.error {
+
+        match effects.error {
             Some(error) => Err(error),
-            None if step.events.is_empty() => Ok(Vec::new()),
-            None => Ok(self.apply(step.events)),
+            None if effects.events.is_empty() => Ok(Vec::new()),
+            None => Ok(self.apply(effects.events)),
         }
     }
 
@@ -67,6 +71,7 @@ impl Consumer {
         let timeout = self.config.api_timeout;
         let mut missing: Vec<Arc<str>> = self.subscription().into_iter().map(Arc::from).collect();
         missing.retain(|topic| !network.view().topics.contains_key(topic));
+
         Box::pin(async move {
             if !missing.is_empty() {
                 let refresh = || network.refresh(MetadataRequestScope::Topics(&missing), false);
@@ -93,23 +98,26 @@ impl Consumer {
                 }
             }
         }
+
         self.fetcher.drive();
         if self.revoked.is_empty() { events } else { self.after_last_commit(events) }
     }
 
     /// Keeps the metadata of the subscribed topics fresh.
     fn refresh_metadata(&self, view: &MetadataSnapshot, topics: &BTreeSet<String>) {
-        let missing = view.brokers.is_empty() || topics.iter().any(|topic| !view.topics.contains_key(topic.as_str()));
-        for topic in topics.iter().filter(|_| missing) {
-            let what = format!("topic {topic}");
+        let has_missing_topics =
+            view.brokers.is_empty() || topics.iter().any(|topic| !view.topics.contains_key(topic.as_str()));
+        for topic in topics.iter().filter(|_| has_missing_topics) {
+            let subject = format!("topic {topic}");
             match view.errors.get(topic.as_str()) {
-                Some(code) => self.network.note_trouble(&what, &ClientError::kafka(*code, what.as_str())),
-                None => self.network.troubles().passed(&what),
+                Some(code) => self.network.note_trouble(&subject, &ClientError::kafka(*code, subject.as_str())),
+                None => self.network.troubles().passed(&subject),
             }
         }
+
         let age = self.network.age();
         if age >= self.network.config().metadata_max_age
-            || (missing && age >= self.config.retry.longest)
+            || (has_missing_topics && age >= self.config.retry.longest)
             || view.brokers.is_empty()
         {
             self.refresh_subscribed(topics);

@@ -52,6 +52,7 @@ impl FetchSession {
         {
             self.epoch = 0;
         }
+
         if self.epoch == 0 {
             let to_send = wanted.iter().map(|(partition, params)| (partition.clone(), *params)).collect();
             self.known = wanted;
@@ -59,13 +60,15 @@ impl FetchSession {
             // The broker closes the given session and starts another.
             return FetchSessionRequest { session_id: self.id, epoch: 0, to_send, forget: Vec::new() };
         }
+
         let to_send = wanted
             .iter()
             .filter(|(partition, params)| self.known.get(partition) != Some(params))
             .map(|(partition, params)| (partition.clone(), *params));
         let to_send = to_send.collect();
-        let gone = self.known.iter().filter(|(partition, _)| !wanted.contains_key(partition));
-        let forget = gone.map(|(partition, known)| (partition.clone(), known.topic_id)).collect();
+        let removed = self.known.iter().filter(|(partition, _)| !wanted.contains_key(partition));
+        let forget = removed.map(|(partition, known)| (partition.clone(), known.topic_id)).collect();
+
         self.marks.retain(|partition, _| wanted.contains_key(partition));
         self.known = wanted;
         FetchSessionRequest { session_id: self.id, epoch: self.epoch, to_send, forget }

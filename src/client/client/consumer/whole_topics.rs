@@ -20,17 +20,19 @@ impl Consumer {
     /// `default.api.timeout.ms` is very short.
     pub fn assign_topics<'a>(&'a mut self, topics: &'a [String]) -> BoxFuture<'a, Result<Vec<Arc<str>>>> {
         Box::pin(async move {
-            let create = self.config.allow_auto_create;
-            let within = self.config.api_timeout;
+            let allow_auto_create = self.config.allow_auto_create;
+            let timeout = self.config.api_timeout;
+
             let mut whole = Vec::new();
             for topic in topics {
                 let name: Arc<str> = topic.as_str().into();
-                match self.network.topic_soon(&name, create, within, MISSING).await {
+                match self.network.topic_soon(&name, allow_auto_create, timeout, MISSING).await {
                     Ok(view) => whole.push((name, view.partitions.len())),
-                    Err(error) if error.is_missing_topic() && within > MISSING => whole.push((name, 0)),
+                    Err(error) if error.is_missing_topic() && timeout > MISSING => whole.push((name, 0)),
                     Err(error) => return Err(error),
                 }
             }
+
             self.assign(whole.iter().flat_map(|(topic, count)| all_of(topic, *count)))?;
             self.whole = whole;
             for topic in self.missing() {
@@ -50,6 +52,7 @@ impl Consumer {
         if self.whole.is_empty() {
             return;
         }
+
         let view = self.network.view();
         for (topic, assigned) in &mut self.whole {
             while view.topics.get(topic).is_some_and(|topic| *assigned < topic.partitions.len()) {
@@ -60,6 +63,7 @@ impl Consumer {
                 *assigned += 1;
             }
         }
+
         let is_old = self.network.age() >= self.network.config().metadata_max_age;
         if (is_old || self.missing().next().is_some()) && self.now() >= self.next_topic_refresh {
             self.next_topic_refresh = self.now() + self.config.retry.longest;

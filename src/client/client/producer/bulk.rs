@@ -137,6 +137,7 @@ impl<'a> BulkProducer<'a> {
         if let Some(transactions) = &producer.accumulator.transactions {
             transactions.check_accepts()?;
         }
+
         let runs = BulkDeliveryTracker::default();
         let _patience = producer.accumulator.patience();
         let topic = topic.clone();
@@ -205,7 +206,7 @@ impl<'a> BulkProducer<'a> {
         &mut self,
         number: u64,
         record: &ProducerRecord<'_>,
-        mut refused: RecordAppendRejection,
+        mut rejection: RecordAppendRejection,
         deadline: Duration,
     ) -> Result<bool> {
         let producer = self.producer;
@@ -215,18 +216,20 @@ impl<'a> BulkProducer<'a> {
             let now = connector.clock.monotonic();
             // Registered before the attempt, so that memory freed in between is not missed.
             let freed = producer.accumulator.freed();
-            match refused {
+            match rejection {
                 RecordAppendRejection::Memory => {
-                    refused = match self.append(number, record) {
+                    rejection = match self.append(number, record) {
                         Ok(()) => {
                             self.full_since = None;
                             return Ok(true);
                         }
-                        Err(refused) => refused,
+                        Err(rejection) => rejection,
                     };
-                    if !matches!(refused, RecordAppendRejection::Memory) {
+
+                    if !matches!(rejection, RecordAppendRejection::Memory) {
                         continue;
                     }
+
                     let full_since = *self.full_since.get_or_insert(now);
                     let full_until = producer.network.deadline(full_since, max_block);
                     if now >= full_until {
@@ -236,33 +239,35 @@ impl<'a> BulkProducer<'a> {
                     if now >= deadline {
                         return Ok(false);
                     }
-                    let left = full_until.min(deadline).saturating_sub(now);
+
+                    let remaining = full_until.min(deadline).saturating_sub(now);
                     connector.runtime.block_on(async {
                         tokio::select! {
                             () = freed => {}
-                            () = connector.clock.sleep(left) => {}
+                            () = connector.clock.sleep(remaining) => {}
                         }
                     });
                 }
                 RecordAppendRejection::Topic => {
                     if !self.learnt {
-                        let learnt = connector.runtime.block_on(async {
+                        let fetched = connector.runtime.block_on(async {
                             tokio::select! {
-                                learnt = producer.fetch_topic_metadata(record, max_block) => Some(learnt),
+                                fetched = producer.fetch_topic_metadata(record, max_block) => Some(fetched),
                                 () = connector.clock.sleep(deadline.saturating_sub(now)) => None,
                             }
                         });
-                        match learnt {
+                        match fetched {
                             None => return Ok(false),
                             Some(Ok(()) | Err(ClientError::Invalid(_))) => self.learnt = true,
                             Some(Err(error)) => return Err(error),
                         }
                         self.look_up();
                     }
-                    refused = match self.append(number, record) {
+
+                    rejection = match self.append(number, record) {
                         Ok(()) => return Ok(true),
                         Err(RecordAppendRejection::Topic) => RecordAppendRejection::Never(self.no_partition(record)),
-                        Err(refused) => refused,
+                        Err(rejection) => rejection,
                     };
                 }
                 RecordAppendRejection::Never(error @ (ClientError::Closed(_) | ClientError::ClusterFailed(_))) => {
@@ -316,6 +321,7 @@ impl<'a> BulkProducer<'a> {
         let producer = self.producer;
         self.hurry.get_or_insert_with(|| producer.accumulator.hurry());
         self.runs.close_all();
+
         loop {
             self.runs.harvest();
             // Wait on the newest batch, which usually completes last.
@@ -323,10 +329,12 @@ impl<'a> BulkProducer<'a> {
                 self.runs.report.failed.sort_by_key(|(number, _)| *number);
                 return true;
             };
+
             let now = connector.clock.monotonic();
             if now >= deadline {
                 return false;
             }
+
             let (sender, done) = tokio::sync::oneshot::channel();
             run.batch.delivery(0, -1).on_batch_done(move || {
                 let _ = sender.send(());
@@ -412,15 +420,15 @@ impl BulkDeliveryTracker {
         match (run.batch.written(), &run.records[..]) {
             (Some(base), [(first, _), ..]) => {
                 let last = run.records.last().map_or(*first, |(last, _)| *last);
-                let at = |index: u32| base.map(|base| base + i64::from(index));
-                written.or_default().add(run.records.len() as u64, at(*first), at(last));
+                let offset_of = |index: u32| base.map(|base| base + i64::from(index));
+                written.or_default().add(run.records.len() as u64, offset_of(*first), offset_of(last));
             }
             _ => {
-                let mut count = PartitionWriteSummary::default();
+                let mut summary = PartitionWriteSummary::default();
                 for (index, distance) in &run.records {
                     let delivery = run.batch.delivery(*index, -1);
                     match delivery.peek() {
-                        Some(Ok(delivered)) => count.add(1, delivered.offset, delivered.offset),
+                        Some(Ok(delivered)) => summary.add(1, delivered.offset, delivered.offset),
                         Some(Err(error)) => {
                             self.report.failed.push((run.first + u64::from(*distance), error));
                             self.report.deliveries.push(delivery);
@@ -429,11 +437,12 @@ impl BulkDeliveryTracker {
                         None => {}
                     }
                 }
-                if count.count > 0 {
-                    written.or_default().add(count.count, count.first_offset, count.last_offset);
+                if summary.count > 0 {
+                    written.or_default().add(summary.count, summary.first_offset, summary.last_offset);
                 }
             }
         }
+
         run.records.clear();
         self.spare.push(run.records);
     }

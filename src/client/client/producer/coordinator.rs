@@ -102,9 +102,11 @@ impl TransactionManager {
         if let TxnRequest::Features(request) = request {
             return network.call_any(request).await.map(TxnResponse::Features);
         }
+
         let connection = self.connection(network, request).await?;
         let version = connection.version_up_to(request.key(), call.most)?;
         request.fit(version);
+
         let response = match &*request {
             TxnRequest::Features(request) => {
                 connection.call_at(request, version, timeout).await.map(TxnResponse::Features)
@@ -121,10 +123,12 @@ impl TransactionManager {
             }
             TxnRequest::End(request) => connection.call_at(request, version, timeout).await.map(TxnResponse::End),
         };
+
         let code = response.as_ref().map_or(ErrorCode::NOT_COORDINATOR, TxnResponse::error);
         if matches!(code, ErrorCode::NOT_COORDINATOR | ErrorCode::COORDINATOR_NOT_AVAILABLE) {
             self.forget(network, request);
         }
+
         let what = format!("transactional.id {}", self.id);
         match &response {
             Ok(_) if code.is_none() => network.troubles().passed(&what),
@@ -145,6 +149,7 @@ impl TransactionManager {
                 .await
                 .inspect_err(|_| self.forget(network, request));
         }
+
         let known = *self.coordinator.lock();
         let node = match known {
             Some(node) => node,
@@ -154,6 +159,7 @@ impl TransactionManager {
                 node
             }
         };
+
         if !network.view().brokers.contains_key(&node) {
             network.refresh(MetadataRequestScope::Topics(&[]), false).await?;
         }

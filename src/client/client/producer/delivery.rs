@@ -218,10 +218,12 @@ impl BatchDeliveryHandle {
         if !matches!(*state, BatchDeliveryState::Waiting { .. }) {
             return Vec::new();
         }
-        let before = std::mem::replace(&mut *state, settled);
+        let previous = std::mem::replace(&mut *state, settled);
         drop(state);
-        let BatchDeliveryState::Waiting { wakers, callbacks } = before else { return Vec::new() };
+
+        let BatchDeliveryState::Waiting { wakers, callbacks } = previous else { return Vec::new() };
         wakers.into_iter().for_each(Waker::wake);
+
         if !is_done {
             return callbacks;
         }

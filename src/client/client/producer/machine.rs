@@ -112,6 +112,7 @@ impl ProducerStateMachine {
         self.partitions.collect(self.accumulator.take_listed());
         self.partitions.expire(now, cause);
         self.deliver(now);
+
         let Some(transactions) = &self.accumulator.transactions else { return };
         let partitions = &mut self.partitions;
         // The lock keeps the transaction from ending here, so no batch of the next transaction can be failed by
@@ -122,6 +123,7 @@ impl ProducerStateMachine {
             }
             partitions.set_identity(transaction.identity());
         });
+
         self.deliver(now);
         self.has_failed = false;
     }
@@ -133,11 +135,12 @@ impl ProducerStateMachine {
         view: &MetadataSnapshot,
         may_send: impl FnMut(NodeId) -> bool,
     ) -> Vec<OutgoingProduceRequest> {
-        let turn = ProducerSendContext { now, view, hurry: self.accumulator.in_a_hurry() };
+        let context = ProducerSendContext { now, view, hurry: self.accumulator.in_a_hurry() };
         let Some(transactions) = &self.accumulator.transactions else {
-            let requests = self.partitions.requests(&turn, may_send, |_, _| true);
+            let requests = self.partitions.requests(&context, may_send, |_, _| true);
             return requests.into_iter().map(|(node, sent)| self.outgoing(node, sent)).collect();
         };
+
         let raises_epoch = transactions.pass(|transaction| transaction.raises_epoch());
         let may_write = |topic: &str, partition| {
             // With transaction version 2, producing to a partition adds it to the transaction implicitly.
@@ -146,10 +149,12 @@ impl ProducerStateMachine {
                 transactions.pass(|transaction| transaction.may_write(&partition))
             }
         };
-        let requests = self.partitions.requests(&turn, may_send, may_write);
+
+        let requests = self.partitions.requests(&context, may_send, may_write);
         if !requests.is_empty() {
             transactions.pass(|transaction| transaction.batch_sent(now));
         }
+
         let max_version = if raises_epoch { i16::MAX } else { LAST_TXN_V1_PRODUCE_VERSION };
         let requests = requests.into_iter().map(|(node, sent)| self.outgoing(node, sent));
         requests.map(|request| OutgoingProduceRequest { most: request.most.min(max_version), ..request }).collect()
@@ -238,6 +243,7 @@ impl ProducerStateMachine {
                 *error = transactions.pass(|transaction| transaction.record_failed(error.clone(), was_sent, now));
             }
         }
+
         // Release the memory first, because a task woken by the result may send immediately.
         self.accumulator.release(&delivery, reserved);
         if matches!(outcome, BatchDeliveryOutcome::Failed { .. }) {

@@ -101,6 +101,7 @@ impl UnsentBatchQueue {
                 self.inner.lock().full.push_front(next);
                 return joined;
             }
+
             first.reserved += next.reserved;
             first.delivery.set_records(first.builder.record_count().unsigned_abs());
             next.delivery.join(&first.delivery, start);

@@ -11,6 +11,7 @@ pub fn murmur2(data: &[u8]) -> u32 {
     const M: u32 = 0x5bd1_e995;
     let mut hash = 0x9747_b28c ^ data.len() as u32;
     let (blocks, rest) = data.as_chunks::<4>();
+
     for block in blocks {
         let mut k = u32::from_le_bytes(*block).wrapping_mul(M);
         k ^= k >> 24;
@@ -22,6 +23,7 @@ pub fn murmur2(data: &[u8]) -> u32 {
         }
         hash = hash.wrapping_mul(M);
     }
+
     hash ^= hash >> 13;
     hash = hash.wrapping_mul(M);
     hash ^ (hash >> 15)

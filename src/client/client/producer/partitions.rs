@@ -192,12 +192,14 @@ impl ProduceBatchScheduler {
         let Some(oldest) = now.checked_sub(self.config.delivery_timeout) else {
             return;
         };
+
         for index in 0..self.active.len() {
             let slot = self.active[index];
             let partition = &self.all[slot];
             if partition.oldest().is_none_or(|created| now < self.expires_at(slot, created)) {
                 continue;
             }
+
             let what = format!("delivery to {}", partition.name());
             let cause = cause(&partition.queue, partition.trouble.as_ref());
             let error = ClientError::timeout(what, self.config.delivery_timeout).because(cause);
@@ -243,6 +245,7 @@ impl ProduceBatchScheduler {
         if !std::mem::take(&mut self.has_gaps) {
             return;
         }
+
         self.all.iter_mut().for_each(PartitionProduceState::set_aside_behind_hole);
         let ended: Vec<usize> = (0..self.all.len()).filter(|slot| self.all[*slot].needs_epoch()).collect();
         self.has_gaps = self.all.iter().any(PartitionProduceState::has_gap);
@@ -250,6 +253,7 @@ impl ProduceBatchScheduler {
             self.identifying.is_needed |= may_raise && !ended.is_empty();
             return;
         };
+
         if ended.iter().any(|slot| self.all[*slot].identity() == Some(identity)) {
             if !may_raise {
                 return;
@@ -262,6 +266,7 @@ impl ProduceBatchScheduler {
             tracing::debug!(id = identity.id, epoch = identity.epoch, "increased the producer epoch after a gap");
             self.identity = Some(identity);
         }
+
         for slot in ended {
             for (sealed, error) in self.all[slot].restart(identity) {
                 self.fail_refused(sealed, error);
@@ -274,36 +279,39 @@ impl ProduceBatchScheduler {
     /// `may_write` holds a partition back until it has been added to the transaction.
     pub(crate) fn requests(
         &mut self,
-        turn: &ProducerSendContext<'_>,
+        context: &ProducerSendContext<'_>,
         mut may_send: impl FnMut(NodeId) -> bool,
         mut may_write: impl FnMut(&str, i32) -> bool,
     ) -> Vec<(NodeId, Vec<InFlightBatch>)> {
         if self.config.transactional.is_none() {
             self.close_gaps(true);
         }
+
         let mut requests: BTreeMap<NodeId, (usize, Vec<InFlightBatch>)> = BTreeMap::new();
         let count = self.active.len();
         for step in 0..count {
             let slot = self.active[(self.first + step) % count];
             let queue = &self.all[slot].queue;
-            let Some((leader, _)) = turn.view.leader(&queue.topic, queue.partition) else {
-                self.note_leaderless(slot, turn.view);
+            let Some((leader, _)) = context.view.leader(&queue.topic, queue.partition) else {
+                self.note_leaderless(slot, context.view);
                 continue;
             };
             let is_full = requests.get(&leader).is_some_and(|(size, _)| *size >= self.config.max_request_size);
             if is_full || !may_send(leader) || !may_write(&queue.topic, queue.partition) {
                 continue;
             }
+
             let drain_context = BatchDrainContext {
-                now: turn.now,
+                now: context.now,
                 linger: self.config.linger,
-                hurry: turn.hurry,
+                hurry: context.hurry,
                 leader,
                 idempotent: self.config.idempotent,
                 identity: self.identity,
             };
             let next = self.all[slot].next(&drain_context);
             self.results.joined.append(&mut self.all[slot].joined);
+
             match next {
                 PartitionSendAction::Batch(sealed) => {
                     if !self.config.idempotent && self.config.acks != 0 {
@@ -311,8 +319,8 @@ impl ProduceBatchScheduler {
                     }
                     let (size, sent) = requests.entry(leader).or_default();
                     *size += sealed.bytes.len();
-                    let topic_id = turn.view.topic_id(&self.all[slot].queue.topic);
-                    sent.push(InFlightBatch { slot, topic_id, at: turn.now, sealed });
+                    let topic_id = context.view.topic_id(&self.all[slot].queue.topic);
+                    sent.push(InFlightBatch { slot, topic_id, at: context.now, sealed });
                 }
                 PartitionSendAction::Later(later) => later.into_iter().for_each(|at| self.wake(at)),
                 PartitionSendAction::NeedsIdentity => self.identifying.is_needed = true,
@@ -322,6 +330,7 @@ impl ProduceBatchScheduler {
                 }
             }
         }
+
         requests.into_iter().map(|(node, (_, sent))| (node, sent)).collect()
     }
 
@@ -337,11 +346,13 @@ impl ProduceBatchScheduler {
             return;
         }
         self.results.wants_metadata = true;
+
         if partition.queue.is_deleted.load(Ordering::Acquire) {
             let advice = Some("the topic was recreated without this partition: send the record again");
             let error = ClientError::with_message(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, partition.name(), advice);
             return self.fail_older(slot, Duration::MAX, &error, false);
         }
+
         if let Err(code) =
             view.leader_or_error(&TopicPartition::new(&*partition.queue.topic, partition.queue.partition))
         {
@@ -392,6 +403,7 @@ impl ProduceBatchScheduler {
                 }
             }
         }
+
         let request = ProduceRequest {
             transactional_id: self.config.transactional.as_ref().map(|(id, _)| id.as_str().into()),
             acks: self.config.acks,
@@ -416,13 +428,14 @@ impl ProduceBatchScheduler {
     }
 
     /// Handles the response to [`ProduceBatchScheduler::identity_request`].
-    pub(crate) fn identified(&mut self, now: Duration, answer: Result<InitProducerIdResponse>) {
+    pub(crate) fn identified(&mut self, now: Duration, result: Result<InitProducerIdResponse>) {
         self.identifying.is_sent = false;
-        let answer = answer.and_then(|response| match response.error_code {
+        let result = result.and_then(|response| match response.error_code {
             ErrorCode::NONE => Ok(ProducerIdAndEpoch { id: response.producer_id, epoch: response.producer_epoch }),
             code => Err(ClientError::kafka(code, "InitProducerId")),
         });
-        match answer {
+
+        match result {
             Ok(identity) => {
                 (self.identity, self.identifying) = (Some(identity), ProducerIdRequest::default());
             }

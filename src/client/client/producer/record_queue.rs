@@ -111,11 +111,12 @@ impl ProducerBacklog {
         record: &ProducerRecord<'_>,
         taken: impl FnOnce() -> RecordAcceptedCallback,
     ) -> Result<Option<RecordDeliveryFuture>> {
-        let waits = {
-            let lines = self.lines.lock();
-            !lines.by_topic.is_empty() && lines.by_topic.contains_key(record.topic)
+        let has_backlog = {
+            let backlog = self.lines.lock();
+            !backlog.by_topic.is_empty() && backlog.by_topic.contains_key(record.topic)
         };
-        if !waits {
+
+        if !has_backlog {
             match self.producer.try_send(record) {
                 Ok(delivery) => return Ok(Some(delivery)),
                 Err(ProducerTrySendError::Failed(error)) => return Err(error),
@@ -146,32 +147,39 @@ impl ProducerBacklog {
         taken: impl FnOnce() -> RecordAcceptedCallback,
     ) -> Result<()> {
         let Producer { config, network, .. } = &self.producer;
-        let held = BackloggedProducerRecord {
+        let queued = BackloggedProducerRecord {
             partition: record.partition,
             timestamp: record.timestamp,
             key: record.key.map(<[u8]>::to_vec),
             value: record.value.map(<[u8]>::to_vec),
-            headers: record.headers.iter().map(|h| (h.key.to_vec(), h.value.map(<[u8]>::to_vec))).collect(),
+            headers: record
+                .headers
+                .iter()
+                .map(|header| (header.key.to_vec(), header.value.map(<[u8]>::to_vec)))
+                .collect(),
             deferred,
             deadline: network.connector().clock.monotonic() + config.max_block,
             // Call this outside the lock: it may run user code, such as Python's garbage collector, which may also
             // send.
             taken: taken(),
         };
-        let size = held.size();
+
+        let size = queued.size();
         let limit = config.buffer_memory;
-        let mut lines = self.lines.lock();
-        if lines.bytes > 0 && lines.bytes + size > limit {
-            drop(lines);
+        let mut backlog = self.lines.lock();
+        if backlog.bytes > 0 && backlog.bytes + size > limit {
+            drop(backlog);
             return Err(self.producer.refused(ClientError::BufferFull { limit, after: None }));
         }
-        lines.bytes += size;
-        if let Some(queue) = lines.by_topic.get_mut(record.topic) {
-            queue.push_back(held);
+
+        backlog.bytes += size;
+        if let Some(queue) = backlog.by_topic.get_mut(record.topic) {
+            queue.push_back(queued);
             return Ok(());
         }
-        lines.by_topic.insert(record.topic.to_owned(), VecDeque::from([held]));
-        drop(lines);
+
+        backlog.by_topic.insert(record.topic.to_owned(), VecDeque::from([queued]));
+        drop(backlog);
         network.spawn(self.clone().drain(record.topic.to_owned()));
         Ok(())
     }
@@ -180,62 +188,66 @@ impl ProducerBacklog {
     async fn drain(self: Arc<Self>, topic: String) {
         let mut ended = self.ended.subscribe();
         loop {
-            let mut held = {
-                let mut lines = self.lines.lock();
-                let Some(held) = lines.by_topic.get_mut(&topic).and_then(VecDeque::pop_front) else {
-                    lines.by_topic.remove(&topic);
+            let mut queued = {
+                let mut backlog = self.lines.lock();
+                let Some(queued) = backlog.by_topic.get_mut(&topic).and_then(VecDeque::pop_front) else {
+                    backlog.by_topic.remove(&topic);
                     break;
                 };
-                held
+                queued
             };
-            let size = held.size();
+            let size = queued.size();
+
             // A panic closes the producer. This task must survive it, so that every queued record gets that error.
             let supervisor = self.producer.network.supervisor();
-            let sending = supervisor.supervise(self.send_queued(&topic, &mut held).boxed());
+            let sending = supervisor.supervise(self.send_queued(&topic, &mut queued).boxed());
             let result = tokio::select! {
                 result = AssertUnwindSafe(sending).catch_unwind() => {
                     result.unwrap_or_else(|_| Err(self.producer.accumulator.closed_error()))
                 }
                 _ = ended.wait_for(|ended| *ended) => Err(self.producer.accumulator.closed_error()),
             };
+
             self.lines.lock().bytes -= size;
-            let delivery = result.unwrap_or_else(|error| self.producer.failed(&topic, held.partition, error));
-            supervisor.isolate_call(|| (held.taken)(delivery));
+            let delivery = result.unwrap_or_else(|error| self.producer.failed(&topic, queued.partition, error));
+            supervisor.isolate_call(|| (queued.taken)(delivery));
         }
         self.emptied.notify_waiters();
     }
 
     /// Encodes a queued record if necessary, and waits until the producer accepts it.
-    async fn send_queued(&self, topic: &str, held: &mut BackloggedProducerRecord) -> Result<RecordDeliveryFuture> {
-        if let Some(deferred) = held.deferred.take() {
+    async fn send_queued(&self, topic: &str, queued: &mut BackloggedProducerRecord) -> Result<RecordDeliveryFuture> {
+        if let Some(deferred) = queued.deferred.take() {
             let Producer { config, network, .. } = &self.producer;
             let clock = &network.connector().clock;
-            let queued_at = held.deadline.saturating_sub(config.max_block);
+            let queued_at = queued.deadline.saturating_sub(config.max_block);
             let remaining = (queued_at + config.delivery_timeout).saturating_sub(clock.monotonic());
             let payload = tokio::select! {
                 payload = deferred, if !remaining.is_zero() => match payload {
                     Ok(payload) => payload,
-                    Err(error) => return Ok(self.producer.failed_to_encode(topic, held.partition, error)),
+                    Err(error) => return Ok(self.producer.failed_to_encode(topic, queued.partition, error)),
                 },
                 () = clock.sleep(remaining) => {
                     return Err(ClientError::timeout("the schema registry", config.delivery_timeout));
                 }
             };
-            held.key = payload.key;
-            held.value = payload.value;
-            held.deadline = clock.monotonic() + config.max_block;
+
+            queued.key = payload.key;
+            queued.value = payload.value;
+            queued.deadline = clock.monotonic() + config.max_block;
         }
 
-        let headers: Vec<_> = held.headers.iter().map(|(key, value)| Header { key, value: value.as_deref() }).collect();
+        let headers: Vec<_> =
+            queued.headers.iter().map(|(key, value)| Header { key, value: value.as_deref() }).collect();
         let record = ProducerRecord {
             topic,
-            partition: held.partition,
-            timestamp: held.timestamp,
-            key: held.key.as_deref(),
-            value: held.value.as_deref(),
+            partition: queued.partition,
+            timestamp: queued.timestamp,
+            key: queued.key.as_deref(),
+            value: queued.value.as_deref(),
             headers: &headers,
         };
-        self.producer.send_by(&record, held.deadline).await
+        self.producer.send_by(&record, queued.deadline).await
     }
 
     /// Returns the number of incomplete records in each topic, including queued records.

@@ -93,6 +93,7 @@ impl ProducerSender {
             if self.is_finished() {
                 return;
             }
+
             let accumulator = self.accumulator.clone();
             let clock = self.network.connector().clock.clone();
             let timer = async {
@@ -128,13 +129,14 @@ impl ProducerSender {
     fn turn(&mut self, now: Duration) -> Option<Duration> {
         let view = self.network.view();
         self.machine.set_bulk_mode(self.accumulator.is_patient().then(|| self.network.muted_until()));
-        self.machine.turn(now, |queue, trouble| {
+        self.machine.turn(now, |queue, last_error| {
             let cause = match view.leader_or_error(&TopicPartition::new(&*queue.topic, queue.partition)) {
                 Ok((leader, _)) => self.brokers.trouble(leader),
                 Err(code) => Some(ClientError::kafka(code, format!("{}-{}", queue.topic, queue.partition))),
             };
-            cause.or_else(|| trouble.cloned()).or_else(|| self.network.trouble())
+            cause.or_else(|| last_error.cloned()).or_else(|| self.network.trouble())
         });
+
         self.brokers.begin_turn();
         // Loop, because a request carries only one batch per partition.
         loop {
@@ -146,6 +148,7 @@ impl ProducerSender {
             }
             requests.into_iter().for_each(|request| self.send(now, request));
         }
+
         for node in self.brokers.take_unconnected() {
             let network = self.network.clone();
             self.tasks.push(Box::pin(async move {
@@ -165,6 +168,7 @@ impl ProducerSender {
             let network = self.network.clone();
             self.tasks.push(Box::pin(async move { SenderEvent::Coordinated(transactions.send(&network, call).await) }));
         }
+
         let wake_at = self.machine.wake_at(now);
         self.note_news();
         let next_report = self.log_failures(now);
@@ -186,6 +190,7 @@ impl ProducerSender {
         let node = outgoing.node;
         self.brokers.sent(node, now);
         self.count_request(now, &outgoing.sent);
+
         let posted = self.post(&outgoing);
         let sent = outgoing.sent;
         match posted {
@@ -281,10 +286,10 @@ impl ProducerSender {
         }
     }
 
-    fn produced(&mut self, now: Duration, node: NodeId, sent: Vec<InFlightBatch>, answer: Result<ProduceResponse>) {
-        self.count_response(now, &sent, &answer);
-        self.brokers.answered(&self.network, node, now, answer.as_ref().err());
-        let is_doubtful = match &answer {
+    fn produced(&mut self, now: Duration, node: NodeId, sent: Vec<InFlightBatch>, result: Result<ProduceResponse>) {
+        self.count_response(now, &sent, &result);
+        self.brokers.answered(&self.network, node, now, result.as_ref().err());
+        let should_doubt_broker = match &result {
             Err(error) => error.wants_metadata(),
             Ok(response) => {
                 self.note_leaders(response);
@@ -293,10 +298,11 @@ impl ProducerSender {
                 results.any(|result| result.error_code == ErrorCode::REQUEST_TIMED_OUT)
             }
         };
-        if is_doubtful {
+
+        if should_doubt_broker {
             self.network.doubt(node);
         }
-        self.machine.answered(now, sent, answer);
+        self.machine.answered(now, sent, result);
     }
 
     fn note_leaders(&self, response: &ProduceResponse) {
@@ -306,6 +312,7 @@ impl ProducerSender {
                 // Topics are identified by id or by name, depending on the version.
                 let known = view.topic_name(topic.topic_id).filter(|_| topic.name.is_empty());
                 let name = known.map_or(&*topic.name, |name| name);
+
                 let leader = &result.current_leader;
                 let endpoint = response.node_endpoints.iter().find(|node| node.node_id == leader.leader_id);
                 let endpoint = endpoint.and_then(|node| {
@@ -334,10 +341,11 @@ impl ProducerSender {
 
     /// Refreshes the metadata if needed. If the refresh is still backing off, returns the time to try again.
     fn refresh(&mut self, now: Duration) -> Option<Duration> {
-        let is_old = self.network.age() >= self.network.config().metadata_max_age;
-        if !(self.refreshing.is_needed || is_old) || self.refreshing.is_sent {
+        let is_expired = self.network.age() >= self.network.config().metadata_max_age;
+        if !(self.refreshing.is_needed || is_expired) || self.refreshing.is_sent {
             return None;
         }
+
         let topics = self.accumulator.topics();
         if topics.is_empty() {
             return None;
@@ -345,6 +353,7 @@ impl ProducerSender {
         if now < self.refreshing.not_before {
             return Some(self.refreshing.not_before);
         }
+
         (self.refreshing.is_needed, self.refreshing.is_sent) = (false, true);
         let network = self.network.clone();
         let refreshing =
@@ -379,6 +388,7 @@ async fn identify(
         code if code.retriable() => network.note_trouble(SUBJECT, &ClientError::kafka(code, SUBJECT)),
         _ => network.troubles().passed(SUBJECT),
     }
+
     match response.error_code {
         // Brokers grant a producer id to any user who may write to at least one topic.
         ErrorCode::CLUSTER_AUTHORIZATION_FAILED => Err(ClientError::may_not_write(network.user(), topics)),

@@ -241,7 +241,7 @@ impl TxnStateMachine {
     /// Begins a transaction.
     pub fn begin(&mut self, now: Duration) -> TxnOperationId {
         let waiting = self.waiting_call(now);
-        let refusal = match &self.phase {
+        let rejection = match &self.phase {
             _ if self.fatal.is_some() => self.fatal.clone(),
             TransactionPhase::Idle | TransactionPhase::Ended { .. } => None,
             TransactionPhase::Ending { waiting: None, .. } => {
@@ -252,7 +252,8 @@ impl TxnStateMachine {
                 Some(ClientError::invalid("a transaction is open already: commit or abort it first"))
             }
         };
-        match refusal {
+
+        match rejection {
             Some(error) => self.done(waiting, Err(error)),
             None => {
                 self.phase = TransactionPhase::Beginning(waiting);
@@ -310,6 +311,7 @@ impl TxnStateMachine {
         if !committed {
             self.abandon();
         }
+
         let cannot_commit = committed && self.must_abort() && !self.examine();
         let result = match self.phase {
             _ if self.fatal.is_some() => Err(self.refusal()),
@@ -340,6 +342,7 @@ impl TxnStateMachine {
                 return waiting.ticket;
             }
         };
+
         self.done(waiting, result);
         waiting.ticket
     }

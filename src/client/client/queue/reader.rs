@@ -34,7 +34,8 @@ type InFlightShareRequest<T> = Option<BoxFuture<'static, Result<T>>>;
 pub(super) fn start(inner: &Arc<ShareConsumerInner>, node: NodeId) -> JoinHandle<()> {
     let weak = Arc::downgrade(inner);
     let network = inner.network.clone();
-    let what = format!("group {} at broker {node}", inner.config.group_id);
+    let subject = format!("group {} at broker {node}", inner.config.group_id);
+
     inner.network.spawn(async move {
         let mut failures = 0;
         loop {
@@ -43,6 +44,7 @@ pub(super) fn start(inner: &Arc<ShareConsumerInner>, node: NodeId) -> JoinHandle
                 Ok(()) => return weak.upgrade().map_or((), |inner| inner.lose(node, false)),
                 Err(error) => error,
             };
+
             let Some(inner) = weak.upgrade() else { return };
             inner.lose(node, error.wants_metadata());
             if !error.retriable() && !error.code().is_some_and(is_session_lost) {
@@ -52,11 +54,12 @@ pub(super) fn start(inner: &Arc<ShareConsumerInner>, node: NodeId) -> JoinHandle
                 return;
             }
             drop(inner);
+
             let first_backoff = network.config().retry.after(1);
             // Reset the failure count if the session stayed healthy for a while.
             failures =
                 if network.connector().clock.monotonic() - started_at > 10 * first_backoff { 1 } else { failures + 1 };
-            network.note_trouble(&what, &error);
+            network.note_trouble(&subject, &error);
             network.connector().clock.sleep(network.config().retry.after(failures)).await;
         }
     })
@@ -104,6 +107,7 @@ async fn read(weak: &Weak<ShareConsumerInner>, node: NodeId) -> Result<()> {
     let mut session = ShareSession::new(&inner.config.group_id, &inner.member_id);
     let mut news = inner.news.subscribe();
     drop(inner);
+
     let (mut fetching, mut reporting): (
         InFlightShareRequest<ShareFetchResponse>,
         InFlightShareRequest<ShareAcknowledgeResponse>,
@@ -117,6 +121,7 @@ async fn read(weak: &Weak<ShareConsumerInner>, node: NodeId) -> Result<()> {
         let Some(inner) = weak.upgrade() else { return Ok(()) };
         news.borrow_and_update();
         let now = network.connector().clock.monotonic();
+
         let partitions = partitions.update(&inner, node);
         let mut last = None;
         let due = {
@@ -169,6 +174,7 @@ async fn read(weak: &Weak<ShareConsumerInner>, node: NodeId) -> Result<()> {
             return Ok(());
         }
         drop(inner);
+
         tokio::select! {
             response = answered(&mut fetching) => {
                 fetching = None;
@@ -221,38 +227,43 @@ impl ShareConsumerInner {
     /// Handles a ShareFetch response.
     fn fetched(&self, node: NodeId, response: ShareFetchResponse) -> Result<()> {
         if response.error_code != ErrorCode::NONE {
-            let what = format!("share group {}", self.config.group_id);
-            return Err(ClientError::with_message(response.error_code, what, response.error_message.as_deref()));
+            let context = format!("share group {}", self.config.group_id);
+            return Err(ClientError::with_message(response.error_code, context, response.error_message.as_deref()));
         }
-        let lock = Duration::from_millis(u64::try_from(response.acquisition_lock_timeout_ms).unwrap_or(0));
+
+        let lock_duration = Duration::from_millis(u64::try_from(response.acquisition_lock_timeout_ms).unwrap_or(0));
         let view = self.network.view();
         let mut has_records = false;
         for topic in response.responses {
-            let Some(known) = view.topics.values().find(|known| known.id == topic.topic_id) else { continue };
+            let Some(topic_metadata) = view.topics.values().find(|topic_metadata| topic_metadata.id == topic.topic_id)
+            else {
+                continue;
+            };
             for partition in topic.partitions {
                 let id = (topic.topic_id, partition.partition_index);
-                let subject = format!("share fetch from {}-{}", known.name, partition.partition_index);
+                let subject = format!("share fetch from {}-{}", topic_metadata.name, partition.partition_index);
                 match partition.error_code {
                     ErrorCode::NONE => {
                         self.network.troubles().passed(&subject);
-                        has_records |= self.locked(node, id, &known.name, &partition, lock);
+                        has_records |= self.locked(node, id, &topic_metadata.name, &partition, lock_duration);
                     }
                     code @ ErrorCode::CORRUPT_MESSAGE => {
-                        let name = TopicPartition::new(&*known.name, partition.partition_index);
+                        let name = TopicPartition::new(&*topic_metadata.name, partition.partition_index);
                         let message = "the partition's log is corrupt: see the broker's log for the damaged file";
                         return Err(ClientError::fetch_failed(code, &name, Some(message)));
                     }
                     ErrorCode::TOPIC_AUTHORIZATION_FAILED => {
-                        return Err(ClientError::kafka(partition.error_code, format!("topic {}", known.name))
+                        return Err(ClientError::kafka(partition.error_code, format!("topic {}", topic_metadata.name))
                             .for_request(ApiKey::ShareFetch));
                     }
                     code => {
                         self.network.note_trouble(&subject, &ClientError::kafka(code, subject.as_str()));
-                        self.moved(&known.name, &partition, &response.node_endpoints);
+                        self.moved(&topic_metadata.name, &partition, &response.node_endpoints);
                     }
                 }
             }
         }
+
         self.network.note_response(node, has_records);
         self.state.lock().demand.answered(node, has_records);
         if has_records {
@@ -264,27 +275,37 @@ impl ShareConsumerInner {
     }
 
     /// Buffers a partition's newly acquired records and tracks their locks. Returns whether they include any jobs.
-    fn locked(&self, node: NodeId, id: PartitionId, topic: &str, data: &PartitionData, lock: Duration) -> bool {
+    fn locked(
+        &self,
+        node: NodeId,
+        id: PartitionId,
+        topic: &str,
+        data: &PartitionData,
+        lock_duration: Duration,
+    ) -> bool {
         if data.acquired_records.is_empty() {
             return false;
         }
+
         let place = Arc::new(TopicPartition::new(topic, id.1));
-        let room = self.state.lock().decompression_room();
-        let found = delivered(&place, &data.records, &data.acquired_records, room);
+        let budget = self.state.lock().decompression_room();
+        let fetched = delivered(&place, &data.records, &data.acquired_records, budget);
         let now = self.network.connector().clock.monotonic();
+
         let mut state = self.state.lock();
         for range in &data.acquired_records {
-            state.locks.add(node, id, (range.first_offset, range.last_offset), (lock, now));
+            state.locks.add(node, id, (range.first_offset, range.last_offset), (lock_duration, now));
         }
-        for range in found.gaps {
+        for range in fetched.gaps {
             state.locks.decide_all(id, range, AcknowledgeType::Gap);
         }
-        for (first, last, error) in found.damaged {
+        for (first, last, error) in fetched.damaged {
             tracing::error!("{place} has a damaged batch, so the group skips offsets {first} to {last}: {error}");
             state.locks.decide_all(id, (first, last), AcknowledgeType::Reject);
         }
-        let has_records = !found.jobs.is_empty();
-        let ready = found.jobs.into_iter().map(|(records, deliveries)| PrefetchedShareRecords {
+
+        let has_records = !fetched.jobs.is_empty();
+        let ready = fetched.jobs.into_iter().map(|(records, deliveries)| PrefetchedShareRecords {
             records,
             deliveries,
             topic: id.0,
@@ -321,14 +342,16 @@ impl ShareConsumerInner {
             let data = topic.partitions.iter().find(|data| data.partition_index == partition.1)?;
             Some(data.error_code)
         };
-        let mut repeats = false;
+
+        let mut needs_retry = false;
         let mut state = self.state.lock();
         for report in reports {
             let code = match response.error_code {
                 ErrorCode::NONE => code(report.partition).unwrap_or(ErrorCode::NONE),
                 code => code,
             };
-            let jobs = u64::try_from(report.last - report.first + 1).unwrap_or(0);
+
+            let job_count = u64::try_from(report.last - report.first + 1).unwrap_or(0);
             let is_temporary = code.retriable() && !ClientError::kafka(code, "").wants_metadata();
             match (report.kind, code) {
                 (AcknowledgeType::Renew, ErrorCode::NONE) => state.locks.renewed(node, *report, true, now),
@@ -344,18 +367,18 @@ impl ShareConsumerInner {
                 }
                 (AcknowledgeType::Gap, _) | (AcknowledgeType::HandBack, ErrorCode::NONE) => {}
                 (AcknowledgeType::Accept | AcknowledgeType::DeadLetter, ErrorCode::NONE) => {
-                    state.counts.accepted += jobs
+                    state.counts.accepted += job_count
                 }
-                (AcknowledgeType::Release, ErrorCode::NONE) => state.counts.released += jobs,
-                (AcknowledgeType::Reject, ErrorCode::NONE) => state.counts.rejected += jobs,
+                (AcknowledgeType::Release, ErrorCode::NONE) => state.counts.released += job_count,
+                (AcknowledgeType::Reject, ErrorCode::NONE) => state.counts.rejected += job_count,
                 _ if is_temporary && !state.is_over() => {
                     state.locks.repeat(node, *report);
-                    repeats = true;
+                    needs_retry = true;
                 }
                 // The lock was lost, so the record is available anyway.
                 (AcknowledgeType::HandBack, _) => {}
                 _ => {
-                    state.counts.late += jobs;
+                    state.counts.late += job_count;
                     let index = report.partition.1;
                     let first = report.first;
                     let last = report.last;
@@ -367,7 +390,7 @@ impl ShareConsumerInner {
                 }
             }
         }
-        repeats
+        needs_retry
     }
 
     /// Drops this member's locks and pending requests on a broker whose session has ended.

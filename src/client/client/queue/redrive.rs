@@ -79,16 +79,18 @@ pub fn redrive<'a>(
                 format!("dead-letter topic {topic}"),
             ));
         };
+
         let latest = (0..*count).map(|index| (TopicPartition::new(topic, index), strandline_network::offsets::LATEST));
         // Stop at the current end offsets, so that a job that fails again is not redriven in a loop.
         let ends = consumer.list_offsets(&latest.collect()).await?;
         let ends = ends.into_iter().map(|(partition, end)| (partition, end.offset)).collect();
-        let mut call =
+
+        let mut redrive =
             DeadLetterRedrive { admin, producer, group, counts, ends, redriven: DeadLetterRedriveReport::default() };
         consumer.subscribe([topic])?;
-        let ended = call.run(consumer).await;
+        let result = redrive.run(consumer).await;
         consumer.unsubscribe().await;
-        ended.map(|()| call.redriven)
+        result.map(|()| redrive.redriven)
     })
 }
 
@@ -113,11 +115,12 @@ impl DeadLetterRedrive<'_> {
             if let Some(event) = polled.events.last() {
                 is_assigned = matches!(event, RebalanceEvent::Assigned(_));
             }
-            let mut passed = HashMap::new();
-            let sent = self.send_all(&polled.batches, &mut passed).await;
+
+            let mut offsets = HashMap::new();
+            let sent = self.send_all(&polled.batches, &mut offsets).await;
             // Commit even after an error, so that the next call does not resend the letters that succeeded.
-            if !passed.is_empty() {
-                consumer.commit(Some(passed)).await?;
+            if !offsets.is_empty() {
+                consumer.commit(Some(offsets)).await?;
             }
             sent?;
         }
@@ -141,7 +144,7 @@ impl DeadLetterRedrive<'_> {
     async fn send_all(
         &mut self,
         batches: &[FetchedBatch],
-        passed: &mut HashMap<TopicPartition, CommittedOffset>,
+        offsets: &mut HashMap<TopicPartition, CommittedOffset>,
     ) -> Result<()> {
         for batch in batches {
             let partition = TopicPartition::clone(batch.partition());
@@ -151,7 +154,7 @@ impl DeadLetterRedrive<'_> {
                 if header(&letter, "group") == Some(self.group) {
                     self.send_one(&partition, &letter).await?;
                 }
-                passed.insert(partition.clone(), CommittedOffset::new(letter.offset + 1));
+                offsets.insert(partition.clone(), CommittedOffset::new(letter.offset + 1));
             }
         }
         Ok(())
@@ -161,6 +164,7 @@ impl DeadLetterRedrive<'_> {
         let origin = origin(letter).filter(|(name, _)| {
             self.counts.get(&name.topic).is_some_and(|count| (0..*count).contains(&name.partition))
         });
+
         let reason = match send_back(self.admin, self.producer, letter, origin).await {
             Ok(true) => {
                 self.redriven.sent += 1;
@@ -170,6 +174,7 @@ impl DeadLetterRedrive<'_> {
             Err(error) if error.code().is_some_and(|code| REFUSALS.contains(&code)) => error.to_string(),
             Err(error) => return Err(error),
         };
+
         self.redriven.skipped += 1;
         tracing::warn!("{partition} at offset {} is not sent back: {reason}", letter.offset);
         Ok(())
@@ -217,19 +222,25 @@ async fn send_back(
     // A broker's dead letters omit the original headers. Only a broker's messages start with "Offset ".
     let lacks_headers = header(letter, "message").is_some_and(|reason| reason.starts_with("Offset "));
     let batch = if has_copy && !lacks_headers { None } else { batch_at(admin, &partition, offset).await? };
+
     // If the topic was recreated, a different record may be at this offset.
     let timestamp = header(letter, "timestamp").and_then(|text| text.parse::<i64>().ok());
     let is_original = |record: &RecordView<'_>| {
         let is_copied = !has_copy || (record.key, record.value) == (letter.key, letter.value);
         record.offset == offset && is_copied && timestamp.is_none_or(|timestamp| timestamp == record.timestamp)
     };
+
     if let Some(record) = batch.as_ref().and_then(|batch| batch.records().next()).filter(is_original) {
         let headers: Vec<Header<'_>> = record.headers.collect();
         return send(producer, &partition, record.key, record.value, &headers).await.map(|()| true);
     }
+
     if has_copy {
-        let own = own_headers(letter);
-        let kept = letter.headers.enumerate().filter(|(index, header)| *index < own || !header.key.starts_with(PREFIX));
+        let own_header_count = own_headers(letter);
+        let kept = letter
+            .headers
+            .enumerate()
+            .filter(|(index, header)| *index < own_header_count || !header.key.starts_with(PREFIX));
         let headers: Vec<Header<'_>> = kept.map(|(_, header)| header).collect();
         let key = letter.key.filter(|_| header(letter, "keyless").is_none());
         send(producer, &partition, key, letter.value, &headers).await?;
@@ -246,10 +257,12 @@ async fn batch_at(admin: &Admin, partition: &TopicPartition, offset: Offset) -> 
         read_committed: false,
         check_crcs: true,
     };
+
     let fetched = match fetch.fetch(admin.network(), admin.timeout()).await {
         Err(error) if error.code() == Some(ErrorCode::OFFSET_OUT_OF_RANGE) => return Ok(None),
         fetched => fetched?,
     };
+
     let Some(Ok(size)) = batches(&fetched.batches).next().map(|batch| batch.map(|batch| batch.size_in_bytes())) else {
         return Ok(None);
     };

@@ -52,7 +52,7 @@ impl ShareSession {
     pub(super) fn fetch(
         &mut self,
         partitions: &BTreeSet<PartitionId>,
-        want: ShareFetchRequestLimits,
+        limits: ShareFetchRequestLimits,
         config: &ShareConsumerConfig,
     ) -> ShareFetchRequest {
         let new = by_topic(partitions.difference(&self.partitions).map(|partition| (*partition, ())));
@@ -61,13 +61,15 @@ impl ShareSession {
             topic_id,
             partitions: partitions.into_iter().map(partition).collect(),
         });
+
         let forgotten = by_topic(self.partitions.difference(partitions).map(|partition| (*partition, ())));
         let forgotten = forgotten.into_iter().map(|(topic_id, partitions)| ForgottenTopic {
             topic_id,
             partitions: partitions.into_iter().map(|(index, ())| index).collect(),
         });
-        let records = i32::try_from(want.records).unwrap_or(i32::MAX);
-        let max_wait = if want.waits { config.max_wait } else { Duration::ZERO };
+
+        let records = i32::try_from(limits.records).unwrap_or(i32::MAX);
+        let max_wait = if limits.waits { config.max_wait } else { Duration::ZERO };
         let request = ShareFetchRequest {
             group_id: Some(self.group_id.clone()),
             member_id: Some(self.member_id.clone()),
@@ -89,9 +91,9 @@ impl ShareSession {
     /// Builds a ShareAcknowledge request. With `is_last`, it closes the session, which releases all of this member's
     /// records.
     pub(super) fn acknowledge(&mut self, reports: &[AcknowledgedRange], is_last: bool) -> ShareAcknowledgeRequest {
-        let mut listed: BTreeMap<PartitionId, Vec<acknowledge::AcknowledgementBatch>> = BTreeMap::new();
+        let mut batches: BTreeMap<PartitionId, Vec<acknowledge::AcknowledgementBatch>> = BTreeMap::new();
         for report in reports {
-            listed.entry(report.partition).or_default().push(acknowledge::AcknowledgementBatch {
+            batches.entry(report.partition).or_default().push(acknowledge::AcknowledgementBatch {
                 first_offset: report.first,
                 last_offset: report.last,
                 acknowledge_types: vec![report.kind.code()],
@@ -99,14 +101,16 @@ impl ShareSession {
                 is_dead_letter: report.kind == AcknowledgeType::DeadLetter,
             });
         }
+
         let partition = |(partition_index, acknowledgement_batches)| acknowledge::AcknowledgePartition {
             partition_index,
             acknowledgement_batches,
         };
-        let topics = by_topic(listed).into_iter().map(|(topic_id, partitions)| acknowledge::AcknowledgeTopic {
+        let topics = by_topic(batches).into_iter().map(|(topic_id, partitions)| acknowledge::AcknowledgeTopic {
             topic_id,
             partitions: partitions.into_iter().map(partition).collect(),
         });
+
         ShareAcknowledgeRequest {
             group_id: Some(self.group_id.clone()),
             member_id: Some(self.member_id.clone()),
@@ -150,25 +154,26 @@ pub(super) fn delivered(
     partition: &Arc<TopicPartition>,
     records: &Bytes,
     acquired: &[AcquiredRecords],
-    mut room: usize,
+    mut decompression_budget: usize,
 ) -> ShareFetchedRecords {
-    let mut found = ShareFetchedRecords::default();
-    let mut at = 0;
+    let mut fetched = ShareFetchedRecords::default();
+    let mut position = 0;
     // For each range, the first offset that has not been accounted for yet.
     let mut next: Vec<Offset> = acquired.iter().map(|range| range.first_offset).collect();
     for batch in batches(records).map_while(std::result::Result::ok) {
-        let bytes = records.slice(at..at + batch.size_in_bytes());
-        at += batch.size_in_bytes();
+        let bytes = records.slice(position..position + batch.size_in_bytes());
+        position += batch.size_in_bytes();
         for (range, next) in acquired.iter().zip(&mut next) {
             let first = batch.base_offset().max(*next);
             let last = batch.last_offset().min(range.last_offset);
             if first > last || batch.is_control() {
                 continue;
             }
+
             let part = match batch.verify_crc().and_then(|()| FetchedBatch::new(partition, bytes.clone(), first)) {
                 Ok(part) => part,
                 Err(error) => {
-                    found.damaged.push((first, last, error));
+                    fetched.damaged.push((first, last, error));
                     *next = last + 1;
                     continue;
                 }
@@ -178,29 +183,32 @@ pub(super) fn delivered(
             if count == 0 {
                 continue;
             }
+
             let part = part.split_to(count);
             for record in part.records() {
                 if record.offset > *next {
-                    found.gaps.push((*next, record.offset - 1));
+                    fetched.gaps.push((*next, record.offset - 1));
                 }
                 *next = record.offset + 1;
             }
+
             let decompressed_bytes = part.decompressed_bytes();
-            let records = if decompressed_bytes > 0 && room == 0 {
+            let records = if decompressed_bytes > 0 && decompression_budget == 0 {
                 WaitingRecords::Deflated(part.deflate())
             } else {
                 WaitingRecords::Ready(part)
             };
-            room = room.saturating_sub(decompressed_bytes);
-            found.jobs.push((records, range.delivery_count));
+            decompression_budget = decompression_budget.saturating_sub(decompressed_bytes);
+            fetched.jobs.push((records, range.delivery_count));
         }
     }
+
     for (range, next) in acquired.iter().zip(next) {
         if next <= range.last_offset {
-            found.gaps.push((next, range.last_offset));
+            fetched.gaps.push((next, range.last_offset));
         }
     }
-    found
+    fetched
 }
 
 #[cfg(test)]

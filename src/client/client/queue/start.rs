@@ -53,18 +53,21 @@ pub(super) async fn prepare(network: &Arc<NetworkClient>, config: &ShareConsumer
 async fn set(admin: &Admin, config: &ShareConsumerConfig, limit: &mut i16) -> Result<bool> {
     let group = ConfigResource::Group(config.group_id.clone());
     let wanted = config.start.as_deref().unwrap_or(DEFAULT);
+
     let mut entries = Vec::new();
     for (_, described) in admin.describe_configs(std::slice::from_ref(&group), false).await? {
         entries.extend(described?);
     }
-    let known = entries.iter().find(|entry| entry.name == LIMIT).and_then(|entry| entry.value.as_deref());
-    *limit = known.and_then(|value| value.parse().ok()).unwrap_or(0);
-    let is_done = |entry: &ConfigEntry| {
+
+    let configured_limit = entries.iter().find(|entry| entry.name == LIMIT).and_then(|entry| entry.value.as_deref());
+    *limit = configured_limit.and_then(|value| value.parse().ok()).unwrap_or(0);
+    let is_up_to_date = |entry: &ConfigEntry| {
         entry.value.as_deref() == Some(wanted) || (config.start.is_none() && entry.source == GROUP_CONFIG_SOURCE)
     };
-    if entries.iter().find(|entry| entry.name == KEY).is_some_and(is_done) {
+    if entries.iter().find(|entry| entry.name == KEY).is_some_and(is_up_to_date) {
         return Ok(false);
     }
+
     let change = ConfigChange::Set(KEY.to_owned(), wanted.to_owned());
     for (_, altered) in admin.alter_configs(&[(group, vec![change])], false).await? {
         altered?;
@@ -85,17 +88,19 @@ async fn wait_for_propagation(network: &NetworkClient, config: &ShareConsumerCon
         }],
         ..Default::default()
     };
+
     let view = network.view();
     let topics = config.topics.iter().filter_map(|name| view.topics.get(name.as_str()));
     let mut nodes: BTreeSet<NodeId> =
         topics.flat_map(|topic| topic.partitions.iter().filter_map(|partition| partition.leader)).collect();
     nodes.extend(network.coordinator(&config.group_id).await);
+
     while !nodes.is_empty() && clock.monotonic() < deadline {
-        let answers = join_all(nodes.iter().map(|node| async { (*node, network.call(*node, &request).await) })).await;
-        for (node, answer) in answers {
-            let configs = answer.iter().flat_map(|answer| &answer.results).flat_map(|result| &result.configs);
+        let results = join_all(nodes.iter().map(|node| async { (*node, network.call(*node, &request).await) })).await;
+        for (node, response) in results {
+            let configs = response.iter().flat_map(|response| &response.results).flat_map(|result| &result.configs);
             // Skip an unresponsive broker, because it cannot serve members either.
-            if answer.is_err() || configs.into_iter().any(|config| config.config_source == GROUP_CONFIG_SOURCE) {
+            if response.is_err() || configs.into_iter().any(|config| config.config_source == GROUP_CONFIG_SOURCE) {
                 nodes.remove(&node);
             }
         }

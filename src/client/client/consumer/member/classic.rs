@@ -162,12 +162,13 @@ impl ClassicMember {
             self.send_heartbeat(now);
         }
         self.send_pending_leaves(now);
+
         let heartbeat_at = (self.generation >= 0 && self.heartbeat.is_none()).then_some(self.heartbeat_at);
         let join_at = if let RebalanceProgress::Again(at) = self.rebalance { Some(at) } else { None };
-        let deadline = self.common.poll_deadline(now).filter(|_| self.is_active());
+        let poll_deadline = self.common.poll_deadline(now).filter(|_| self.is_active());
         let waiting = self.pending_leaves.iter().filter(|leave| leave.ticket.is_none() && leave.member_id.is_ok());
         let leave_at = waiting.map(|leave| leave.at).min();
-        self.common.step(earliest([heartbeat_at, join_at, deadline, leave_at]))
+        self.common.step(earliest([heartbeat_at, join_at, poll_deadline, leave_at]))
     }
 
     /// Starts a rebalance by revoking partitions, or by sending JoinGroup if there is nothing to revoke.
@@ -204,6 +205,7 @@ impl ClassicMember {
             generation: if is_known { self.generation } else { -1 },
             previous: self.previous.clone(),
         };
+
         let protocols = settings.assignors.iter().map(|assignor| JoinGroupRequestProtocol {
             name: Str::from_static(assignor.name()),
             metadata: write_subscription(*assignor, &member),
@@ -218,6 +220,7 @@ impl ClassicMember {
             protocols: protocols.collect(),
             reason: None,
         };
+
         self.is_behind = false;
         self.ask(RebalanceStage::Join, GroupMemberRequest::Join(request));
     }
@@ -236,24 +239,29 @@ impl ClassicMember {
             }
             code => return self.not_joined(code, "joining", now),
         }
+
         let group = &self.common.settings.group;
         let assignor = response.protocol_name.as_deref().and_then(PartitionAssignor::from_name);
         let Some(assignor) = assignor.filter(|assignor| self.common.settings.assignors.contains(assignor)) else {
             let name = response.protocol_name.as_deref().unwrap_or_default();
-            let text = format!("group {group} uses the assignor {name:?}, which this consumer does not support");
-            return self.fail(ClientError::invalid(text));
+            let message = format!("group {group} uses the assignor {name:?}, which this consumer does not support");
+            return self.fail(ClientError::invalid(message));
         };
-        let leads = response.leader == response.member_id;
-        let plan = if leads { GroupAssignmentInput::read(group, assignor, response).map(Some) } else { Ok(None) };
+
+        let is_leader = response.leader == response.member_id;
+        let plan = if is_leader { GroupAssignmentInput::read(group, assignor, response).map(Some) } else { Ok(None) };
+
         self.member_id = response.member_id.to_string();
         self.generation = response.generation_id;
         self.committer = (self.member_id.clone(), self.generation);
         self.common.removal = None;
         self.accepted(now);
+
         // Earlier heartbeats belong to an earlier generation.
         self.heartbeat = None;
         self.heartbeat_at = now + self.common.settings.heartbeat_interval;
         self.counts = None;
+
         match plan {
             Ok(Some(plan)) => self.ask(RebalanceStage::Assign(assignor), GroupMemberRequest::Assign(plan)),
             Ok(None) => self.sync(assignor, Vec::new()),
@@ -356,7 +364,7 @@ impl ClassicMember {
     /// Handles the result of the current generation's heartbeat. `code` is `None` if no response arrived.
     fn heartbeat_answered(&mut self, code: Option<ErrorCode>, now: Duration) {
         self.heartbeat = None;
-        let joins = matches!(self.rebalance, RebalanceProgress::Requested { stage: RebalanceStage::Join, .. });
+        let is_joining = matches!(self.rebalance, RebalanceProgress::Requested { stage: RebalanceStage::Join, .. });
         match code {
             Some(ErrorCode::NONE) => self.accepted(now),
             Some(ErrorCode::REBALANCE_IN_PROGRESS) => {
@@ -366,8 +374,8 @@ impl ClassicMember {
                 }
             }
             // The new generation comes with the JoinGroup response, which may be late or lost.
-            Some(ErrorCode::ILLEGAL_GENERATION) if joins && !self.is_behind => self.is_behind = true,
-            Some(ErrorCode::ILLEGAL_GENERATION) if joins => self.join(),
+            Some(ErrorCode::ILLEGAL_GENERATION) if is_joining && !self.is_behind => self.is_behind = true,
+            Some(ErrorCode::ILLEGAL_GENERATION) if is_joining => self.join(),
             Some(code @ (ErrorCode::ILLEGAL_GENERATION | ErrorCode::UNKNOWN_MEMBER_ID)) => {
                 self.remove(MemberRemovalReason::ByCoordinator(code));
             }
@@ -397,6 +405,7 @@ impl ClassicMember {
         if removal != MemberRemovalReason::ByCoordinator(ErrorCode::ILLEGAL_GENERATION) {
             self.member_id.clear();
         }
+
         self.previous = (Vec::new(), -1);
         (self.rebalance, self.counts, self.heartbeat) = (RebalanceProgress::Due, None, None);
     }
@@ -408,10 +417,12 @@ impl ClassicMember {
             self.rebalance = RebalanceProgress::Due;
             return;
         }
+
         self.rebalance = RebalanceProgress::Settled;
         let assignment: BTreeSet<_> = assignment.into_iter().collect();
         let revoked: Vec<_> = self.owned.keys().filter(|name| !assignment.contains(name)).cloned().collect();
         let added: Vec<_> = assignment.into_iter().filter(|name| !self.owned.contains_key(name)).collect();
+
         self.owned.extend(added.iter().map(|name| (name.clone(), self.generation)));
         if !revoked.is_empty() {
             self.revoke(revoked);
@@ -457,22 +468,24 @@ impl ClassicMember {
     }
 
     /// Handles a response that a pending LeaveGroup is waiting for. Returns `false` for any other response.
-    fn on_leave_response(&mut self, ticket: u64, answer: &Result<GroupMemberResponse>, now: Duration) -> bool {
+    fn on_leave_response(&mut self, ticket: u64, response: &Result<GroupMemberResponse>, now: Duration) -> bool {
         let is_awaited = |leave: &PendingLeaveGroup| leave.ticket == Some(ticket) || leave.member_id == Err(ticket);
-        let Some(at) = self.pending_leaves.iter().position(is_awaited) else { return false };
-        let leave = &mut self.pending_leaves[at];
-        let is_over = match answer {
+        let Some(index) = self.pending_leaves.iter().position(is_awaited) else { return false };
+        let leave = &mut self.pending_leaves[index];
+
+        let is_finished = match response {
             Ok(GroupMemberResponse::Join(response)) => {
                 leave.member_id = Ok(response.member_id.to_string());
                 response.member_id.is_empty()
             }
             _ if leave.member_id.is_err() => true,
-            Ok(answer) => !answer.code().retriable(),
+            Ok(response) => !response.code().retriable(),
             Err(error) => !error.retriable(),
         };
-        if is_over || leave.attempts >= LEAVE_ATTEMPTS {
+
+        if is_finished || leave.attempts >= LEAVE_ATTEMPTS {
             // If LeaveGroup did not succeed, the coordinator removes the member after `session.timeout.ms`.
-            self.pending_leaves.remove(at);
+            self.pending_leaves.remove(index);
         } else {
             (leave.ticket, leave.at) = (None, now + self.common.settings.backoff(leave.attempts));
         }
@@ -491,6 +504,7 @@ impl GroupMembership for ClassicMember {
         for name in std::mem::take(&mut self.revoked) {
             self.owned.remove(&name);
         }
+
         if let Some(error) = self.common.error.take() {
             return GroupMemberEffects { error: Some(error), ..self.advance(now) };
         }
@@ -501,10 +515,12 @@ impl GroupMembership for ClassicMember {
                 return self.advance(now);
             }
         }
+
         let Some(topics) = topics else { return self.advance(now) };
         if matches!(self.rebalance, RebalanceProgress::Settled) && (*topics != self.topics || self.is_outdated(view)) {
             self.rebalance = RebalanceProgress::Due;
         }
+
         match std::mem::replace(&mut self.rebalance, RebalanceProgress::Due) {
             RebalanceProgress::Due => self.start_rebalance(topics),
             RebalanceProgress::Assigned(assignment) => self.apply_assignment(assignment, topics),
@@ -531,21 +547,23 @@ impl GroupMembership for ClassicMember {
         self.heartbeat == Some(ticket) || self.pending_leaves.iter().any(|leave| leave.ticket == Some(ticket))
     }
 
-    fn answered(&mut self, ticket: u64, answer: Result<GroupMemberResponse>, now: Duration) -> GroupMemberEffects {
-        if self.on_leave_response(ticket, &answer, now) {
+    fn answered(&mut self, ticket: u64, response: Result<GroupMemberResponse>, now: Duration) -> GroupMemberEffects {
+        if self.on_leave_response(ticket, &response, now) {
             return self.advance(now);
         }
         if self.heartbeat == Some(ticket) {
-            self.heartbeat_answered(answer.ok().map(|answer| answer.code()), now);
+            self.heartbeat_answered(response.ok().map(|response| response.code()), now);
             return self.advance(now);
         }
+
         let RebalanceProgress::Requested { stage, ticket: current, .. } = self.rebalance else {
             return self.advance(now);
         };
         if current != ticket {
             return self.advance(now);
         }
-        match (stage, answer) {
+
+        match (stage, response) {
             (RebalanceStage::Join, Ok(GroupMemberResponse::Join(response))) => self.joined(&response, now),
             (
                 RebalanceStage::Assign(assignor),
@@ -563,6 +581,7 @@ impl GroupMembership for ClassicMember {
 
     fn leave(&mut self, reason: &'static str, now: Duration) -> GroupMemberEffects {
         self.begin_leaving(reason, now);
+
         let settings = self.common.settings.clone();
         let tickets = self.common.tickets;
         let pending_leaves = std::mem::take(&mut self.pending_leaves);
@@ -596,7 +615,8 @@ impl GroupMembership for ClassicMember {
         let keeps_all = !self.is_lost && partitions.iter().all(is_kept);
         let is_current = (committer.member_id.as_str(), committer.generation) == (&*self.committer.0, self.committer.1);
         let stage = if let RebalanceProgress::Requested { stage, .. } = self.rebalance { Some(stage) } else { None };
-        let verdict = match error.code() {
+
+        let action = match error.code() {
             Some(
                 code @ (ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::ILLEGAL_GENERATION | ErrorCode::GROUP_ID_NOT_FOUND),
             ) => match self.common.removal_error() {
@@ -623,7 +643,8 @@ impl GroupMembership for ClassicMember {
             }
             _ => CommitErrorAction::Refused(error),
         };
-        (verdict, self.advance(now))
+
+        (action, self.advance(now))
     }
 
     fn watched_topics(&self) -> Vec<String> {

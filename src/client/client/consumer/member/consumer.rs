@@ -160,6 +160,7 @@ impl ConsumerMember {
             self.remove(MemberRemovalReason::NotPolled);
             self.begin_leaving(now);
         }
+
         if self.is_active() && self.heartbeat.is_none() {
             let has_changed = self.failures == 0
                 && (self.must_acknowledge_assignment()
@@ -171,13 +172,14 @@ impl ConsumerMember {
             }
         }
         self.send_leave(now);
+
         let heartbeat_at = (self.is_active() && self.heartbeat.is_none()).then_some(self.heartbeat_at);
-        let deadline = self.common.poll_deadline(now).filter(|_| self.is_active());
+        let poll_deadline = self.common.poll_deadline(now).filter(|_| self.is_active());
         let leave_at = match self.phase {
             GroupMemberPhase::Leaving { ticket: None, at, .. } if self.heartbeat.is_none() => Some(at),
             _ => None,
         };
-        self.common.step(earliest([heartbeat_at, deadline, leave_at]))
+        self.common.step(earliest([heartbeat_at, poll_deadline, leave_at]))
     }
 
     fn send_heartbeat(&mut self) {
@@ -185,10 +187,14 @@ impl ConsumerMember {
         let settings = &self.common.settings;
         let report = self.report();
         let is_complete = self.reported.is_none();
-        let last = self.reported.as_ref();
-        let topics = last.is_none_or(|last| last.topics != report.topics).then_some(&report.topics);
-        let confirms = self.must_acknowledge_assignment();
-        let owned = last.is_none_or(|last| confirms || last.owned != report.owned).then_some(&report.owned);
+        let last_report = self.reported.as_ref();
+        let topics =
+            last_report.is_none_or(|last_report| last_report.topics != report.topics).then_some(&report.topics);
+        let must_acknowledge = self.must_acknowledge_assignment();
+        let owned = last_report
+            .is_none_or(|last_report| must_acknowledge || last_report.owned != report.owned)
+            .then_some(&report.owned);
+
         let request = ConsumerGroupHeartbeatRequest {
             group_id: settings.group.as_str().into(),
             member_id: self.member_id.as_str().into(),
@@ -201,15 +207,17 @@ impl ConsumerMember {
             server_assignor: settings.remote_assignor.as_deref().filter(|_| is_complete).map(Str::from),
             topic_partitions: owned.map(by_topic),
         };
+
         let ticket = self.common.enqueue_request(GroupMemberRequest::ConsumerHeartbeat(request));
         self.heartbeat = Some(InFlightHeartbeat { ticket, joins, is_sent: false, was_listed: self.may_be_listed });
         self.reported = Some(report);
-        self.is_unconfirmed &= !confirms;
+        self.is_unconfirmed &= !must_acknowledge;
     }
 
     fn heartbeat_answered(&mut self, response: &ConsumerGroupHeartbeatResponse, now: Duration) {
         (self.phase, self.epoch, self.failures) = (GroupMemberPhase::Member, response.member_epoch, 0);
         (self.common.accepted_at, self.common.removal, self.common.error) = (now, None, None);
+
         let interval_ms = u64::try_from(response.heartbeat_interval_ms).unwrap_or_default().max(1);
         self.heartbeat_at = now + Duration::from_millis(interval_ms);
         if let Some(assignment) = &response.assignment {
@@ -231,6 +239,7 @@ impl ConsumerMember {
         let context = format!("heartbeat to group {}", self.common.settings.group);
         let error = ClientError::with_message(code, context, response.error_message.as_deref())
             .for_request(ApiKey::ConsumerGroupHeartbeat);
+
         self.postpone(now);
         self.may_be_listed = heartbeat.was_listed;
         match code {
@@ -286,6 +295,7 @@ impl ConsumerMember {
         self.common.removal = Some(removal);
         self.is_lost = !self.owned.is_empty();
         self.assigned.clear();
+
         if removal != MemberRemovalReason::NotPolled {
             (self.phase, self.heartbeat) = (GroupMemberPhase::Out, None);
         }
@@ -300,6 +310,7 @@ impl ConsumerMember {
         if !joins {
             self.heartbeat = None;
         }
+
         self.is_wanted = false;
         self.phase = match joins || self.may_be_listed {
             true => GroupMemberPhase::Leaving { ticket: None, attempts: 0, at: now },
@@ -312,6 +323,7 @@ impl ConsumerMember {
         if self.heartbeat.is_some() || at > now {
             return;
         }
+
         let settings = &self.common.settings;
         let request = ConsumerGroupHeartbeatRequest {
             group_id: settings.group.as_str().into(),
@@ -320,13 +332,14 @@ impl ConsumerMember {
             instance_id: settings.instance_id.as_deref().map(Str::from),
             ..Default::default()
         };
+
         let ticket = Some(self.common.enqueue_request(GroupMemberRequest::ConsumerHeartbeat(request)));
         self.phase = GroupMemberPhase::Leaving { ticket, attempts: attempts + 1, at };
     }
 
-    fn leave_answered(&mut self, answer: &Result<GroupMemberResponse>, attempts: u32, now: Duration) {
-        let is_temporary = match answer {
-            Ok(answer) => answer.code().retriable(),
+    fn leave_answered(&mut self, response: &Result<GroupMemberResponse>, attempts: u32, now: Duration) {
+        let is_temporary = match response {
+            Ok(response) => response.code().retriable(),
             Err(error) => error.retriable(),
         };
         if is_temporary && attempts < LEAVE_ATTEMPTS {
@@ -344,6 +357,7 @@ impl ConsumerMember {
         if self.assigned.iter().eq(self.owned.keys()) {
             return false;
         }
+
         let revoked: BTreeSet<_> = self.owned.keys().filter(|id| !self.assigned.contains(id)).copied().collect();
         if !revoked.is_empty() {
             let names = revoked.iter().filter_map(|id| self.owned.get(id)).map(|owned| owned.name.clone());
@@ -351,12 +365,14 @@ impl ConsumerMember {
             self.revoked = revoked;
             return false;
         }
+
         let mut names: BTreeMap<Uuid, Option<&str>> = BTreeMap::new();
         let mut added = Vec::new();
         for id in self.assigned.iter().filter(|id| !self.owned.contains_key(id)) {
             let name = names.entry(id.0).or_insert_with(|| view.topic_name(id.0).map(|name| &**name));
             added.extend(name.map(|name| (*id, TopicPartition::new(name, id.1))));
         }
+
         if !added.is_empty() {
             let names = added.iter().map(|(_, name)| name.clone()).collect();
             self.common.events.push(RebalanceEvent::Assigned(names));
@@ -378,6 +394,7 @@ impl GroupMembership for ConsumerMember {
         for id in std::mem::take(&mut self.revoked) {
             self.owned.remove(&id);
         }
+
         if let Some(error) = self.common.error.take() {
             return GroupMemberEffects { error: Some(error), ..self.advance(now) };
         }
@@ -388,6 +405,7 @@ impl GroupMembership for ConsumerMember {
                 return self.advance(now);
             }
         }
+
         let Some(topics) = topics else { return self.advance(now) };
         if self.topics != *topics {
             self.topics.clone_from(topics);
@@ -414,17 +432,19 @@ impl GroupMembership for ConsumerMember {
         matches!(self.phase, GroupMemberPhase::Leaving { ticket: Some(current), .. } if current == ticket)
     }
 
-    fn answered(&mut self, ticket: u64, answer: Result<GroupMemberResponse>, now: Duration) -> GroupMemberEffects {
+    fn answered(&mut self, ticket: u64, response: Result<GroupMemberResponse>, now: Duration) -> GroupMemberEffects {
         if let GroupMemberPhase::Leaving { ticket: Some(current), attempts, .. } = self.phase
             && current == ticket
         {
-            self.leave_answered(&answer, attempts, now);
+            self.leave_answered(&response, attempts, now);
             return self.advance(now);
         }
+
         let Some(heartbeat) = self.heartbeat.take_if(|heartbeat| heartbeat.ticket == ticket) else {
             return self.advance(now);
         };
-        match answer {
+
+        match response {
             // The member started leaving while its join was in flight, so the response is irrelevant.
             _ if matches!(self.phase, GroupMemberPhase::Leaving { .. }) => {}
             Ok(GroupMemberResponse::ConsumerHeartbeat(response)) if response.error_code == ErrorCode::NONE => {
@@ -445,6 +465,7 @@ impl GroupMembership for ConsumerMember {
         if self.is_active() {
             self.begin_leaving(now);
         }
+
         self.is_wanted = false;
         self.owned.clear();
         self.revoked.clear();
@@ -483,7 +504,8 @@ impl GroupMembership for ConsumerMember {
         let kept = self.owned.values().filter(|owned| owned.since <= committer.generation);
         let kept: BTreeSet<&TopicPartition> = kept.map(|owned| &owned.name).collect();
         let keeps_all = !self.is_lost && partitions.iter().all(|name| kept.contains(name));
-        let verdict = match error.code() {
+
+        let action = match error.code() {
             Some(ErrorCode::STALE_MEMBER_EPOCH | ErrorCode::ILLEGAL_GENERATION) if keeps_all => {
                 if committer.generation < self.epoch {
                     CommitErrorAction::Repeat(self.committer())
@@ -503,7 +525,8 @@ impl GroupMembership for ConsumerMember {
             _ if committer.generation < 0 => CommitErrorAction::Refused(error),
             _ => CommitErrorAction::Refused(self.common.removal_error().unwrap_or_else(|| offsets::explained(error))),
         };
-        (verdict, self.advance(now))
+
+        (action, self.advance(now))
     }
 }
 

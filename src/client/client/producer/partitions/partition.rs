@@ -229,6 +229,7 @@ impl PartitionProduceState {
             return PartitionSendAction::Later(None);
         }
         self.leader = context.leader;
+
         if let Some(first) = self.again.front() {
             if self.in_flight.first().is_some_and(|oldest| *oldest < first.order) {
                 return PartitionSendAction::Later(None);
@@ -240,6 +241,7 @@ impl PartitionProduceState {
                 return PartitionSendAction::Batch(sealed);
             }
         }
+
         if self.has_gap() || self.size_probe.is_some() {
             return PartitionSendAction::Later(None);
         }
@@ -263,6 +265,7 @@ impl PartitionProduceState {
                 Some(_) => {}
             }
         }
+
         let Some(mut waiting) = self.queue.take(context.now, context.linger, context.hurry) else {
             return PartitionSendAction::Later(self.queue.due(context.linger, context.hurry));
         };
@@ -283,6 +286,7 @@ impl PartitionProduceState {
         let UnsentBatch { mut builder, delivery, created, reserved, .. } = waiting;
         let count = builder.record_count();
         let uncompressed = builder.uncompressed_size();
+
         let identity = self.identity;
         let base_sequence = self.next_sequence;
         if let Some(ProducerIdAndEpoch { id, epoch }) = identity {
@@ -293,11 +297,13 @@ impl PartitionProduceState {
             Err(error) => return PartitionSendAction::Failed(delivery, reserved, error),
         };
         self.queue.note_ratio(uncompressed, bytes.len());
+
         let order = (self.next_order, 0);
         self.next_order += 1;
         self.last_sent = order;
         self.next_sequence = increment_sequence(base_sequence, count);
         self.in_flight.insert(order);
+
         let attempts = 1;
         let may_be_written = false;
         PartitionSendAction::Batch(SealedBatch {
@@ -339,11 +345,13 @@ impl PartitionProduceState {
         if !sealed.is_numbered() {
             return Vec::new();
         }
+
         self.is_known |= sealed.identity == self.identity;
         self.gap = self.gap.filter(|gap| *gap > sealed.order);
         let (newest, end) = self.newest.unzip();
         self.newest =
             self.newest.max(Some((sealed.order, base_offset.map(|offset| offset.saturating_add(sealed.count.into())))));
+
         let records: i64 = self.refused.iter().map(|(older, _)| i64::from(older.count)).sum();
         let has_room = end.flatten().zip(base_offset).is_none_or(|(end, base)| base - end >= records);
         let checked = |(older, error): RejectedBatch| {
@@ -385,9 +393,11 @@ impl PartitionProduceState {
         debug_assert!(self.again.is_empty() && self.in_flight.is_empty());
         (self.identity, self.next_sequence, self.is_known, self.gap) = (Some(identity), 0, false, None);
         self.hole = None;
+
         let newest = self.newest.map(|(order, _)| order);
         let must_fail = |(sealed, _): &RejectedBatch| sealed.may_be_written || Some(sealed.order) < newest;
         let (failed, absent): (Vec<_>, Vec<_>) = std::mem::take(&mut self.refused).into_iter().partition(must_fail);
+
         for (mut sealed, _) in absent {
             // Parsing cannot fail, because this producer built the batch.
             if let Ok(batch) = Batch::parse(&sealed.bytes) {
@@ -466,6 +476,7 @@ impl SealedBatch {
             };
             BatchBuilder::new(BatchOptions { producer, ..options })
         });
+
         let batch = Batch::parse(&self.bytes)?;
         // This producer built the batch, so its size needs no limit.
         let body = batch.body(i32::MAX as usize)?;
@@ -474,6 +485,7 @@ impl SealedBatch {
             let (part, _) = cut.locate(index);
             builders[part].append(record.timestamp, record.key, record.value, record.headers);
         }
+
         let [first, second] = builders;
         let bytes = [first.build()?, second.build()?];
         let orders = [self.order, (self.order.0, self.order.1 + cut.count())];

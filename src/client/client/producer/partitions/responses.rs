@@ -29,15 +29,16 @@ use crate::{ClientError, Result};
 impl ProduceBatchScheduler {
     /// Handles the response to a request, or the request's failure. With `acks=0`, an empty response is passed
     /// immediately.
-    pub(crate) fn answered(&mut self, now: Duration, sent: Vec<InFlightBatch>, answer: Result<ProduceResponse>) {
+    pub(crate) fn answered(&mut self, now: Duration, sent: Vec<InFlightBatch>, result: Result<ProduceResponse>) {
         for InFlightBatch { slot, at, sealed, .. } in &sent {
             self.all[*slot].remove_in_flight(sealed);
-            if let Ok(response) = &answer {
+            if let Ok(response) = &result {
                 self.adapt_batch_size(*slot, sealed, now.saturating_sub(*at), response.throttle_time_ms > 0);
             }
         }
+
         for InFlightBatch { slot, topic_id, sealed, .. } in sent {
-            let response = match &answer {
+            let response = match &result {
                 Ok(_) if self.config.acks == 0 => {
                     self.all[slot].written_at = now;
                     self.written(slot, sealed, None, None);
@@ -49,6 +50,7 @@ impl ProduceBatchScheduler {
                     continue;
                 }
             };
+
             let queue = &self.all[slot].queue;
             // A response identifies topics by name or by id, depending on its version.
             let topics = response.responses.iter().filter(|topic| match topic.name.is_empty() {
@@ -68,18 +70,21 @@ impl ProduceBatchScheduler {
     }
 
     /// Adapts the size of the next batches to a response's latency.
-    fn adapt_batch_size(&mut self, slot: usize, sealed: &SealedBatch, took: Duration, is_throttled: bool) {
+    fn adapt_batch_size(&mut self, slot: usize, sealed: &SealedBatch, latency: Duration, is_throttled: bool) {
         if !self.config.may_grow || self.config.acks == 0 {
             return;
         }
+
         let memory_share = self.config.buffer_memory / 4 / self.all.len();
         let partition = &mut self.all[slot];
-        partition.joining.answered(took, is_throttled);
+        partition.joining.answered(latency, is_throttled);
+
         // Only sequence numbers keep the order if a large batch has to be split. Compressed batches hold more records anyway.
         let may_enlarge = self.config.idempotent && self.config.compression.codec() == Codec::None;
         if may_enlarge && sealed.count > 1 && sealed.bytes.len() > self.config.batch_size / 2 {
             partition.joining.count_full_batch();
         }
+
         partition.queue.busy_batch_size.store(partition.joining.busy_size().min(memory_share), Ordering::Relaxed);
         if partition.joining.lacks_limit(|| partition.queue.has_backlog()) {
             let topic = partition.queue.topic.clone();
@@ -103,6 +108,7 @@ impl ProduceBatchScheduler {
             self.all[slot].written_at = now;
             return self.written(slot, sealed, base_offset, append_time);
         }
+
         let is_too_large = matches!(code, ErrorCode::MESSAGE_TOO_LARGE | ErrorCode::RECORD_LIST_TOO_LARGE);
         if is_too_large && sealed.count > 1 {
             self.all[slot].joining.record_too_large(sealed.bytes.len());
@@ -112,18 +118,20 @@ impl ProduceBatchScheduler {
             }
             return;
         }
+
         let context: Arc<str> = format!("produce to {}", self.all[slot].name()).into();
-        let mut culprits = BTreeMap::new();
-        for culprit in &result.record_errors {
-            if (0..sealed.count).contains(&culprit.batch_index) {
-                let message = culprit.batch_index_error_message.as_deref().or(result.error_message.as_deref());
-                culprits.insert(
-                    culprit.batch_index.unsigned_abs(),
+        let mut record_errors = BTreeMap::new();
+        for record_error in &result.record_errors {
+            if (0..sealed.count).contains(&record_error.batch_index) {
+                let message = record_error.batch_index_error_message.as_deref().or(result.error_message.as_deref());
+                record_errors.insert(
+                    record_error.batch_index.unsigned_abs(),
                     ClientError::with_message(code, context.clone(), message),
                 );
             }
         }
-        let error = match culprits.values().next() {
+
+        let error = match record_errors.values().next() {
             Some(first) => first.clone(),
             None => {
                 ClientError::with_message(code, context, result.error_message.as_deref()).for_request(ApiKey::Produce)
@@ -131,12 +139,13 @@ impl ProduceBatchScheduler {
         };
         if is_too_large {
             // Batches with several records were split above, so this batch's only record is at fault.
-            culprits.insert(0, error.clone());
+            record_errors.insert(0, error.clone());
         }
-        if culprits.is_empty() || is_inconclusive(&error) {
+
+        if record_errors.is_empty() || is_inconclusive(&error) {
             self.retry_or_fail(now, slot, sealed, error);
         } else {
-            self.remove_invalid(slot, sealed, error.collateral(), culprits.into_iter().collect());
+            self.remove_invalid(slot, sealed, error.collateral(), record_errors.into_iter().collect());
         }
     }
 
@@ -146,19 +155,21 @@ impl ProduceBatchScheduler {
         slot: usize,
         sealed: SealedBatch,
         collateral: ClientError,
-        culprits: BatchRecordErrors,
+        record_errors: BatchRecordErrors,
     ) {
         if self.config.transactional.is_none() {
             self.all[slot].note_hole(&sealed, collateral.clone());
         }
+
         if self.config.transactional.is_some() || !self.all[slot].can_resend(&sealed) {
             let error = if sealed.may_be_written { with_unknown_outcome(&collateral) } else { collateral };
-            return self.give_up(slot, sealed, error, culprits);
+            return self.give_up(slot, sealed, error, record_errors);
         }
-        if culprits.len() == sealed.count as usize {
-            return self.give_up(slot, sealed, collateral, culprits);
+        if record_errors.len() == sealed.count as usize {
+            return self.give_up(slot, sealed, collateral, record_errors);
         }
-        let (indexes, errors): (Vec<_>, Vec<_>) = culprits.iter().cloned().unzip();
+
+        let (indexes, errors): (Vec<_>, Vec<_>) = record_errors.iter().cloned().unzip();
         if let Some([invalid, valid]) = self.split(slot, sealed, BatchSplitPoint::Indexes(indexes)) {
             self.give_up(slot, invalid, collateral, (0..).zip(errors).collect());
             self.resend(slot, valid);
@@ -178,6 +189,7 @@ impl ProduceBatchScheduler {
                 false => self.fail_refused(older, error),
             }
         }
+
         let partition = &mut self.all[slot];
         if partition.trouble.take().is_some() {
             self.results.troubles.push((partition.name(), None));
@@ -192,6 +204,7 @@ impl ProduceBatchScheduler {
             transactional: self.config.transactional.is_some(),
             ..BatchOptions::default()
         };
+
         match sealed.split(cut, options) {
             Ok(parts) => {
                 let deliveries = parts.iter().map(|part| part.delivery.clone()).collect();
@@ -210,6 +223,7 @@ impl ProduceBatchScheduler {
     fn retry_or_fail(&mut self, now: Duration, slot: usize, mut sealed: SealedBatch, mut error: ClientError) {
         self.results.wants_metadata |= error.wants_metadata();
         sealed.may_be_written |= is_inconclusive(&error);
+
         let in_time = now < self.expires_at(slot, sealed.created);
         let partition = &mut self.all[slot];
         let is_out_of_sequence = self.config.idempotent && is_out_of_sequence(&error);
@@ -219,6 +233,7 @@ impl ProduceBatchScheduler {
             }
             error = cause.clone();
         }
+
         let is_oldest = partition.is_oldest(&sealed);
         let may_repeat = match is_out_of_sequence {
             // Only the coordinator can bump the epoch of a transactional producer.
@@ -229,11 +244,13 @@ impl ProduceBatchScheduler {
         if !may_repeat || !in_time || !has_attempts {
             return self.give_up(slot, sealed, error, Arc::new([]));
         }
+
         tracing::debug!(%error, attempts = sealed.attempts, "a batch was not written");
         if error.code().is_some() {
             self.results.troubles.push((partition.name(), Some(error.clone())));
         }
         partition.trouble = Some(error.clone());
+
         if is_out_of_sequence && is_oldest {
             partition.refuse(sealed, error);
             self.has_gaps = true;

@@ -55,11 +55,13 @@ impl ProducerConnectionStates {
         if broker.in_flight >= self.max_in_flight || broker.is_connecting {
             return false;
         }
+
         broker.is_ready = broker.is_ready || network.ready(node).is_some();
         if broker.is_ready {
             broker.failures = 0;
             return true;
         }
+
         if now < broker.not_before {
             self.wake_at = Some(self.wake_at.map_or(broker.not_before, |at| at.min(broker.not_before)));
             return false;
@@ -108,6 +110,7 @@ impl ProducerConnectionStates {
         let broker = self.all.entry(node).or_default();
         broker.in_flight -= 1;
         broker.warn_at = (broker.in_flight > 0).then(|| now + UNRESPONSIVE_WARNING_DELAY);
+
         // A broker may accept every connection and then drop it, which the connection pool does not report.
         let subject = || format!("producing to broker {node}");
         match error {

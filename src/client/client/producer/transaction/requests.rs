@@ -161,6 +161,7 @@ impl TxnRequestFactory<'_> {
             topics.entry(&partition.topic).or_default().push(partition.partition);
         }
         let topic = |(name, partitions): (&str, Vec<i32>)| AddPartitionsToTxnTopic { name: name.into(), partitions };
+
         let request = AddPartitionsToTxnRequest {
             v3_and_below_transactional_id: self.transactional_id.clone(),
             v3_and_below_producer_id: self.identity.id,
@@ -195,10 +196,12 @@ impl TxnRequestFactory<'_> {
                 committed_metadata: Some(committed.metadata.as_str().into()),
             });
         }
+
         let topic = |(name, mut partitions): (&str, Vec<TxnOffsetCommitRequestPartition>)| {
             partitions.sort_by_key(|partition| partition.partition_index);
             TxnOffsetCommitRequestTopic { name: name.into(), partitions, ..Default::default() }
         };
+
         let request = TxnOffsetCommitRequest {
             transactional_id: self.transactional_id.clone(),
             group_id: committer.group.as_str().into(),

@@ -30,16 +30,17 @@ const OLD_EPOCH: [ErrorCode; 3] =
 
 impl TxnStateMachine {
     /// Handles the response to the request from [`TxnStateMachine::next_call`], or the request's failure.
-    pub(crate) fn answered(&mut self, now: Duration, answer: Result<TxnResponse>) {
+    pub(crate) fn answered(&mut self, now: Duration, result: Result<TxnResponse>) {
         let Some((step, sent_at)) = self.sent.take() else { return };
-        let has_response = answer.is_ok();
-        let answer = answer.and_then(|response| match response.error() {
+        let has_response = result.is_ok();
+        let result = result.and_then(|response| match response.error() {
             ErrorCode::NONE => Ok(response),
             code => {
                 Err(offsets::explained(ClientError::kafka(code, self.context(&step, code)).for_request(api_of(&step))))
             }
         });
-        match answer {
+
+        match result {
             Ok(response) => {
                 self.reset_backoff();
                 self.succeeded(step, sent_at, response);
@@ -57,6 +58,7 @@ impl TxnStateMachine {
                 }
             }
         }
+
         self.advance();
     }
 
@@ -250,6 +252,7 @@ impl TxnStateMachine {
         let advice = format!("{cause}: close this producer, and create a new one");
         let context = format!("producer of transactional.id {}", self.id);
         let error = ClientError::with_message(ErrorCode::PRODUCER_FENCED, context, Some(&advice));
+
         self.fail(error.clone());
         if let Some(waiting) = self.waiting() {
             self.done(waiting, Err(error.clone()));

@@ -16,20 +16,22 @@ impl TxnStateMachine {
         if self.sent.is_some() || now < self.not_before {
             return None;
         }
+
         let step = self.due()?;
         let identity = self.identity.unwrap_or(ProducerIdAndEpoch { id: -1, epoch: -1 });
-        let calls = TxnRequestFactory { transactional_id: &self.id, identity, raises_epoch: self.raises_epoch };
+        let factory = TxnRequestFactory { transactional_id: &self.id, identity, raises_epoch: self.raises_epoch };
         let call = match &step {
             InFlightTxnRequest::Features => TxnRequestFactory::features(),
             InFlightTxnRequest::Init => TxnRequestFactory::init(&self.id, self.timeout_ms, self.identity),
-            InFlightTxnRequest::AddPartitions(partitions) => calls.add_partitions(partitions),
-            InFlightTxnRequest::AddOffsets => calls.add_offsets(&self.current.offsets.front()?.committer.group),
+            InFlightTxnRequest::AddPartitions(partitions) => factory.add_partitions(partitions),
+            InFlightTxnRequest::AddOffsets => factory.add_offsets(&self.current.offsets.front()?.committer.group),
             InFlightTxnRequest::CommitOffsets => {
                 let PendingTxnOffsetCommit { committer, offsets, .. } = self.current.offsets.front()?;
-                calls.commit_offsets(committer, offsets)
+                factory.commit_offsets(committer, offsets)
             }
-            InFlightTxnRequest::End { committed } => calls.end(*committed),
+            InFlightTxnRequest::End { committed } => factory.end(*committed),
         };
+
         self.sent = Some((step, now));
         Some(call)
     }
@@ -76,6 +78,7 @@ impl TxnStateMachine {
         if self.sent.is_some() {
             return;
         }
+
         match self.phase {
             TransactionPhase::Beginning(waiting) if self.preparation().is_none() => {
                 (self.phase, self.current) = (TransactionPhase::Open, CurrentTransaction::default());
@@ -101,6 +104,7 @@ impl TxnStateMachine {
             if self.current.has_strays && !self.raises_epoch {
                 (self.to_settle, self.is_stale) = (Some(false), true);
             }
+
             self.current = CurrentTransaction::default();
             match waiting {
                 Some(waiting) => {
