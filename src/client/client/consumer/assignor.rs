@@ -170,9 +170,8 @@ fn owners<'a>(members: &[&'a AssignorMember]) -> HashMap<&'a TopicPartition, Opt
     let mut owners: HashMap<&TopicPartition, (i32, Option<usize>)> = HashMap::new();
     for (index, member) in members.iter().enumerate() {
         let owned = member.owned.iter().map(|partition| (partition, member.generation));
-        for (partition, generation) in
-            owned.chain(member.previous.0.iter().map(|partition| (partition, member.previous.1)))
-        {
+        let previously_owned = member.previous.0.iter().map(|partition| (partition, member.previous.1));
+        for (partition, generation) in owned.chain(previously_owned) {
             let owner = owners.entry(partition).or_insert((generation, Some(index)));
             if owner.1 == Some(index) {
                 continue;
@@ -211,20 +210,8 @@ fn sticky(members: &[&AssignorMember], topics: &BTreeMap<String, usize>, assignm
     }
 
     // Move one partition at a time from more loaded to less loaded members until the balance stops improving.
-    loop {
-        let mut order: Vec<usize> = (0..members.len()).collect();
-        order.sort_by_key(|member| std::cmp::Reverse(loads[*member].len()));
-        let found = order.iter().find_map(|from| {
-            // The last partitions move first, because they were added last.
-            (0..loads[*from].len()).rev().find_map(|at| {
-                let partition = &loads[*from][at];
-                let to =
-                    (0..members.len()).filter(|to| is_subscribed(*to, partition)).min_by_key(|to| loads[*to].len())?;
-                (loads[to].len() + 1 < loads[*from].len()).then_some((*from, at, to))
-            })
-        });
-        let Some((from, at, to)) = found else { break };
-        let partition = loads[from].remove(at);
+    while let Some((from, index, to)) = find_balancing_move(members, &loads) {
+        let partition = loads[from].remove(index);
         loads[to].push(partition);
     }
 
@@ -232,6 +219,26 @@ fn sticky(members: &[&AssignorMember], topics: &BTreeMap<String, usize>, assignm
         load.sort();
         assignments.insert(member.id.clone(), load);
     }
+}
+
+/// Finds a move that improves the balance. Returns the source member, the partition's index in that member's load, and
+/// the target member.
+fn find_balancing_move(members: &[&AssignorMember], loads: &[Vec<TopicPartition>]) -> Option<(usize, usize, usize)> {
+    let mut most_loaded_first: Vec<usize> = (0..members.len()).collect();
+    most_loaded_first.sort_by_key(|member| std::cmp::Reverse(loads[*member].len()));
+
+    for from in most_loaded_first {
+        // The last partitions move first, because they were added last.
+        for (index, partition) in loads[from].iter().enumerate().rev() {
+            let subscribers = (0..members.len()).filter(|member| members[*member].topics.contains(&partition.topic));
+            if let Some(to) = subscribers.min_by_key(|member| loads[*member].len())
+                && loads[to].len() + 1 < loads[from].len()
+            {
+                return Some((from, index, to));
+            }
+        }
+    }
+    None
 }
 
 /// Removes partitions that another member still owns: they are assigned after that member has revoked them.

@@ -27,12 +27,13 @@ fn with_saved_metadata(
     positions: impl Iterator<Item = (TopicPartition, CommittedOffset)>,
     saved: &CommitMetadata,
 ) -> CommitMetadata {
-    let restore_metadata = |(partition, position): (TopicPartition, CommittedOffset)| {
+    let mut offsets = CommitMetadata::new();
+    for (partition, position) in positions {
         let previous = saved.get(&partition).filter(|previous| previous.offset == position.offset);
         let position = CommittedOffset { topic_id: position.topic_id, ..previous.cloned().unwrap_or(position) };
-        (partition, position)
-    };
-    positions.map(restore_metadata).collect()
+        offsets.insert(partition, position);
+    }
+    offsets
 }
 
 /// The background commit that runs before partitions are revoked. It is aborted on drop.
@@ -149,10 +150,11 @@ impl Consumer {
     fn committing(&self) -> Option<(ConsumerGroupMetadata, Option<Arc<SharedGroupState>>)> {
         let GroupMembershipDriver { link, .. } = self.group.as_ref()?;
         let id = self.config.group_id.as_ref()?;
-        Some(match self.subscription.is_shared() {
-            true => (link.committer(), Some(link.clone())),
-            false => (ConsumerGroupMetadata::anyone(id), None),
-        })
+        if self.subscription.is_shared() {
+            Some((link.committer(), Some(link.clone())))
+        } else {
+            Some((ConsumerGroupMetadata::anyone(id), None))
+        }
     }
 
     /// Commits `offsets`, or the current positions if `None`, waiting up to `default.api.timeout.ms`. The future does

@@ -77,9 +77,10 @@ impl GroupMembershipDriver {
         arrived: Arc<Notify>,
     ) -> Result<GroupMembershipDriver> {
         let settings = GroupMemberConfig::new(&config, group, rand::random())?;
-        let member: Box<dyn GroupMembership> = match config.follows_coordinator {
-            true => Box::new(ConsumerMember::new(settings, Uuid::random().to_string())),
-            false => Box::new(ClassicMember::new(settings)),
+        let member: Box<dyn GroupMembership> = if config.follows_coordinator {
+            Box::new(ConsumerMember::new(settings, Uuid::random().to_string()))
+        } else {
+            Box::new(ClassicMember::new(settings))
         };
 
         let state = Mutex::new(MembershipDriverState { member, outgoing: Vec::new(), wake_at: None });
@@ -191,10 +192,8 @@ impl SharedGroupState {
     }
 
     /// Sends a request and returns its ticket and response.
-    async fn exchange(
-        &self,
-        OutgoingMemberRequest { ticket, request }: OutgoingMemberRequest,
-    ) -> (u64, Result<GroupMemberResponse>) {
+    async fn exchange(&self, outgoing: OutgoingMemberRequest) -> (u64, Result<GroupMemberResponse>) {
+        let OutgoingMemberRequest { ticket, request } = outgoing;
         let timeout = self.network.config().request_timeout;
         let response = match request {
             GroupMemberRequest::Join(request) => self.join(ticket, &request).await.map(GroupMemberResponse::Join),
@@ -314,12 +313,13 @@ impl SharedGroupState {
 
     /// Logs the group's other members, to explain a slow join.
     async fn log_awaited_members(&self, own_id: &str) {
-        let described = async {
-            let connection = self.network.connection(self.network.coordinator(&self.group).await?).await?;
+        let describe = async {
+            let coordinator = self.network.coordinator(&self.group).await?;
+            let connection = self.network.connection(coordinator).await?;
             let request = DescribeGroupsRequest { groups: vec![Str::from(&*self.group)], ..Default::default() };
             connection.call(&request).await
         };
-        let Ok(described) = described.await else { return };
+        let Ok(described) = describe.await else { return };
 
         let display_name = |member: &DescribedGroupMember| match &*member.client_id {
             "" => member.member_id.to_string(),

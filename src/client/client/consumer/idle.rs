@@ -56,7 +56,9 @@ pub(super) struct ConsumerIdleTracker {
 impl ConsumerIdleTracker {
     /// Resets the idle time when a record arrives.
     pub(super) fn on_record(&mut self) {
-        (self.waited, self.checked, self.has_received) = (Duration::ZERO, None, true);
+        self.waited = Duration::ZERO;
+        self.checked = None;
+        self.has_received = true;
     }
 
     /// Accounts for an empty poll at monotonic time `now`. Returns whether a diagnosis is due.

@@ -109,9 +109,10 @@ impl Fetcher {
     /// Applies `change` to a partition, unless its position has been set since the lookup started.
     fn update_if_unchanged(
         &self,
-        (name, stamp): &FetchPositionLookup,
+        lookup: &FetchPositionLookup,
         change: impl FnOnce(&mut AssignedPartition) -> Result<()>,
     ) {
+        let (name, stamp) = lookup;
         let mut assignment = self.assignment.lock();
         let Some(partition) = assignment.unchanged(name, *stamp) else { return };
         if let Err(error) = change(partition) {
@@ -146,7 +147,12 @@ impl Fetcher {
         };
         let committed = match committed {
             Ok(committed) => committed,
-            Err(error) => return unknown.iter().for_each(|sought| self.on_lookup_failed(sought, error.clone())),
+            Err(error) => {
+                for sought in &unknown {
+                    self.on_lookup_failed(sought, error.clone());
+                }
+                return;
+            }
         };
 
         let now = self.network.connector().clock.now();
@@ -232,14 +238,18 @@ impl Fetcher {
                 }
             }
             // The broker does not support the request.
-            Ok(None) => requested.iter().for_each(|position| {
-                self.update_if_unchanged(&position.sought, |partition| {
-                    partition.compared_epoch = position.leader_epoch;
-                    Ok(())
-                });
-            }),
+            Ok(None) => {
+                for position in &requested {
+                    self.update_if_unchanged(&position.sought, |partition| {
+                        partition.compared_epoch = position.leader_epoch;
+                        Ok(())
+                    });
+                }
+            }
             Err(error) => {
-                requested.iter().for_each(|position| self.on_lookup_failed(&position.sought, error.clone()));
+                for position in &requested {
+                    self.on_lookup_failed(&position.sought, error.clone());
+                }
                 self.refresh_assigned();
             }
         }

@@ -206,8 +206,7 @@ impl Consumer {
         self.check_open()?;
         if self.group.is_none() {
             return Err(ClientError::invalid(
-                "group.id is not set: set it to subscribe to topics, or assign \
-                                             partitions",
+                "group.id is not set: set it to subscribe to topics, or assign partitions",
             ));
         }
         if matches!(self.subscription, Subscription::Assigned) {
@@ -433,20 +432,21 @@ impl Consumer {
             }
 
             let clock = self.network.connector().clock.clone();
+            let commit_and_leave = async {
+                // Reserve part of the timeout for leaving the group, because the other members wait for that.
+                tokio::select! {
+                    biased;
+                    () = self.commit_now() => {}
+                    () = clock.sleep(timeout.mul_f64(0.8)) => {
+                        tracing::warn!("the final offset commit timed out, so messages may be delivered again");
+                    }
+                }
+                if self.subscription.is_shared() {
+                    self.leave("the consumer was closed").await;
+                }
+            };
             tokio::select! {
-                () = async {
-                    // Reserve part of the timeout for leaving the group, because the other members wait for that.
-                    tokio::select! {
-                        biased;
-                        () = self.commit_now() => {}
-                        () = clock.sleep(timeout.mul_f64(0.8)) => {
-                            tracing::warn!("the final offset commit timed out, so messages may be delivered again");
-                        }
-                    }
-                    if self.subscription.is_shared() {
-                        self.leave("the consumer was closed").await;
-                    }
-                } => {}
+                () = commit_and_leave => {}
                 () = clock.sleep(timeout) => {}
             }
 

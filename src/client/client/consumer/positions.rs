@@ -77,7 +77,8 @@ impl Consumer {
         let mut assignment = self.assignment.lock();
         assignment.seek(partition, position);
         let assigned = assignment.get_mut(partition).ok_or_else(|| not_assigned(partition))?;
-        (assigned.read_from, assigned.is_sought) = (Uuid::ZERO, true);
+        assigned.read_from = Uuid::ZERO;
+        assigned.is_sought = true;
         drop(assignment);
         self.fetcher.drive();
         Ok(())

@@ -90,7 +90,9 @@ impl Consumer {
             for event in &events {
                 match event {
                     RebalanceEvent::Assigned(names) => {
-                        names.iter().for_each(|name| assignment.add(name.clone()));
+                        for name in names {
+                            assignment.add(name.clone());
+                        }
                         self.fetcher.metrics.record_rebalance();
                     }
                     RebalanceEvent::Revoked(names) => self.revoked.clone_from(names),
@@ -116,10 +118,9 @@ impl Consumer {
         }
 
         let age = self.network.age();
-        if age >= self.network.config().metadata_max_age
-            || (has_missing_topics && age >= self.config.retry.longest)
-            || view.brokers.is_empty()
-        {
+        let is_expired = age >= self.network.config().metadata_max_age;
+        let is_retry_due = has_missing_topics && age >= self.config.retry.longest;
+        if is_expired || is_retry_due || view.brokers.is_empty() {
             self.refresh_subscribed(topics);
         }
     }

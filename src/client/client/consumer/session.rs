@@ -47,9 +47,10 @@ impl FetchSession {
     /// Returns the next request, for these partitions.
     pub(super) fn next(&mut self, wanted: HashMap<TopicPartition, PartitionFetchParams>) -> FetchSessionRequest {
         // A recreated topic has the same name but a new id, which requires a new session.
-        if self.epoch > 0
-            && wanted.iter().any(|(p, params)| self.known.get(p).is_some_and(|k| k.topic_id != params.topic_id))
-        {
+        let is_recreated = |partition: &TopicPartition, params: &PartitionFetchParams| {
+            self.known.get(partition).is_some_and(|known| known.topic_id != params.topic_id)
+        };
+        if self.epoch > 0 && wanted.iter().any(|(partition, params)| is_recreated(partition, params)) {
             self.epoch = 0;
         }
 
@@ -64,8 +65,8 @@ impl FetchSession {
         let to_send = wanted
             .iter()
             .filter(|(partition, params)| self.known.get(partition) != Some(params))
-            .map(|(partition, params)| (partition.clone(), *params));
-        let to_send = to_send.collect();
+            .map(|(partition, params)| (partition.clone(), *params))
+            .collect();
         let removed = self.known.iter().filter(|(partition, _)| !wanted.contains_key(partition));
         let forget = removed.map(|(partition, known)| (partition.clone(), known.topic_id)).collect();
 

@@ -56,7 +56,8 @@ impl Consumer {
         let view = self.network.view();
         for (topic, assigned) in &mut self.whole {
             while view.topics.get(topic).is_some_and(|topic| *assigned < topic.partitions.len()) {
-                let (name, mut assignment) = (TopicPartition::new(&**topic, *assigned as i32), self.assignment.lock());
+                let name = TopicPartition::new(&**topic, *assigned as i32);
+                let mut assignment = self.assignment.lock();
                 assignment.add(name.clone());
                 // Start at the beginning, because all records in a new partition are newer than this consumer.
                 assignment.seek(&name, ConsumerPosition::Reset(EARLIEST));

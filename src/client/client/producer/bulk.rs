@@ -138,20 +138,16 @@ impl<'a> BulkProducer<'a> {
             transactions.check_accepts()?;
         }
 
-        let runs = BulkDeliveryTracker::default();
-        let _patience = producer.accumulator.patience();
-        let topic = topic.clone();
-        let batch_size = AdaptiveBatchSize::new(&producer.config);
         Ok(BulkProducer {
             producer,
-            topic,
+            topic: topic.clone(),
             queues,
             learnt: false,
             full_since: None,
             hurry: None,
-            _patience,
-            runs,
-            batch_size,
+            _patience: producer.accumulator.patience(),
+            runs: BulkDeliveryTracker::default(),
+            batch_size: AdaptiveBatchSize::new(&producer.config),
         })
     }
 
@@ -406,9 +402,10 @@ impl BulkDeliveryTracker {
     fn harvest(&mut self) {
         let mut waiting = Vec::with_capacity(self.closed.len());
         for run in std::mem::take(&mut self.closed) {
-            match run.batch.is_done() {
-                true => self.settle(run),
-                false => waiting.push(run),
+            if run.batch.is_done() {
+                self.settle(run);
+            } else {
+                waiting.push(run);
             }
         }
         self.closed = waiting;

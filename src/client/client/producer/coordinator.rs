@@ -129,11 +129,11 @@ impl TransactionManager {
             self.forget(network, request);
         }
 
-        let what = format!("transactional.id {}", self.id);
+        let subject = format!("transactional.id {}", self.id);
         match &response {
-            Ok(_) if code.is_none() => network.troubles().passed(&what),
+            Ok(_) if code.is_none() => network.troubles().passed(&subject),
             Ok(_) if code.retriable() => {
-                network.note_trouble(&what, &ClientError::kafka(code, format!("{} of {what}", request.key())));
+                network.note_trouble(&subject, &ClientError::kafka(code, format!("{} of {subject}", request.key())));
             }
             _ => {}
         }

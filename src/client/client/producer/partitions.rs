@@ -259,7 +259,8 @@ impl ProduceBatchScheduler {
                 return;
             }
             if identity.epoch == i16::MAX {
-                (self.identity, self.identifying.is_needed) = (None, true);
+                self.identity = None;
+                self.identifying.is_needed = true;
                 return;
             }
             identity.epoch += 1;
@@ -353,9 +354,8 @@ impl ProduceBatchScheduler {
             return self.fail_older(slot, Duration::MAX, &error, false);
         }
 
-        if let Err(code) =
-            view.leader_or_error(&TopicPartition::new(&*partition.queue.topic, partition.queue.partition))
-        {
+        let name = TopicPartition::new(&*partition.queue.topic, partition.queue.partition);
+        if let Err(code) = view.leader_or_error(&name) {
             let error = ClientError::kafka(code, partition.name());
             partition.trouble = Some(error.clone());
             self.results.troubles.push((partition.name(), Some(error)));
@@ -437,7 +437,8 @@ impl ProduceBatchScheduler {
 
         match result {
             Ok(identity) => {
-                (self.identity, self.identifying) = (Some(identity), ProducerIdRequest::default());
+                self.identity = Some(identity);
+                self.identifying = ProducerIdRequest::default();
             }
             Err(error) if error.retriable() => {
                 self.identifying.failures += 1;

@@ -146,9 +146,24 @@ impl ProducerSender {
             if requests.is_empty() {
                 break;
             }
-            requests.into_iter().for_each(|request| self.send(now, request));
+            for request in requests {
+                self.send(now, request);
+            }
         }
 
+        self.start_connections();
+        self.request_producer_id(now);
+        self.send_transaction_request(now);
+
+        let wake_at = self.machine.wake_at(now);
+        self.note_news();
+        let next_report = self.log_failures(now);
+        let next_warning = self.brokers.warn_if_silent(now);
+        let deadlines = [wake_at, self.brokers.take_wake_at(), self.refresh(now), next_report, next_warning];
+        deadlines.into_iter().flatten().min()
+    }
+
+    fn start_connections(&mut self) {
         for node in self.brokers.take_unconnected() {
             let network = self.network.clone();
             self.tasks.push(Box::pin(async move {
@@ -156,24 +171,20 @@ impl ProducerSender {
                 SenderEvent::Connected { node, result }
             }));
         }
-        if let Some(request) = self.machine.identity_request(now) {
-            let network = self.network.clone();
-            let topics = self.accumulator.topics();
-            self.tasks
-                .push(Box::pin(async move { SenderEvent::Identified(identify(&network, &request, &topics).await) }));
-        }
-        if let (Some(call), Some(transactions)) =
-            (self.machine.transaction_call(now), self.accumulator.transactions.clone())
-        {
-            let network = self.network.clone();
-            self.tasks.push(Box::pin(async move { SenderEvent::Coordinated(transactions.send(&network, call).await) }));
-        }
+    }
 
-        let wake_at = self.machine.wake_at(now);
-        self.note_news();
-        let next_report = self.log_failures(now);
-        let next_warning = self.brokers.warn_if_silent(now);
-        [wake_at, self.brokers.take_wake_at(), self.refresh(now), next_report, next_warning].into_iter().flatten().min()
+    fn request_producer_id(&mut self, now: Duration) {
+        let Some(request) = self.machine.identity_request(now) else { return };
+        let network = self.network.clone();
+        let topics = self.accumulator.topics();
+        self.tasks.push(Box::pin(async move { SenderEvent::Identified(identify(&network, &request, &topics).await) }));
+    }
+
+    fn send_transaction_request(&mut self, now: Duration) {
+        let Some(call) = self.machine.transaction_call(now) else { return };
+        let Some(transactions) = self.accumulator.transactions.clone() else { return };
+        let network = self.network.clone();
+        self.tasks.push(Box::pin(async move { SenderEvent::Coordinated(transactions.send(&network, call).await) }));
     }
 
     /// Logs the unobserved failures that are due, and returns the time of the next report.
@@ -293,9 +304,10 @@ impl ProducerSender {
             Err(error) => error.wants_metadata(),
             Ok(response) => {
                 self.note_leaders(response);
-                let mut results = response.responses.iter().flat_map(|topic| &topic.partition_responses);
-                self.network.note_response(node, results.clone().all(|result| result.error_code.is_none()));
-                results.any(|result| result.error_code == ErrorCode::REQUEST_TIMED_OUT)
+                let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
+                let is_all_written = partitions.clone().all(|partition| partition.error_code.is_none());
+                self.network.note_response(node, is_all_written);
+                partitions.any(|partition| partition.error_code == ErrorCode::REQUEST_TIMED_OUT)
             }
         };
 
@@ -354,7 +366,8 @@ impl ProducerSender {
             return Some(self.refreshing.not_before);
         }
 
-        (self.refreshing.is_needed, self.refreshing.is_sent) = (false, true);
+        self.refreshing.is_needed = false;
+        self.refreshing.is_sent = true;
         let network = self.network.clone();
         let refreshing =
             async move { SenderEvent::Refreshed(network.refresh(MetadataRequestScope::Topics(&topics), true).await) };

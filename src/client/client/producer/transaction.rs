@@ -245,7 +245,8 @@ impl TxnStateMachine {
             _ if self.fatal.is_some() => self.fatal.clone(),
             TransactionPhase::Idle | TransactionPhase::Ended { .. } => None,
             TransactionPhase::Ending { waiting: None, .. } => {
-                (self.to_settle, self.is_stale) = (Some(false), !self.raises_epoch);
+                self.to_settle = Some(false);
+                self.is_stale = !self.raises_epoch;
                 None
             }
             TransactionPhase::Beginning(_) | TransactionPhase::Open | TransactionPhase::Ending { .. } => {
@@ -402,7 +403,8 @@ impl TxnStateMachine {
         if let Some(waiting) = self.waiting() {
             self.done(waiting, Err(closed.clone()));
         }
-        (self.phase, self.fatal) = (TransactionPhase::Idle, Some(closed));
+        self.phase = TransactionPhase::Idle;
+        self.fatal = Some(closed);
     }
 
     fn waiting(&self) -> Option<PendingTxnOperation> {

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_connection::Connection;
 use strandline_network::metadata::{CachedBrokerMetadata, MetadataSnapshot};
 use strandline_network::{BrokerConnectionPurpose, NetworkClient};
 use strandline_protocol::messages::share_acknowledge::ShareAcknowledgeResponse;
@@ -55,10 +56,10 @@ pub(super) fn start(inner: &Arc<ShareConsumerInner>, node: NodeId) -> JoinHandle
             }
             drop(inner);
 
-            let first_backoff = network.config().retry.after(1);
             // Reset the failure count if the session stayed healthy for a while.
-            failures =
-                if network.connector().clock.monotonic() - started_at > 10 * first_backoff { 1 } else { failures + 1 };
+            let session_lifetime = network.connector().clock.monotonic() - started_at;
+            let was_healthy = session_lifetime > 10 * network.config().retry.after(1);
+            failures = if was_healthy { 1 } else { failures + 1 };
             network.note_trouble(&subject, &error);
             network.connector().clock.sleep(network.config().retry.after(failures)).await;
         }
@@ -80,19 +81,115 @@ fn is_session_lost(code: ErrorCode) -> bool {
 #[derive(Default)]
 struct ShareFetchPartitionCache {
     known: Option<(Arc<BTreeSet<PartitionId>>, Arc<MetadataSnapshot>)>,
-    own: BTreeSet<PartitionId>,
+    led: BTreeSet<PartitionId>,
 }
 
 impl ShareFetchPartitionCache {
     fn update(&mut self, inner: &ShareConsumerInner, node: NodeId) -> &BTreeSet<PartitionId> {
-        let (assigned, view) = (inner.state.lock().assigned.clone(), inner.network.view());
+        let state = inner.state.lock();
+        let assigned = state.assigned.clone();
+        let view = inner.network.view();
+        drop(state);
+
         let is_same = |(known, seen): &(Arc<_>, Arc<_>)| Arc::ptr_eq(known, &assigned) && Arc::ptr_eq(seen, &view);
         if !self.known.as_ref().is_some_and(is_same) {
             let leaders = inner.leaders().into_iter();
-            self.own = leaders.filter(|(_, leader)| *leader == Some(node)).map(|(partition, _)| partition).collect();
+            self.led = leaders.filter(|(_, leader)| *leader == Some(node)).map(|(partition, _)| partition).collect();
             self.known = Some((assigned, view));
         }
-        &self.own
+        &self.led
+    }
+}
+
+/// The share session with one broker, and its in-flight requests.
+struct ShareReader {
+    node: NodeId,
+    fetch_version: i16,
+    acknowledge_version: i16,
+    timeout: Duration,
+    reporting: InFlightShareRequest<ShareAcknowledgeResponse>,
+    /// The acknowledgements in the `reporting` request.
+    reported: Vec<AcknowledgedRange>,
+    fetching: InFlightShareRequest<ShareFetchResponse>,
+    /// Whether another request was sent after the current fetch. On Strandline brokers, this makes the fetch return
+    /// early.
+    is_overtaken: bool,
+    session: ShareSession,
+    connection: Arc<Connection>,
+}
+
+/// What a reader does after it has sent the requests that are due.
+enum ShareReaderStep {
+    /// Waits for a response, a state change or the deadline.
+    Wait(Option<Duration>),
+    /// Closes the session with these final acknowledgements.
+    CloseSession(Vec<AcknowledgedRange>),
+    Exit,
+}
+
+impl ShareReader {
+    /// Sends the acknowledgements and the fetch that are due.
+    fn send_requests(
+        &mut self,
+        inner: &ShareConsumerInner,
+        partitions: &BTreeSet<PartitionId>,
+        now: Duration,
+    ) -> Result<ShareReaderStep> {
+        let node = self.node;
+        let supports_renewal = self.acknowledge_version >= RENEW_VERSION;
+
+        let mut state = inner.state.lock();
+        let give_back_at = state.give_back(now);
+        let is_done = state.is_over() || (partitions.is_empty() && !state.locks.has(node));
+        if is_done && !self.session.is_open() {
+            return Ok(ShareReaderStep::Exit);
+        }
+
+        let mut final_reports = None;
+        if self.reporting.is_none() && self.session.is_open() {
+            let may_renew = supports_renewal && !state.is_over();
+            let reports = state.locks.take(node, may_renew, now);
+            // Make a pending fetch return first: closing the session under it would cost its records a delivery
+            // attempt.
+            let ends_fetch = self.fetching.is_some() && !self.is_overtaken && (is_done || state.is_isolating());
+            if is_done && self.fetching.is_none() {
+                final_reports = Some(reports);
+            } else if !reports.is_empty() || ends_fetch {
+                self.is_overtaken = true;
+                let reply =
+                    self.connection.start(&self.session.acknowledge(&reports, false), self.acknowledge_version)?;
+                self.reporting = Some(Box::pin(reply.wait(self.timeout)));
+                self.reported = reports;
+            }
+        }
+
+        if self.fetching.is_none()
+            && !partitions.is_empty()
+            && !is_done
+            && let Some(limits) = state.ask(node, inner.config.max_records, now)
+        {
+            state.reads_since.get_or_insert(now);
+            let mut request = self.session.fetch(partitions, limits, &inner.config);
+            request.dead_letter_delivery = state.dead_letter_delivery();
+            let reply = self.connection.start(&request, self.fetch_version)?;
+            self.fetching = Some(Box::pin(reply.wait(self.timeout)));
+            self.is_overtaken = false;
+        }
+
+        set_pending(&mut state.fetching, node, self.fetching.is_some());
+        set_pending(&mut state.reporting, node, self.reporting.is_some());
+        if state.is_confirmed() {
+            inner.confirmed.notify_waiters();
+            if state.is_isolating() && state.fetching.is_empty() {
+                inner.arrived.notify_waiters();
+            }
+        }
+
+        if let Some(reports) = final_reports {
+            return Ok(ShareReaderStep::CloseSession(reports));
+        }
+        let renew_at = state.locks.next_renewal(node).filter(|_| supports_renewal && self.reporting.is_none());
+        Ok(ShareReaderStep::Wait(renew_at.into_iter().chain(give_back_at).min()))
     }
 }
 
@@ -101,92 +198,54 @@ async fn read(weak: &Weak<ShareConsumerInner>, node: NodeId) -> Result<()> {
     let Some(inner) = weak.upgrade() else { return Ok(()) };
     let network = inner.network.clone();
     let connection = network.connection_for(node, BrokerConnectionPurpose::Fetch).await?;
-    let fetch_version = connection.version(ApiKey::ShareFetch)?;
-    let version = connection.version(ApiKey::ShareAcknowledge)?;
-    let timeout = network.config().request_timeout + inner.config.max_wait;
-    let mut session = ShareSession::new(&inner.config.group_id, &inner.member_id);
+    let mut reader = ShareReader {
+        node,
+        fetch_version: connection.version(ApiKey::ShareFetch)?,
+        acknowledge_version: connection.version(ApiKey::ShareAcknowledge)?,
+        timeout: network.config().request_timeout + inner.config.max_wait,
+        reporting: None,
+        reported: Vec::new(),
+        fetching: None,
+        is_overtaken: false,
+        session: ShareSession::new(&inner.config.group_id, &inner.member_id),
+        connection,
+    };
     let mut news = inner.news.subscribe();
     drop(inner);
 
-    let (mut fetching, mut reporting): (
-        InFlightShareRequest<ShareFetchResponse>,
-        InFlightShareRequest<ShareAcknowledgeResponse>,
-    ) = (None, None);
-    let mut reported = Vec::new();
-    let mut partitions = ShareFetchPartitionCache::default();
-    // Whether another request was sent after the current fetch. On Strandline brokers, this makes the fetch return
-    // early.
-    let mut is_overtaken = false;
+    let mut partition_cache = ShareFetchPartitionCache::default();
     loop {
         let Some(inner) = weak.upgrade() else { return Ok(()) };
         news.borrow_and_update();
         let now = network.connector().clock.monotonic();
 
-        let partitions = partitions.update(&inner, node);
-        let mut last = None;
-        let due = {
-            let mut state = inner.state.lock();
-            let given_back = state.give_back(now);
-            let is_done = state.is_over() || (partitions.is_empty() && !state.locks.has(node));
-            if is_done && !session.is_open() {
+        let partitions = partition_cache.update(&inner, node);
+        let step = reader.send_requests(&inner, partitions, now)?;
+        let due = match step {
+            ShareReaderStep::Wait(due) => due,
+            ShareReaderStep::CloseSession(reports) => {
+                let reply =
+                    reader.connection.start(&reader.session.acknowledge(&reports, true), reader.acknowledge_version)?;
+                let response = reply.wait(reader.timeout).await?;
+                inner.reported(node, &reports, &response, now);
                 return Ok(());
             }
-            if reporting.is_none() && session.is_open() {
-                let may_renew = version >= RENEW_VERSION && !state.is_over();
-                let reports = state.locks.take(node, may_renew, now);
-                // Make a pending fetch return first: closing the session under it would cost its records a delivery
-                // attempt.
-                let ends_fetch = fetching.is_some() && !is_overtaken && (is_done || state.is_isolating());
-                if is_done && fetching.is_none() {
-                    last = Some(reports);
-                } else if !reports.is_empty() || ends_fetch {
-                    is_overtaken = true;
-                    let reply = connection.start(&session.acknowledge(&reports, false), version)?;
-                    reporting = Some(Box::pin(reply.wait(timeout)));
-                    reported = reports;
-                }
-            }
-            if fetching.is_none()
-                && !partitions.is_empty()
-                && !is_done
-                && let Some(want) = state.ask(node, inner.config.max_records, now)
-            {
-                state.reads_since.get_or_insert(now);
-                let mut request = session.fetch(partitions, want, &inner.config);
-                request.dead_letter_delivery = state.dead_letter_delivery();
-                fetching = Some(Box::pin(connection.start(&request, fetch_version)?.wait(timeout)));
-                is_overtaken = false;
-            }
-            set_pending(&mut state.fetching, node, fetching.is_some());
-            set_pending(&mut state.reporting, node, reporting.is_some());
-            if state.is_confirmed() {
-                inner.confirmed.notify_waiters();
-                if state.is_isolating() && state.fetching.is_empty() {
-                    inner.arrived.notify_waiters();
-                }
-            }
-            let renewal = state.locks.next_renewal(node).filter(|_| version >= RENEW_VERSION && reporting.is_none());
-            renewal.into_iter().chain(given_back).min()
+            ShareReaderStep::Exit => return Ok(()),
         };
-        if let Some(reports) = last {
-            let reply = connection.start(&session.acknowledge(&reports, true), version)?;
-            inner.reported(node, &reports, &reply.wait(timeout).await?, now);
-            return Ok(());
-        }
         drop(inner);
 
         tokio::select! {
-            response = answered(&mut fetching) => {
-                fetching = None;
+            response = answered(&mut reader.fetching) => {
+                reader.fetching = None;
                 let Some(inner) = weak.upgrade() else { return Ok(()) };
                 inner.fetched(node, response?)?;
             }
-            response = answered(&mut reporting) => {
-                reporting = None;
+            response = answered(&mut reader.reporting) => {
+                reader.reporting = None;
                 let Some(inner) = weak.upgrade() else { return Ok(()) };
                 let response = response?;
                 let now = network.connector().clock.monotonic();
-                if inner.reported(node, &std::mem::take(&mut reported), &response, now) {
+                if inner.reported(node, &std::mem::take(&mut reader.reported), &response, now) {
                     network.connector().clock.sleep(network.config().retry.after(1)).await;
                 }
                 if is_session_lost(response.error_code) {
@@ -202,10 +261,11 @@ async fn read(weak: &Weak<ShareConsumerInner>, node: NodeId) -> Result<()> {
 
 /// Adds `node` to `brokers` while it has a request in flight, and removes it otherwise.
 fn set_pending(brokers: &mut BTreeSet<NodeId>, node: NodeId, is_pending: bool) {
-    match is_pending {
-        true => brokers.insert(node),
-        false => brokers.remove(&node),
-    };
+    if is_pending {
+        brokers.insert(node);
+    } else {
+        brokers.remove(&node);
+    }
 }
 
 /// Waits for the pending response, or forever if there is none.
@@ -287,20 +347,20 @@ impl ShareConsumerInner {
             return false;
         }
 
-        let place = Arc::new(TopicPartition::new(topic, id.1));
+        let partition = Arc::new(TopicPartition::new(topic, id.1));
         let budget = self.state.lock().decompression_room();
-        let fetched = delivered(&place, &data.records, &data.acquired_records, budget);
+        let fetched = delivered(&partition, &data.records, &data.acquired_records, budget);
         let now = self.network.connector().clock.monotonic();
 
         let mut state = self.state.lock();
         for range in &data.acquired_records {
             state.locks.add(node, id, (range.first_offset, range.last_offset), (lock_duration, now));
         }
-        for range in fetched.gaps {
-            state.locks.decide_all(id, range, AcknowledgeType::Gap);
+        for (first, last) in fetched.gaps {
+            state.locks.decide_all(id, (first, last), AcknowledgeType::Gap);
         }
         for (first, last, error) in fetched.damaged {
-            tracing::error!("{place} has a damaged batch, so the group skips offsets {first} to {last}: {error}");
+            tracing::error!("{partition} has a damaged batch, so the group skips offsets {first} to {last}: {error}");
             state.locks.decide_all(id, (first, last), AcknowledgeType::Reject);
         }
 
@@ -337,7 +397,7 @@ impl ShareConsumerInner {
         response: &ShareAcknowledgeResponse,
         now: Duration,
     ) -> bool {
-        let code = |partition: PartitionId| {
+        let partition_code = |partition: PartitionId| {
             let topic = response.responses.iter().find(|topic| topic.topic_id == partition.0)?;
             let data = topic.partitions.iter().find(|data| data.partition_index == partition.1)?;
             Some(data.error_code)
@@ -347,7 +407,7 @@ impl ShareConsumerInner {
         let mut state = self.state.lock();
         for report in reports {
             let code = match response.error_code {
-                ErrorCode::NONE => code(report.partition).unwrap_or(ErrorCode::NONE),
+                ErrorCode::NONE => partition_code(report.partition).unwrap_or(ErrorCode::NONE),
                 code => code,
             };
 
@@ -380,8 +440,7 @@ impl ShareConsumerInner {
                 _ => {
                     state.counts.late += job_count;
                     let index = report.partition.1;
-                    let first = report.first;
-                    let last = report.last;
+                    let AcknowledgedRange { first, last, .. } = report;
                     tracing::warn!(
                         "group {}: the broker did not confirm the acknowledgement of jobs {first} to {last} of partition \
                          {index}, so they may run again if their topic still exists: {code}",

@@ -263,10 +263,9 @@ async fn batch_at(admin: &Admin, partition: &TopicPartition, offset: Offset) -> 
         fetched => fetched?,
     };
 
-    let Some(Ok(size)) = batches(&fetched.batches).next().map(|batch| batch.map(|batch| batch.size_in_bytes())) else {
-        return Ok(None);
-    };
-    let batch = FetchedBatch::new(&Arc::new(partition.clone()), fetched.batches.slice(..size), offset);
+    let Some(Ok(first)) = batches(&fetched.batches).next() else { return Ok(None) };
+    let bytes = fetched.batches.slice(..first.size_in_bytes());
+    let batch = FetchedBatch::new(&Arc::new(partition.clone()), bytes, offset);
     batch.map_err(|error| ClientError::invalid(format!("{partition} at offset {offset}: {error}")))
 }
 

@@ -55,9 +55,9 @@ impl ShareSession {
         limits: ShareFetchRequestLimits,
         config: &ShareConsumerConfig,
     ) -> ShareFetchRequest {
-        let new = by_topic(partitions.difference(&self.partitions).map(|partition| (*partition, ())));
+        let added = by_topic(partitions.difference(&self.partitions).map(|partition| (*partition, ())));
         let partition = |(partition_index, ())| FetchPartition { partition_index, ..Default::default() };
-        let topics = new.into_iter().map(|(topic_id, partitions)| FetchTopic {
+        let topics = added.into_iter().map(|(topic_id, partitions)| FetchTopic {
             topic_id,
             partitions: partitions.into_iter().map(partition).collect(),
         });

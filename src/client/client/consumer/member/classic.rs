@@ -407,7 +407,9 @@ impl ClassicMember {
         }
 
         self.previous = (Vec::new(), -1);
-        (self.rebalance, self.counts, self.heartbeat) = (RebalanceProgress::Due, None, None);
+        self.rebalance = RebalanceProgress::Due;
+        self.counts = None;
+        self.heartbeat = None;
     }
 
     /// Applies a new assignment and reports it to the caller.
@@ -487,7 +489,8 @@ impl ClassicMember {
             // If LeaveGroup did not succeed, the coordinator removes the member after `session.timeout.ms`.
             self.pending_leaves.remove(index);
         } else {
-            (leave.ticket, leave.at) = (None, now + self.common.settings.backoff(leave.attempts));
+            leave.ticket = None;
+            leave.at = now + self.common.settings.backoff(leave.attempts);
         }
         true
     }
@@ -586,7 +589,8 @@ impl GroupMembership for ClassicMember {
         let tickets = self.common.tickets;
         let pending_leaves = std::mem::take(&mut self.pending_leaves);
         *self = ClassicMember::new(settings);
-        (self.common.tickets, self.pending_leaves) = (tickets, pending_leaves);
+        self.common.tickets = tickets;
+        self.pending_leaves = pending_leaves;
         self.advance(now)
     }
 

@@ -154,7 +154,8 @@ impl ConsumerMember {
     /// Runs any timers that are due and returns the accumulated effects.
     fn advance(&mut self, now: Duration) -> GroupMemberEffects {
         if self.phase == GroupMemberPhase::Out && self.is_wanted && !self.is_lost {
-            (self.phase, self.reported) = (GroupMemberPhase::Joining, None);
+            self.phase = GroupMemberPhase::Joining;
+            self.reported = None;
         }
         if self.is_active() && self.common.has_poll_timed_out(now) {
             self.remove(MemberRemovalReason::NotPolled);
@@ -162,11 +163,10 @@ impl ConsumerMember {
         }
 
         if self.is_active() && self.heartbeat.is_none() {
-            let has_changed = self.failures == 0
-                && (self.must_acknowledge_assignment()
-                    || self.reported.as_ref().is_none_or(|reported| {
-                        !reported.topics.eq(&self.topics) || !reported.owned.iter().eq(self.owned.keys())
-                    }));
+            let is_unreported = self.reported.as_ref().is_none_or(|reported| {
+                !reported.topics.eq(&self.topics) || !reported.owned.iter().eq(self.owned.keys())
+            });
+            let has_changed = self.failures == 0 && (self.must_acknowledge_assignment() || is_unreported);
             if has_changed || self.heartbeat_at <= now {
                 self.send_heartbeat();
             }
@@ -215,8 +215,12 @@ impl ConsumerMember {
     }
 
     fn heartbeat_answered(&mut self, response: &ConsumerGroupHeartbeatResponse, now: Duration) {
-        (self.phase, self.epoch, self.failures) = (GroupMemberPhase::Member, response.member_epoch, 0);
-        (self.common.accepted_at, self.common.removal, self.common.error) = (now, None, None);
+        self.phase = GroupMemberPhase::Member;
+        self.epoch = response.member_epoch;
+        self.failures = 0;
+        self.common.accepted_at = now;
+        self.common.removal = None;
+        self.common.error = None;
 
         let interval_ms = u64::try_from(response.heartbeat_interval_ms).unwrap_or_default().max(1);
         self.heartbeat_at = now + Duration::from_millis(interval_ms);
@@ -297,7 +301,8 @@ impl ConsumerMember {
         self.assigned.clear();
 
         if removal != MemberRemovalReason::NotPolled {
-            (self.phase, self.heartbeat) = (GroupMemberPhase::Out, None);
+            self.phase = GroupMemberPhase::Out;
+            self.heartbeat = None;
         }
         self.is_wanted = removal != MemberRemovalReason::NotPolled;
     }
@@ -312,9 +317,10 @@ impl ConsumerMember {
         }
 
         self.is_wanted = false;
-        self.phase = match joins || self.may_be_listed {
-            true => GroupMemberPhase::Leaving { ticket: None, attempts: 0, at: now },
-            false => GroupMemberPhase::Out,
+        self.phase = if joins || self.may_be_listed {
+            GroupMemberPhase::Leaving { ticket: None, attempts: 0, at: now }
+        } else {
+            GroupMemberPhase::Out
         };
     }
 
@@ -347,7 +353,8 @@ impl ConsumerMember {
             self.phase = GroupMemberPhase::Leaving { ticket: None, attempts, at };
         } else {
             // If the request did not get through, the coordinator removes the member after its session timeout.
-            (self.phase, self.may_be_listed) = (GroupMemberPhase::Out, false);
+            self.phase = GroupMemberPhase::Out;
+            self.may_be_listed = false;
         }
     }
 
@@ -470,8 +477,11 @@ impl GroupMembership for ConsumerMember {
         self.owned.clear();
         self.revoked.clear();
         self.assigned.clear();
-        (self.is_lost, self.epoch, self.common.polls) = (false, -1, PollTimer::Never);
-        (self.common.removal, self.common.error) = (None, None);
+        self.is_lost = false;
+        self.epoch = -1;
+        self.common.polls = PollTimer::Never;
+        self.common.removal = None;
+        self.common.error = None;
         self.advance(now)
     }
 

@@ -37,20 +37,19 @@ impl GroupAssignmentInput {
         assignor: PartitionAssignor,
         response: &JoinGroupResponse,
     ) -> Result<GroupAssignmentInput> {
-        let members = response.members.iter().map(|member| {
+        let mut members = Vec::with_capacity(response.members.len());
+        for member in &response.members {
+            let id = &member.member_id;
             let instance_id = member.group_instance_id.as_deref();
-            read_subscription(assignor, &member.member_id, instance_id, member.metadata.clone()).map_err(|cause| {
-                let id = &member.member_id;
-                ClientError::invalid(format!(
-                    "could not decode the subscription of member {id} of group {group}: {cause}"
-                ))
-            })
-        });
-        Ok(GroupAssignmentInput {
-            assignor,
-            members: members.collect::<Result<_>>()?,
-            is_settled: response.skip_assignment,
-        })
+            let subscription =
+                read_subscription(assignor, id, instance_id, member.metadata.clone()).map_err(|cause| {
+                    ClientError::invalid(format!(
+                        "could not decode the subscription of member {id} of group {group}: {cause}"
+                    ))
+                })?;
+            members.push(subscription);
+        }
+        Ok(GroupAssignmentInput { assignor, members, is_settled: response.skip_assignment })
     }
 
     /// Returns the topics to which the members subscribe.

@@ -258,7 +258,9 @@ impl PartitionProduceState {
                     if !self.in_flight.is_empty() {
                         return PartitionSendAction::Later(None);
                     }
-                    (self.identity, self.next_sequence, self.is_known) = (Some(identity), 0, false);
+                    self.identity = Some(identity);
+                    self.next_sequence = 0;
+                    self.is_known = false;
                 }
                 Some(_) if !self.is_known && !self.in_flight.is_empty() => return PartitionSendAction::Later(None),
                 Some(_) if self.is_window_full() => return PartitionSendAction::Later(None),
@@ -304,16 +306,14 @@ impl PartitionProduceState {
         self.next_sequence = increment_sequence(base_sequence, count);
         self.in_flight.insert(order);
 
-        let attempts = 1;
-        let may_be_written = false;
         PartitionSendAction::Batch(SealedBatch {
             delivery,
             bytes,
             count,
             created,
             reserved,
-            attempts,
-            may_be_written,
+            attempts: 1,
+            may_be_written: false,
             order,
             identity,
             base_sequence,
@@ -348,17 +348,19 @@ impl PartitionProduceState {
 
         self.is_known |= sealed.identity == self.identity;
         self.gap = self.gap.filter(|gap| *gap > sealed.order);
-        let (newest, end) = self.newest.unzip();
-        self.newest =
-            self.newest.max(Some((sealed.order, base_offset.map(|offset| offset.saturating_add(sealed.count.into())))));
+        let (previous_order, previous_end) = self.newest.unzip();
+        let end_offset = base_offset.map(|offset| offset.saturating_add(sealed.count.into()));
+        self.newest = self.newest.max(Some((sealed.order, end_offset)));
 
-        let records: i64 = self.refused.iter().map(|(older, _)| i64::from(older.count)).sum();
-        let has_room = end.flatten().zip(base_offset).is_none_or(|(end, base)| base - end >= records);
-        let checked = |(older, error): RejectedBatch| {
-            let is_written = older.may_be_written && has_room && Some(older.order) > newest;
-            ((older, error), is_written)
-        };
-        self.refused.drain(..).map(checked).collect()
+        let rejected_records: i64 = self.refused.iter().map(|(older, _)| i64::from(older.count)).sum();
+        let rejected_records_fit =
+            previous_end.flatten().zip(base_offset).is_none_or(|(end, base)| base - end >= rejected_records);
+        let mut outcomes = Vec::with_capacity(self.refused.len());
+        for (older, error) in self.refused.drain(..) {
+            let is_written = older.may_be_written && rejected_records_fit && Some(older.order) > previous_order;
+            outcomes.push(((older, error), is_written));
+        }
+        outcomes
     }
 
     /// Returns whether no older batch is in flight or waiting for a retry.
@@ -391,7 +393,10 @@ impl PartitionProduceState {
     /// returned.
     pub(super) fn restart(&mut self, identity: ProducerIdAndEpoch) -> Vec<RejectedBatch> {
         debug_assert!(self.again.is_empty() && self.in_flight.is_empty());
-        (self.identity, self.next_sequence, self.is_known, self.gap) = (Some(identity), 0, false, None);
+        self.identity = Some(identity);
+        self.next_sequence = 0;
+        self.is_known = false;
+        self.gap = None;
         self.hole = None;
 
         let newest = self.newest.map(|(order, _)| order);
@@ -403,7 +408,8 @@ impl PartitionProduceState {
             if let Ok(batch) = Batch::parse(&sealed.bytes) {
                 sealed.bytes = batch.with_producer(identity.id, identity.epoch, self.next_sequence);
             }
-            (sealed.identity, sealed.base_sequence) = (Some(identity), self.next_sequence);
+            sealed.identity = Some(identity);
+            sealed.base_sequence = self.next_sequence;
             self.next_sequence = increment_sequence(self.next_sequence, sealed.count);
             self.again.push_back(sealed);
         }

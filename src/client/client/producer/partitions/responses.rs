@@ -30,10 +30,10 @@ impl ProduceBatchScheduler {
     /// Handles the response to a request, or the request's failure. With `acks=0`, an empty response is passed
     /// immediately.
     pub(crate) fn answered(&mut self, now: Duration, sent: Vec<InFlightBatch>, result: Result<ProduceResponse>) {
-        for InFlightBatch { slot, at, sealed, .. } in &sent {
+        for InFlightBatch { slot, at: sent_at, sealed, .. } in &sent {
             self.all[*slot].remove_in_flight(sealed);
             if let Ok(response) = &result {
-                self.adapt_batch_size(*slot, sealed, now.saturating_sub(*at), response.throttle_time_ms > 0);
+                self.adapt_batch_size(*slot, sealed, now.saturating_sub(*sent_at), response.throttle_time_ms > 0);
             }
         }
 
@@ -53,13 +53,12 @@ impl ProduceBatchScheduler {
 
             let queue = &self.all[slot].queue;
             // A response identifies topics by name or by id, depending on its version.
-            let topics = response.responses.iter().filter(|topic| match topic.name.is_empty() {
-                true => topic.topic_id == topic_id,
-                false => *topic.name == *queue.topic,
+            let topics = response.responses.iter().filter(|topic| {
+                if topic.name.is_empty() { topic.topic_id == topic_id } else { *topic.name == *queue.topic }
             });
-            let mut results = topics.flat_map(|topic| &topic.partition_responses);
-            match results.find(|result| result.index == queue.partition) {
-                Some(result) => self.handle_partition_response(now, slot, sealed, result),
+            let mut partitions = topics.flat_map(|topic| &topic.partition_responses);
+            match partitions.find(|partition| partition.index == queue.partition) {
+                Some(partition) => self.handle_partition_response(now, slot, sealed, partition),
                 None => {
                     let context = format!("{}: no answer", self.all[slot].name());
                     let error = ClientError::kafka(ErrorCode::UNKNOWN_SERVER_ERROR, context);
@@ -184,9 +183,10 @@ impl ProduceBatchScheduler {
 
     fn written(&mut self, slot: usize, sealed: SealedBatch, base_offset: Option<i64>, append_time: Option<Timestamp>) {
         for ((older, error), is_written) in self.all[slot].written(&sealed, base_offset) {
-            match is_written {
-                true => self.results.written(older, None, None),
-                false => self.fail_refused(older, error),
+            if is_written {
+                self.results.written(older, None, None);
+            } else {
+                self.fail_refused(older, error);
             }
         }
 
@@ -235,13 +235,14 @@ impl ProduceBatchScheduler {
         }
 
         let is_oldest = partition.is_oldest(&sealed);
-        let may_repeat = match is_out_of_sequence {
+        let may_retry = if is_out_of_sequence {
             // Only the coordinator can bump the epoch of a transactional producer.
-            true => !is_oldest || self.config.transactional.is_none(),
-            false => error.retriable(),
+            !is_oldest || self.config.transactional.is_none()
+        } else {
+            error.retriable()
         };
         let has_attempts = i64::from(sealed.attempts) <= i64::from(self.config.retries);
-        if !may_repeat || !in_time || !has_attempts {
+        if !may_retry || !in_time || !has_attempts {
             return self.give_up(slot, sealed, error, Arc::new([]));
         }
 

@@ -84,7 +84,8 @@ impl ProducerConnectionStates {
     /// Records the result of a connection attempt.
     pub(super) fn connected(&mut self, node: NodeId, error: Option<&ClientError>, now: Duration, retry: Backoff) {
         let broker = self.all.entry(node).or_default();
-        (broker.is_connecting, broker.trouble) = (false, error.cloned());
+        broker.is_connecting = false;
+        broker.trouble = error.cloned();
         if error.is_some() {
             broker.failures += 1;
             broker.not_before = now + retry.after(broker.failures);

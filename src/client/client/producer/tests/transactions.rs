@@ -109,9 +109,10 @@ async fn transaction(clock: &ManualClock, producer: &Producer, values: &[&str], 
     for _ in 0..20 {
         tokio::task::yield_now().await;
     }
-    match committed {
-        true => while_time_passes(clock, producer.commit_transaction()).await,
-        false => while_time_passes(clock, producer.abort_transaction()).await,
+    if committed {
+        while_time_passes(clock, producer.commit_transaction()).await
+    } else {
+        while_time_passes(clock, producer.abort_transaction()).await
     }
 }
 

@@ -86,9 +86,13 @@ impl TxnRequest {
     /// Clears the fields that `version` does not support.
     pub fn fit(&mut self, version: i16) {
         match self {
-            TxnRequest::Init(init) if version < NAMES_PRODUCER => (init.producer_id, init.producer_epoch) = (-1, -1),
+            TxnRequest::Init(init) if version < NAMES_PRODUCER => {
+                init.producer_id = -1;
+                init.producer_epoch = -1;
+            }
             TxnRequest::CommitOffsets(commit) if version < NAMES_MEMBER => {
-                (commit.generation_id_or_member_epoch, commit.group_instance_id) = (-1, None);
+                commit.generation_id_or_member_epoch = -1;
+                commit.group_instance_id = None;
                 commit.member_id = Str::default();
             }
             _ => {}
@@ -160,13 +164,14 @@ impl TxnRequestFactory<'_> {
         for partition in partitions {
             topics.entry(&partition.topic).or_default().push(partition.partition);
         }
-        let topic = |(name, partitions): (&str, Vec<i32>)| AddPartitionsToTxnTopic { name: name.into(), partitions };
+        let topics =
+            topics.into_iter().map(|(name, partitions)| AddPartitionsToTxnTopic { name: name.into(), partitions });
 
         let request = AddPartitionsToTxnRequest {
             v3_and_below_transactional_id: self.transactional_id.clone(),
             v3_and_below_producer_id: self.identity.id,
             v3_and_below_producer_epoch: self.identity.epoch,
-            v3_and_below_topics: topics.into_iter().map(topic).collect(),
+            v3_and_below_topics: topics.collect(),
             ..Default::default()
         };
         VersionedTxnRequest { request: TxnRequest::AddPartitions(request), most: OLD_ADD }
@@ -197,10 +202,10 @@ impl TxnRequestFactory<'_> {
             });
         }
 
-        let topic = |(name, mut partitions): (&str, Vec<TxnOffsetCommitRequestPartition>)| {
+        let topics = topics.into_iter().map(|(name, mut partitions)| {
             partitions.sort_by_key(|partition| partition.partition_index);
             TxnOffsetCommitRequestTopic { name: name.into(), partitions, ..Default::default() }
-        };
+        });
 
         let request = TxnOffsetCommitRequest {
             transactional_id: self.transactional_id.clone(),
@@ -210,7 +215,7 @@ impl TxnRequestFactory<'_> {
             generation_id_or_member_epoch: committer.generation,
             member_id: committer.member_id.as_str().into(),
             group_instance_id: committer.instance_id.as_deref().map(Str::from),
-            topics: topics.into_iter().map(topic).collect(),
+            topics: topics.collect(),
         };
         let most = if self.raises_epoch { COMMIT_BY_NAME } else { OLD_COMMIT };
         VersionedTxnRequest { request: TxnRequest::CommitOffsets(request), most }

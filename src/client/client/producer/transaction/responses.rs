@@ -36,7 +36,8 @@ impl TxnStateMachine {
         let result = result.and_then(|response| match response.error() {
             ErrorCode::NONE => Ok(response),
             code => {
-                Err(offsets::explained(ClientError::kafka(code, self.context(&step, code)).for_request(api_of(&step))))
+                let error = ClientError::kafka(code, self.context(&step, code)).for_request(api_of(&step));
+                Err(offsets::explained(error))
             }
         });
 
@@ -80,7 +81,9 @@ impl TxnStateMachine {
     }
 
     fn reset_backoff(&mut self) {
-        (self.failures, self.last_error, self.not_before) = (0, None, Duration::ZERO);
+        self.failures = 0;
+        self.last_error = None;
+        self.not_before = Duration::ZERO;
     }
 
     fn back_off(&mut self, step: &InFlightTxnRequest, now: Duration, error: ClientError) {
@@ -113,11 +116,13 @@ impl TxnStateMachine {
     fn succeeded(&mut self, step: InFlightTxnRequest, sent_at: Duration, response: TxnResponse) {
         match (step, response) {
             (InFlightTxnRequest::Features, TxnResponse::Features(response)) => {
-                (self.raises_epoch, self.knows_protocol) = (raises_epoch(&response), true);
+                self.raises_epoch = raises_epoch(&response);
+                self.knows_protocol = true;
             }
             (InFlightTxnRequest::Init, TxnResponse::Init(response)) => {
                 self.identity = Some(ProducerIdAndEpoch { id: response.producer_id, epoch: response.producer_epoch });
-                (self.is_stale, self.knows_protocol) = (false, false);
+                self.is_stale = false;
+                self.knows_protocol = false;
             }
             (InFlightTxnRequest::AddPartitions(partitions), _) => {
                 self.current.since.get_or_insert(sent_at);
@@ -126,7 +131,9 @@ impl TxnStateMachine {
             }
             (InFlightTxnRequest::AddOffsets, _) => {
                 self.current.since.get_or_insert(sent_at);
-                self.current.offsets.front_mut().into_iter().for_each(|first| first.is_added = true);
+                if let Some(first) = self.current.offsets.front_mut() {
+                    first.is_added = true;
+                }
             }
             (InFlightTxnRequest::CommitOffsets, _) => {
                 self.current.since.get_or_insert(sent_at);
@@ -179,9 +186,10 @@ impl TxnStateMachine {
     fn end_refused(&mut self, committed: bool, error: ClientError, has_response: bool) {
         match self.phase {
             TransactionPhase::Ending { committed: true, .. } => {
-                let is_unclear = match has_response {
-                    true => error.code() == Some(ErrorCode::UNKNOWN_SERVER_ERROR),
-                    false => self.current.is_unclear,
+                let is_unclear = if has_response {
+                    error.code() == Some(ErrorCode::UNKNOWN_SERVER_ERROR)
+                } else {
+                    self.current.is_unclear
                 };
                 if is_unclear { self.call_failed(error) } else { self.commit_refused(error) }
             }
@@ -192,9 +200,10 @@ impl TxnStateMachine {
                 } else if self.raises_epoch {
                     // The transaction has ended, but the new epoch is unknown. If it was committed, repeating the
                     // commit returns the epoch.
-                    match matches!(self.phase, TransactionPhase::Beginning(_)) && !committed {
-                        true => self.to_settle = Some(true),
-                        false => self.is_stale = true,
+                    if matches!(self.phase, TransactionPhase::Beginning(_)) && !committed {
+                        self.to_settle = Some(true);
+                    } else {
+                        self.is_stale = true;
                     }
                 }
                 self.ended();
@@ -214,7 +223,9 @@ impl TxnStateMachine {
     /// Handles the success of the abort requested by `examine`: the producer was not fenced, so the transaction timed
     /// out.
     fn on_timeout_confirmed(&mut self) {
-        (self.current.is_late, self.current.is_examined, self.current.since) = (true, false, None);
+        self.current.is_late = true;
+        self.current.is_examined = false;
+        self.current.since = None;
         match self.waiting() {
             Some(waiting) => {
                 self.phase = TransactionPhase::Open;
@@ -238,16 +249,18 @@ impl TxnStateMachine {
     /// Handles a rejected commit, after which the transaction can only be aborted.
     fn commit_refused(&mut self, error: ClientError) {
         let Some(waiting) = self.waiting() else { return };
-        (self.phase, self.current.is_examined) = (TransactionPhase::Open, false);
+        self.phase = TransactionPhase::Open;
+        self.current.is_examined = false;
         self.fail(error.clone());
         self.done(waiting, Err(error));
     }
 
     /// Marks the producer as fenced, which is permanent.
     fn fence(&mut self) {
-        let cause = match self.current.is_late && !self.raises_epoch {
-            true => self.timeout_message(),
-            false => "another producer or an administrator has taken over its transactional.id".to_owned(),
+        let cause = if self.current.is_late && !self.raises_epoch {
+            self.timeout_message()
+        } else {
+            "another producer or an administrator has taken over its transactional.id".to_owned()
         };
         let advice = format!("{cause}: close this producer, and create a new one");
         let context = format!("producer of transactional.id {}", self.id);
@@ -257,7 +270,8 @@ impl TxnStateMachine {
         if let Some(waiting) = self.waiting() {
             self.done(waiting, Err(error.clone()));
         }
-        (self.phase, self.fatal) = (TransactionPhase::Idle, Some(error));
+        self.phase = TransactionPhase::Idle;
+        self.fatal = Some(error);
     }
 
     fn timeout_message(&self) -> String {

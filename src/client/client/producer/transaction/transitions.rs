@@ -81,7 +81,8 @@ impl TxnStateMachine {
 
         match self.phase {
             TransactionPhase::Beginning(waiting) if self.preparation().is_none() => {
-                (self.phase, self.current) = (TransactionPhase::Open, CurrentTransaction::default());
+                self.phase = TransactionPhase::Open;
+                self.current = CurrentTransaction::default();
                 self.done(waiting, Ok(()));
             }
             TransactionPhase::Ending { committed: true, waiting: Some(waiting) }
@@ -102,7 +103,8 @@ impl TxnStateMachine {
     pub(super) fn ended(&mut self) {
         if let TransactionPhase::Ending { committed, waiting } = self.phase {
             if self.current.has_strays && !self.raises_epoch {
-                (self.to_settle, self.is_stale) = (Some(false), true);
+                self.to_settle = Some(false);
+                self.is_stale = true;
             }
 
             self.current = CurrentTransaction::default();

@@ -150,11 +150,14 @@ impl Coordinator for Classic {
 
 impl Classic {
     fn check(&self, member_id: &str, generation: i32) -> ErrorCode {
-        match self.members.contains(member_id) {
-            false => ErrorCode::UNKNOWN_MEMBER_ID,
-            true if generation != self.generation => ErrorCode::ILLEGAL_GENERATION,
-            true if self.is_rebalancing => ErrorCode::REBALANCE_IN_PROGRESS,
-            true => ErrorCode::NONE,
+        if !self.members.contains(member_id) {
+            ErrorCode::UNKNOWN_MEMBER_ID
+        } else if generation != self.generation {
+            ErrorCode::ILLEGAL_GENERATION
+        } else if self.is_rebalancing {
+            ErrorCode::REBALANCE_IN_PROGRESS
+        } else {
+            ErrorCode::NONE
         }
     }
 }
@@ -479,9 +482,10 @@ impl<M: GroupMembership> GroupMembership for FaultyMember<M> {
     }
 
     fn committer(&self) -> ConsumerGroupMetadata {
-        match self.1 == InjectedBug::ForgetsItself && self.0.removal().is_some() {
-            true => ConsumerGroupMetadata::anyone("g"),
-            false => self.0.committer(),
+        if self.1 == InjectedBug::ForgetsItself && self.0.removal().is_some() {
+            ConsumerGroupMetadata::anyone("g")
+        } else {
+            self.0.committer()
         }
     }
 

@@ -272,9 +272,10 @@ fn poll_timeout_leaves_group_but_keeps_commit_identity() {
     let mut member = settled(&[("max.poll.interval.ms", "10000")]);
     while member.member.removal().is_none() {
         assert!(member.now < Duration::from_secs(1_011));
-        match member.requests.is_empty() {
-            true => member.wake(),
-            false => drop(member.beats(ErrorCode::NONE)),
+        if member.requests.is_empty() {
+            member.wake();
+        } else {
+            drop(member.beats(ErrorCode::NONE));
         }
     }
     assert_eq!(member.leaves(ErrorCode::NONE), "m");
