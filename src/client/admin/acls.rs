@@ -30,6 +30,7 @@ impl Admin {
                 response.results.iter().map(|result| result.error_code).find(|code| *code != ErrorCode::NONE)
             })
             .await?;
+
         let mut results = response.results.into_iter();
         let acl_results = acls.iter().map(|acl| {
             let context = || format!("create the ACL for {}", acl.principal);
@@ -59,8 +60,10 @@ impl Admin {
             permission_type: filter.permission.map_or(ANY, |permission| permission as i8),
         };
         let response = self.ask_until(&request, |response| Some(response.error_code)).await?;
+
         let context = || "describe the access control lists".to_owned();
         outcome(ApiKey::DescribeAcls, response.error_code, response.error_message.as_ref(), context, ())?;
+
         let acls = response.resources.iter().flat_map(|resource| {
             let resource_codes = (resource.resource_type, &resource.resource_name, resource.pattern_type);
             resource.acls.iter().filter_map(move |acl| {
@@ -88,9 +91,11 @@ impl Admin {
         let response = self
             .ask_until(&request, |response| response.filter_results.first().map(|result| result.error_code))
             .await?;
+
         let context = || "delete ACLs".to_owned();
         let result = response.filter_results.into_iter().next().ok_or_else(|| unanswered(context()))?;
         outcome(ApiKey::DeleteAcls, result.error_code, result.error_message.as_ref(), context, ())?;
+
         let mut deleted = Vec::new();
         for acl in result.matching_acls {
             outcome(ApiKey::DeleteAcls, acl.error_code, acl.error_message.as_ref(), context, ())?;

@@ -97,6 +97,7 @@ impl Admin {
             }
             result => result?,
         };
+
         let request = DescribeClusterRequest { include_fenced_brokers, ..Default::default() };
         let response = self.ask(&request).await?;
         outcome(
@@ -106,6 +107,7 @@ impl Admin {
             || "describe the cluster".to_owned(),
             (),
         )?;
+
         let described = response.brokers.into_iter().map(|broker| DescribedBroker {
             broker: CachedBrokerMetadata {
                 id: broker.broker_id,
@@ -162,7 +164,8 @@ impl Admin {
         let is_denied = response.error_code.is_none() && response.results.is_empty();
         let code = if is_denied { ErrorCode::CLUSTER_AUTHORIZATION_FAILED } else { response.error_code };
         outcome(ApiKey::DescribeLogDirs, code, None, || format!("log dirs of broker {node}"), ())?;
-        let known = |bytes: i64| (bytes >= 0).then_some(bytes);
+
+        let if_known = |bytes: i64| (bytes >= 0).then_some(bytes);
         let dirs = response.results.into_iter().map(|dir| {
             let replicas = dir.topics.iter().flat_map(|topic| {
                 let name = topic.name.to_string();
@@ -171,14 +174,15 @@ impl Admin {
                     size: replica.partition_size,
                     offset_lag: replica.offset_lag,
                     is_future: replica.is_future_key,
-                    remote_size: known(replica.remote_size),
-                    table_lag_ms: known(replica.table_lag_ms),
+                    remote_size: if_known(replica.remote_size),
+                    table_lag_ms: if_known(replica.table_lag_ms),
                 })
             });
+
             let described = LogDir {
                 path: dir.log_dir.to_string(),
-                total_bytes: known(dir.total_bytes),
-                usable_bytes: known(dir.usable_bytes),
+                total_bytes: if_known(dir.total_bytes),
+                usable_bytes: if_known(dir.usable_bytes),
                 is_cordoned: dir.is_cordoned,
                 replicas: replicas.collect(),
             };

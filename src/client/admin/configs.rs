@@ -177,6 +177,7 @@ impl Admin {
             Some(node) => self.ask_broker(node, &request).await?,
             None => self.ask(&request).await?,
         };
+
         let context = || format!("configs of {resource}");
         let result = response.results.into_iter().next().ok_or_else(|| unanswered(context())).and_then(|answer| {
             let entries = answer.configs.iter().map(|config| ConfigEntry {
@@ -190,7 +191,9 @@ impl Admin {
                 synonyms: config
                     .synonyms
                     .iter()
-                    .map(|s| (s.name.to_string(), s.value.as_ref().map(ToString::to_string), s.source))
+                    .map(|synonym| {
+                        (synonym.name.to_string(), synonym.value.as_ref().map(ToString::to_string), synonym.source)
+                    })
                     .collect(),
             });
             outcome(
@@ -229,6 +232,7 @@ impl Admin {
                     Some(node) => self.ask_broker(node, &request).await?,
                     None => self.ask(&request).await?,
                 };
+
                 let context = || format!("alter configs of {resource}");
                 let answer = response.responses.into_iter().next();
                 let result = answer.ok_or_else(|| unanswered(context())).and_then(|answer| {

@@ -21,6 +21,7 @@ impl Admin {
             Err(ClientError::UnsupportedVersion { .. }) => return Ok(None),
             response => response?,
         };
+
         let Some(group) = response.groups.into_iter().next() else { return Ok(None) };
         // UNSUPPORTED_VERSION: the feature `group.version` is disabled.
         if [ErrorCode::GROUP_ID_NOT_FOUND, ErrorCode::UNSUPPORTED_VERSION].contains(&group.error_code) {
@@ -41,6 +42,7 @@ impl Admin {
                 .flat_map(|topic| topic.partitions.iter().map(|index| TopicPartition::new(&*topic.topic_name, *index)))
                 .collect(),
         };
+
         Ok(Some(GroupDescription {
             id: id.to_owned(),
             state: group.group_state.to_string(),

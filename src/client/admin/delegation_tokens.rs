@@ -52,13 +52,17 @@ impl Admin {
         renewers: &[Principal],
         max_lifetime: Option<Duration>,
     ) -> Result<DelegationToken> {
-        let renewer = |one: &Principal| CreatableRenewers { principal_type: kind(one), principal_name: name(one) };
+        let renewer = |renewer_name: &Principal| CreatableRenewers {
+            principal_type: kind(renewer_name),
+            principal_name: name(renewer_name),
+        };
         let request = CreateDelegationTokenRequest {
             owner_principal_type: owner.map(kind),
             owner_principal_name: owner.map(name),
             renewers: renewers.iter().map(renewer).collect(),
             max_lifetime_ms: millis(max_lifetime),
         };
+
         let created = self.ask_until(&request, |response| Some(response.error_code)).await?;
         outcome(
             ApiKey::CreateDelegationToken,
@@ -67,6 +71,7 @@ impl Admin {
             || "create a delegation token".to_owned(),
             (),
         )?;
+
         Ok(DelegationToken {
             id: created.token_id.to_string(),
             hmac: delegation::password(&created.hmac),
@@ -119,10 +124,13 @@ impl Admin {
     /// # Errors
     /// The same as for [`Admin::create_delegation_token`].
     pub async fn describe_delegation_tokens(&self, owners: Option<&[Principal]>) -> Result<Vec<DelegationToken>> {
-        let owner =
-            |one: &Principal| DescribeDelegationTokenOwner { principal_type: kind(one), principal_name: name(one) };
+        let owner = |owner_name: &Principal| DescribeDelegationTokenOwner {
+            principal_type: kind(owner_name),
+            principal_name: name(owner_name),
+        };
         let owners = owners.map(|owners| owners.iter().map(owner).collect());
         let request = DescribeDelegationTokenRequest { owners };
+
         let described = self.ask_until(&request, |response| Some(response.error_code)).await?;
         outcome(
             ApiKey::DescribeDelegationToken,

@@ -91,6 +91,7 @@ impl Admin {
                 response.groups,
             )
         });
+
         let groups = listed.await?.into_iter().map(|group| GroupListing {
             id: group.group_id.to_string(),
             protocol_type: group.protocol_type.to_string(),
@@ -123,6 +124,7 @@ impl Admin {
             let context = || format!("describe group {id}");
             let response = self.ask_coordinator(id, &request).await?;
             let group = response.groups.into_iter().next().ok_or_else(|| unanswered(context()))?;
+
             let is_missing = group.error_code == ErrorCode::GROUP_ID_NOT_FOUND || &*group.group_state == "Dead";
             if is_missing && let Some(group) = self.describe_other_group(id).await? {
                 return Ok(group);
@@ -131,14 +133,15 @@ impl Admin {
                 let reason = group.error_message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
                 format!("describe group {id}{reason}")
             })?;
-            let is_consumers = &*group.protocol_type == "consumer";
+
+            let is_consumer_group = &*group.protocol_type == "consumer";
             let members = group.members.into_iter().map(|member| GroupMember {
                 id: member.member_id.to_string(),
                 instance_id: member.group_instance_id.as_ref().map(ToString::to_string),
                 client_id: member.client_id.to_string(),
                 host: member.client_host.to_string(),
                 // Tolerate assignments in an unknown format instead of failing the whole description.
-                assignment: if is_consumers {
+                assignment: if is_consumer_group {
                     read_assignment(member.member_assignment).unwrap_or_default()
                 } else {
                     Vec::new()
@@ -212,10 +215,12 @@ impl Admin {
         else {
             return Ok(());
         };
+
         // Share groups reject OffsetCommit and need their own API.
         if !error.retriable() && matches!(self.describe_share_group(group).await, Ok(Some(_))) {
             return self.alter_share_group_offsets(group, offsets).await;
         }
+
         // The commit has no member id, which is only allowed for an empty group.
         if let Some(code @ ErrorCode::UNKNOWN_MEMBER_ID) = error.code() {
             let cause = "it has members: stop them before changing the group's offsets";
@@ -241,6 +246,7 @@ impl Admin {
         let topics =
             topics.into_iter().map(|(name, partitions)| OffsetDeleteRequestTopic { name: name.into(), partitions });
         let request = OffsetDeleteRequest { group_id: group.into(), topics: topics.collect() };
+
         let response = offsets::retrying(&self.network, self.timeout, || async {
             let response = self.ask_coordinator(group, &request).await?;
             group_error(ApiKey::OffsetDelete, &self.network, group, response.error_code, || {
@@ -249,6 +255,7 @@ impl Admin {
             Ok(response)
         })
         .await?;
+
         let error_codes: HashMap<TopicPartition, ErrorCode> = response
             .topics
             .iter()
@@ -261,6 +268,7 @@ impl Admin {
                 topic.partitions.iter().map(to_entry)
             })
             .collect();
+
         let results = partitions.iter().map(|partition| {
             let context = || format!("delete the offset of group {group} in {partition}");
             let result = match error_codes.get(partition) {

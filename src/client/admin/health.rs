@@ -88,6 +88,7 @@ impl ClusterHealth {
                 text: format!("broker {id} does not answer at {host}:{port} ({error}): start it, or check the network"),
             }));
         }
+
         for diagnostics in &self.controllers {
             problems.extend(diagnostics.problems.iter().map(|problem| HealthProblem {
                 node: diagnostics.node_id,
@@ -96,6 +97,7 @@ impl ClusterHealth {
                 text: problem.text.to_string(),
             }));
         }
+
         problems.sort_by_key(|problem| !problem.is_severe);
         problems
     }
@@ -155,18 +157,20 @@ impl Admin {
             || "describe the cluster".to_owned(),
             (),
         )?;
+
         let Some((first, controllers)) = response.health.split_first() else { return Ok(ClusterHealth::default()) };
-        let mut asking = Vec::new();
+        let mut requests = Vec::new();
         for broker in &response.brokers {
             let id = broker.broker_id;
             let address = (broker.host.to_string(), u16::try_from(broker.port).unwrap_or(0));
-            asking.push(async move {
+            requests.push(async move {
                 let answer =
                     if id == first.node_id { Ok(Some(first.clone())) } else { self.health_at(id, &address).await };
                 BrokerHealth { id, address, answer }
             });
         }
-        let mut brokers = join_all(asking).await;
+
+        let mut brokers = join_all(requests).await;
         brokers.sort_by_key(|broker| broker.id);
         Ok(ClusterHealth { brokers, controllers: controllers.to_vec() })
     }
@@ -185,28 +189,30 @@ impl Admin {
     /// returns the first response. This covers a preferred broker that hangs with its connection open.
     async fn health_of_fastest(&self) -> Option<DescribeClusterResponse> {
         self.network.connector().clock.sleep(HEDGE_DELAY).await;
+
         let request =
             &DescribeClusterRequest { include_fenced_brokers: true, include_health: true, ..Default::default() };
         let connector = self.network.connector();
         let config = self.network.config();
-        let ask = |id: NodeId| async move { self.network.connection(id).await?.call(request).await }.boxed();
-        let mut asking: Vec<_> = self.network.view().brokers.keys().copied().map(ask).collect();
-        if asking.is_empty() {
-            asking.extend(config.bootstrap.iter().map(|(host, port)| {
+        let request_health = |id: NodeId| async move { self.network.connection(id).await?.call(request).await }.boxed();
+        let mut requests: Vec<_> = self.network.view().brokers.keys().copied().map(request_health).collect();
+        if requests.is_empty() {
+            requests.extend(config.bootstrap.iter().map(|(host, port)| {
                 async move { Connection::dial(connector, host, *port, config.connections()).await?.call(request).await }
                     .boxed()
             }));
         }
-        if asking.is_empty() {
+        if requests.is_empty() {
             return None;
         }
-        select_ok(asking).await.ok().map(|(response, _)| response)
+
+        select_ok(requests).await.ok().map(|(response, _)| response)
     }
 
     async fn health_at(&self, id: NodeId, (host, port): &(String, u16)) -> Result<Option<NodeHealth>> {
         let connector = self.network.connector();
         let options = self.network.config().connections();
-        let asking = async {
+        let exchange = async {
             // Fenced brokers are not in the client's metadata, so dial them directly.
             let connection = match self.network.view().brokers.contains_key(&id) {
                 true => self.network.connection(id).await?,
@@ -220,8 +226,9 @@ impl Admin {
                 diagnostics => Ok(diagnostics),
             }
         };
+
         tokio::select! {
-            answer = asking => answer,
+            answer = exchange => answer,
             () = connector.clock.sleep(HEALTH_TIMEOUT) => Err(ClientError::timeout("the request for its health", HEALTH_TIMEOUT)),
         }
     }

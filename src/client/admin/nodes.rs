@@ -92,6 +92,7 @@ impl Admin {
             let fenced: Vec<NodeId> =
                 brokers.iter().filter(|described| described.is_fenced).map(|described| described.broker.id).collect();
             let plan = plan_votes(&quorum, leaving, &fenced);
+
             // A newly elected leader has not heard from the voters yet, so retry for a while before concluding that
             // they are down.
             if plan.iter().all(|(_, vote)| *vote != VoterChange::Kept(NO_MAJORITY)) || clock.monotonic() > deadline {
@@ -130,7 +131,7 @@ impl Admin {
     /// not registered; TOPIC_AUTHORIZATION_FAILED if the user may not describe all topics. Also fails if a request
     /// fails.
     pub async fn unregister(&self, id: NodeId) -> Result<()> {
-        let refuse = |why: String| Err(ClientError::invalid(format!("node {id} cannot be unregistered: {why}")));
+        let reject = |why: String| Err(ClientError::invalid(format!("node {id} cannot be unregistered: {why}")));
         let topics = self.list_topics(true).await?;
         let replicas = topics
             .iter()
@@ -138,14 +139,16 @@ impl Admin {
             .filter(|partition| partition.replicas.contains(&id))
             .count();
         if replicas > 0 {
-            return refuse(format!("it has {replicas} replicas, so drain it first"));
+            return reject(format!("it has {replicas} replicas, so drain it first"));
         }
+
         if self.describe_quorum().await?.voters.iter().any(|voter| voter.id == id) {
-            return refuse("it is a voter, so drain it or remove it from the quorum first".to_owned());
+            return reject("it is a voter, so drain it or remove it from the quorum first".to_owned());
         }
         if self.running_brokers().await?.contains(&id) {
-            return refuse("it is running, so stop it first".to_owned());
+            return reject("it is running, so stop it first".to_owned());
         }
+
         self.require_all_topics(&format!("unregister node {id}")).await?;
         match self.forget_node(id).await? {
             true => Ok(()),
@@ -163,10 +166,12 @@ impl Admin {
             Err(error) if error.code().is_some() || error.is_unsupported() => Vec::new(),
             acls => acls?,
         };
+
         // Brokers authorize a topic name before looking it up, so names that do not exist can be probed too.
         let mut names: BTreeSet<String> = acls.into_iter().map(|acl| acl.name).filter(|name| name != "*").collect();
         names.insert(ANY_TOPIC.to_owned());
         let Some(name) = self.first_forbidden(names).await? else { return Ok(()) };
+
         let which = if name == ANY_TOPIC { "all topics".to_owned() } else { format!("topic {name}") };
         let message = format!(
             "this user is not authorized to describe {which}, so the broker may have replicas that it cannot see: \
@@ -198,6 +203,7 @@ impl Admin {
         if was_broker {
             outcome(ApiKey::UnregisterBroker, response.error_code, response.error_message.as_ref(), context, ())?;
         }
+
         let request = UnregisterControllerRequest { controller_id: id };
         let response = self.ask_until(&request, |response| Some(response.error_code)).await;
         match response.and_then(|response| {
@@ -248,8 +254,10 @@ fn plan_votes(quorum: &QuorumDescription, leaving: &[NodeId], fenced: &[NodeId])
     let is_running = |voter: &QuorumReplica| {
         voter.id == quorum.leader || voter.last_fetch.is_some_and(is_recent) && !fenced.contains(&voter.id)
     };
+
     let mut leaving_voters: Vec<_> = quorum.voters.iter().filter(|voter| leaving.contains(&voter.id)).collect();
     leaving_voters.sort_by_key(|voter| (is_running(voter), leaving.iter().position(|id| *id == voter.id)));
+
     let mut voters: Vec<_> = quorum.voters.iter().collect();
     let decide = |voter: &QuorumReplica| {
         let others: Vec<_> = voters.iter().copied().filter(|other| other.id != voter.id).collect();

@@ -74,6 +74,7 @@ impl Admin {
                 top_level.or_else(|| partition_error(response))
             })
             .await?;
+
         let context = || "describe the metadata quorum".to_owned();
         outcome(ApiKey::DescribeQuorum, response.error_code, response.error_message.as_ref(), context, ())?;
         let partition = response.topics.into_iter().flat_map(|topic| topic.partitions).next();
@@ -97,6 +98,7 @@ impl Admin {
             listeners: vec![Listener { name: Str::from(name.as_str()), host: Str::from(host.as_str()), port: *port }],
             ..Default::default()
         };
+
         let response = self.ask(&request).await?;
         outcome(
             ApiKey::AddRaftVoter,

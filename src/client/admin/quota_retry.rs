@@ -16,27 +16,29 @@ impl Admin {
     pub(super) async fn within_quota<'a, I: Clone, T>(
         &'a self,
         items: &[I],
-        ask: impl Fn(&'a Admin, Vec<I>) -> BoxFuture<'a, Result<PerItemResults<String, T>>>,
+        send: impl Fn(&'a Admin, Vec<I>) -> BoxFuture<'a, Result<PerItemResults<String, T>>>,
     ) -> Result<PerItemResults<String, T>> {
         let clock = &self.network.connector().clock;
         let deadline = clock.monotonic() + self.timeout;
-        let mut results = ask(self, items.to_vec()).await?;
+        let mut results = send(self, items.to_vec()).await?;
+
         loop {
             let throttled = results.iter().map(|(_, result)| {
                 let error = result.as_ref().err();
                 error.is_some_and(|error| error.code() == Some(ErrorCode::THROTTLING_QUOTA_EXCEEDED))
             });
             let throttled: Vec<usize> =
-                throttled.enumerate().filter_map(|(n, is_refused)| is_refused.then_some(n)).collect();
+                throttled.enumerate().filter_map(|(index, is_refused)| is_refused.then_some(index)).collect();
             if throttled.is_empty() || clock.monotonic() >= deadline {
                 return Ok(results);
             }
+
             clock.sleep(self.network.config().retry.first).await;
-            let again = throttled.iter().map(|&n| items[n].clone()).collect();
+            let retried_items = throttled.iter().map(|&index| items[index].clone()).collect();
             // If the retry fails, return the existing results with their quota errors.
-            let Ok(answers) = ask(self, again).await else { return Ok(results) };
-            for (n, answer) in throttled.into_iter().zip(answers) {
-                results[n] = answer;
+            let Ok(retried) = send(self, retried_items).await else { return Ok(results) };
+            for (index, result) in throttled.into_iter().zip(retried) {
+                results[index] = result;
             }
         }
     }

@@ -56,6 +56,7 @@ impl Admin {
         };
         let request =
             DescribeClientQuotasRequest { components: wanted.parts().map(component).collect(), strict: false };
+
         let response = self.ask_until(&request, |response| Some(response.error_code)).await?;
         outcome(
             ApiKey::DescribeClientQuotas,
@@ -64,6 +65,7 @@ impl Admin {
             || "describe quotas".to_owned(),
             (),
         )?;
+
         let quotas = response.entries.unwrap_or_default().into_iter().map(|entry| {
             let name = |kind: &str| {
                 let part = entry.entity.iter().find(|part| *part.entity_type == *kind)?;
@@ -98,6 +100,7 @@ impl Admin {
         };
         let entry = EntryData { entity: entity.parts().map(part).collect(), ops: limits.iter().map(change).collect() };
         let request = AlterClientQuotasRequest { entries: vec![entry], validate_only };
+
         let response =
             self.ask_until(&request, |response| response.entries.first().map(|entry| entry.error_code)).await?;
         let context = || format!("alter the quotas of {entity}");

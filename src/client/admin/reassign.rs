@@ -56,6 +56,7 @@ impl Admin {
     ) -> Result<PerItemResults<TopicPartition, ()>> {
         let allow_replication_factor_change =
             may_change_factor || self.version_of(ApiKey::AlterPartitionReassignments).await? == 0;
+
         let mut topics: BTreeMap<&str, Vec<ReassignablePartition>> = BTreeMap::new();
         for (partition, replicas) in targets {
             let requested = ReassignablePartition { partition_index: partition.partition, replicas: replicas.clone() };
@@ -67,6 +68,7 @@ impl Admin {
             allow_replication_factor_change,
             topics: topics.collect(),
         };
+
         let code = |code: ErrorCode| (!code.is_none()).then_some(code);
         let response = self.ask_until(&request, |response| code(response.error_code)).await?;
         outcome(
@@ -76,6 +78,7 @@ impl Admin {
             || "reassign partitions".to_owned(),
             (),
         )?;
+
         let results = targets.iter().map(|(partition, _)| {
             let context = || format!("reassign {partition}");
             let topic = response.responses.iter().find(|answer| *answer.name == *partition.topic);
@@ -112,6 +115,7 @@ impl Admin {
             });
             named.collect()
         });
+
         let request = ListPartitionReassignmentsRequest { timeout_ms: self.timeout_ms(), topics };
         let code = |code: ErrorCode| (!code.is_none()).then_some(code);
         let response = self.ask_until(&request, |response| code(response.error_code)).await?;
@@ -122,6 +126,7 @@ impl Admin {
             || "list reassignments".to_owned(),
             (),
         )?;
+
         let mut moving: Vec<Reassignment> = response
             .topics
             .into_iter()

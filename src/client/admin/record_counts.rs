@@ -75,16 +75,18 @@ impl RecordCounter {
         if batch.is_control() {
             return Ok(());
         }
+
         let first = batch.base_offset();
         let count = i64::from(batch.record_count());
         let count = match batch.next_offset() - first {
             _ if first >= start => count,
-            all if all == count => batch.next_offset() - start,
+            offset_count if offset_count == count => batch.next_offset() - start,
             _ => {
                 let body = batch.body(MAX_DECOMPRESSED_BYTES)?;
                 body.iter().flatten().filter(|record| record.offset >= start).count() as i64
             }
         };
+
         match batch.is_transactional() {
             true => *self.open.entry(batch.producer_id()).or_default() += count,
             false => self.records += count,
@@ -357,25 +359,25 @@ impl Admin {
     async fn count_ranges(&self, ranges: &[OffsetRange], within: Duration, has_deadline: bool) -> Vec<RecordCount> {
         let view = self.network.view();
         let key = |(partition, start, _): &OffsetRange| (view.topic_id(&partition.topic), partition.clone(), *start);
-        let counted = |(_, start, end): &&OffsetRange| (1..=MAX_OFFSETS).contains(&(end - start));
+        let is_countable = |(_, start, end): &&OffsetRange| (1..=MAX_OFFSETS).contains(&(end - start));
         let has_kept_result = |range: &&OffsetRange| self.counts.get(&key(range), range.2).at > range.1;
         let mut unverified: BTreeSet<String> =
-            ranges.iter().filter(counted).filter(has_kept_result).map(|range| range.0.topic.clone()).collect();
+            ranges.iter().filter(is_countable).filter(has_kept_result).map(|range| range.0.topic.clone()).collect();
 
         let counting = Box::pin(async {
             self.discard_compacted_counts(&mut unverified).await;
-            let mut short: Vec<(RecordCountCacheKey, Offset)> =
-                ranges.iter().filter(counted).map(|range| (key(range), range.2)).collect();
-            short.retain(|(key, end)| self.counts.get(key, *end).at < *end);
-            short.truncate(MAX_RANGES);
+            let mut unfinished: Vec<(RecordCountCacheKey, Offset)> =
+                ranges.iter().filter(is_countable).map(|range| (key(range), range.2)).collect();
+            unfinished.retain(|(key, end)| self.counts.get(key, *end).at < *end);
+            unfinished.truncate(MAX_RANGES);
             let limits = CountLimits {
-                probe: PROBE_BYTES / short.len().max(1),
-                share: MAX_BYTES / short.len().max(1),
+                probe: PROBE_BYTES / unfinished.len().max(1),
+                share: MAX_BYTES / unfinished.len().max(1),
                 plain_time: within,
                 timeout: if has_deadline { self.timeout } else { within },
                 resumes_skipped: !has_deadline,
             };
-            self.counts.advance(&self.network, &short, limits).await;
+            self.counts.advance(&self.network, &unfinished, limits).await;
         });
         tokio::select! {
             () = counting => {}
@@ -384,7 +386,7 @@ impl Admin {
 
         let count = |range: &OffsetRange| {
             let (partition, start, end) = range;
-            let known = match counted(&range) {
+            let known = match is_countable(&range) {
                 true => self.counts.get(&key(range), *end),
                 false => CachedRecordCounts { at: *start, ..CachedRecordCounts::default() },
             };

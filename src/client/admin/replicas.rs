@@ -38,18 +38,20 @@ impl Admin {
     pub async fn reach(&self, topic: &CachedTopicMetadata) -> Vec<ReplicaOffsets> {
         let (earliest, latest, log_ends) =
             tokio::join!(self.ends(topic, EARLIEST), self.ends(topic, LATEST), self.log_ends(topic));
-        let mut all: Vec<ReplicaOffsets> = Vec::new();
+
+        let mut partitions: Vec<ReplicaOffsets> = Vec::new();
         for index in 0..i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX) {
             let earliest = earliest.get(&index).copied();
             let latest = latest.get(&index).copied();
-            all.push(ReplicaOffsets { earliest, latest, log_ends: BTreeMap::new() });
+            partitions.push(ReplicaOffsets { earliest, latest, log_ends: BTreeMap::new() });
         }
+
         for ((index, node), end) in log_ends {
-            if let Some(offsets) = usize::try_from(index).ok().and_then(|index| all.get_mut(index)) {
+            if let Some(offsets) = usize::try_from(index).ok().and_then(|index| partitions.get_mut(index)) {
                 offsets.log_ends.insert(node, end);
             }
         }
-        all
+        partitions
     }
 
     /// Returns the start or end offset of each partition whose leader responds in time.
@@ -68,21 +70,22 @@ impl Admin {
     }
 
     async fn log_ends(&self, topic: &CachedTopicMetadata) -> Vec<((i32, NodeId), Offset)> {
-        let mut held: BTreeMap<NodeId, Vec<i32>> = BTreeMap::new();
+        let mut by_broker: BTreeMap<NodeId, Vec<i32>> = BTreeMap::new();
         for (index, partition) in (0..).zip(&topic.partitions) {
             for node in partition.replicas.iter().filter(|node| !partition.offline.contains(node)) {
-                held.entry(*node).or_default().push(index);
+                by_broker.entry(*node).or_default().push(index);
             }
         }
+
         let clock = &self.network.connector().clock;
-        let asking = held.into_iter().map(|(node, partitions)| async move {
-            let answer = tokio::select! {
-                answer = self.log_ends_at(node, &topic.name, partitions) => answer.unwrap_or_default(),
+        let requests = by_broker.into_iter().map(|(node, partitions)| async move {
+            let ends = tokio::select! {
+                ends = self.log_ends_at(node, &topic.name, partitions) => ends.unwrap_or_default(),
                 () = clock.sleep(BROKER_TIMEOUT) => Vec::new(),
             };
-            answer.into_iter().map(move |(partition, end)| ((partition, node), end))
+            ends.into_iter().map(move |(partition, end)| ((partition, node), end))
         });
-        join_all(asking).await.into_iter().flatten().collect()
+        join_all(requests).await.into_iter().flatten().collect()
     }
 
     async fn log_ends_at(&self, node: NodeId, topic: &str, partitions: Vec<i32>) -> Result<Vec<(i32, Offset)>> {

@@ -106,25 +106,26 @@ impl Admin {
             let response = self.ask_coordinator(id, &request).await?;
             let group = response.groups.into_iter().next().ok_or_else(|| unanswered(context()))?;
             group_error(ApiKey::DescribeShareGroupOffsets, &self.network, id, group.error_code, context)?;
+
             let mut jobs = HashMap::new();
             for topic in &group.topics {
                 // A group briefly retains state for a deleted topic.
                 let exists =
                     |code| !matches!(code, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID);
-                for found in topic.partitions.iter().filter(|found| exists(found.error_code)) {
+                for partition in topic.partitions.iter().filter(|partition| exists(partition.error_code)) {
                     outcome(
                         ApiKey::DescribeShareGroupOffsets,
-                        found.error_code,
-                        found.error_message.as_ref(),
+                        partition.error_code,
+                        partition.error_message.as_ref(),
                         context,
                         (),
                     )?;
-                    if found.start_offset >= 0 {
-                        let name = TopicPartition::new(&*topic.topic_name, found.partition_index);
-                        let lag = known(found.lag);
+                    if partition.start_offset >= 0 {
+                        let name = TopicPartition::new(&*topic.topic_name, partition.partition_index);
+                        let lag = known(partition.lag);
                         jobs.insert(
                             name,
-                            SharePartitionBacklog { start: found.start_offset, lag, locked: None, given_up: None },
+                            SharePartitionBacklog { start: partition.start_offset, lag, locked: None, given_up: None },
                         );
                     }
                 }
@@ -141,6 +142,7 @@ impl Admin {
         names.sort_unstable();
         names.dedup();
         let Ok(view) = self.network.refresh(MetadataRequestScope::Topics(&names), false).await else { return };
+
         let mut leaders: BTreeMap<NodeId, BTreeMap<String, Vec<i32>>> = BTreeMap::new();
         for name in jobs.keys() {
             let topic = view.topics.get(name.topic.as_str());
@@ -149,6 +151,7 @@ impl Admin {
                 leaders.entry(leader).or_default().entry(name.topic.clone()).or_default().push(name.partition);
             }
         }
+
         let mut requests = Vec::new();
         for (leader, topics) in leaders {
             let topics = topics.into_iter().map(|(name, partitions)| DescribeShareGroupOffsetsRequestTopic {
@@ -160,11 +163,12 @@ impl Admin {
             let request = DescribeShareGroupOffsetsRequest { groups: vec![group] };
             requests.push(async move { self.network.call(leader, &request).await });
         }
+
         let groups = join_all(requests).await.into_iter().flatten().flat_map(|response| response.groups);
         for topic in groups.flat_map(|group| group.topics) {
-            for found in &topic.partitions {
-                if let Some(jobs) = jobs.get_mut(&TopicPartition::new(&*topic.topic_name, found.partition_index)) {
-                    (jobs.locked, jobs.given_up) = (known(found.locked), known(found.given_up));
+            for partition in &topic.partitions {
+                if let Some(jobs) = jobs.get_mut(&TopicPartition::new(&*topic.topic_name, partition.partition_index)) {
+                    (jobs.locked, jobs.given_up) = (known(partition.locked), known(partition.given_up));
                 }
             }
         }
@@ -189,6 +193,7 @@ impl Admin {
             .into_iter()
             .map(|(name, partitions)| AlterShareGroupOffsetsRequestTopic { topic_name: name.into(), partitions });
         let request = AlterShareGroupOffsetsRequest { group_id: id.into(), topics: topics.collect() };
+
         let response = offsets::retrying(&self.network, self.timeout, || async {
             let response = self.ask_coordinator(id, &request).await?;
             group_error(ApiKey::AlterShareGroupOffsets, &self.network, id, response.error_code, || {
@@ -197,11 +202,12 @@ impl Admin {
             Ok(response)
         })
         .await?;
+
         for topic in &response.responses {
-            for found in &topic.partitions {
-                let name = TopicPartition::new(&*topic.topic_name, found.partition_index);
+            for result in &topic.partitions {
+                let name = TopicPartition::new(&*topic.topic_name, result.partition_index);
                 let context = || format!("set the offset of share group {id} in {name}");
-                outcome(ApiKey::AlterShareGroupOffsets, found.error_code, found.error_message.as_ref(), context, ())?;
+                outcome(ApiKey::AlterShareGroupOffsets, result.error_code, result.error_message.as_ref(), context, ())?;
             }
         }
         Ok(())
@@ -214,6 +220,7 @@ impl Admin {
             Err(ClientError::UnsupportedVersion { .. }) => return Ok(None),
             response => response?,
         };
+
         let Some(group) = response.groups.into_iter().next() else { return Ok(None) };
         if matches!(group.error_code, ErrorCode::GROUP_ID_NOT_FOUND | ErrorCode::UNSUPPORTED_VERSION) {
             return Ok(None);
@@ -221,6 +228,7 @@ impl Admin {
         group_error(ApiKey::ShareGroupDescribe, &self.network, id, group.error_code, || {
             format!("describe group {id}")
         })?;
+
         let member = |member: Member| {
             let topics = member.assignment.topic_partitions.iter();
             let assignment = topics
@@ -233,6 +241,7 @@ impl Admin {
                 assignment: assignment.collect(),
             }
         };
+
         Ok(Some(GroupDescription {
             id: id.to_owned(),
             state: group.group_state.to_string(),

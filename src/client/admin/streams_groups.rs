@@ -20,6 +20,7 @@ impl Admin {
             Err(ClientError::UnsupportedVersion { .. }) => return Ok(None),
             response => response?,
         };
+
         let Some(group) = response.groups.into_iter().next() else { return Ok(None) };
         if matches!(group.error_code, ErrorCode::GROUP_ID_NOT_FOUND | ErrorCode::UNSUPPORTED_VERSION) {
             return Ok(None);
@@ -27,6 +28,7 @@ impl Admin {
         group_error(ApiKey::StreamsGroupDescribe, &self.network, id, group.error_code, || {
             format!("describe group {id}")
         })?;
+
         let subtopologies = group.topology.and_then(|topology| topology.subtopologies).unwrap_or_default();
         let members = group.members.iter().map(|member| GroupMember {
             id: member.member_id.to_string(),

@@ -48,11 +48,13 @@ impl Admin {
         let names: BTreeSet<&str> = targets.iter().map(|(partition, _)| partition.topic.as_str()).collect();
         let names: Vec<Arc<str>> = names.into_iter().map(Into::into).collect();
         let view = self.network().refresh(MetadataRequestScope::Topics(&names), false).await?;
-        let holders = |id: &TopicPartition| {
+
+        let current_replicas = |id: &TopicPartition| {
             view.partition(&id.topic, id.partition).map(|partition| partition.replicas.clone()).unwrap_or_default()
         };
-        let movements = movements(&moving, targets, holders);
+        let movements = movements(&moving, targets, current_replicas);
         let mut changes = topic_changes(&movements);
+
         let brokers: BTreeSet<NodeId> =
             movements.values().flat_map(|movement| movement.sources.union(&movement.destinations)).copied().collect();
         let rates = [LEADER_RATE, FOLLOWER_RATE].map(|key| ConfigChange::Set(key.to_owned(), rate.to_string()));
@@ -100,7 +102,7 @@ impl Admin {
 fn movements(
     moving: &[Reassignment],
     targets: &[(TopicPartition, Vec<NodeId>)],
-    holders: impl Fn(&TopicPartition) -> Vec<NodeId>,
+    current_replicas: impl Fn(&TopicPartition) -> Vec<NodeId>,
 ) -> BTreeMap<TopicPartition, ReassignmentBrokerSets> {
     let mut movements: BTreeMap<TopicPartition, ReassignmentBrokerSets> = BTreeMap::new();
     for reassignment in moving {
@@ -108,9 +110,10 @@ fn movements(
         let sources = reassignment.replicas.iter().copied().filter(|node| !destinations.contains(node)).collect();
         movements.insert(reassignment.partition.clone(), ReassignmentBrokerSets { sources, destinations });
     }
+
     for (partition, target) in targets {
         let movement = movements.entry(partition.clone()).or_insert_with(|| ReassignmentBrokerSets {
-            sources: holders(partition).into_iter().collect(),
+            sources: current_replicas(partition).into_iter().collect(),
             ..ReassignmentBrokerSets::default()
         });
         movement.destinations = target.iter().copied().filter(|node| !movement.sources.contains(node)).collect();
@@ -129,6 +132,7 @@ fn topic_changes(
         leaders.extend(movement.sources.iter().map(pair));
         followers.extend(movement.destinations.iter().map(pair));
     }
+
     let changes = lists.into_iter().map(|(topic, [leaders, followers])| {
         let set = |key: &str, replicas: Vec<String>| ConfigChange::Set(key.to_owned(), replicas.join(","));
         (

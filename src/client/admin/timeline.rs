@@ -36,23 +36,26 @@ impl Admin {
         partitions: &[TopicPartition],
         count: usize,
     ) -> Result<Vec<TimeBucketRecordCount>> {
-        let ask = async |timestamp: Timestamp| -> Result<ListedOffsets> {
+        let look_up = async |timestamp: Timestamp| -> Result<ListedOffsets> {
             self.list_offsets(&partitions.iter().map(|name| (name.clone(), timestamp)).collect()).await
         };
-        let (starts, ends) = futures_util::future::try_join(ask(EARLIEST), ask(LATEST)).await?;
-        let (first, newest) = futures_util::future::try_join(ask(0), ask(MAX_TIMESTAMP)).await?;
-        let times = |found: &ListedOffsets| -> Vec<Timestamp> {
-            found.values().filter(|listed| listed.offset >= 0).map(|listed| listed.timestamp).collect()
+        let (starts, ends) = futures_util::future::try_join(look_up(EARLIEST), look_up(LATEST)).await?;
+        let (first, newest) = futures_util::future::try_join(look_up(0), look_up(MAX_TIMESTAMP)).await?;
+
+        let times = |offsets: &ListedOffsets| -> Vec<Timestamp> {
+            offsets.values().filter(|listed| listed.offset >= 0).map(|listed| listed.timestamp).collect()
         };
         let (Some(from), Some(to)) = (times(&first).into_iter().min(), times(&newest).into_iter().max()) else {
             return Ok(Vec::new());
         };
+
         let edges = edges(from, to, count);
         let inner = edges.get(1..edges.len() - 1).unwrap_or_default();
-        let looked_up = futures_util::future::try_join_all(inner.iter().map(|edge| ask(*edge))).await?;
+        let looked_up = futures_util::future::try_join_all(inner.iter().map(|edge| look_up(*edge))).await?;
+
         let counts = (0..edges.len() - 1).map(|span| -> i64 {
-            let at = |name: &TopicPartition, edge: usize| -> Offset {
-                let offset_in = |found: &ListedOffsets| found.get(name).map_or(-1, |listed| listed.offset);
+            let offset_at = |name: &TopicPartition, edge: usize| -> Offset {
+                let offset_in = |offsets: &ListedOffsets| offsets.get(name).map_or(-1, |listed| listed.offset);
                 let start = offset_in(&starts).max(0);
                 let end = offset_in(&ends).max(0);
                 match edge {
@@ -65,7 +68,7 @@ impl Admin {
                     },
                 }
             };
-            partitions.iter().map(|name| (at(name, span + 1) - at(name, span)).max(0)).sum()
+            partitions.iter().map(|name| (offset_at(name, span + 1) - offset_at(name, span)).max(0)).sum()
         });
         let spans = edges.windows(2).zip(counts);
         Ok(spans.map(|(edges, records)| TimeBucketRecordCount { start: edges[0], end: edges[1], records }).collect())

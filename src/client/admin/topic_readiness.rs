@@ -38,6 +38,7 @@ impl Admin {
         if names.is_empty() {
             return Ok(());
         }
+
         let listed = self.with_running_brokers(|| async {
             // `with_running_brokers` has just refreshed the broker list.
             let brokers: Vec<NodeId> = self.network.view().brokers.keys().copied().collect();
@@ -46,12 +47,14 @@ impl Admin {
             // metadata itself if needed.
             join(listing, self.describe_topics(names)).await.0
         });
+
         let mut wanted = HashMap::new();
         for topic in listed.await?.into_iter().next().into_iter().flatten() {
             let name = topic.name.as_deref().unwrap_or_default();
-            let tried = topic.partitions.iter().rev().take(MAX_PROBED_PARTITIONS);
-            wanted
-                .extend(tried.map(|partition| (TopicPartition::new(name, partition.partition_index), offsets::LATEST)));
+            let probed = topic.partitions.iter().rev().take(MAX_PROBED_PARTITIONS);
+            wanted.extend(
+                probed.map(|partition| (TopicPartition::new(name, partition.partition_index), offsets::LATEST)),
+            );
         }
         offsets::list_offsets(&self.network, &wanted, false, READINESS_TIMEOUT).await.map(drop)
     }
@@ -65,6 +68,7 @@ impl Admin {
             ErrorCode::NONE => topic.partitions.iter().all(|partition| partition.leader_id >= 0),
             code => code == ErrorCode::TOPIC_AUTHORIZATION_FAILED,
         };
+
         loop {
             let response =
                 offsets::retrying(&self.network, READINESS_TIMEOUT, || self.network.call(id, &request)).await?;

@@ -100,16 +100,17 @@ impl Admin {
                 response.topics.iter().map(|topic| topic.error_code).find(is_not_controller)
             })
             .await?;
+
         let results = topics.iter().map(|topic| {
             let context = || format!("create topic {}", topic.name);
-            let answer = response.topics.iter().find(|answer| *answer.name == *topic.name);
-            let result = answer.ok_or_else(|| unanswered(context())).and_then(|answer| {
+            let entry = response.topics.iter().find(|entry| *entry.name == *topic.name);
+            let result = entry.ok_or_else(|| unanswered(context())).and_then(|entry| {
                 let created = CreatedTopic {
-                    id: answer.topic_id,
-                    partitions: (answer.num_partitions >= 0).then_some(answer.num_partitions),
-                    replication_factor: (answer.replication_factor >= 0).then_some(answer.replication_factor),
+                    id: entry.topic_id,
+                    partitions: (entry.num_partitions >= 0).then_some(entry.num_partitions),
+                    replication_factor: (entry.replication_factor >= 0).then_some(entry.replication_factor),
                 };
-                outcome(ApiKey::CreateTopics, answer.error_code, answer.error_message.as_ref(), context, created)
+                outcome(ApiKey::CreateTopics, entry.error_code, entry.error_message.as_ref(), context, created)
             });
             (topic.name.clone(), result)
         });
@@ -146,11 +147,12 @@ impl Admin {
             timeout_ms: self.timeout_ms(),
         };
         let response = self.ask(&request).await?;
+
         let results = names.iter().map(|name| {
             let context = || format!("delete topic {name}");
-            let answer = response.responses.iter().find(|answer| answer.name.as_deref() == Some(name));
-            let result = answer.ok_or_else(|| unanswered(context())).and_then(|answer| {
-                outcome(ApiKey::DeleteTopics, answer.error_code, answer.error_message.as_ref(), context, ())
+            let entry = response.responses.iter().find(|entry| entry.name.as_deref() == Some(name));
+            let result = entry.ok_or_else(|| unanswered(context())).and_then(|entry| {
+                outcome(ApiKey::DeleteTopics, entry.error_code, entry.error_message.as_ref(), context, ())
             });
             (name.clone(), result)
         });
@@ -184,6 +186,7 @@ impl Admin {
             self.network.refresh(MetadataRequestScope::Topics(&topics), false)
         })
         .await?;
+
         let results = names.iter().map(|name| {
             let error = view.errors.get(name.as_str()).copied();
             let result = match (view.topics.get(name.as_str()), error) {
@@ -227,11 +230,12 @@ impl Admin {
         let request =
             CreatePartitionsRequest { topics: topics.collect(), timeout_ms: self.timeout_ms(), validate_only };
         let response = self.ask(&request).await?;
+
         let results = totals.iter().map(|(name, count)| {
             let context = || format!("grow topic {name} to {count} partitions");
-            let answer = response.results.iter().find(|answer| *answer.name == **name);
-            let result = answer.ok_or_else(|| unanswered(context())).and_then(|answer| {
-                outcome(ApiKey::CreatePartitions, answer.error_code, answer.error_message.as_ref(), context, ())
+            let entry = response.results.iter().find(|entry| *entry.name == **name);
+            let result = entry.ok_or_else(|| unanswered(context())).and_then(|entry| {
+                outcome(ApiKey::CreatePartitions, entry.error_code, entry.error_message.as_ref(), context, ())
             });
             (name.clone(), result)
         });
@@ -248,10 +252,12 @@ impl Admin {
         before: &[(TopicPartition, Offset)],
     ) -> Result<PerItemResults<TopicPartition, Offset>> {
         let done = parking_lot::Mutex::new(HashMap::new());
-        let last = offsets::retrying(&self.network, self.timeout, || self.delete_records_once(before, &done)).await;
+        let last_attempt =
+            offsets::retrying(&self.network, self.timeout, || self.delete_records_once(before, &done)).await;
+
         let mut done = done.into_inner();
         let results = before.iter().map(|(partition, _)| {
-            let missing = || match &last {
+            let missing = || match &last_attempt {
                 Err(error) => Err(error.clone()),
                 Ok(()) => Err(unanswered(format!("delete records of {partition}"))),
             };
@@ -269,6 +275,7 @@ impl Admin {
         topics.sort();
         topics.dedup();
         let view = self.network.refresh(MetadataRequestScope::Topics(&topics), false).await?;
+
         let mut retriable_error = None;
         let mut requests: HashMap<NodeId, BTreeMap<&str, Vec<DeleteRecordsPartition>>> = HashMap::new();
         for (partition, offset) in before {
@@ -287,15 +294,16 @@ impl Admin {
             let partitions = requests.entry(leader).or_default().entry(&partition.topic).or_default();
             partitions.push(DeleteRecordsPartition { partition_index: partition.partition, offset: *offset });
         }
+
         for (leader, topics) in requests {
             let topics =
                 topics.into_iter().map(|(name, partitions)| DeleteRecordsTopic { name: name.into(), partitions });
             let request = DeleteRecordsRequest { topics: topics.collect(), timeout_ms: self.timeout_ms() };
             for topic in self.network.call(leader, &request).await?.topics {
-                for answer in topic.partitions {
-                    let partition = TopicPartition::new(topic.name.to_string(), answer.partition_index);
+                for entry in topic.partitions {
+                    let partition = TopicPartition::new(topic.name.to_string(), entry.partition_index);
                     let context = || format!("delete records of {partition}");
-                    match outcome(ApiKey::DeleteRecords, answer.error_code, None, context, answer.low_watermark) {
+                    match outcome(ApiKey::DeleteRecords, entry.error_code, None, context, entry.low_watermark) {
                         Err(error) if error.retriable() => retriable_error = Some(error),
                         result => {
                             done.lock().insert(partition, result);

@@ -99,15 +99,16 @@ impl Admin {
             }
             outcome(ApiKey::ListTransactions, response.error_code, None, context, response.transaction_states)
         });
-        let found = listed.await?.into_iter().map(|entry| TransactionListing {
+
+        let transactions = listed.await?.into_iter().map(|entry| TransactionListing {
             id: entry.transactional_id.to_string(),
             state: entry.transaction_state.to_string(),
             producer_id: entry.producer_id,
         });
-        let mut found: Vec<_> = found.collect();
-        found.sort();
-        found.dedup();
-        Ok(found)
+        let mut transactions: Vec<_> = transactions.collect();
+        transactions.sort();
+        transactions.dedup();
+        Ok(transactions)
     }
 
     /// Describes the last transaction of each of these transactional ids.
@@ -130,18 +131,19 @@ impl Admin {
         offsets::retrying(&self.network, self.timeout, || async {
             let context = || format!("describe the transaction of {id}");
             let response = self.ask_transaction_coordinator(id, &request).await?;
-            let found = response.transaction_states.into_iter().next().ok_or_else(|| unanswered(context()))?;
-            outcome(ApiKey::DescribeTransactions, found.error_code, None, context, ())?;
-            let partitions = found.topics.iter().flat_map(|topic| {
+            let state = response.transaction_states.into_iter().next().ok_or_else(|| unanswered(context()))?;
+            outcome(ApiKey::DescribeTransactions, state.error_code, None, context, ())?;
+
+            let partitions = state.topics.iter().flat_map(|topic| {
                 topic.partitions.iter().map(|index| TopicPartition::new(topic.topic.to_string(), *index))
             });
             Ok(TransactionDescription {
                 id: id.to_owned(),
-                state: found.transaction_state.to_string(),
-                producer_id: found.producer_id,
-                producer_epoch: found.producer_epoch,
-                timeout: Duration::from_millis(found.transaction_timeout_ms.max(0) as u64),
-                started: Some(found.transaction_start_time_ms).filter(|started| *started >= 0),
+                state: state.transaction_state.to_string(),
+                producer_id: state.producer_id,
+                producer_epoch: state.producer_epoch,
+                timeout: Duration::from_millis(state.transaction_timeout_ms.max(0) as u64),
+                started: Some(state.transaction_start_time_ms).filter(|started| *started >= 0),
                 partitions: partitions.collect(),
             })
         })
@@ -184,6 +186,7 @@ impl Admin {
         if suspects.is_empty() {
             return Ok(suspects);
         }
+
         let producers: BTreeSet<ProducerId> = suspects.iter().map(|suspect| suspect.producer_id).collect();
         let listed = self.list_transactions(&[], &Vec::from_iter(producers)).await?;
         let mut known: HashMap<ProducerId, BTreeSet<TopicPartition>> = HashMap::new();
@@ -195,13 +198,14 @@ impl Admin {
         }
         suspects
             .retain(|suspect| known.get(&suspect.producer_id).is_none_or(|known| !known.contains(&suspect.partition)));
+
         // Check the partitions again, to exclude transactions that completed normally while the coordinators were being
         // queried.
-        let still = if suspects.is_empty() { Vec::new() } else { self.open_transactions(topics).await? };
+        let still_open = if suspects.is_empty() { Vec::new() } else { self.open_transactions(topics).await? };
         let is_same = |a: &HangingTransaction, b: &HangingTransaction| {
             (&a.partition, a.producer_id, a.first_offset) == (&b.partition, b.producer_id, b.first_offset)
         };
-        suspects.retain(|suspect| still.iter().any(|other| is_same(suspect, other)));
+        suspects.retain(|suspect| still_open.iter().any(|other| is_same(suspect, other)));
         Ok(suspects)
     }
 
@@ -221,12 +225,14 @@ impl Admin {
         };
         let request = WriteTxnMarkersRequest { markers: vec![marker] };
         let topics = [Arc::from(topic.as_str())];
+
         offsets::retrying(&self.network, self.timeout, || async {
             let context =
                 || format!("abort the transaction of producer {} in {}", hanging.producer_id, hanging.partition);
             let view = self.network.refresh(MetadataRequestScope::Topics(&topics), false).await?;
             let leader = view.leader(topic, *partition);
             let (leader, _) = leader.ok_or_else(|| ClientError::kafka(ErrorCode::LEADER_NOT_AVAILABLE, context()))?;
+
             let response = self.network.call(leader, &request).await?;
             let written = response.markers.iter().flat_map(|marker| &marker.topics).flat_map(|topic| &topic.partitions);
             let code = written.map(|partition| partition.error_code).next().ok_or_else(|| unanswered(context()))?;
@@ -243,6 +249,7 @@ impl Admin {
         if let Some((name, code)) = names.iter().find_map(|name| Some((name, view.errors.get(name)?))) {
             return Err(ClientError::kafka(*code, format!("topic {name}")));
         }
+
         let mut by_leader: BTreeMap<NodeId, Vec<TopicRequest>> = BTreeMap::new();
         for topic in view.topics.values().filter(|topic| names.is_empty() || names.contains(&topic.name)) {
             let mut indexes: BTreeMap<NodeId, Vec<i32>> = BTreeMap::new();
@@ -256,6 +263,7 @@ impl Admin {
                 by_leader.entry(leader).or_default().push(topic);
             }
         }
+
         let mut open = Vec::new();
         for (leader, topics) in by_leader {
             for topic in self.ask_broker(leader, &DescribeProducersRequest { topics }).await?.topics {
@@ -282,6 +290,7 @@ impl Admin {
                 }
             }
         }
+
         open.sort_by(|a, b| (&a.partition, a.first_offset).cmp(&(&b.partition, b.first_offset)));
         Ok(open)
     }

@@ -42,19 +42,20 @@ impl Admin {
             || "describe users".to_owned(),
             (),
         )?;
-        let results = response.results.into_iter().map(|found| {
+
+        let results = response.results.into_iter().map(|entry| {
             let known = |code: i8| MECHANISMS.iter().find(|(.., known)| *known == code).map(|(name, ..)| *name);
-            let infos = found.credential_infos.iter();
+            let infos = entry.credential_infos.iter();
             let mechanisms = infos.filter_map(|info| Some((known(info.mechanism)?, info.iterations))).collect();
-            let context = || format!("describe user {}", found.user);
+            let context = || format!("describe user {}", entry.user);
             let result = outcome(
                 ApiKey::DescribeUserScramCredentials,
-                found.error_code,
-                found.error_message.as_ref(),
+                entry.error_code,
+                entry.error_message.as_ref(),
                 context,
                 mechanisms,
             );
-            (found.user.to_string(), result)
+            (entry.user.to_string(), result)
         });
         Ok(results.collect())
     }
@@ -81,11 +82,13 @@ impl Admin {
         if password.reveal().is_empty() {
             return Err(ClientError::invalid(format!("the password of user {user} is empty")));
         }
+
         let iterations = iterations.or(NonZeroU32::new(MIN_ITERATIONS)).unwrap_or(NonZeroU32::MIN);
         for (mechanism, hash, code) in MECHANISMS {
             if !mechanisms.is_empty() && !mechanisms.contains(&mechanism) {
                 continue;
             }
+
             let salt = rand::random::<[u8; 20]>();
             let upsertion = ScramCredentialUpsertion {
                 user: Str::from(user),

@@ -53,40 +53,46 @@ impl<'a> ReassignmentExecutor<'a> {
         self.progress.partitions += moves.len();
         self.progress.bytes =
             moves.iter().fold(self.progress.bytes, |sum, partition_move| sum.saturating_add(partition_move.bytes));
+
         if !survey.misdirected.is_empty() {
             let cancelled: Vec<_> = survey.misdirected.iter().map(|partition| (partition.clone(), None)).collect();
-            let has_ended = [ErrorCode::NO_REASSIGNMENT_IN_PROGRESS, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION];
-            skipped_items(self.admin.alter_reassignments(&cancelled).await?, &has_ended)?;
+            let ended_codes = [ErrorCode::NO_REASSIGNMENT_IN_PROGRESS, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION];
+            skipped_items(self.admin.alter_reassignments(&cancelled).await?, &ended_codes)?;
         }
-        let (earlier, new) = moves.split_at(survey.moving.len());
-        if !earlier.is_empty() {
+
+        let (resumed, new) = moves.split_at(survey.moving.len());
+        if !resumed.is_empty() {
             self.throttle(&[]).await?;
-            self.wait_for_moves(0, &mut earlier.iter().collect()).await?;
+            self.wait_for_moves(0, &mut resumed.iter().collect()).await?;
         }
+
         let mut waiting = new.iter().peekable();
         let mut started = Vec::new();
-        let mut all = Vec::new();
+        let mut submitted = Vec::new();
         while waiting.peek().is_some() {
             let mut batch = Vec::new();
-            let mut copied = started.len();
+            let mut copying = started.len();
             while let Some(next) =
-                waiting.next_if(|_| copied < MAX_CONCURRENT_MOVES && batch.len() < MAX_PARTITIONS_PER_REQUEST)
+                waiting.next_if(|_| copying < MAX_CONCURRENT_MOVES && batch.len() < MAX_PARTITIONS_PER_REQUEST)
             {
-                copied += usize::from(next.after.iter().any(|id| !next.before.contains(id)));
+                copying += usize::from(next.after.iter().any(|id| !next.before.contains(id)));
                 batch.push(next);
             }
+
             self.admin.list_topics(true).await?;
             let view = self.admin.network.view();
             batch.retain(|partition_move| survey.is_same_topic(&partition_move.partition, &view));
+
             let skipped = self.start(&batch, may_change_factor).await?;
             batch.retain(|partition_move| !skipped.contains(&partition_move.partition));
             started.extend_from_slice(&batch);
-            all.extend(batch);
+            submitted.extend(batch);
             self.wait_for_moves(MAX_CONCURRENT_MOVES / 2, &mut started).await?;
         }
+
         self.wait_for_moves(0, &mut started).await?;
-        self.confirm(survey, &all).await?;
-        Ok(all.len() == new.len())
+        self.confirm(survey, &submitted).await?;
+        Ok(submitted.len() == new.len())
     }
 
     /// Starts moves, and returns the partitions that were skipped.
@@ -113,13 +119,15 @@ impl<'a> ReassignmentExecutor<'a> {
         loop {
             let moving = self.admin.list_reassignments(None).await?;
             started.retain(|partition_move| {
-                let is_moving = moving.binary_search_by(|known| known.partition.cmp(&partition_move.partition)).is_ok();
+                let is_moving =
+                    moving.binary_search_by(|current| current.partition.cmp(&partition_move.partition)).is_ok();
                 if !is_moving {
                     self.progress.partitions_done += 1;
                     self.progress.bytes_done = self.progress.bytes_done.saturating_add(partition_move.bytes);
                 }
                 is_moving
             });
+
             let running = self.admin.running_brokers().await?;
             // A move needs its new replicas to be running. If it lowers the replication factor, it needs the retained
             // replicas too.
@@ -134,10 +142,12 @@ impl<'a> ReassignmentExecutor<'a> {
             let without_source =
                 started.iter().filter(|partition_move| !partition_move.before.iter().any(|id| running.contains(id)));
             needed.extend(without_source.flat_map(|partition_move| &partition_move.before));
+
             self.progress.waiting_for = needed.difference(&running).copied().collect();
             self.options
                 .progress
-                .send_if_modified(|known| std::mem::replace(known, self.progress.clone()) != self.progress);
+                .send_if_modified(|current| std::mem::replace(current, self.progress.clone()) != self.progress);
+
             if started.len() <= max_in_progress {
                 return Ok(());
             }
@@ -162,6 +172,7 @@ impl<'a> ReassignmentExecutor<'a> {
                     format!("{name} has the replicas {replicas:?}, not {after:?}: another client has changed or cancelled its move")
                 })
             });
+
             match mismatch {
                 None => return Ok(()),
                 Some(message) if clock.monotonic() > deadline => return Err(ClientError::invalid(message)),
@@ -183,6 +194,7 @@ impl<'a> ReassignmentExecutor<'a> {
                 }
             }
         }
+
         due.retain(|partition| among.as_ref().is_none_or(|among| among.contains(partition)));
         for chunk in due.chunks(MAX_PARTITIONS_PER_REQUEST) {
             self.elect(chunk).await?;
@@ -202,8 +214,10 @@ impl<'a> ReassignmentExecutor<'a> {
             timeout_ms: self.admin.timeout_ms(),
             ..Default::default()
         };
+
         let response = self.admin.ask_until(&request, |response| Some(response.error_code)).await?;
         outcome(ApiKey::ElectLeaders, response.error_code, None, || "elect preferred leaders".to_owned(), ())?;
+
         // These errors are harmless: they mean that the partition changed after the metadata was read.
         let outdated = [
             ErrorCode::ELECTION_NOT_NEEDED,
@@ -231,9 +245,11 @@ impl<'a> ReassignmentExecutor<'a> {
                  completion";
             return Ok(admin.with_running_brokers(|| has_throttle_rate(admin)).await?.then(|| note.to_owned()));
         }
+
         if !admin.list_reassignments(None).await?.is_empty() {
             return Ok(Some("other partitions are being moved, so the throttle remains in place".to_owned()));
         }
+
         let mut topics = Vec::new();
         for topic in admin.list_topics(true).await? {
             match admin.is_throttled(&topic.name).await {
@@ -241,6 +257,7 @@ impl<'a> ReassignmentExecutor<'a> {
                 is_throttled => topics.extend(is_throttled?.then(|| topic.name.to_string())),
             }
         }
+
         let results = admin.with_running_brokers(|| admin.lift_throttles(&topics)).await?;
         skipped_items(results, &[ErrorCode::UNKNOWN_TOPIC_OR_PARTITION]).map(|_| None)
     }

@@ -45,6 +45,7 @@ impl BalancerClusterModel {
     async fn read(admin: &Admin, leaving: &[NodeId]) -> Result<BalancerClusterModel> {
         let mut survey = BalancerClusterModel::default();
         let mut sizes = survey.read_brokers(admin, leaving).await?;
+
         // The metadata of a moving partition lists both its old and its new replicas, so it must be read together with
         // the reassignments.
         let mut moving = admin.list_reassignments(None).await?;
@@ -55,6 +56,7 @@ impl BalancerClusterModel {
                 break topics;
             }
         };
+
         for topic in &topics {
             survey.ids.insert(topic.name.to_string(), topic.id);
             for (index, view) in (0..).zip(&topic.partitions) {
@@ -73,18 +75,22 @@ impl BalancerClusterModel {
                         survey.moving.push(PartitionMove::new(name.clone(), before, target, bytes));
                     }
                 }
+
                 survey.leaderless.extend(view.leader.is_none().then_some(survey.names.len()));
                 survey.partitions.push(BalancerPartition { replicas, bytes });
                 survey.names.push(name);
             }
         }
+
         survey.hidden = sizes.into_keys().map(|name| name.topic).collect();
         survey.hidden.remove("__cluster_metadata");
+
         for id in leaving {
             survey.require_visible(admin, *id).await?;
             if survey.brokers.iter().any(|broker| broker.id == *id) {
                 continue;
             }
+
             // Kafka before 4.0 does not list a broker that is down.
             let has_replicas = survey.partitions.iter().any(|partition| partition.replicas.contains(id));
             if !has_replicas && admin.lists_fenced_brokers().await? && survey.misdirected.is_empty() {
@@ -137,6 +143,7 @@ impl BalancerClusterModel {
                     is_cordoned.then(|| format!("is cordoned (undo with `strandline cluster uncordon {id}`)"))
                 }
             };
+
             let role = match problem {
                 _ if leaving.contains(&id) => ReplicaPlacementEligibility::Leaving,
                 Some(problem) => {
@@ -163,8 +170,9 @@ impl BalancerClusterModel {
         };
         let leaving = with_role(ReplicaPlacementEligibility::Leaving);
         let open = with_role(ReplicaPlacementEligibility::Open);
-        let refused =
+        let rejection =
             |code, message: String| ClientError::with_message(code, format!("drain {leaving:?}"), Some(&message));
+
         let plan = plan::drain(&self.brokers, &self.partitions).map_err(|TooFewBrokers { partition }| {
             let name = &self.names[partition];
             let factor = self.partitions[partition].replicas.len();
@@ -172,8 +180,9 @@ impl BalancerClusterModel {
                 "{name} has {factor} replicas, but only brokers {open:?} can accept new ones: add a broker, or \
                  reassign it to fewer replicas"
             );
-            refused(ErrorCode::INVALID_REPLICATION_FACTOR, message)
+            rejection(ErrorCode::INVALID_REPLICATION_FACTOR, message)
         })?;
+
         let sources = |index: &usize| {
             let name = &self.names[*index];
             match self.moving.binary_search_by(|partition_move| partition_move.partition.cmp(name)) {
@@ -192,8 +201,9 @@ impl BalancerClusterModel {
             let message = format!(
                 "{name} has no leader to copy from: start one of its brokers {replicas:?}, or delete its topic"
             );
-            return Err(refused(ErrorCode::LEADER_NOT_AVAILABLE, message));
+            return Err(rejection(ErrorCode::LEADER_NOT_AVAILABLE, message));
         }
+
         let mut report = self.report(&plan.moves);
         if plan.fewer_racks > 0 {
             let count = plan.fewer_racks;
@@ -208,7 +218,7 @@ impl BalancerClusterModel {
     pub(super) fn report(&self, planned: &[(usize, Vec<NodeId>)]) -> BalanceReport {
         let mut loads: BTreeMap<NodeId, [BrokerLoad; 2]> =
             self.brokers.iter().map(|broker| (broker.id, Default::default())).collect();
-        let mut add = |when: usize, replicas: &[NodeId], bytes: u64| {
+        let mut add_load = |when: usize, replicas: &[NodeId], bytes: u64| {
             for (position, id) in replicas.iter().enumerate() {
                 let load = &mut loads.entry(*id).or_default()[when];
                 load.bytes = load.bytes.saturating_add(bytes);
@@ -216,20 +226,22 @@ impl BalancerClusterModel {
                 load.leaders += usize::from(position == 0);
             }
         };
+
         let mut moves = self.moving.clone();
         for (index, (name, BalancerPartition { replicas, bytes })) in
             self.names.iter().zip(&self.partitions).enumerate()
         {
             let moving = self.moving.binary_search_by(|partition_move| partition_move.partition.cmp(name));
-            add(0, moving.map_or(replicas, |move_index| &self.moving[move_index].before), *bytes);
+            add_load(0, moving.map_or(replicas, |move_index| &self.moving[move_index].before), *bytes);
             let target =
                 planned.binary_search_by_key(&index, |(moved, _)| *moved).ok().map(|move_index| &planned[move_index].1);
-            add(1, target.unwrap_or(replicas), *bytes);
+            add_load(1, target.unwrap_or(replicas), *bytes);
             moves.extend(
                 target.map(|target| PartitionMove::new(name.clone(), replicas.clone(), target.clone(), *bytes)),
             );
         }
-        let hidden = self.hidden.first().map(|topic| {
+
+        let hidden_note = self.hidden.first().map(|topic| {
             let count = self.hidden.len();
             format!(
                 "{count} topics such as {topic} are not moved: this user is not authorized to describe them, or they \
@@ -237,6 +249,6 @@ impl BalancerClusterModel {
             )
         });
         let brokers = loads.into_iter().map(|(id, [before, after])| (id, before, after)).collect();
-        BalanceReport { moves, brokers, notes: hidden.into_iter().collect(), voters: Vec::new() }
+        BalanceReport { moves, brokers, notes: hidden_note.into_iter().collect(), voters: Vec::new() }
     }
 }

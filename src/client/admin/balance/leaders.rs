@@ -22,10 +22,12 @@ impl PlannedReplicaPlacement {
         if self.is_even(&led) {
             return;
         }
+
         let mut offers: PreferredLeaderCandidates = vec![BTreeMap::new(); led.len()];
         for partition in (0..may_change.len()).filter(|partition| may_change[*partition]) {
             self.offer(partition, &mut offers);
         }
+
         let band = self.band(&led);
         let mut givers = self.open.clone();
         loop {

@@ -121,19 +121,21 @@ impl Admin {
     pub async fn balance(&self, options: &ReassignmentOptions) -> Result<BalanceReport> {
         let survey = BalancerClusterModel::load(self, &[]).await?;
         let plan = plan::balance(&survey.brokers, &survey.partitions);
+
         let mut report = survey.report(&plan.moves);
         report.notes.extend(survey.closed.iter().cloned());
         if !plan.is_even {
             let note = "disk usage remains more than 10% out of balance because of rack placement or partition sizes";
             report.notes.push(note.to_owned());
         }
+
         if !options.dry_run {
-            let mut mover = ReassignmentExecutor::new(self, options);
-            if !mover.run(&survey, &report.moves, false).await? {
+            let mut executor = ReassignmentExecutor::new(self, options);
+            if !executor.run(&survey, &report.moves, false).await? {
                 report.notes.push("some partitions changed concurrently and were not moved: balance again".to_owned());
             }
-            mover.elect_preferred(None).await?;
-            report.notes.extend(mover.finish().await?);
+            executor.elect_preferred(None).await?;
+            report.notes.extend(executor.finish().await?);
         }
         Ok(report)
     }
@@ -156,16 +158,19 @@ impl Admin {
         if leaving.is_empty() {
             return Err(ClientError::invalid("specify at least one broker to drain"));
         }
+
         let mut survey = BalancerClusterModel::load(self, leaving).await?;
         let mut report = survey.plan_drain()?;
+
         if !options.dry_run {
             for id in leaving {
                 report.notes.extend(self.cordon_if_possible(*id).await?);
             }
-            let mut mover = ReassignmentExecutor::new(self, options);
+
+            let mut executor = ReassignmentExecutor::new(self, options);
             let mut moves = report.moves.clone();
             for round in 1.. {
-                mover.run(&survey, &moves, false).await?;
+                executor.run(&survey, &moves, false).await?;
                 // A topic may have been created before the cordon took effect.
                 survey = BalancerClusterModel::load(self, leaving).await?;
                 moves = survey.plan_drain()?.moves;
@@ -174,6 +179,7 @@ impl Admin {
                 if survey.misdirected.is_empty() && !moves.iter().any(is_from_leaving) {
                     break;
                 }
+
                 if round == MAX_DRAIN_ROUNDS {
                     let message =
                         format!("brokers {leaving:?} keep getting new replicas: stop creating topics, and drain again");
@@ -181,9 +187,11 @@ impl Admin {
                 }
                 report.moves.extend(moves.iter().cloned());
             }
-            mover.elect_preferred(Some(&report.moves)).await?;
-            report.notes.extend(mover.finish().await?);
+
+            executor.elect_preferred(Some(&report.moves)).await?;
+            report.notes.extend(executor.finish().await?);
         }
+
         let votes = match (keeps_vote, options.dry_run) {
             (true, _) => Vec::new(),
             (false, true) => self.plan_votes(leaving).await?,
@@ -213,6 +221,7 @@ impl Admin {
             let unknown =
                 |_| ClientError::kafka(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("reassign {partition}"));
             let index = survey.names.binary_search(partition).map_err(unknown)?;
+
             let distinct: BTreeSet<&NodeId> = target.iter().collect();
             let is_known = |id: &NodeId| survey.brokers.iter().any(|broker| broker.id == *id);
             if target.is_empty() || distinct.len() < target.len() || !target.iter().all(is_known) {
@@ -221,24 +230,27 @@ impl Admin {
                 let code = ErrorCode::INVALID_REPLICA_ASSIGNMENT;
                 return Err(ClientError::with_message(code, format!("reassign {partition}"), Some(&message)));
             }
+
             let is_new = |id: &&NodeId| !survey.partitions[index].replicas.contains(id);
             if let Some(id) = target.iter().filter(is_new).find(|id| survey.cordoned.contains(id)) {
                 let message = format!("broker {id} is cordoned: run `strandline cluster uncordon {id}` first");
                 let code = ErrorCode::INVALID_REPLICA_ASSIGNMENT;
                 return Err(ClientError::with_message(code, format!("reassign {partition}"), Some(&message)));
             }
+
             if survey.partitions[index].replicas != *target {
                 planned.push((index, target.clone()));
             }
         }
+
         planned.sort();
         let mut report = survey.report(&planned);
         if !options.dry_run {
-            let mut mover = ReassignmentExecutor::new(self, options);
-            if !mover.run(&survey, &report.moves, true).await? {
+            let mut executor = ReassignmentExecutor::new(self, options);
+            if !executor.run(&survey, &report.moves, true).await? {
                 report.notes.push("some topics were deleted concurrently and were not moved".to_owned());
             }
-            report.notes.extend(mover.finish().await?);
+            report.notes.extend(executor.finish().await?);
         }
         Ok(report)
     }

@@ -86,20 +86,23 @@ pub fn balance(brokers: &[BalancerBroker], partitions: &[BalancerPartition]) -> 
 pub fn drain(brokers: &[BalancerBroker], partitions: &[BalancerPartition]) -> Result<BalancePlan, TooFewBrokers> {
     let mut layout = PlannedReplicaPlacement::new(brokers, partitions);
     let is_leaving = |broker: &usize| layout.roles[*broker] == ReplicaPlacementEligibility::Leaving;
-    let mut going: Vec<(usize, usize)> = (0..partitions.len())
+    let mut evicted: Vec<(usize, usize)> = (0..partitions.len())
         .flat_map(|partition| {
             layout.replicas(partition).iter().copied().filter(is_leaving).map(move |from| (partition, from))
         })
         .collect();
-    going.sort_by_key(|(partition, _)| Reverse(layout.sizes[*partition]));
+    evicted.sort_by_key(|(partition, _)| Reverse(layout.sizes[*partition]));
+
     let mut band = layout.band(&layout.bytes);
-    band.total += going.iter().map(|(partition, _)| i128::from(layout.sizes[*partition])).sum::<i128>();
+    band.total += evicted.iter().map(|(partition, _)| i128::from(layout.sizes[*partition])).sum::<i128>();
+
     let mut has_changed = vec![false; partitions.len()];
-    for (partition, from) in going {
+    for (partition, from) in evicted {
         let to = layout.successor(partition, &band).ok_or(TooFewBrokers { partition })?;
         layout.shift(partition, from, to);
         has_changed[partition] = true;
     }
+
     layout.even_leaders(&has_changed);
     Ok(layout.plan(partitions))
 }
@@ -163,16 +166,20 @@ pub(super) struct PlannedReplicaPlacement {
 
 impl PlannedReplicaPlacement {
     fn new(brokers: &[BalancerBroker], partitions: &[BalancerPartition]) -> PlannedReplicaPlacement {
-        let mut all: BTreeMap<NodeId, (Option<&str>, ReplicaPlacementEligibility)> =
+        let mut brokers_by_id: BTreeMap<NodeId, (Option<&str>, ReplicaPlacementEligibility)> =
             brokers.iter().map(|broker| (broker.id, (broker.rack.as_deref(), broker.role))).collect();
         for id in partitions.iter().flat_map(|partition| &partition.replicas) {
-            all.entry(*id).or_insert((None, ReplicaPlacementEligibility::Closed));
+            brokers_by_id.entry(*id).or_insert((None, ReplicaPlacementEligibility::Closed));
         }
-        let names: Vec<Option<&str>> = all.values().map(|(rack, _)| *rack).collect();
-        let roles: Vec<ReplicaPlacementEligibility> = all.values().map(|(_, role)| *role).collect();
+        let rack_names: Vec<Option<&str>> = brokers_by_id.values().map(|(rack, _)| *rack).collect();
+        let roles: Vec<ReplicaPlacementEligibility> = brokers_by_id.values().map(|(_, role)| *role).collect();
+
         let mut layout = PlannedReplicaPlacement {
-            ids: all.keys().copied().collect(),
-            racks: names.iter().map(|rack| names.iter().position(|other| other == rack).unwrap_or(0)).collect(),
+            ids: brokers_by_id.keys().copied().collect(),
+            racks: rack_names
+                .iter()
+                .map(|rack| rack_names.iter().position(|other| other == rack).unwrap_or(0))
+                .collect(),
             open: (0..roles.len()).filter(|broker| roles[*broker] == ReplicaPlacementEligibility::Open).collect(),
             slots: Vec::new(),
             starts: vec![0],
@@ -189,11 +196,13 @@ impl PlannedReplicaPlacement {
             counts: vec![0; roles.len()],
             roles,
         };
+
         let mut held: Vec<Vec<BalancerReplica>> = vec![Vec::new(); layout.ids.len()];
         for (index, partition) in partitions.iter().enumerate() {
             let start = layout.slots.len();
             layout.slots.extend(partition.replicas.iter().filter_map(|id| layout.ids.binary_search(id).ok()));
             layout.starts.push(layout.slots.len());
+
             let is_movable =
                 layout.slots[start..].iter().all(|broker| layout.roles[*broker] == ReplicaPlacementEligibility::Open);
             layout.is_movable.push(is_movable);
@@ -264,6 +273,7 @@ impl PlannedReplicaPlacement {
         if self.held[from].remove(&sized) {
             self.held[to].insert(sized);
         }
+
         let stays_in_rack = self.racks[from] == self.racks[to];
         self.blocked.retain(|(broker, _)| stays_in_rack && *broker != to);
         self.bytes[from] -= sized.0;
@@ -293,16 +303,17 @@ impl PlannedReplicaPlacement {
     }
 
     fn plan(&self, partitions: &[BalancerPartition]) -> BalancePlan {
-        let racks = |ids: &[NodeId]| {
+        let rack_count = |ids: &[NodeId]| {
             let brokers = ids.iter().filter_map(|id| self.ids.binary_search(id).ok());
             brokers.map(|broker| self.racks[broker]).collect::<BTreeSet<_>>().len()
         };
+
         let mut plan = BalancePlan { is_even: self.is_even(&self.bytes), ..BalancePlan::default() };
         for (index, partition) in partitions.iter().enumerate() {
             let ids = || self.replicas(index).iter().map(|broker| self.ids[*broker]);
             if !ids().eq(partition.replicas.iter().copied()) {
                 let target: Vec<NodeId> = ids().collect();
-                plan.fewer_racks += usize::from(racks(&target) < racks(&partition.replicas));
+                plan.fewer_racks += usize::from(rack_count(&target) < rack_count(&partition.replicas));
                 plan.moves.push((index, target));
             }
         }

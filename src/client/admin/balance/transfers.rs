@@ -33,6 +33,7 @@ impl PlannedReplicaPlacement {
         if self.is_even(&self.bytes) {
             return false;
         }
+
         let band = self.band(&self.bytes);
         let mut has_moved = false;
         loop {
@@ -40,10 +41,11 @@ impl PlannedReplicaPlacement {
             let mut sweep = |step: &dyn Fn(&mut PlannedReplicaPlacement, usize, usize) -> bool| {
                 pairs.iter().filter(|(from, to)| step(self, *from, *to)).count() > 0
             };
-            let moves = sweep(&|layout, from, to| layout.give_bytes(from, to, &band, ReplicaTransferLimit::ToMean))
-                || sweep(&|layout, from, to| layout.give_bytes(from, to, &band, ReplicaTransferLimit::ToEachOther))
-                || sweep(&|layout, from, to| layout.exchange(from, to, &band));
-            if !moves {
+            let made_progress =
+                sweep(&|layout, from, to| layout.give_bytes(from, to, &band, ReplicaTransferLimit::ToMean))
+                    || sweep(&|layout, from, to| layout.give_bytes(from, to, &band, ReplicaTransferLimit::ToEachOther))
+                    || sweep(&|layout, from, to| layout.exchange(from, to, &band));
+            if !made_progress {
                 return has_moved;
             }
             has_moved = true;
@@ -85,7 +87,7 @@ impl PlannedReplicaPlacement {
 
     fn give_bytes(&mut self, from: usize, to: usize, band: &MeanBrokerLoad, limit: ReplicaTransferLimit) -> bool {
         // Computes the number of bytes to transfer and the largest replica size worth moving.
-        let wanted = |layout: &PlannedReplicaPlacement| {
+        let next_transfer = |layout: &PlannedReplicaPlacement| {
             let high = layout.bytes[from];
             let low = layout.bytes[to];
             let amount = limit.amount(band, high, low);
@@ -94,11 +96,12 @@ impl PlannedReplicaPlacement {
                 if limit == ReplicaTransferLimit::ToMean { max_size.min(amount + band.slack()) } else { max_size };
             (amount > 0 && band.warrants_transfer(high, low, TARGET_PERCENT)).then_some((amount, max_size))
         };
-        let Some((_, max_size)) = wanted(self) else { return false };
+
+        let Some((_, max_size)) = next_transfer(self) else { return false };
         let mut candidates = BTreeSet::from_iter(self.candidates(from, to, 1, max_size));
         let counts = self.band(&self.counts);
         let mut has_moved = false;
-        while let Some((amount, max_size)) = wanted(self) {
+        while let Some((amount, max_size)) = next_transfer(self) {
             // Moving replicas of this size balances the replica counts along with the bytes.
             let ideal = amount / limit.amount(&counts, self.counts[from], self.counts[to]).max(1);
             let at_least = candidates.range((ideal, 0, 0)..).next().filter(|(size, ..)| *size <= max_size);
@@ -115,6 +118,7 @@ impl PlannedReplicaPlacement {
         if !band.warrants_transfer(self.bytes[from], self.bytes[to], EVEN_PERCENT) {
             return false;
         }
+
         let gap = self.bytes[from] - self.bytes[to];
         let useful = (band.slack() / 2).max(1)..=gap - band.slack().max(1);
         let larger = self.candidates(from, to, *useful.start(), i64::MAX);
@@ -122,14 +126,19 @@ impl PlannedReplicaPlacement {
             return false;
         }
         let smaller = self.candidates(to, from, 1, i64::MAX);
+
         let best = larger
             .iter()
             .flat_map(|large| {
-                let at = smaller.partition_point(|(size, ..)| *size < large.0 - gap / 2);
-                smaller[at.saturating_sub(1)..].iter().take(2).map(move |small| (large.0 - small.0, large.2, small.2))
+                let position = smaller.partition_point(|(size, ..)| *size < large.0 - gap / 2);
+                smaller[position.saturating_sub(1)..]
+                    .iter()
+                    .take(2)
+                    .map(move |small| (large.0 - small.0, large.2, small.2))
             })
             .filter(|(difference, ..)| useful.contains(difference))
             .min_by_key(|(difference, ..)| (gap - 2 * difference).abs());
+
         let Some((_, large, small)) = best else { return false };
         self.shift(large, from, to);
         self.shift(small, to, from);
@@ -162,6 +171,7 @@ impl PlannedReplicaPlacement {
         if !is_wanted(self) {
             return false;
         }
+
         let mut has_moved = false;
         let max_size = room(self);
         for (size, _, partition) in self.candidates(from, to, 0, max_size) {

@@ -10,16 +10,17 @@ use super::report::{DiagnosticCode, DiagnosticReport, counted, truncated_list};
 /// Adds findings about addresses, TLS and authentication. Returns whether any broker returned cluster metadata, which
 /// all the other checks require.
 pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) -> bool {
-    let reached = diagnostics.bootstrap.iter().find(|tried| tried.failure.is_none());
-    for tried in &diagnostics.bootstrap {
-        let Some(failure) = &tried.failure else { continue };
-        let (code, text) = bootstrap(tried, failure);
+    let reached = diagnostics.bootstrap.iter().find(|check| check.failure.is_none());
+    for check in &diagnostics.bootstrap {
+        let Some(failure) = &check.failure else { continue };
+        let (code, text) = bootstrap(check, failure);
         // One reachable bootstrap server is enough, so the failure is then only a warning.
         match reached {
             Some(_) => report.warning(code, text),
             None => report.problem(code, text),
         }
     }
+
     let Some(reached) = reached else { return false };
     if let Some(error) = &diagnostics.no_metadata {
         let (code, advice) = match error {
@@ -33,19 +34,20 @@ pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut Diagno
         report.problem(code, format!("{} did not return cluster metadata ({error}): {advice}.", reached.address()));
         return false;
     }
+
     advertised(diagnostics, reached, report);
     true
 }
 
-fn bootstrap(tried: &ConnectivityCheck, failure: &ConnectivityFailure) -> (DiagnosticCode, String) {
-    let address = tried.address();
+fn bootstrap(check: &ConnectivityCheck, failure: &ConnectivityFailure) -> (DiagnosticCode, String) {
+    let address = check.address();
     match failure {
         ConnectivityFailure::Tls(cause) => {
             (DiagnosticCode::TlsFailed, format!("{address} cannot be used, because {cause}."))
         }
         ConnectivityFailure::Login(error) => (DiagnosticCode::LoginFailed, format!("The {error}.")),
         failure => {
-            let (cause, advice) = explain_failure(tried, failure);
+            let (cause, advice) = explain_failure(check, failure);
             (
                 DiagnosticCode::BootstrapUnreachable,
                 format!("Bootstrap server {address} cannot be reached: {cause}{advice}."),
@@ -55,10 +57,10 @@ fn bootstrap(tried: &ConnectivityCheck, failure: &ConnectivityFailure) -> (Diagn
 }
 
 /// Returns the reason that an address is unreachable, and advice for fixing it.
-fn explain_failure(tried: &ConnectivityCheck, failure: &ConnectivityFailure) -> (String, &'static str) {
+fn explain_failure(check: &ConnectivityCheck, failure: &ConnectivityFailure) -> (String, &'static str) {
     match failure {
         ConnectivityFailure::Unresolved => {
-            (format!("this host cannot resolve the name {}", tried.host), "; check the spelling and DNS")
+            (format!("this host cannot resolve the name {}", check.host), "; check the spelling and DNS")
         }
         ConnectivityFailure::Refused => {
             ("nothing is listening on this port".to_owned(), "; check the port, and whether the broker is running")
@@ -76,14 +78,15 @@ fn explain_failure(tried: &ConnectivityCheck, failure: &ConnectivityFailure) -> 
 /// brokers.
 fn advertised(diagnostics: &ClusterDiagnostics, reached: &ConnectivityCheck, report: &mut DiagnosticReport) {
     let failed: Vec<(NodeId, &ConnectivityCheck, &ConnectivityFailure)> =
-        diagnostics.brokers.iter().filter_map(|(id, tried)| Some((*id, tried, tried.failure.as_ref()?))).collect();
-    let (refused, unreachable): (Vec<_>, Vec<_>) = failed
+        diagnostics.brokers.iter().filter_map(|(id, check)| Some((*id, check, check.failure.as_ref()?))).collect();
+    let (rejected, unreachable): (Vec<_>, Vec<_>) = failed
         .iter()
         .partition(|(_, _, failure)| matches!(failure, ConnectivityFailure::Tls(_) | ConnectivityFailure::Login(_)));
-    for (id, tried, failure) in refused {
-        let (code, text) = bootstrap(tried, failure);
+    for (id, check, failure) in rejected {
+        let (code, text) = bootstrap(check, failure);
         report.problem(code, format!("Broker {id}: {text}"));
     }
+
     // After bootstrapping, a client connects to the advertised addresses, so they must be reachable from its host. If
     // another broker's address works, a misconfiguration is less likely than an outage.
     let first = match failed.len() < diagnostics.brokers.len() {
@@ -92,8 +95,8 @@ fn advertised(diagnostics: &ClusterDiagnostics, reached: &ConnectivityCheck, rep
     };
     match unreachable[..] {
         [] => {}
-        [(id, tried, failure)] => {
-            let (cause, _) = explain_failure(tried, failure);
+        [(id, check, failure)] => {
+            let (cause, _) = explain_failure(check, failure);
             let example = match diagnostics.brokers.len() {
                 1 => format!(", such as {}", reached.address()),
                 _ => String::new(),
@@ -103,13 +106,13 @@ fn advertised(diagnostics: &ClusterDiagnostics, reached: &ConnectivityCheck, rep
                 format!(
                     "Broker {id} advertises {}, which this host cannot reach ({cause}): {first}set \
                      advertised.listeners on the broker to an address that its clients can reach{example}.",
-                    tried.address()
+                    check.address()
                 ),
             );
         }
         _ => {
-            let each = unreachable.iter().map(|(id, tried, failure)| {
-                format!("broker {id} at {}: {}", tried.address(), explain_failure(tried, failure).0)
+            let failures = unreachable.iter().map(|(id, check, failure)| {
+                format!("broker {id} at {}: {}", check.address(), explain_failure(check, failure).0)
             });
             report.problem(
                 DiagnosticCode::AdvertisedUnreachable,
@@ -118,13 +121,14 @@ fn advertised(diagnostics: &ClusterDiagnostics, reached: &ConnectivityCheck, rep
                      on each broker to an address that its clients can reach.",
                     unreachable.len(),
                     counted(diagnostics.brokers.len(), "broker"),
-                    truncated_list(each),
+                    truncated_list(failures),
                 ),
             );
         }
     }
+
     if failed.is_empty() && !diagnostics.brokers.is_empty() {
-        let addresses = truncated_list(diagnostics.brokers.iter().map(|(_, tried)| tried.address()));
+        let addresses = truncated_list(diagnostics.brokers.iter().map(|(_, check)| check.address()));
         let text = match diagnostics.brokers.len() {
             1 => format!("The broker is reachable at its advertised address, {addresses}."),
             many => format!("All {many} brokers are reachable at their advertised addresses: {addresses}."),

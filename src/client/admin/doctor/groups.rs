@@ -24,6 +24,7 @@ pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut Diagno
     if described.is_share_group() {
         return super::share_groups::add_findings(diagnostics, group, described, report);
     }
+
     if !described.members.is_empty() {
         members(diagnostics, group, described, report);
     }
@@ -50,7 +51,7 @@ fn refused(
             );
         }
         // The unreachable address is already reported as a separate finding.
-        None if error.retriable() && diagnostics.brokers.iter().any(|(_, tried)| tried.failure.is_some()) => {
+        None if error.retriable() && diagnostics.brokers.iter().any(|(_, check)| check.failure.is_some()) => {
             report.not_checked(&format!("group {id}"), "this host cannot reach its coordinator");
         }
         _ if error.retriable() => report.problem(
@@ -80,7 +81,7 @@ fn members(
     report: &mut DiagnosticReport,
 ) {
     let id = &group.id;
-    let later = group.second.as_ref().and_then(|moment| moment.described.as_ref().ok());
+    let later = group.second.as_ref().and_then(|sample| sample.described.as_ref().ok());
     let is_rebalancing = |described: &GroupDescription| REBALANCING.contains(&described.state.as_str());
     let latest = later.unwrap_or(first);
     if is_rebalancing(first) || is_rebalancing(latest) {
@@ -104,11 +105,12 @@ fn members(
         }
         return;
     }
+
     let owned: BTreeSet<&TopicPartition> = latest.members.iter().flat_map(|member| &member.assignment).collect();
     for topic in diagnostics.topics.iter().filter(|topic| topic.is_in_question && topic.found.is_ok()) {
         let names: Vec<_> = topic.partitions().map(|(name, _)| name).collect();
-        let free: Vec<_> = names.iter().filter(|name| !owned.contains(name)).collect();
-        if free.len() == names.len() {
+        let unassigned: Vec<_> = names.iter().filter(|name| !owned.contains(name)).collect();
+        if unassigned.len() == names.len() {
             // The group may still have committed offsets for a topic that it used to read.
             if !diagnostics.names_topics {
                 continue;
@@ -123,15 +125,16 @@ fn members(
                     topic.name
                 ),
             );
-        } else if !free.is_empty() {
+        } else if !unassigned.is_empty() {
             let text = format!(
                 "No member of group {id} reads {}: members discover new partitions within metadata.max.age.ms, or \
                  after a restart.",
-                truncated_list(free)
+                truncated_list(unassigned)
             );
             report.warning(DiagnosticCode::NotSubscribed, text);
         }
     }
+
     let idle: Vec<_> = latest.members.iter().filter(|member| member.assignment.is_empty()).map(member_label).collect();
     if !idle.is_empty() && !owned.is_empty() {
         report.warning(
@@ -169,12 +172,12 @@ fn partition_progress(diagnostics: &ClusterDiagnostics, sample: &GroupStateSampl
     let committed = sample.committed.as_ref().ok();
     let partitions =
         diagnostics.topics.iter().filter(|topic| topic.is_in_question).flat_map(|topic| topic.partitions());
-    let place = |(partition, _): (TopicPartition, _)| {
+    let progress = |(partition, _): (TopicPartition, _)| {
         let offsets = diagnostics.offsets(&partition)?;
-        let committed = committed.and_then(|all| all.get(&partition)).map(|committed| committed.offset);
+        let committed = committed.and_then(|offsets| offsets.get(&partition)).map(|committed| committed.offset);
         Some(GroupPartitionProgress { partition, committed, start: offsets.start, end: offsets.end })
     };
-    partitions.filter_map(place).collect()
+    partitions.filter_map(progress).collect()
 }
 
 fn offsets(
@@ -184,75 +187,83 @@ fn offsets(
     report: &mut DiagnosticReport,
 ) {
     let id = &group.id;
-    let places = partition_progress(diagnostics, &group.first);
-    let reset = |places: &[&GroupPartitionProgress]| {
-        let topic = places.first().map_or("", |place| &place.partition.topic);
+    let partitions = partition_progress(diagnostics, &group.first);
+    let reset_command = |partitions: &[&GroupPartitionProgress]| {
+        let topic = partitions.first().map_or("", |progress| &progress.partition.topic);
         format!("`strandline groups reset {id} --topic {topic} --to earliest --execute`")
     };
-    let with_commit = |place: &&GroupPartitionProgress, is_so: fn(Offset, &GroupPartitionProgress) -> bool| {
-        place.committed.is_some_and(|committed| is_so(committed, place))
+    let with_commit = |progress: &&GroupPartitionProgress, is_so: fn(Offset, &GroupPartitionProgress) -> bool| {
+        progress.committed.is_some_and(|committed| is_so(committed, progress))
     };
-    let beyond: Vec<_> = places.iter().filter(|place| with_commit(place, |at, place| at > place.end)).collect();
-    if !beyond.is_empty() {
-        let each = beyond.iter().map(|place| {
-            format!("{} at {}, which ends at {}", place.partition, place.committed.unwrap_or(0), place.end)
+
+    let past_end: Vec<_> =
+        partitions.iter().filter(|progress| with_commit(progress, |at, progress| at > progress.end)).collect();
+    if !past_end.is_empty() {
+        let details = past_end.iter().map(|progress| {
+            format!("{} at {}, which ends at {}", progress.partition, progress.committed.unwrap_or(0), progress.end)
         });
         report.problem(
             DiagnosticCode::OffsetBeyondEnd,
             format!(
                 "Group {id} has committed offsets after the end of the log ({}): the topic was probably deleted and \
                  recreated, so stop the consumers and reset the offsets with {}.",
-                truncated_list(each),
-                reset(&beyond)
+                truncated_list(details),
+                reset_command(&past_end)
             ),
         );
     }
-    let before: Vec<_> = places.iter().filter(|place| with_commit(place, |at, place| at < place.start)).collect();
-    if !before.is_empty() {
-        let each = before.iter().map(|place| {
-            format!("{} at {}, which begins at {}", place.partition, place.committed.unwrap_or(0), place.start)
+
+    let before_start: Vec<_> =
+        partitions.iter().filter(|progress| with_commit(progress, |at, progress| at < progress.start)).collect();
+    if !before_start.is_empty() {
+        let details = before_start.iter().map(|progress| {
+            format!("{} at {}, which begins at {}", progress.partition, progress.committed.unwrap_or(0), progress.start)
         });
         report.problem(
             DiagnosticCode::OffsetBeforeStart,
             format!(
                 "Records were deleted before group {id} read them ({}): auto.offset.reset determines where it \
                  resumes, unless you reset the offsets with {}.",
-                truncated_list(each),
-                reset(&before)
+                truncated_list(details),
+                reset_command(&before_start)
             ),
         );
     }
-    let fresh: Vec<_> = places.iter().filter(|place| place.committed.is_none() && place.end > place.start).collect();
-    if !fresh.is_empty() {
+
+    let uncommitted: Vec<_> =
+        partitions.iter().filter(|progress| progress.committed.is_none() && progress.end > progress.start).collect();
+    if !uncommitted.is_empty() {
         report.warning(
             DiagnosticCode::NoCommittedOffset,
             format!(
                 "Group {id} has no committed offset in {} with records ({}): a consumer reads these records only with \
                  auto.offset.reset=earliest.",
-                counted(fresh.len(), "partition"),
-                truncated_list(fresh.iter().map(|place| &place.partition)),
+                counted(uncommitted.len(), "partition"),
+                truncated_list(uncommitted.iter().map(|progress| &progress.partition)),
             ),
         );
     }
+
     // Lag is meaningless if a committed offset is past the end of the log.
-    if beyond.is_empty() {
-        lag(group, described, &places, report);
+    if past_end.is_empty() {
+        lag(group, described, &partitions, report);
     }
 }
 
 fn lag(
     group: &GroupDiagnostics,
     described: &GroupDescription,
-    places: &[GroupPartitionProgress],
+    partitions: &[GroupPartitionProgress],
     report: &mut DiagnosticReport,
 ) {
     let id = &group.id;
     let mut topics: BTreeMap<&str, Offset> = BTreeMap::new();
-    for place in places.iter().filter(|place| place.committed.is_some() || place.end > place.start) {
-        let from = place.committed.unwrap_or(place.start);
-        let unread = group.unread.get(&place.partition).copied().unwrap_or(place.end - from);
-        *topics.entry(&place.partition.topic).or_default() += unread.max(0);
+    for progress in partitions.iter().filter(|progress| progress.committed.is_some() || progress.end > progress.start) {
+        let from = progress.committed.unwrap_or(progress.start);
+        let unread = group.unread.get(&progress.partition).copied().unwrap_or(progress.end - from);
+        *topics.entry(&progress.partition.topic).or_default() += unread.max(0);
     }
+
     let records: Offset = topics.values().sum();
     let behind = topics.iter().filter(|(_, lag)| **lag > 0).map(|(topic, lag)| format!("{topic}: {lag}"));
     if records > 0 && described.members.is_empty() {
@@ -298,6 +309,7 @@ fn lag_growth(group: &GroupDiagnostics) -> Offset {
     if after.iter().any(|(partition, now)| before.get(partition).is_none_or(|then| then.offset < now.offset)) {
         return 0;
     }
+
     let more = |(partition, end): (&TopicPartition, &Offset)| Some(second.ends.get(partition)? - end);
     group.first.ends.iter().filter_map(more).filter(|more| *more > 0).sum()
 }

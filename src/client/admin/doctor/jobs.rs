@@ -11,17 +11,20 @@ pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut Diagno
         Some(Err(error)) => return report.not_checked("the jobs", error),
         Some(Ok(listing)) => listing,
     };
+
     let is_general = !diagnostics.names_topics && diagnostics.group.is_none();
     if is_general && let Some((_, error)) = listing.unreadable.first() {
         let topics = truncated_list(listing.unreadable.iter().map(|(topic, _)| topic));
         report.not_checked(&format!("the job status in {topics}"), error);
     }
+
     let jobs: Vec<&StreamingJobDescription> =
         listing.jobs.iter().filter(|job| is_general || is_in_question(diagnostics, job)).collect();
     let findings_before = report.findings.len();
     for job in &jobs {
         check_job(job, report);
     }
+
     if !jobs.is_empty() && report.findings.len() == findings_before {
         let count = |state: StreamingJobState| jobs.iter().filter(|job| job.report.state == state).count();
         let states = [StreamingJobState::Running, StreamingJobState::Waiting, StreamingJobState::Stopped];
@@ -43,6 +46,7 @@ fn check_job(job: &StreamingJobDescription, report: &mut DiagnosticReport) {
     let error = error.trim_end_matches('.');
     let age = job.success_age_ms.map(|age| format!(" (last success {} ago)", format_duration(age))).unwrap_or_default();
     let remedy = format!("restart the job, or remove it with `strandline jobs delete {}`", job.name);
+
     match job.report.state {
         StreamingJobState::Failed => {
             report.problem(

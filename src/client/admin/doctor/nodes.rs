@@ -9,9 +9,10 @@ pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut Diagno
     let outdated_for = diagnostics.health.outdated_for();
     for HealthProblem { node, cause, is_severe, text } in diagnostics.health.problems() {
         // The address check already reports this broker.
-        if cause == NO_ANSWER && diagnostics.brokers.iter().any(|(id, tried)| *id == node && tried.failure.is_some()) {
+        if cause == NO_ANSWER && diagnostics.brokers.iter().any(|(id, check)| *id == node && check.failure.is_some()) {
             continue;
         }
+
         let code = match cause.as_str() {
             "no-quorum" if outdated_for.is_some() => DiagnosticCode::NoController,
             "no-quorum" | "metadata-behind" => DiagnosticCode::NodeOutdated,
@@ -29,6 +30,7 @@ pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut Diagno
             cause if cause.starts_with("certificate-") => DiagnosticCode::Certificate,
             _ => DiagnosticCode::NodeNotServing,
         };
+
         let mut letters = text.chars();
         let first: String = letters.next().into_iter().flat_map(char::to_uppercase).collect();
         let text = format!("{first}{}.", letters.as_str());
@@ -41,6 +43,7 @@ pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut Diagno
             report.warning(code, text)
         }
     }
+
     let Some(age) = outdated_for else { return true };
     let age = format_duration(i64::try_from(age.as_millis()).unwrap_or(i64::MAX));
     report.not_checked("topics and groups", format!("the newest metadata on any reachable broker is {age} old"));

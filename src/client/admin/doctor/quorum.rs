@@ -47,11 +47,13 @@ fn describe(observed: &QuorumDiagnostics, report: &mut DiagnosticReport) {
             "The metadata quorum has no leader, so no topic can be created: start a majority of the controllers.";
         return report.problem(DiagnosticCode::NoController, text);
     }
+
     let leader = quorum.leader;
     let now = quorum.voters.iter().find(|voter| voter.id == leader).and_then(|voter| voter.last_fetch);
     let Some(now) = now else {
         return report.not_checked("the clocks", "the controller does not report its time");
     };
+
     let silent: Vec<String> = quorum
         .voters
         .iter()
@@ -76,6 +78,7 @@ fn describe(observed: &QuorumDiagnostics, report: &mut DiagnosticReport) {
             format!("Metadata quorum voters are unresponsive ({}): check these controllers.", truncated_list(silent));
         report.warning(DiagnosticCode::VoterSilent, text);
     }
+
     clock(now, observed, report);
 }
 

@@ -11,11 +11,12 @@ pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut Diagno
             format!("This consumer has paused {}: resume it to continue reading.", truncated_list(&reader.paused));
         report.warning(DiagnosticCode::Paused, text);
     }
+
     let skipped = reader.began_at_end.iter().filter(|partition| {
         let position = reader.positions.get(partition).copied().flatten();
         diagnostics
             .offsets(partition)
-            .is_some_and(|log| log.end > log.start && position.is_some_and(|at| at >= log.end))
+            .is_some_and(|log| log.end > log.start && position.is_some_and(|offset| offset >= log.end))
     });
     let skipped: Vec<_> = skipped.collect();
     if !skipped.is_empty() {

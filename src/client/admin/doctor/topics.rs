@@ -95,6 +95,7 @@ fn records(topic: &TopicDiagnostics, report: &mut DiagnosticReport) {
             "their leaders did not respond in time",
         );
     }
+
     if topic.offsets.is_empty() || topic.offsets.values().any(|offsets| offsets.end > offsets.start) {
         return;
     }
@@ -115,6 +116,7 @@ fn replicas(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
         .iter()
         .flat_map(|topic| topic.partitions().map(|(name, partition)| (name, partition, topic.min_isr)))
         .collect();
+
     let missing_replicas = |partition: &CachedPartitionMetadata| partition.replicas.len() > partition.isr.len();
     let leaderless: Vec<_> = partitions.iter().filter(|(_, partition, _)| partition.leader.is_none()).collect();
     // A partition never needs more in-sync replicas than it has replicas.
@@ -128,19 +130,22 @@ fn replicas(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
         .iter()
         .filter(|(_, partition, _)| partition.leader.is_some() && missing_replicas(partition))
         .collect();
+
     let names = |affected: &[&(TopicPartition, &CachedPartitionMetadata, Option<usize>)]| {
         format!("{} ({})", counted(affected.len(), "partition"), truncated_list(affected.iter().map(|(name, ..)| name)))
     };
+
     if !leaderless.is_empty() {
         let brokers = brokers(leaderless.iter().flat_map(|(_, partition, _)| &partition.replicas));
         let text = format!("{} without a leader can be neither read nor written: start {brokers}.", names(&leaderless));
         report.problem(DiagnosticCode::NoLeader, text);
     }
+
     let out_of_sync = |affected: &[&(TopicPartition, &CachedPartitionMetadata, Option<usize>)]| {
-        let out = affected
+        let lagging = affected
             .iter()
             .flat_map(|(_, partition, _)| partition.replicas.iter().filter(|replica| !partition.isr.contains(replica)));
-        brokers(out)
+        brokers(lagging)
     };
     if !under_min.is_empty() {
         let text = format!(
@@ -154,6 +159,7 @@ fn replicas(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
         let text = format!("{} have replicas that are not in sync: check {}.", names(&behind), out_of_sync(&behind));
         report.warning(DiagnosticCode::UnderReplicated, text);
     }
+
     if leaderless.is_empty() && under_min.is_empty() && behind.is_empty() && !partitions.is_empty() {
         let count = counted(partitions.len(), "partition");
         let existing = diagnostics.topics.iter().filter(|topic| topic.found.is_ok());
@@ -175,13 +181,15 @@ fn brokers<'a>(ids: impl Iterator<Item = &'a NodeId>) -> String {
 
 /// Returns the closest name in `known`, if `name` could be a misspelling of it.
 pub(super) fn similar<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<String> {
-    let plain = |name: &str| name.to_lowercase().replace(['_', '.'], "-");
-    let (name, max_edits) = (plain(name), (name.len() / 3).clamp(1, 4));
+    let normalize = |name: &str| name.to_lowercase().replace(['_', '.'], "-");
+    let (name, max_edits) = (normalize(name), (name.len() / 3).clamp(1, 4));
+
     // Compare lengths first as a cheap filter, because a cluster may have many thousands of topics.
-    let near = known.filter(|known| known.len().abs_diff(name.len()) <= max_edits);
-    let near =
-        near.map(|known| (strsim::levenshtein(&name, &plain(known)), known)).filter(|(edits, _)| *edits <= max_edits);
-    near.min().map(|(_, known)| known.to_owned())
+    let candidates = known.filter(|known| known.len().abs_diff(name.len()) <= max_edits);
+    let candidates = candidates
+        .map(|known| (strsim::levenshtein(&name, &normalize(known)), known))
+        .filter(|(edits, _)| *edits <= max_edits);
+    candidates.min().map(|(_, known)| known.to_owned())
 }
 
 #[cfg(test)]

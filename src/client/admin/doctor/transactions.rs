@@ -15,16 +15,18 @@ pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut Diagno
     for transaction in &diagnostics.transactions {
         producers.entry(transaction.producer).or_default().push(transaction);
     }
+
     for (producer, transactions) in producers {
         let first = transactions[0];
         let topic = &transactions[0].partition.topic;
         let places = truncated_list(
             transactions.iter().map(|open| format!("{} from offset {}", open.partition, open.first_offset)),
         );
-        let (who, began, advice) = match &first.owner {
-            TransactionalIdLookupResult::Id(id, began) => (
+
+        let (who, started_at, advice) = match &first.owner {
+            TransactionalIdLookupResult::Id(id, started_at) => (
                 format!("transactional id {id}"),
-                began.unwrap_or(first.last_timestamp),
+                started_at.unwrap_or(first.last_timestamp),
                 format!("commit it, or abort it with `strandline transactions abort {id}`"),
             ),
             TransactionalIdLookupResult::Gone => (
@@ -38,7 +40,8 @@ pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut Diagno
                 "find its transactional id with `strandline transactions list --state Ongoing`".to_owned(),
             ),
         };
-        let age = diagnostics.now - began;
+
+        let age = diagnostics.now - started_at;
         let text = format!(
             "A transaction of {who}, open for {}, hides records from consumers with isolation.level=read_committed \
              ({places}): {advice}.",

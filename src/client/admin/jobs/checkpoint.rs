@@ -35,12 +35,14 @@ impl StreamingJobCheckpoint {
         if record.key? != name.as_bytes() {
             return None;
         }
+
         let json: Value = serde_json::from_slice(record.value?).ok()?;
         let kind = kind_of(&json["format"])?;
         let mut positions = JobSourceOffsets::deserialize(&json["positions"]).unwrap_or_default();
         if positions.is_empty() {
             positions = legacy_positions(kind, &json).unwrap_or_default();
         }
+
         Some(StreamingJobCheckpoint {
             offset: record.offset,
             timestamp: record.timestamp,

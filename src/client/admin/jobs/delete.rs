@@ -68,6 +68,7 @@ impl StreamingJobDeletionPlan {
                  it is listed as lost, within 30 s)"
             )));
         }
+
         let mut topics = Vec::from_iter(job.owned.changelogs.iter().cloned());
         let mut shared_watermarks = Vec::new();
         let mut spared = Vec::new();
@@ -81,7 +82,7 @@ impl StreamingJobDeletionPlan {
             let with_outputs = with_outputs && is_own;
             let writer = others.iter().find(|other| other.owned.outputs.contains(output));
             let has_reader = others.iter().any(|other| other.report.inputs.contains(output));
-            if with_outputs && let Some(writer) = writer {
+            if deletes_output && let Some(writer) = writer {
                 return Err(StreamingJobDeletionError::Rejected(format!(
                     "cannot delete the outputs of {title}: job {:?} also writes topic {output:?}. Delete the job \
                      without its outputs",
@@ -91,21 +92,23 @@ impl StreamingJobDeletionPlan {
             let is_reading = |other: &&StreamingJobDescription| {
                 other.report.state.is_active() && other.report.inputs.contains(output)
             };
-            if with_outputs && let Some(reader) = others.iter().find(is_reading) {
+            if deletes_output && let Some(reader) = others.iter().find(is_reading) {
                 return Err(StreamingJobDeletionError::Rejected(format!(
                     "cannot delete the outputs of {title}: job {:?} is reading topic {output:?}. Stop that job first",
                     reader.name
                 )));
             }
-            if with_outputs {
+
+            if deletes_output {
                 topics.push(output.clone());
             }
-            if with_outputs || (writer.is_none() && !has_reader) {
+            if deletes_output || (writer.is_none() && !has_reader) {
                 topics.extend(job.watermark_topic(output));
             } else {
                 shared_watermarks.extend(job.watermark_topic(output));
             }
         }
+
         let mut rejected = job.owned.rejected.clone();
         if with_outputs {
             topics.extend(
@@ -139,8 +142,10 @@ impl Admin {
             if let Some((_, error)) = listing.unreadable.into_iter().find(|(topic, _)| *topic == state_topic(name)) {
                 return Err(error.into());
             }
+
             let Some(index) = listing.jobs.iter().position(|job| job.name == name) else { return Ok(None) };
             let job = listing.jobs.remove(index);
+
             let view = self.network.view();
             let mut recreated = Vec::new();
             for (topic, known_id) in &job.output_ids {
@@ -166,6 +171,7 @@ impl Admin {
                     job.name
                 );
             }
+
             if job.has_checkpoint {
                 // The open transaction of a killed job would block readers of its outputs until it timed out.
                 match self.abort_transaction(&job.name).await {
@@ -174,6 +180,7 @@ impl Admin {
                     aborted => unless_missing(aborted, ErrorCode::TRANSACTIONAL_ID_NOT_FOUND)?,
                 }
             }
+
             let view = self.network.view();
             let retirement = json!({"format": 1, "pipeline": job.name}).to_string();
             for topic in &shared_watermarks {
@@ -181,11 +188,13 @@ impl Admin {
                     self.append(topic, &job.name, &retirement).await?;
                 }
             }
+
             if let Some(topic) = rejected
                 && self.is_empty_topic(&topic).await?
             {
                 topics.push(topic);
             }
+
             self.delete_job_group(&job).await?;
             topics.retain(|topic| view.topics.contains_key(topic.as_str()));
             topics.push(state_topic(&job.name));

@@ -26,6 +26,7 @@ impl Admin {
             if !group.members.is_empty() || group.is_share_group() {
                 return Ok(false);
             }
+
             let tag = job_names::offset_tag(kind);
             let allows_untagged = is_legacy && group.protocol_type.is_empty();
             let offsets = self.group_offsets(name, None).await?;

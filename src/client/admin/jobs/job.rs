@@ -52,11 +52,13 @@ impl StreamingJobDescription {
         if tail.is_foreign {
             return None;
         }
+
         let mut status = match tail.superseding() {
             Some(checkpoint) => implied_status(checkpoint, tail.status.as_ref()),
             None => tail.status.clone()?,
         };
         status.report.state = status.state_at(now);
+
         let mut report = status.report;
         if report.state != StreamingJobState::Running {
             report.lag = None;
@@ -66,6 +68,7 @@ impl StreamingJobDescription {
             report.stalled = false;
             report.counters.remove("wal_bytes");
         }
+
         let checkpoint = tail.checkpoint.as_ref();
         if let Some(checkpoint) = checkpoint {
             report.positions.clone_from(&checkpoint.positions);
@@ -75,6 +78,7 @@ impl StreamingJobDescription {
             "sink" => status.owner.is_some(),
             _ => false,
         };
+
         Some(StreamingJobDescription {
             name: name.to_owned(),
             report,
@@ -117,6 +121,7 @@ fn implied_status(checkpoint: &StreamingJobCheckpoint, earlier: Option<&JobStatu
         heartbeat_ms: DEFAULT_HEARTBEAT_MS,
         ..StreamingJobRunReport::default()
     };
+
     let mut last_success = None;
     if checkpoint.is_legacy {
         last_success = Some(checkpoint.timestamp);
@@ -128,6 +133,7 @@ fn implied_status(checkpoint: &StreamingJobCheckpoint, earlier: Option<&JobStatu
         report = StreamingJobRunReport { inputs, outputs, partitions, query, details, ..report };
         last_success = earlier.last_success;
     }
+
     JobStatusRecord {
         report,
         owner: checkpoint.run.clone(),

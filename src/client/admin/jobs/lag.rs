@@ -67,11 +67,13 @@ impl Admin {
         let Ok(described) = self.describe_topics(&Vec::from_iter(names)).await else { return };
         let topics: TopicsByName =
             described.into_iter().filter_map(|(name, topic)| Some((name, topic.ok()?))).collect();
+
         let mut partitions = Vec::new();
         for (name, topic) in &topics {
             partitions.extend((0..topic.partitions.len() as i32).map(|index| TopicPartition::new(name, index)));
         }
         let logs = self.log_ranges(&partitions, true, step_limit).await;
+
         let mut measurable = Vec::new();
         let mut distinct = BTreeSet::new();
         for job in jobs {
@@ -83,6 +85,7 @@ impl Admin {
                 measurable.push((job, ranges));
             }
         }
+
         let distinct = Vec::from_iter(distinct);
         let counts = self.count_records(&distinct, step_limit).await;
         let counts: HashMap<_, _> = distinct.into_iter().zip(counts).collect();

@@ -68,6 +68,7 @@ fn next_status(
     if tail.is_foreign || newest.is_some_and(|checkpoint| checkpoint.kind != report.kind) {
         return Err(JobStatusPublishOutcome::Foreign);
     }
+
     let mut status = tail.status.clone().unwrap_or_default();
     status.owned = tail.owned();
     if update.is_owner {
@@ -79,6 +80,7 @@ fn next_status(
         if !is_current {
             return Err(JobStatusPublishOutcome::Superseded);
         }
+
         status.generation = status.generation.saturating_add(u64::from(!owned_before));
         status.owner = Some(report.run.clone());
         status.owned.outputs = report.outputs.iter().filter(|output| is_topic(output)).cloned().collect();
@@ -88,6 +90,7 @@ fn next_status(
         if is_busy || (job.owner.is_some() && job.report.kind != report.kind) {
             return Err(JobStatusPublishOutcome::Deferred);
         }
+
         status.owner.clone_from(&job.owner);
         report.positions.clone_from(&job.report.positions);
         if job.owner.is_some() {
@@ -98,6 +101,7 @@ fn next_status(
             report.details.clone_from(&job.report.details);
         }
     }
+
     let own_success = update.success_age_ms.map(|age| now.saturating_sub(age));
     Ok(JobStatusRecord {
         report,
@@ -141,11 +145,13 @@ impl Admin {
             let missing = JobStatusPublishResult { outcome: JobStatusPublishOutcome::Missing, owner: None };
             return if error.is_missing_topic() { Ok(missing) } else { Err(error) };
         }
+
         self.preconnect_job_status(name);
         let (now, tail) = tokio::join!(self.cluster_time(), self.read_tail(name, None));
         let tail = tail?;
         let job = StreamingJobDescription::new(name, &tail, now);
         let owner = job.as_ref().and_then(|job| job.owner.clone());
+
         let mut status = match next_status(&tail, job.as_ref(), update, now) {
             Ok(status) => status,
             Err(outcome) => return Ok(JobStatusPublishResult { outcome, owner }),
@@ -155,6 +161,7 @@ impl Admin {
             let ids = described.into_iter().filter_map(|(input, found)| Some((input, found.ok()?.id.to_string())));
             status.topic_ids = ids.collect();
         }
+
         let value = serde_json::to_string(&status).map_err(|error| ClientError::invalid(error.to_string()))?;
         self.append(&topic, &status.key(), &value).await?;
         Ok(JobStatusPublishResult { outcome: JobStatusPublishOutcome::Written, owner })
@@ -166,18 +173,21 @@ impl Admin {
         let view = self.network.view();
         let partition = TopicPartition::new(topic, 0);
         let (leader, _) = view.leader_or_error(&partition).map_err(|code| ClientError::kafka(code, context()))?;
+
         let mut builder = BatchBuilder::new(BatchOptions::default());
         let now = self.network.connector().clock.now();
         builder.append(now, Some(key.as_bytes()), Some(value.as_bytes()), std::iter::empty());
         let batch = builder.build().map_err(|cause| ClientError::Batch { partition, cause })?;
+
         let partition_data = vec![PartitionProduceData { records: Some(Records(batch)), ..Default::default() }];
         let topic_data = vec![TopicProduceData { name: topic.into(), topic_id: view.topic_id(topic), partition_data }];
         let request = ProduceRequest { transactional_id: None, acks: -1, timeout_ms: self.timeout_ms(), topic_data };
+
         // The write blocks its connection until it is replicated, so use the join connection, which an admin client
         // does not otherwise need.
         let response = self.network.connection_for(leader, BrokerConnectionPurpose::Join).await?.call(&request).await?;
-        let answer = response.responses.into_iter().flat_map(|topic| topic.partition_responses).next();
-        let answer = answer.ok_or_else(|| unanswered(context()))?;
-        outcome(ApiKey::Produce, answer.error_code, answer.error_message.as_ref(), context, ())
+        let result = response.responses.into_iter().flat_map(|topic| topic.partition_responses).next();
+        let result = result.ok_or_else(|| unanswered(context()))?;
+        outcome(ApiKey::Produce, result.error_code, result.error_message.as_ref(), context, ())
     }
 }

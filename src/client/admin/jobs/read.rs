@@ -52,9 +52,11 @@ impl Admin {
             if names.is_empty() {
                 return Ok(listing);
             }
+
             // The time is read first, so that a slow listing cannot make a heartbeat look overdue.
             let partitions: Vec<_> = names.iter().map(|name| state_partition(name)).collect();
             let (now, logs) = tokio::join!(self.cluster_time(), self.log_ranges(&partitions, false, within / 2));
+
             let logs = &logs;
             let reads = names.into_iter().map(|name: String| async move {
                 let reading = self.read_tail(&name, logs.get(&state_partition(&name)).cloned());
@@ -62,6 +64,7 @@ impl Admin {
                 (name, tail)
             });
             let tails: Vec<_> = stream::iter(reads).buffer_unordered(CONCURRENCY).collect().await;
+
             for (name, tail) in tails {
                 match tail {
                     Ok(tail) => listing.jobs.extend(StreamingJobDescription::new(&name, &tail, now)),
@@ -69,6 +72,7 @@ impl Admin {
                     Err(error) => listing.unreadable.push((state_topic(&name), error)),
                 }
             }
+
             listing.jobs.sort_by(|a, b| a.name.cmp(&b.name));
             listing.unreadable.sort_by(|a, b| a.0.cmp(&b.0));
             Ok(listing)
@@ -89,6 +93,7 @@ impl Admin {
             let all = self.list_topics(false).await?;
             topics.extend(all.iter().map(|topic| topic.name.to_string()));
         }
+
         Ok(topics.iter().filter_map(|topic| topic.strip_suffix(STATE_SUFFIX)).map(str::to_owned).collect())
     }
 
@@ -99,13 +104,14 @@ impl Admin {
         read_committed: bool,
         within: Duration,
     ) -> HashMap<TopicPartition, Range<Offset>> {
-        let at = |time| partitions.iter().map(|partition| (partition.clone(), time)).collect::<Vec<_>>();
-        let earliest = at(EARLIEST);
-        let latest = at(LATEST);
+        let lookups_at = |time| partitions.iter().map(|partition| (partition.clone(), time)).collect::<Vec<_>>();
+        let earliest = lookups_at(EARLIEST);
+        let latest = lookups_at(LATEST);
         let (starts, ends) = tokio::join!(
             self.offsets_soon(&earliest, false, within),
             self.offsets_soon(&latest, read_committed, within)
         );
+
         let ranges = ends.into_iter().filter_map(|(partition, end)| {
             let start = starts.get(&partition)?;
             Some((partition, start.offset..end.offset))
@@ -136,15 +142,16 @@ impl Admin {
                 Some(log) => log,
                 None => self.log_range(&partition).await?,
             };
-            let mut search = JobStateTopicReverseScanner::new(name, log);
-            while let Some(range) = search.next_range() {
+
+            let mut scanner = JobStateTopicReverseScanner::new(name, log);
+            while let Some(range) = scanner.next_range() {
                 let chunks = self.fetch_range(&partition, range.clone()).await?;
                 let fetched: Vec<_> = chunks.iter().flat_map(|chunk| batches(chunk).flatten()).collect();
                 for batch in fetched.iter().rev().filter(|batch| range.contains(&batch.last_offset())) {
-                    search.add(batch).map_err(|cause| ClientError::Batch { partition: partition.clone(), cause })?;
+                    scanner.add(batch).map_err(|cause| ClientError::Batch { partition: partition.clone(), cause })?;
                 }
             }
-            Ok(search.tail)
+            Ok(scanner.tail)
         })
     }
 
@@ -156,6 +163,7 @@ impl Admin {
             read_committed: false,
             check_crcs: true,
         };
+
         let mut chunks = Vec::new();
         while fetch.offset < range.end {
             let chunk = fetch.fetch(&self.network, self.timeout).await?.batches;

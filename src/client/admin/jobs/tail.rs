@@ -85,6 +85,7 @@ impl<'a> JobStateTopicReverseScanner<'a> {
         if self.tail.is_foreign || is_legacy || self.position <= self.log_start {
             return None;
         }
+
         if let Some(status) = self.tail.status.as_ref().filter(|status| self.position <= status.seen) {
             if self.tail.checkpoint.is_some() {
                 return None;
@@ -93,6 +94,7 @@ impl<'a> JobStateTopicReverseScanner<'a> {
             self.position = offset;
             return Some(offset..offset + 1);
         }
+
         let end = self.position;
         self.position = self.log_start.max(end - self.range_size);
         self.range_size = MAX_RANGE.min(self.range_size * 4);
@@ -106,11 +108,13 @@ impl<'a> JobStateTopicReverseScanner<'a> {
         if batch.is_control() {
             return Ok(());
         }
-        let known = self.tail.status.as_ref().and_then(|status| status.checkpoint);
-        let is_committed = match !batch.is_transactional() || known == Some(batch.last_offset()) {
+
+        let checkpoint_offset = self.tail.status.as_ref().and_then(|status| status.checkpoint);
+        let is_committed = match !batch.is_transactional() || checkpoint_offset == Some(batch.last_offset()) {
             true => Some(true),
             false => self.outcomes.get(&batch.producer_id()).copied(),
         };
+
         let body = batch.body(MAX_DECOMPRESSED_BYTES)?;
         let records: Vec<_> = body.iter().flatten().collect();
         for record in records.iter().rev() {
