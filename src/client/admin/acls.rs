@@ -15,16 +15,7 @@ impl Admin {
     /// # Errors
     /// SECURITY_DISABLED for each entry if the cluster has no authorizer.
     pub async fn create_acls(&self, acls: &[Acl]) -> Result<PerItemResults<Acl, ()>> {
-        let creation = |acl: &Acl| AclCreation {
-            resource_type: acl.kind as i8,
-            resource_name: Str::from(acl.name.as_str()),
-            resource_pattern_type: acl.pattern as i8,
-            principal: Str::from(acl.principal.to_string()),
-            host: Str::from(acl.host.as_str()),
-            operation: acl.operation as i8,
-            permission_type: acl.permission as i8,
-        };
-        let request = CreateAclsRequest { creations: acls.iter().map(creation).collect() };
+        let request = CreateAclsRequest { creations: acls.iter().map(acl_creation).collect() };
         let response = self
             .ask_until(&request, |response| {
                 response.results.iter().map(|result| result.error_code).find(|code| *code != ErrorCode::NONE)
@@ -64,13 +55,22 @@ impl Admin {
         let context = || "describe the access control lists".to_owned();
         outcome(ApiKey::DescribeAcls, response.error_code, response.error_message.as_ref(), context, ())?;
 
-        let acls = response.resources.iter().flat_map(|resource| {
-            let resource_codes = (resource.resource_type, &resource.resource_name, resource.pattern_type);
-            resource.acls.iter().filter_map(move |acl| {
-                parse_acl(resource_codes, (&acl.principal, &acl.host), (acl.operation, acl.permission_type))
-            })
-        });
-        Ok(acls.collect())
+        let mut acls = Vec::new();
+        for resource in &response.resources {
+            for acl in &resource.acls {
+                let fields = AclWireFields {
+                    kind: resource.resource_type,
+                    name: &resource.resource_name,
+                    pattern: resource.pattern_type,
+                    principal: &acl.principal,
+                    host: &acl.host,
+                    operation: acl.operation,
+                    permission: acl.permission_type,
+                };
+                acls.extend(fields.parse());
+            }
+        }
+        Ok(acls)
     }
 
     /// Deletes the ACLs that match `filter`, and returns them.
@@ -99,27 +99,55 @@ impl Admin {
         let mut deleted = Vec::new();
         for acl in result.matching_acls {
             outcome(ApiKey::DeleteAcls, acl.error_code, acl.error_message.as_ref(), context, ())?;
-            let resource = (acl.resource_type, &acl.resource_name, acl.pattern_type);
-            deleted.extend(parse_acl(resource, (&acl.principal, &acl.host), (acl.operation, acl.permission_type)));
+            let fields = AclWireFields {
+                kind: acl.resource_type,
+                name: &acl.resource_name,
+                pattern: acl.pattern_type,
+                principal: &acl.principal,
+                host: &acl.host,
+                operation: acl.operation,
+                permission: acl.permission_type,
+            };
+            deleted.extend(fields.parse());
         }
         Ok(deleted)
     }
 }
 
-/// Builds an `Acl` from its wire fields. Returns `None` if a field is not recognized, such as a code added by a later
-/// Kafka version.
-fn parse_acl(
-    (kind, name, pattern): (i8, &Str, i8),
-    (principal, host): (&Str, &Str),
-    (operation, permission): (i8, i8),
-) -> Option<Acl> {
-    Some(Acl {
-        kind: ResourceKind::from_code(kind)?,
-        name: name.to_string(),
-        pattern: PatternType::from_code(pattern)?,
-        principal: principal.parse().ok()?,
-        host: host.to_string(),
-        operation: Operation::from_code(operation)?,
-        permission: Permission::from_code(permission)?,
-    })
+fn acl_creation(acl: &Acl) -> AclCreation {
+    AclCreation {
+        resource_type: acl.kind as i8,
+        resource_name: Str::from(acl.name.as_str()),
+        resource_pattern_type: acl.pattern as i8,
+        principal: Str::from(acl.principal.to_string()),
+        host: Str::from(acl.host.as_str()),
+        operation: acl.operation as i8,
+        permission_type: acl.permission as i8,
+    }
+}
+
+/// An ACL as a response encodes it.
+struct AclWireFields<'a> {
+    kind: i8,
+    name: &'a Str,
+    pattern: i8,
+    principal: &'a Str,
+    host: &'a Str,
+    operation: i8,
+    permission: i8,
+}
+
+impl AclWireFields<'_> {
+    /// Returns `None` if a field is not recognized, such as a code added by a later Kafka version.
+    fn parse(&self) -> Option<Acl> {
+        Some(Acl {
+            kind: ResourceKind::from_code(self.kind)?,
+            name: self.name.to_string(),
+            pattern: PatternType::from_code(self.pattern)?,
+            principal: self.principal.parse().ok()?,
+            host: self.host.to_string(),
+            operation: Operation::from_code(self.operation)?,
+            permission: Permission::from_code(self.permission)?,
+        })
+    }
 }

@@ -100,13 +100,8 @@ impl Admin {
 
         let request = DescribeClusterRequest { include_fenced_brokers, ..Default::default() };
         let response = self.ask(&request).await?;
-        outcome(
-            ApiKey::DescribeCluster,
-            response.error_code,
-            response.error_message.as_ref(),
-            || "describe the cluster".to_owned(),
-            (),
-        )?;
+        let context = || "describe the cluster".to_owned();
+        outcome(ApiKey::DescribeCluster, response.error_code, response.error_message.as_ref(), context, ())?;
 
         let described = response.brokers.into_iter().map(|broker| DescribedBroker {
             broker: CachedBrokerMetadata {
@@ -186,13 +181,8 @@ impl Admin {
                 is_cordoned: dir.is_cordoned,
                 replicas: replicas.collect(),
             };
-            outcome(
-                ApiKey::DescribeLogDirs,
-                dir.error_code,
-                None,
-                || format!("log dir {} of broker {node}", dir.log_dir),
-                described,
-            )
+            let context = || format!("log dir {} of broker {node}", dir.log_dir);
+            outcome(ApiKey::DescribeLogDirs, dir.error_code, None, context, described)
         });
         dirs.collect()
     }

@@ -179,32 +179,30 @@ impl Admin {
         };
 
         let context = || format!("configs of {resource}");
-        let result = response.results.into_iter().next().ok_or_else(|| unanswered(context())).and_then(|answer| {
-            let entries = answer.configs.iter().map(|config| ConfigEntry {
-                name: config.name.to_string(),
-                value: config.value.as_ref().map(ToString::to_string),
-                source: config.config_source,
-                read_only: config.read_only,
-                sensitive: config.is_sensitive,
-                config_type: config.config_type,
-                documentation: config.documentation.as_ref().map(ToString::to_string),
-                synonyms: config
-                    .synonyms
-                    .iter()
-                    .map(|synonym| {
-                        (synonym.name.to_string(), synonym.value.as_ref().map(ToString::to_string), synonym.source)
-                    })
-                    .collect(),
-            });
-            outcome(
-                ApiKey::DescribeConfigs,
-                answer.error_code,
-                answer.error_message.as_ref(),
-                context,
-                entries.collect(),
-            )
+        let Some(result) = response.results.into_iter().next() else { return Ok(Err(unanswered(context()))) };
+        let entries = result.configs.iter().map(|config| ConfigEntry {
+            name: config.name.to_string(),
+            value: config.value.as_ref().map(ToString::to_string),
+            source: config.config_source,
+            read_only: config.read_only,
+            sensitive: config.is_sensitive,
+            config_type: config.config_type,
+            documentation: config.documentation.as_ref().map(ToString::to_string),
+            synonyms: config
+                .synonyms
+                .iter()
+                .map(|synonym| {
+                    (synonym.name.to_string(), synonym.value.as_ref().map(ToString::to_string), synonym.source)
+                })
+                .collect(),
         });
-        Ok(result)
+        Ok(outcome(
+            ApiKey::DescribeConfigs,
+            result.error_code,
+            result.error_message.as_ref(),
+            context,
+            entries.collect(),
+        ))
     }
 
     /// Alters configs incrementally, leaving all other configs unchanged. With `validate_only`, the broker validates
@@ -234,16 +232,13 @@ impl Admin {
                 };
 
                 let context = || format!("alter configs of {resource}");
-                let answer = response.responses.into_iter().next();
-                let result = answer.ok_or_else(|| unanswered(context())).and_then(|answer| {
-                    outcome(
-                        ApiKey::IncrementalAlterConfigs,
-                        answer.error_code,
-                        answer.error_message.as_ref(),
-                        context,
-                        (),
-                    )
-                });
+                let result = match response.responses.first() {
+                    Some(altered) => {
+                        let message = altered.error_message.as_ref();
+                        outcome(ApiKey::IncrementalAlterConfigs, altered.error_code, message, context, ())
+                    }
+                    None => Err(unanswered(context())),
+                };
                 results.push((resource.clone(), result));
             }
             Ok(results)

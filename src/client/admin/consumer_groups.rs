@@ -30,25 +30,26 @@ impl Admin {
         group_error(ApiKey::ConsumerGroupDescribe, &self.network, id, group.error_code, || {
             format!("describe group {id}")
         })?;
-        let member = |member: Member| GroupMember {
-            id: member.member_id.to_string(),
-            instance_id: member.instance_id.map(String::from),
-            client_id: member.client_id.to_string(),
-            host: member.client_host.to_string(),
-            assignment: member
-                .assignment
-                .topic_partitions
-                .iter()
-                .flat_map(|topic| topic.partitions.iter().map(|index| TopicPartition::new(&*topic.topic_name, *index)))
-                .collect(),
-        };
 
         Ok(Some(GroupDescription {
             id: id.to_owned(),
             state: group.group_state.to_string(),
             protocol_type: "consumer".to_owned(),
             protocol: group.assignor_name.to_string(),
-            members: group.members.into_iter().map(member).collect(),
+            members: group.members.into_iter().map(group_member).collect(),
         }))
+    }
+}
+
+fn group_member(member: Member) -> GroupMember {
+    let topics = member.assignment.topic_partitions.iter();
+    let assignment =
+        topics.flat_map(|topic| topic.partitions.iter().map(|index| TopicPartition::new(&*topic.topic_name, *index)));
+    GroupMember {
+        id: member.member_id.to_string(),
+        instance_id: member.instance_id.map(String::from),
+        client_id: member.client_id.to_string(),
+        host: member.client_host.to_string(),
+        assignment: assignment.collect(),
     }
 }

@@ -64,13 +64,8 @@ impl Admin {
         };
 
         let created = self.ask_until(&request, |response| Some(response.error_code)).await?;
-        outcome(
-            ApiKey::CreateDelegationToken,
-            created.error_code,
-            None,
-            || "create a delegation token".to_owned(),
-            (),
-        )?;
+        let context = || "create a delegation token".to_owned();
+        outcome(ApiKey::CreateDelegationToken, created.error_code, None, context, ())?;
 
         Ok(DelegationToken {
             id: created.token_id.to_string(),
@@ -132,13 +127,8 @@ impl Admin {
         let request = DescribeDelegationTokenRequest { owners };
 
         let described = self.ask_until(&request, |response| Some(response.error_code)).await?;
-        outcome(
-            ApiKey::DescribeDelegationToken,
-            described.error_code,
-            None,
-            || "describe the delegation tokens".to_owned(),
-            (),
-        )?;
+        let context = || "describe the delegation tokens".to_owned();
+        outcome(ApiKey::DescribeDelegationToken, described.error_code, None, context, ())?;
         Ok(described.tokens.into_iter().map(read).collect())
     }
 }

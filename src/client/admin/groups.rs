@@ -83,13 +83,8 @@ impl Admin {
     pub async fn list_groups(&self) -> Result<Vec<GroupListing>> {
         let listed = self.collect_from_all_brokers(|node| async move {
             let response = self.network.call(node, &ListGroupsRequest::default()).await?;
-            outcome(
-                ApiKey::ListGroups,
-                response.error_code,
-                None,
-                || format!("groups of broker {node}"),
-                response.groups,
-            )
+            let context = || format!("groups of broker {node}");
+            outcome(ApiKey::ListGroups, response.error_code, None, context, response.groups)
         });
 
         let groups = listed.await?.into_iter().map(|group| GroupListing {
@@ -210,11 +205,8 @@ impl Admin {
         group: &str,
         offsets: &HashMap<TopicPartition, CommittedOffset>,
     ) -> Result<()> {
-        let Err(error) =
-            offsets::commit(&self.network, &ConsumerGroupMetadata::anyone(group), offsets, self.timeout).await
-        else {
-            return Ok(());
-        };
+        let committer = ConsumerGroupMetadata::anyone(group);
+        let Err(error) = offsets::commit(&self.network, &committer, offsets, self.timeout).await else { return Ok(()) };
 
         // Share groups reject OffsetCommit and need their own API.
         if !error.retriable() && matches!(self.describe_share_group(group).await, Ok(Some(_))) {
@@ -256,18 +248,13 @@ impl Admin {
         })
         .await?;
 
-        let error_codes: HashMap<TopicPartition, ErrorCode> = response
-            .topics
-            .iter()
-            .flat_map(|topic| {
-                let name = topic.name.to_string();
-                let to_entry =
-                    move |p: &strandline_protocol::messages::offset_delete::OffsetDeleteResponsePartition| {
-                        (TopicPartition::new(name.clone(), p.partition_index), p.error_code)
-                    };
-                topic.partitions.iter().map(to_entry)
-            })
-            .collect();
+        let mut error_codes = HashMap::new();
+        for topic in &response.topics {
+            for partition in &topic.partitions {
+                let name = TopicPartition::new(topic.name.to_string(), partition.partition_index);
+                error_codes.insert(name, partition.error_code);
+            }
+        }
 
         let results = partitions.iter().map(|partition| {
             let context = || format!("delete the offset of group {group} in {partition}");

@@ -150,13 +150,8 @@ impl Admin {
             Some(response) = self.health_of_fastest() => Some(response),
         };
         let Some(response) = response else { return Ok(ClusterHealth::default()) };
-        outcome(
-            ApiKey::DescribeCluster,
-            response.error_code,
-            response.error_message.as_ref(),
-            || "describe the cluster".to_owned(),
-            (),
-        )?;
+        let context = || "describe the cluster".to_owned();
+        outcome(ApiKey::DescribeCluster, response.error_code, response.error_message.as_ref(), context, ())?;
 
         let Some((first, controllers)) = response.health.split_first() else { return Ok(ClusterHealth::default()) };
         let mut requests = Vec::new();
@@ -209,14 +204,17 @@ impl Admin {
         select_ok(requests).await.ok().map(|(response, _)| response)
     }
 
-    async fn health_at(&self, id: NodeId, (host, port): &(String, u16)) -> Result<Option<NodeHealth>> {
+    async fn health_at(&self, id: NodeId, address: &(String, u16)) -> Result<Option<NodeHealth>> {
+        let (host, port) = address;
         let connector = self.network.connector();
         let options = self.network.config().connections();
         let exchange = async {
             // Fenced brokers are not in the client's metadata, so dial them directly.
-            let connection = match self.network.view().brokers.contains_key(&id) {
-                true => self.network.connection(id).await?,
-                false => Connection::dial(connector, host, *port, options).await?,
+            let is_listed = self.network.view().brokers.contains_key(&id);
+            let connection = if is_listed {
+                self.network.connection(id).await?
+            } else {
+                Connection::dial(connector, host, *port, options).await?
             };
             let request = DescribeClusterRequest { include_health: true, ..Default::default() };
             match connection.call(&request).await?.health.pop() {

@@ -131,7 +131,7 @@ impl Admin {
     /// not registered; TOPIC_AUTHORIZATION_FAILED if the user may not describe all topics. Also fails if a request
     /// fails.
     pub async fn unregister(&self, id: NodeId) -> Result<()> {
-        let reject = |why: String| Err(ClientError::invalid(format!("node {id} cannot be unregistered: {why}")));
+        let reject = |reason: String| Err(ClientError::invalid(format!("node {id} cannot be unregistered: {reason}")));
         let topics = self.list_topics(true).await?;
         let replicas = topics
             .iter()
@@ -150,9 +150,10 @@ impl Admin {
         }
 
         self.require_all_topics(&format!("unregister node {id}")).await?;
-        match self.forget_node(id).await? {
-            true => Ok(()),
-            false => Err(ClientError::kafka(ErrorCode::BROKER_ID_NOT_REGISTERED, format!("unregister node {id}"))),
+        if self.forget_node(id).await? {
+            Ok(())
+        } else {
+            Err(ClientError::kafka(ErrorCode::BROKER_ID_NOT_REGISTERED, format!("unregister node {id}")))
         }
     }
 
@@ -206,9 +207,10 @@ impl Admin {
 
         let request = UnregisterControllerRequest { controller_id: id };
         let response = self.ask_until(&request, |response| Some(response.error_code)).await;
-        match response.and_then(|response| {
+        let unregistered = response.and_then(|response| {
             outcome(ApiKey::UnregisterController, response.error_code, response.error_message.as_ref(), context, ())
-        }) {
+        });
+        match unregistered {
             Ok(()) => Ok(true),
             Err(error) if error.code() == Some(ErrorCode::CONTROLLER_ID_NOT_REGISTERED) => Ok(was_broker),
             Err(error) if was_broker && error.is_unsupported() => Ok(true),
@@ -259,7 +261,8 @@ fn plan_votes(quorum: &QuorumDescription, leaving: &[NodeId], fenced: &[NodeId])
     leaving_voters.sort_by_key(|voter| (is_running(voter), leaving.iter().position(|id| *id == voter.id)));
 
     let mut voters: Vec<_> = quorum.voters.iter().collect();
-    let decide = |voter: &QuorumReplica| {
+    let mut changes = Vec::new();
+    for voter in leaving_voters {
         let others: Vec<_> = voters.iter().copied().filter(|other| other.id != voter.id).collect();
         let vote = if others.is_empty() {
             VoterChange::Kept("it is the only voter: add another one first")
@@ -269,9 +272,9 @@ fn plan_votes(quorum: &QuorumDescription, leaving: &[NodeId], fenced: &[NodeId])
             voters = others;
             VoterChange::Removed(voters.iter().map(|voter| voter.id).collect())
         };
-        (voter.clone(), vote)
-    };
-    leaving_voters.into_iter().map(decide).collect()
+        changes.push((voter.clone(), vote));
+    }
+    changes
 }
 
 #[cfg(test)]

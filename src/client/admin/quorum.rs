@@ -5,7 +5,7 @@ use strandline_connection::Result;
 use strandline_protocol::messages::add_raft_voter::{AddRaftVoterRequest, Listener};
 use strandline_protocol::messages::describe_cluster::DescribeClusterRequest;
 use strandline_protocol::messages::describe_quorum::{
-    DescribeQuorumRequest, PartitionData, PartitionQuorum, ReplicaState, TopicData,
+    DescribeQuorumRequest, DescribeQuorumResponse, PartitionData, PartitionQuorum, ReplicaState, TopicData,
 };
 use strandline_protocol::messages::remove_raft_voter::RemoveRaftVoterRequest;
 use strandline_protocol::{ApiKey, ErrorCode, Str};
@@ -64,16 +64,13 @@ impl Admin {
     pub async fn describe_quorum(&self) -> Result<QuorumDescription> {
         let partitions = vec![PartitionData { partition_index: 0 }];
         let request = DescribeQuorumRequest { topics: vec![TopicData { topic_name: TOPIC.into(), partitions }] };
-        let partition_error = |response: &strandline_protocol::messages::describe_quorum::DescribeQuorumResponse| {
-            let partition = response.topics.first().and_then(|topic| topic.partitions.first());
-            partition.map(|partition| partition.error_code)
+        let error_code = |response: &DescribeQuorumResponse| {
+            if response.error_code != ErrorCode::NONE {
+                return Some(response.error_code);
+            }
+            Some(response.topics.first()?.partitions.first()?.error_code)
         };
-        let response = self
-            .ask_until(&request, |response| {
-                let top_level = Some(response.error_code).filter(|code| *code != ErrorCode::NONE);
-                top_level.or_else(|| partition_error(response))
-            })
-            .await?;
+        let response = self.ask_until(&request, error_code).await?;
 
         let context = || "describe the metadata quorum".to_owned();
         outcome(ApiKey::DescribeQuorum, response.error_code, response.error_message.as_ref(), context, ())?;
@@ -100,13 +97,8 @@ impl Admin {
         };
 
         let response = self.ask(&request).await?;
-        outcome(
-            ApiKey::AddRaftVoter,
-            response.error_code,
-            response.error_message.as_ref(),
-            || format!("add voter {}", voter.id),
-            (),
-        )
+        let context = || format!("add voter {}", voter.id);
+        outcome(ApiKey::AddRaftVoter, response.error_code, response.error_message.as_ref(), context, ())
     }
 
     /// Removes a voter.

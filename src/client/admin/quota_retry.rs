@@ -23,12 +23,11 @@ impl Admin {
         let mut results = send(self, items.to_vec()).await?;
 
         loop {
-            let throttled = results.iter().map(|(_, result)| {
-                let error = result.as_ref().err();
-                error.is_some_and(|error| error.code() == Some(ErrorCode::THROTTLING_QUOTA_EXCEEDED))
-            });
-            let throttled: Vec<usize> =
-                throttled.enumerate().filter_map(|(index, is_refused)| is_refused.then_some(index)).collect();
+            let is_throttled = |index: &usize| {
+                let (_, result) = &results[*index];
+                result.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::THROTTLING_QUOTA_EXCEEDED))
+            };
+            let throttled: Vec<usize> = (0..results.len()).filter(is_throttled).collect();
             if throttled.is_empty() || clock.monotonic() >= deadline {
                 return Ok(results);
             }

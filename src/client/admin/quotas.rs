@@ -58,13 +58,8 @@ impl Admin {
             DescribeClientQuotasRequest { components: wanted.parts().map(component).collect(), strict: false };
 
         let response = self.ask_until(&request, |response| Some(response.error_code)).await?;
-        outcome(
-            ApiKey::DescribeClientQuotas,
-            response.error_code,
-            response.error_message.as_ref(),
-            || "describe quotas".to_owned(),
-            (),
-        )?;
+        let context = || "describe quotas".to_owned();
+        outcome(ApiKey::DescribeClientQuotas, response.error_code, response.error_message.as_ref(), context, ())?;
 
         let quotas = response.entries.unwrap_or_default().into_iter().map(|entry| {
             let name = |kind: &str| {

@@ -71,28 +71,27 @@ impl Admin {
 
         let code = |code: ErrorCode| (!code.is_none()).then_some(code);
         let response = self.ask_until(&request, |response| code(response.error_code)).await?;
+        let context = || "reassign partitions".to_owned();
         outcome(
             ApiKey::AlterPartitionReassignments,
             response.error_code,
             response.error_message.as_ref(),
-            || "reassign partitions".to_owned(),
+            context,
             (),
         )?;
 
         let results = targets.iter().map(|(partition, _)| {
             let context = || format!("reassign {partition}");
-            let topic = response.responses.iter().find(|answer| *answer.name == *partition.topic);
-            let answer = topic
+            let topic = response.responses.iter().find(|topic| *topic.name == *partition.topic);
+            let entry = topic
                 .and_then(|topic| topic.partitions.iter().find(|entry| entry.partition_index == partition.partition));
-            let result = answer.ok_or_else(|| unanswered(context())).and_then(|answer| {
-                outcome(
-                    ApiKey::AlterPartitionReassignments,
-                    answer.error_code,
-                    answer.error_message.as_ref(),
-                    context,
-                    (),
-                )
-            });
+            let result = match entry {
+                Some(entry) => {
+                    let message = entry.error_message.as_ref();
+                    outcome(ApiKey::AlterPartitionReassignments, entry.error_code, message, context, ())
+                }
+                None => Err(unanswered(context())),
+            };
             (partition.clone(), result)
         });
         Ok(results.collect())
@@ -119,27 +118,20 @@ impl Admin {
         let request = ListPartitionReassignmentsRequest { timeout_ms: self.timeout_ms(), topics };
         let code = |code: ErrorCode| (!code.is_none()).then_some(code);
         let response = self.ask_until(&request, |response| code(response.error_code)).await?;
-        outcome(
-            ApiKey::ListPartitionReassignments,
-            response.error_code,
-            response.error_message.as_ref(),
-            || "list reassignments".to_owned(),
-            (),
-        )?;
+        let context = || "list reassignments".to_owned();
+        outcome(ApiKey::ListPartitionReassignments, response.error_code, response.error_message.as_ref(), context, ())?;
 
-        let mut moving: Vec<Reassignment> = response
-            .topics
-            .into_iter()
-            .flat_map(|topic| {
-                let name = topic.name.to_string();
-                topic.partitions.into_iter().map(move |partition| Reassignment {
-                    partition: TopicPartition::new(name.as_str(), partition.partition_index),
+        let mut moving = Vec::new();
+        for topic in response.topics {
+            for partition in topic.partitions {
+                moving.push(Reassignment {
+                    partition: TopicPartition::new(topic.name.to_string(), partition.partition_index),
                     replicas: partition.replicas,
                     adding: partition.adding_replicas,
                     removing: partition.removing_replicas,
-                })
-            })
-            .collect();
+                });
+            }
+        }
         moving.sort_by(|a, b| a.partition.cmp(&b.partition));
         Ok(moving)
     }

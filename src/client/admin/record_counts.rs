@@ -87,9 +87,10 @@ impl RecordCounter {
             }
         };
 
-        match batch.is_transactional() {
-            true => *self.open.entry(batch.producer_id()).or_default() += count,
-            false => self.records += count,
+        if batch.is_transactional() {
+            *self.open.entry(batch.producer_id()).or_default() += count;
+        } else {
+            self.records += count;
         }
         Ok(())
     }
@@ -386,9 +387,10 @@ impl Admin {
 
         let count = |range: &OffsetRange| {
             let (partition, start, end) = range;
-            let known = match is_countable(&range) {
-                true => self.counts.get(&key(range), *end),
-                false => CachedRecordCounts { at: *start, ..CachedRecordCounts::default() },
+            let known = if is_countable(&range) {
+                self.counts.get(&key(range), *end)
+            } else {
+                CachedRecordCounts { at: *start, ..CachedRecordCounts::default() }
             };
             RecordCount {
                 records: known.tally.total() + (end - known.at).max(0),

@@ -113,20 +113,17 @@ impl Admin {
                 let exists =
                     |code| !matches!(code, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID);
                 for partition in topic.partitions.iter().filter(|partition| exists(partition.error_code)) {
-                    outcome(
-                        ApiKey::DescribeShareGroupOffsets,
-                        partition.error_code,
-                        partition.error_message.as_ref(),
-                        context,
-                        (),
-                    )?;
+                    let message = partition.error_message.as_ref();
+                    outcome(ApiKey::DescribeShareGroupOffsets, partition.error_code, message, context, ())?;
                     if partition.start_offset >= 0 {
                         let name = TopicPartition::new(&*topic.topic_name, partition.partition_index);
-                        let lag = known(partition.lag);
-                        jobs.insert(
-                            name,
-                            SharePartitionBacklog { start: partition.start_offset, lag, locked: None, given_up: None },
-                        );
+                        let backlog = SharePartitionBacklog {
+                            start: partition.start_offset,
+                            lag: known(partition.lag),
+                            locked: None,
+                            given_up: None,
+                        };
+                        jobs.insert(name, backlog);
                     }
                 }
             }
@@ -168,7 +165,8 @@ impl Admin {
         for topic in groups.flat_map(|group| group.topics) {
             for partition in &topic.partitions {
                 if let Some(jobs) = jobs.get_mut(&TopicPartition::new(&*topic.topic_name, partition.partition_index)) {
-                    (jobs.locked, jobs.given_up) = (known(partition.locked), known(partition.given_up));
+                    jobs.locked = known(partition.locked);
+                    jobs.given_up = known(partition.given_up);
                 }
             }
         }

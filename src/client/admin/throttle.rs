@@ -135,10 +135,8 @@ fn topic_changes(
 
     let changes = lists.into_iter().map(|(topic, [leaders, followers])| {
         let set = |key: &str, replicas: Vec<String>| ConfigChange::Set(key.to_owned(), replicas.join(","));
-        (
-            ConfigResource::Topic(topic.to_owned()),
-            vec![set(LEADER_REPLICAS, leaders), set(FOLLOWER_REPLICAS, followers)],
-        )
+        let changes = vec![set(LEADER_REPLICAS, leaders), set(FOLLOWER_REPLICAS, followers)];
+        (ConfigResource::Topic(topic.to_owned()), changes)
     });
     changes.collect()
 }

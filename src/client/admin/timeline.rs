@@ -53,25 +53,28 @@ impl Admin {
         let inner = edges.get(1..edges.len() - 1).unwrap_or_default();
         let looked_up = futures_util::future::try_join_all(inner.iter().map(|edge| look_up(*edge))).await?;
 
-        let counts = (0..edges.len() - 1).map(|span| -> i64 {
-            let offset_at = |name: &TopicPartition, edge: usize| -> Offset {
-                let offset_in = |offsets: &ListedOffsets| offsets.get(name).map_or(-1, |listed| listed.offset);
-                let start = offset_in(&starts).max(0);
-                let end = offset_in(&ends).max(0);
-                match edge {
-                    0 => start,
-                    edge if edge + 1 == edges.len() => end,
-                    // No record is at or after this boundary, so use the end offset.
-                    edge => match offset_in(&looked_up[edge - 1]) {
-                        -1 => end,
-                        offset => offset.clamp(start, end.max(start)),
-                    },
-                }
-            };
-            partitions.iter().map(|name| (offset_at(name, span + 1) - offset_at(name, span)).max(0)).sum()
-        });
-        let spans = edges.windows(2).zip(counts);
-        Ok(spans.map(|(edges, records)| TimeBucketRecordCount { start: edges[0], end: edges[1], records }).collect())
+        let offset_at = |name: &TopicPartition, edge: usize| -> Offset {
+            let offset_in = |offsets: &ListedOffsets| offsets.get(name).map_or(-1, |listed| listed.offset);
+            let start = offset_in(&starts).max(0);
+            let end = offset_in(&ends).max(0);
+            match edge {
+                0 => start,
+                edge if edge + 1 == edges.len() => end,
+                // No record is at or after this boundary, so use the end offset.
+                edge => match offset_in(&looked_up[edge - 1]) {
+                    -1 => end,
+                    offset => offset.clamp(start, end.max(start)),
+                },
+            }
+        };
+
+        let mut buckets = Vec::new();
+        for (span, bounds) in edges.windows(2).enumerate() {
+            let records =
+                partitions.iter().map(|name| (offset_at(name, span + 1) - offset_at(name, span)).max(0)).sum();
+            buckets.push(TimeBucketRecordCount { start: bounds[0], end: bounds[1], records });
+        }
+        Ok(buckets)
     }
 }
 

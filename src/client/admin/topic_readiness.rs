@@ -52,9 +52,9 @@ impl Admin {
         for topic in listed.await?.into_iter().next().into_iter().flatten() {
             let name = topic.name.as_deref().unwrap_or_default();
             let probed = topic.partitions.iter().rev().take(MAX_PROBED_PARTITIONS);
-            wanted.extend(
-                probed.map(|partition| (TopicPartition::new(name, partition.partition_index), offsets::LATEST)),
-            );
+            for partition in probed {
+                wanted.insert(TopicPartition::new(name, partition.partition_index), offsets::LATEST);
+            }
         }
         offsets::list_offsets(&self.network, &wanted, false, READINESS_TIMEOUT).await.map(drop)
     }

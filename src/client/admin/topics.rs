@@ -75,25 +75,8 @@ impl Admin {
         topics: &[NewTopic],
         validate_only: bool,
     ) -> Result<PerItemResults<String, CreatedTopic>> {
-        let creatable = topics.iter().map(|topic| CreatableTopic {
-            name: topic.name.as_str().into(),
-            num_partitions: if topic.assignments.is_empty() { topic.partitions.unwrap_or(-1) } else { -1 },
-            replication_factor: if topic.assignments.is_empty() { topic.replication_factor.unwrap_or(-1) } else { -1 },
-            assignments: topic
-                .assignments
-                .iter()
-                .map(|(index, brokers)| CreatableReplicaAssignment {
-                    partition_index: *index,
-                    broker_ids: brokers.clone(),
-                })
-                .collect(),
-            configs: topic
-                .configs
-                .iter()
-                .map(|(name, value)| CreatableTopicConfig { name: name.into(), value: Some(value.into()) })
-                .collect(),
-        });
-        let request = CreateTopicsRequest { topics: creatable.collect(), timeout_ms: self.timeout_ms(), validate_only };
+        let creatable = topics.iter().map(creatable_topic).collect();
+        let request = CreateTopicsRequest { topics: creatable, timeout_ms: self.timeout_ms(), validate_only };
         let is_not_controller = |code: &ErrorCode| *code == ErrorCode::NOT_CONTROLLER;
         let response = self
             .ask_until(&request, |response| {
@@ -285,10 +268,9 @@ impl Admin {
             let Some((leader, _)) = view.leader(&partition.topic, partition.partition) else {
                 let code = view.errors.get(partition.topic.as_str()).copied();
                 let code = code.unwrap_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
-                done.lock().insert(
-                    partition.clone(),
-                    Err(ClientError::kafka(code, format!("records of {partition}")).for_request(ApiKey::DeleteRecords)),
-                );
+                let error =
+                    ClientError::kafka(code, format!("records of {partition}")).for_request(ApiKey::DeleteRecords);
+                done.lock().insert(partition.clone(), Err(error));
                 continue;
             };
             let partitions = requests.entry(leader).or_default().entry(&partition.topic).or_default();
@@ -313,5 +295,21 @@ impl Admin {
             }
         }
         retriable_error.map_or(Ok(()), Err)
+    }
+}
+
+fn creatable_topic(topic: &NewTopic) -> CreatableTopic {
+    let assignments = topic
+        .assignments
+        .iter()
+        .map(|(index, brokers)| CreatableReplicaAssignment { partition_index: *index, broker_ids: brokers.clone() });
+    let configs =
+        topic.configs.iter().map(|(name, value)| CreatableTopicConfig { name: name.into(), value: Some(value.into()) });
+    CreatableTopic {
+        name: topic.name.as_str().into(),
+        num_partitions: if topic.assignments.is_empty() { topic.partitions.unwrap_or(-1) } else { -1 },
+        replication_factor: if topic.assignments.is_empty() { topic.replication_factor.unwrap_or(-1) } else { -1 },
+        assignments: assignments.collect(),
+        configs: configs.collect(),
     }
 }

@@ -266,19 +266,18 @@ impl Admin {
 
         let mut open = Vec::new();
         for (leader, topics) in by_leader {
-            for topic in self.ask_broker(leader, &DescribeProducersRequest { topics }).await?.topics {
+            let response = self.ask_broker(leader, &DescribeProducersRequest { topics }).await?;
+            for topic in response.topics {
                 for partition in topic.partitions {
                     let name = TopicPartition::new(topic.name.to_string(), partition.partition_index);
                     let context = || format!("producers of {name}");
                     let message = partition.error_message.as_ref();
-                    let producers = outcome(
-                        ApiKey::DescribeProducers,
-                        partition.error_code,
-                        message,
-                        context,
-                        partition.active_producers,
-                    )?;
-                    let producers = producers.into_iter().filter(|producer| producer.current_txn_start_offset >= 0);
+                    outcome(ApiKey::DescribeProducers, partition.error_code, message, context, ())?;
+
+                    let producers = partition
+                        .active_producers
+                        .into_iter()
+                        .filter(|producer| producer.current_txn_start_offset >= 0);
                     open.extend(producers.map(|producer| HangingTransaction {
                         partition: name.clone(),
                         producer_id: producer.producer_id,

@@ -35,11 +35,12 @@ impl Admin {
         let names = users.iter().map(|user| UserName { name: Str::from(user.as_str()) }).collect();
         let request = DescribeUserScramCredentialsRequest { users: (!users.is_empty()).then_some(names) };
         let response = self.ask_until(&request, |response| Some(response.error_code)).await?;
+        let context = || "describe users".to_owned();
         outcome(
             ApiKey::DescribeUserScramCredentials,
             response.error_code,
             response.error_message.as_ref(),
-            || "describe users".to_owned(),
+            context,
             (),
         )?;
 
@@ -48,13 +49,8 @@ impl Admin {
             let infos = entry.credential_infos.iter();
             let mechanisms = infos.filter_map(|info| Some((known(info.mechanism)?, info.iterations))).collect();
             let context = || format!("describe user {}", entry.user);
-            let result = outcome(
-                ApiKey::DescribeUserScramCredentials,
-                entry.error_code,
-                entry.error_message.as_ref(),
-                context,
-                mechanisms,
-            );
+            let message = entry.error_message.as_ref();
+            let result = outcome(ApiKey::DescribeUserScramCredentials, entry.error_code, message, context, mechanisms);
             (entry.user.to_string(), result)
         });
         Ok(results.collect())
@@ -97,11 +93,8 @@ impl Admin {
                 salt: Bytes::copy_from_slice(&salt),
                 salted_password: Bytes::from(hash.salted(password, &salt, iterations)),
             };
-            self.alter_user(
-                user,
-                AlterUserScramCredentialsRequest { upsertions: vec![upsertion], ..Default::default() },
-            )
-            .await?;
+            let request = AlterUserScramCredentialsRequest { upsertions: vec![upsertion], ..Default::default() };
+            self.alter_user(user, request).await?;
         }
         Ok(())
     }
@@ -135,10 +128,8 @@ impl Admin {
     }
 
     async fn alter_user(&self, user: &str, request: AlterUserScramCredentialsRequest) -> Result<()> {
-        let first = |response: &<AlterUserScramCredentialsRequest as strandline_protocol::Request>::Response| {
-            response.results.first().map(|result| result.error_code)
-        };
-        let response = self.ask_until(&request, first).await?;
+        let response =
+            self.ask_until(&request, |response| response.results.first().map(|result| result.error_code)).await?;
         let context = || format!("alter user {user}");
         let result = response.results.into_iter().next().ok_or_else(|| unanswered(context()))?;
         outcome(ApiKey::AlterUserScramCredentials, result.error_code, result.error_message.as_ref(), context, ())

@@ -109,8 +109,8 @@ impl<'a> ReassignmentExecutor<'a> {
     }
 
     async fn throttle(&self, targets: &[(TopicPartition, Vec<NodeId>)]) -> Result<()> {
-        let (admin, Some(rate)) = (self.admin, self.options.throttle) else { return Ok(()) };
-        let results = admin.with_running_brokers(|| admin.throttle_moves(targets, rate)).await?;
+        let Some(rate) = self.options.throttle else { return Ok(()) };
+        let results = self.admin.with_running_brokers(|| self.admin.throttle_moves(targets, rate)).await?;
         skipped_items(results, &[ErrorCode::UNKNOWN_TOPIC_OR_PARTITION]).map(drop)
     }
 
@@ -164,13 +164,16 @@ impl<'a> ReassignmentExecutor<'a> {
             self.admin.list_topics(true).await?;
             let view = self.admin.network.view();
             let mut surviving = moves.iter().filter(|planned| survey.is_same_topic(&planned.partition, &view));
-            let mismatch = surviving.find_map(|partition_move| {
-                let replicas = &view.partition(&partition_move.partition.topic, partition_move.partition.partition)?.replicas;
-                (*replicas != partition_move.after).then(|| {
-                    let name = &partition_move.partition;
-                    let after = &partition_move.after;
-                    format!("{name} has the replicas {replicas:?}, not {after:?}: another client has changed or cancelled its move")
-                })
+            let mismatch = surviving.find_map(|planned| {
+                let PartitionMove { partition, after, .. } = planned;
+                let replicas = &view.partition(&partition.topic, partition.partition)?.replicas;
+                if replicas == after {
+                    return None;
+                }
+                Some(format!(
+                    "{partition} has the replicas {replicas:?}, not {after:?}: another client has changed or cancelled \
+                     its move"
+                ))
             });
 
             match mismatch {
@@ -189,7 +192,11 @@ impl<'a> ReassignmentExecutor<'a> {
         let mut due = Vec::new();
         for topic in self.admin.list_topics(true).await? {
             for (index, view) in (0..).zip(&topic.partitions) {
-                if view.replicas.first().is_some_and(|first| view.leader != Some(*first) && view.isr.contains(first)) {
+                let preferred_can_lead = view
+                    .replicas
+                    .first()
+                    .is_some_and(|preferred| view.leader != Some(*preferred) && view.isr.contains(preferred));
+                if preferred_can_lead {
                     due.push(TopicPartition::new(&*topic.name, index));
                 }
             }
@@ -243,7 +250,8 @@ impl<'a> ReassignmentExecutor<'a> {
         if self.options.throttle.is_none() {
             let note = "an existing replication throttle remains in place: a run that sets a throttle removes it on \
                  completion";
-            return Ok(admin.with_running_brokers(|| has_throttle_rate(admin)).await?.then(|| note.to_owned()));
+            let has_throttle = admin.with_running_brokers(|| has_throttle_rate(admin)).await?;
+            return Ok(has_throttle.then(|| note.to_owned()));
         }
 
         if !admin.list_reassignments(None).await?.is_empty() {

@@ -65,7 +65,7 @@ impl BalancerClusterModel {
                 let bytes = sizes.remove(&name).unwrap_or(0);
                 if let Ok(position) = moving.binary_search_by(|reassignment| reassignment.partition.cmp(&name)) {
                     let reassignment = &moving[position];
-                    let target = moving[position].target();
+                    let target = reassignment.target();
                     replicas =
                         reassignment.replicas.iter().copied().filter(|id| !reassignment.adding.contains(id)).collect();
                     if target.iter().any(|id| leaving.contains(id)) {
@@ -76,7 +76,9 @@ impl BalancerClusterModel {
                     }
                 }
 
-                survey.leaderless.extend(view.leader.is_none().then_some(survey.names.len()));
+                if view.leader.is_none() {
+                    survey.leaderless.push(survey.names.len());
+                }
                 survey.partitions.push(BalancerPartition { replicas, bytes });
                 survey.names.push(name);
             }
@@ -131,7 +133,9 @@ impl BalancerClusterModel {
                 Some(dirs) => {
                     let dirs = dirs?;
                     let is_cordoned = dirs.iter().all(|dir| dir.is_cordoned);
-                    self.cordoned.extend(is_cordoned.then_some(id));
+                    if is_cordoned {
+                        self.cordoned.extend([id]);
+                    }
                     if leaving.contains(&id) {
                         let replicas = dirs.iter().flat_map(|dir| &dir.replicas);
                         self.stored.insert(id, replicas.map(|replica| replica.partition.topic.clone()).collect());
@@ -185,17 +189,14 @@ impl BalancerClusterModel {
 
         let sources = |index: &usize| {
             let name = &self.names[*index];
-            match self.moving.binary_search_by(|partition_move| partition_move.partition.cmp(name)) {
-                Ok(position) => {
-                    Some(&self.moving[position].before).filter(|before| before.iter().any(|id| leaving.contains(id)))
+            if let Ok(position) = self.moving.binary_search_by(|partition_move| partition_move.partition.cmp(name)) {
+                let before = &self.moving[position].before;
+                if before.iter().any(|id| leaving.contains(id)) {
+                    return Some((name, before));
                 }
-                Err(_) => None,
             }
-            .or_else(|| {
-                let is_moved = plan.moves.binary_search_by_key(index, |(moved, _)| *moved).is_ok();
-                is_moved.then_some(&self.partitions[*index].replicas)
-            })
-            .map(|replicas| (name, replicas))
+            let is_moved = plan.moves.binary_search_by_key(index, |(moved, _)| *moved).is_ok();
+            is_moved.then_some((name, &self.partitions[*index].replicas))
         };
         if let Some((name, replicas)) = self.leaderless.iter().find_map(sources) {
             let message = format!(
@@ -207,15 +208,17 @@ impl BalancerClusterModel {
         let mut report = self.report(&plan.moves);
         if plan.fewer_racks > 0 {
             let count = plan.fewer_racks;
-            report
-                .notes
-                .push(format!("{count} partitions will span fewer racks because no other rack has a broker for them"));
+            let note = format!("{count} partitions will span fewer racks because no other rack has a broker for them");
+            report.notes.push(note);
         }
         Ok(report)
     }
 
     /// Builds a report of the moves in progress and the `planned` moves, with each broker's load before and after.
     pub(super) fn report(&self, planned: &[(usize, Vec<NodeId>)]) -> BalanceReport {
+        const BEFORE: usize = 0;
+        const AFTER: usize = 1;
+
         let mut loads: BTreeMap<NodeId, [BrokerLoad; 2]> =
             self.brokers.iter().map(|broker| (broker.id, Default::default())).collect();
         let mut add_load = |when: usize, replicas: &[NodeId], bytes: u64| {
@@ -228,17 +231,17 @@ impl BalancerClusterModel {
         };
 
         let mut moves = self.moving.clone();
-        for (index, (name, BalancerPartition { replicas, bytes })) in
-            self.names.iter().zip(&self.partitions).enumerate()
-        {
+        for (index, (name, partition)) in self.names.iter().zip(&self.partitions).enumerate() {
+            let BalancerPartition { replicas, bytes } = partition;
             let moving = self.moving.binary_search_by(|partition_move| partition_move.partition.cmp(name));
-            add_load(0, moving.map_or(replicas, |move_index| &self.moving[move_index].before), *bytes);
+            add_load(BEFORE, moving.map_or(replicas, |move_index| &self.moving[move_index].before), *bytes);
+
             let target =
                 planned.binary_search_by_key(&index, |(moved, _)| *moved).ok().map(|move_index| &planned[move_index].1);
-            add_load(1, target.unwrap_or(replicas), *bytes);
-            moves.extend(
-                target.map(|target| PartitionMove::new(name.clone(), replicas.clone(), target.clone(), *bytes)),
-            );
+            add_load(AFTER, target.unwrap_or(replicas), *bytes);
+            if let Some(target) = target {
+                moves.push(PartitionMove::new(name.clone(), replicas.clone(), target.clone(), *bytes));
+            }
         }
 
         let hidden_note = self.hidden.first().map(|topic| {

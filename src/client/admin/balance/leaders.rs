@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::plan::{PlannedReplicaPlacement, ReplicaPlacementEligibility, TARGET_PERCENT};
+use super::plan::{MeanBrokerLoad, PlannedReplicaPlacement, ReplicaPlacementEligibility, TARGET_PERCENT};
 
 /// `candidates[leader][follower]` lists the partitions whose preferred leadership could pass from `leader` to
 /// `follower`. An entry is stale if the partition's preferred leader has changed since it was added.
@@ -32,31 +32,45 @@ impl PlannedReplicaPlacement {
         let mut givers = self.open.clone();
         loop {
             givers.sort_by_key(|broker| -led[*broker]);
-            let chain = givers.iter().find_map(|from| {
-                let reached = self.reach(*from, &mut offers);
-                let takers =
-                    reached.iter().filter(|(to, _)| band.warrants_transfer(led[*from], led[**to], TARGET_PERCENT));
-                let (to, _) = takers.min_by_key(|(to, (_, steps))| (led[**to] > band.mean(), *steps, led[**to]))?;
-                let mut chain: Vec<usize> =
-                    std::iter::successors(Some(*to), |broker| reached.get(broker).map(|(before, _)| *before)).collect();
-                chain.reverse();
-                Some((*from, *to, chain))
-            });
-            let Some((from, to, chain)) = chain else { return };
-            for _ in 0..(led[from] - band.mean()).min(band.mean() - led[to]).max(1) {
+            let Some((from, to, chain)) = self.find_chain(&givers, &led, &band, &mut offers) else { return };
+
+            let transfers = (led[from] - band.mean()).min(band.mean() - led[to]).max(1);
+            for _ in 0..transfers {
                 let offered = chain.windows(2).map(|link| {
                     offers[link[0]].get_mut(&link[1]).and_then(|partitions| self.last_led(link[0], partitions))
                 });
                 let Some(partitions) = offered.collect::<Option<Vec<usize>>>() else { break };
                 for (partition, leader) in partitions.into_iter().zip(&chain[1..]) {
                     let replicas = self.replicas_mut(partition);
-                    replicas.swap(0, replicas.iter().position(|broker| broker == leader).unwrap_or(0));
+                    let position = replicas.iter().position(|broker| broker == leader).unwrap_or(0);
+                    replicas.swap(0, position);
                     self.offer(partition, &mut offers);
                 }
                 led[from] -= 1;
                 led[to] += 1;
             }
         }
+    }
+
+    /// Finds the first of `givers` that can pass leadership to a broker that needs it. Returns both brokers, and the
+    /// chain from one to the other.
+    fn find_chain(
+        &self,
+        givers: &[usize],
+        led: &[i64],
+        band: &MeanBrokerLoad,
+        offers: &mut PreferredLeaderCandidates,
+    ) -> Option<(usize, usize, Vec<usize>)> {
+        givers.iter().find_map(|from| {
+            let reached = self.reach(*from, offers);
+            let takers = reached.iter().filter(|(to, _)| band.warrants_transfer(led[*from], led[**to], TARGET_PERCENT));
+            let (to, _) = takers.min_by_key(|(to, (_, steps))| (led[**to] > band.mean(), *steps, led[**to]))?;
+
+            let mut chain: Vec<usize> =
+                std::iter::successors(Some(*to), |broker| reached.get(broker).map(|(before, _)| *before)).collect();
+            chain.reverse();
+            Some((*from, *to, chain))
+        })
     }
 
     fn offer(&self, partition: usize, offers: &mut PreferredLeaderCandidates) {

@@ -192,10 +192,12 @@ impl Admin {
             report.notes.extend(executor.finish().await?);
         }
 
-        let votes = match (keeps_vote, options.dry_run) {
-            (true, _) => Vec::new(),
-            (false, true) => self.plan_votes(leaving).await?,
-            (false, false) => self.retire_voters(leaving).await?,
+        let votes = if keeps_vote {
+            Vec::new()
+        } else if options.dry_run {
+            self.plan_votes(leaving).await?
+        } else {
+            self.retire_voters(leaving).await?
         };
         for (voter, vote) in votes {
             report.voters.extend(matches!(vote, VoterChange::Kept(_)).then_some(voter.id));

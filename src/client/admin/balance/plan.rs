@@ -174,6 +174,11 @@ impl PlannedReplicaPlacement {
         let rack_names: Vec<Option<&str>> = brokers_by_id.values().map(|(rack, _)| *rack).collect();
         let roles: Vec<ReplicaPlacementEligibility> = brokers_by_id.values().map(|(_, role)| *role).collect();
 
+        // Sizes are reported by brokers, so cap them to keep their sums from overflowing.
+        let replica_count: usize = partitions.iter().map(|partition| partition.replicas.len()).sum();
+        let max_size = i64::MAX as u64 / 4 / (replica_count as u64 + 1);
+        let sizes = partitions.iter().map(|partition| partition.bytes.min(max_size) as i64).collect();
+
         let mut layout = PlannedReplicaPlacement {
             ids: brokers_by_id.keys().copied().collect(),
             racks: rack_names
@@ -183,12 +188,7 @@ impl PlannedReplicaPlacement {
             open: (0..roles.len()).filter(|broker| roles[*broker] == ReplicaPlacementEligibility::Open).collect(),
             slots: Vec::new(),
             starts: vec![0],
-            // Sizes are reported by brokers, so cap them to keep their sums from overflowing.
-            sizes: {
-                let replicas: usize = partitions.iter().map(|partition| partition.replicas.len()).sum();
-                let max_size = i64::MAX as u64 / 4 / (replicas as u64 + 1);
-                partitions.iter().map(|partition| partition.bytes.min(max_size) as i64).collect()
-            },
+            sizes,
             is_movable: Vec::new(),
             held: Vec::new(),
             blocked: BTreeSet::new(),

@@ -154,33 +154,38 @@ impl PlannedReplicaPlacement {
             let low = layout.counts[to];
             limit.amount(&counts, high, low) > 0 && counts.warrants_transfer(high, low, TARGET_PERCENT)
         };
-        // Finds the largest replica size that leaves neither broker further outside the byte band than it was.
-        let room = |layout: &PlannedReplicaPlacement| {
-            let keeps = |broker: usize, change: i64| {
-                bytes.excess(layout.bytes[broker] + change, TARGET_PERCENT)
-                    <= bytes.excess(layout.bytes[broker], TARGET_PERCENT)
-            };
-            let mut fits = 0;
-            let mut too_much = layout.bytes[from] + 1;
-            while too_much - fits > 1 {
-                let size = fits + (too_much - fits) / 2;
-                *(if keeps(from, -size) && keeps(to, size) { &mut fits } else { &mut too_much }) = size;
-            }
-            fits
-        };
         if !is_wanted(self) {
             return false;
         }
 
         let mut has_moved = false;
-        let max_size = room(self);
+        let max_size = self.max_size_within_band(from, to, &bytes);
         for (size, _, partition) in self.candidates(from, to, 0, max_size) {
-            if !is_wanted(self) || size > 0 && size > room(self) {
+            if !is_wanted(self) || (size > 0 && size > self.max_size_within_band(from, to, &bytes)) {
                 break;
             }
             self.shift(partition, from, to);
             has_moved = true;
         }
         has_moved
+    }
+
+    /// Finds the largest replica size that leaves neither broker further outside the byte band than it was.
+    fn max_size_within_band(&self, from: usize, to: usize, band: &MeanBrokerLoad) -> i64 {
+        let is_no_worse = |broker: usize, change: i64| {
+            band.excess(self.bytes[broker] + change, TARGET_PERCENT) <= band.excess(self.bytes[broker], TARGET_PERCENT)
+        };
+
+        let mut fits = 0;
+        let mut too_large = self.bytes[from] + 1;
+        while too_large - fits > 1 {
+            let size = fits + (too_large - fits) / 2;
+            if is_no_worse(from, -size) && is_no_worse(to, size) {
+                fits = size;
+            } else {
+                too_large = size;
+            }
+        }
+        fits
     }
 }

@@ -89,9 +89,10 @@ fn advertised(diagnostics: &ClusterDiagnostics, reached: &ConnectivityCheck, rep
 
     // After bootstrapping, a client connects to the advertised addresses, so they must be reachable from its host. If
     // another broker's address works, a misconfiguration is less likely than an outage.
-    let first = match failed.len() < diagnostics.brokers.len() {
-        true => "check for a broker that is down or hung, and for a network partition; otherwise ",
-        false => "",
+    let outage_advice = if failed.len() < diagnostics.brokers.len() {
+        "check for a broker that is down or hung, and for a network partition; otherwise "
+    } else {
+        ""
     };
     match unreachable[..] {
         [] => {}
@@ -104,7 +105,7 @@ fn advertised(diagnostics: &ClusterDiagnostics, reached: &ConnectivityCheck, rep
             report.problem(
                 DiagnosticCode::AdvertisedUnreachable,
                 format!(
-                    "Broker {id} advertises {}, which this host cannot reach ({cause}): {first}set \
+                    "Broker {id} advertises {}, which this host cannot reach ({cause}): {outage_advice}set \
                      advertised.listeners on the broker to an address that its clients can reach{example}.",
                     check.address()
                 ),
@@ -117,7 +118,7 @@ fn advertised(diagnostics: &ClusterDiagnostics, reached: &ConnectivityCheck, rep
             report.problem(
                 DiagnosticCode::AdvertisedUnreachable,
                 format!(
-                    "{} of {} advertise addresses that this host cannot reach ({}): {first}set advertised.listeners \
+                    "{} of {} advertise addresses that this host cannot reach ({}): {outage_advice}set advertised.listeners \
                      on each broker to an address that its clients can reach.",
                     unreachable.len(),
                     counted(diagnostics.brokers.len(), "broker"),

@@ -85,13 +85,13 @@ fn members(
     let is_rebalancing = |described: &GroupDescription| REBALANCING.contains(&described.state.as_str());
     let latest = later.unwrap_or(first);
     if is_rebalancing(first) || is_rebalancing(latest) {
-        let who = truncated_list(latest.members.iter().map(member_label));
+        let member_labels = truncated_list(latest.members.iter().map(member_label));
         if is_rebalancing(first) && later.is_some_and(is_rebalancing) {
             report.problem(
                 DiagnosticCode::Rebalancing,
                 format!(
                     "Group {id} is still rebalancing after a second, and its members receive no records meanwhile. It \
-                     is waiting for a member that is not polling ({who}). Close any unused consumers. A member whose \
+                     is waiting for a member that is not polling ({member_labels}). Close any unused consumers. A member whose \
                      process has exited is removed after its session.timeout.ms; the others must poll more often than \
                      max.poll.interval.ms."
                 ),
@@ -99,7 +99,7 @@ fn members(
         } else {
             let text = format!(
                 "Group {id} is rebalancing: if this happens often, look for members that restart repeatedly or poll \
-                 too infrequently ({who})."
+                 too infrequently ({member_labels})."
             );
             report.warning(DiagnosticCode::Rebalancing, text);
         }
@@ -115,12 +115,12 @@ fn members(
             if !diagnostics.names_topics {
                 continue;
             }
-            let read: BTreeSet<&str> = owned.iter().map(|partition| partition.topic.as_str()).collect();
-            let read = if read.is_empty() { "nothing".to_owned() } else { truncated_list(read) };
+            let subscribed: BTreeSet<&str> = owned.iter().map(|partition| partition.topic.as_str()).collect();
+            let subscribed = if subscribed.is_empty() { "nothing".to_owned() } else { truncated_list(subscribed) };
             report.problem(
                 DiagnosticCode::NotSubscribed,
                 format!(
-                    "No member of group {id} reads topic {}, because they read {read}: check the topics that the consumer \
+                    "No member of group {id} reads topic {}, because they read {subscribed}: check the topics that the consumer \
                      subscribes to.",
                     topic.name
                 ),
@@ -192,12 +192,9 @@ fn offsets(
         let topic = partitions.first().map_or("", |progress| &progress.partition.topic);
         format!("`strandline groups reset {id} --topic {topic} --to earliest --execute`")
     };
-    let with_commit = |progress: &&GroupPartitionProgress, is_so: fn(Offset, &GroupPartitionProgress) -> bool| {
-        progress.committed.is_some_and(|committed| is_so(committed, progress))
-    };
-
     let past_end: Vec<_> =
-        partitions.iter().filter(|progress| with_commit(progress, |at, progress| at > progress.end)).collect();
+        partitions.iter().filter(|progress| progress.committed.is_some_and(|offset| offset > progress.end)).collect();
+
     if !past_end.is_empty() {
         let details = past_end.iter().map(|progress| {
             format!("{} at {}, which ends at {}", progress.partition, progress.committed.unwrap_or(0), progress.end)
@@ -214,7 +211,7 @@ fn offsets(
     }
 
     let before_start: Vec<_> =
-        partitions.iter().filter(|progress| with_commit(progress, |at, progress| at < progress.start)).collect();
+        partitions.iter().filter(|progress| progress.committed.is_some_and(|offset| offset < progress.start)).collect();
     if !before_start.is_empty() {
         let details = before_start.iter().map(|progress| {
             format!("{} at {}, which begins at {}", progress.partition, progress.committed.unwrap_or(0), progress.start)
@@ -277,12 +274,12 @@ fn lag(
             ),
         );
     } else if records > 0 {
-        let grown = lag_growth(group);
-        if grown > 0 {
+        let growth = lag_growth(group);
+        if growth > 0 {
             report.warning(
                 DiagnosticCode::LagGrows,
                 format!(
-                    "Group {id} is {} behind, and committed nothing while {grown} more arrived within a second: if this \
+                    "Group {id} is {} behind, and committed nothing while {growth} more arrived within a second: if this \
                      continues, its members are stuck, paused or too slow ({}).",
                     counted(records as usize, "record"),
                     truncated_list(described.members.iter().map(member_label)),
@@ -290,8 +287,8 @@ fn lag(
             );
         } else {
             let count = counted(records as usize, "record");
-            report
-                .fine(DiagnosticCode::GroupLag, format!("Group {id} is {count} behind ({}).", truncated_list(behind)));
+            let text = format!("Group {id} is {count} behind ({}).", truncated_list(behind));
+            report.fine(DiagnosticCode::GroupLag, text);
         }
     } else if !topics.is_empty() {
         let text = format!(
@@ -310,8 +307,8 @@ fn lag_growth(group: &GroupDiagnostics) -> Offset {
         return 0;
     }
 
-    let more = |(partition, end): (&TopicPartition, &Offset)| Some(second.ends.get(partition)? - end);
-    group.first.ends.iter().filter_map(more).filter(|more| *more > 0).sum()
+    let growths = group.first.ends.iter().filter_map(|(partition, end)| Some(second.ends.get(partition)? - end));
+    growths.filter(|growth| *growth > 0).sum()
 }
 
 #[cfg(test)]

@@ -35,9 +35,8 @@ pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut Diagno
         let first: String = letters.next().into_iter().flat_map(char::to_uppercase).collect();
         let text = format!("{first}{}.", letters.as_str());
         // A broker that is not serving is only a warning: other brokers take over, so clients do not notice.
-        if is_severe && code != DiagnosticCode::NodeNotServing
-            || matches!(code, DiagnosticCode::LogDamaged | DiagnosticCode::LogLost)
-        {
+        let is_data_at_risk = matches!(code, DiagnosticCode::LogDamaged | DiagnosticCode::LogLost);
+        if is_data_at_risk || (is_severe && code != DiagnosticCode::NodeNotServing) {
             report.problem(code, text)
         } else {
             report.warning(code, text)

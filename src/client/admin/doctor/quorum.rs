@@ -62,13 +62,14 @@ fn describe(observed: &QuorumDiagnostics, report: &mut DiagnosticReport) {
             (since > MAX_FETCH_AGE_MS).then(|| format!("{} for {}", voter.id, format_duration(since)))
         })
         .collect();
-    if 2 * (quorum.voters.len() - silent.len()) <= quorum.voters.len() {
+    let responsive = quorum.voters.len() - silent.len();
+    if 2 * responsive <= quorum.voters.len() {
         report.problem(
             DiagnosticCode::NoController,
             format!(
                 "Only {} of {} of the metadata quorum replicate its log, which is not a majority: start the \
                  unresponsive controllers ({}).",
-                quorum.voters.len() - silent.len(),
+                responsive,
                 counted(quorum.voters.len(), "voter"),
                 truncated_list(silent)
             ),

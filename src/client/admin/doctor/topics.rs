@@ -35,8 +35,8 @@ fn missing(topic: &TopicDiagnostics, code: ErrorCode, report: &mut DiagnosticRep
     let name = &topic.name;
     match (code, &topic.similar) {
         (ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, Some(similar)) => {
-            report
-                .problem(DiagnosticCode::TopicMissing, format!("Topic {name} does not exist: did you mean {similar}?"));
+            let text = format!("Topic {name} does not exist: did you mean {similar}?");
+            report.problem(DiagnosticCode::TopicMissing, text);
         }
         (ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, None) => {
             let command = format!("strandline topics create {name}");
@@ -72,9 +72,11 @@ fn rights(diagnostics: &ClusterDiagnostics, topic: &TopicDiagnostics, report: &m
             let text = format!("This user is not authorized to read topic {name}: {}.", allow("read", name));
             // A user with only write permission may be a producer, so warn unless a consumer or group is being
             // diagnosed.
-            match rights.write && diagnostics.reader.is_none() && diagnostics.group.is_none() {
-                true => report.warning(DiagnosticCode::TopicDenied, text),
-                false => report.problem(DiagnosticCode::TopicDenied, text),
+            let may_be_producer = rights.write && diagnostics.reader.is_none() && diagnostics.group.is_none();
+            if may_be_producer {
+                report.warning(DiagnosticCode::TopicDenied, text);
+            } else {
+                report.problem(DiagnosticCode::TopicDenied, text);
             }
         }
         Some(rights) if !rights.write => {
@@ -99,14 +101,16 @@ fn records(topic: &TopicDiagnostics, report: &mut DiagnosticReport) {
     if topic.offsets.is_empty() || topic.offsets.values().any(|offsets| offsets.end > offsets.start) {
         return;
     }
-    let text = match topic.offsets.values().any(|offsets| offsets.end > 0) {
-        true => {
-            "Every record in topic {} was deleted by retention or on request: there is nothing to read until a \
+    let had_records = topic.offsets.values().any(|offsets| offsets.end > 0);
+    let text = if had_records {
+        format!(
+            "Every record in topic {name} was deleted by retention or on request: there is nothing to read until a \
              producer writes more."
-        }
-        false => "Topic {} is empty: there is nothing to read until a producer writes to it.",
+        )
+    } else {
+        format!("Topic {name} is empty: there is nothing to read until a producer writes to it.")
     };
-    report.fine(DiagnosticCode::TopicEmpty, text.replace("{}", name));
+    report.fine(DiagnosticCode::TopicEmpty, text);
 }
 
 /// Adds one finding per kind of replication problem, with the number of affected partitions.
@@ -164,11 +168,11 @@ fn replicas(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
         let count = counted(partitions.len(), "partition");
         let existing = diagnostics.topics.iter().filter(|topic| topic.found.is_ok());
         let names = existing.clone().map(|topic| &topic.name);
-        let what = match existing.count() {
+        let subject = match existing.count() {
             1 => format!("Topic {}, {count}", truncated_list(names)),
             many => format!("{many} topics, {count}"),
         };
-        report.fine(DiagnosticCode::Topics, format!("{what}: each has a leader, and all replicas are in sync."));
+        report.fine(DiagnosticCode::Topics, format!("{subject}: each has a leader, and all replicas are in sync."));
     }
 }
 
@@ -182,7 +186,8 @@ fn brokers<'a>(ids: impl Iterator<Item = &'a NodeId>) -> String {
 /// Returns the closest name in `known`, if `name` could be a misspelling of it.
 pub(super) fn similar<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<String> {
     let normalize = |name: &str| name.to_lowercase().replace(['_', '.'], "-");
-    let (name, max_edits) = (normalize(name), (name.len() / 3).clamp(1, 4));
+    let max_edits = (name.len() / 3).clamp(1, 4);
+    let name = normalize(name);
 
     // Compare lengths first as a cheap filter, because a cluster may have many thousands of topics.
     let candidates = known.filter(|known| known.len().abs_diff(name.len()) <= max_edits);

@@ -18,12 +18,12 @@ pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut Diagno
 
     for (producer, transactions) in producers {
         let first = transactions[0];
-        let topic = &transactions[0].partition.topic;
-        let places = truncated_list(
+        let topic = &first.partition.topic;
+        let locations = truncated_list(
             transactions.iter().map(|open| format!("{} from offset {}", open.partition, open.first_offset)),
         );
 
-        let (who, started_at, advice) = match &first.owner {
+        let (owner, started_at, advice) = match &first.owner {
             TransactionalIdLookupResult::Id(id, started_at) => (
                 format!("transactional id {id}"),
                 started_at.unwrap_or(first.last_timestamp),
@@ -43,8 +43,8 @@ pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut Diagno
 
         let age = diagnostics.now - started_at;
         let text = format!(
-            "A transaction of {who}, open for {}, hides records from consumers with isolation.level=read_committed \
-             ({places}): {advice}.",
+            "A transaction of {owner}, open for {}, hides records from consumers with isolation.level=read_committed \
+             ({locations}): {advice}.",
             format_duration(age.max(0))
         );
         if age >= PROBLEM_AGE_MS || first.owner == TransactionalIdLookupResult::Gone {

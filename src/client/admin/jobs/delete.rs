@@ -74,12 +74,13 @@ impl StreamingJobDeletionPlan {
         let mut spared = Vec::new();
         for output in &job.owned.outputs {
             // A view or capture replaces the whole content of its topics, whereas a pipeline appends.
-            let is_own = job.report.kind != "pipeline" || job.started_empty.contains(output);
-            let is_own = is_own && !recreated.contains(output);
-            if with_outputs && !is_own {
+            let wrote_everything = job.report.kind != "pipeline" || job.started_empty.contains(output);
+            let is_owned = wrote_everything && !recreated.contains(output);
+            if with_outputs && !is_owned {
                 spared.push(output.clone());
             }
-            let with_outputs = with_outputs && is_own;
+
+            let deletes_output = with_outputs && is_owned;
             let writer = others.iter().find(|other| other.owned.outputs.contains(output));
             let has_reader = others.iter().any(|other| other.report.inputs.contains(output));
             if deletes_output && let Some(writer) = writer {

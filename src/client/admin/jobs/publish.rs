@@ -185,7 +185,8 @@ impl Admin {
 
         // The write blocks its connection until it is replicated, so use the join connection, which an admin client
         // does not otherwise need.
-        let response = self.network.connection_for(leader, BrokerConnectionPurpose::Join).await?.call(&request).await?;
+        let connection = self.network.connection_for(leader, BrokerConnectionPurpose::Join).await?;
+        let response = connection.call(&request).await?;
         let result = response.responses.into_iter().flat_map(|topic| topic.partition_responses).next();
         let result = result.ok_or_else(|| unanswered(context()))?;
         outcome(ApiKey::Produce, result.error_code, result.error_message.as_ref(), context, ())

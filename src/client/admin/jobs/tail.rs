@@ -110,9 +110,10 @@ impl<'a> JobStateTopicReverseScanner<'a> {
         }
 
         let checkpoint_offset = self.tail.status.as_ref().and_then(|status| status.checkpoint);
-        let is_committed = match !batch.is_transactional() || checkpoint_offset == Some(batch.last_offset()) {
-            true => Some(true),
-            false => self.outcomes.get(&batch.producer_id()).copied(),
+        let is_committed = if !batch.is_transactional() || checkpoint_offset == Some(batch.last_offset()) {
+            Some(true)
+        } else {
+            self.outcomes.get(&batch.producer_id()).copied()
         };
 
         let body = batch.body(MAX_DECOMPRESSED_BYTES)?;
