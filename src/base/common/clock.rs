@@ -218,11 +218,13 @@ impl Clock for ManualClock {
         if duration.is_zero() {
             return Box::pin(std::future::ready(self.busy()));
         }
+
         let (sender, receiver) = oneshot::channel();
         // A deadline that saturates is never due.
         let key = (state.elapsed.saturating_add(duration), state.next);
         state.next += 1;
         state.sleepers.insert(key, sender);
+
         Box::pin(async move {
             // If the clock is dropped, it can never advance again, so the sleep ends.
             receiver.await.unwrap_or_default()

@@ -53,6 +53,7 @@ fn parse_iso(text: &str) -> Option<(i128, bool)> {
     }
     .map(|range| digits(date.get(range.clone())?, range.len()));
     let day = NaiveDate::from_ymd_opt(year? as i32, month? as u32, day? as u32)?;
+
     let (seconds, fraction) = if time.is_empty() { (0, "") } else { parse_time(time)? };
     let seconds = day.and_time(NaiveTime::MIN).and_utc().timestamp() + seconds;
     let nanos = fraction.bytes().chain([b'0'; 9]).take(9).fold(0, |nanos, digit| nanos * 10 + i128::from(digit - b'0'));
@@ -69,6 +70,7 @@ fn parse_time(text: &str) -> Option<(i64, &str)> {
         parts[count] = digits(part, 2).filter(|part| *part < if count == 0 { 24 } else { 60 })?;
         (count, rest) = (count + 1, after);
     }
+
     // Some applications use a decimal comma, such as Python's `logging`. Only seconds may have a fraction, because
     // `12.30` could mean 12:30.
     let (fraction, zone) = match rest.strip_prefix(['.', ',']) {
@@ -78,6 +80,7 @@ fn parse_time(text: &str) -> Option<(i64, &str)> {
         None if count > 0 => ("", rest),
         _ => return None,
     };
+
     let [hour, minute, second] = parts;
     let zone = zone.trim_start();
     let offset = match zone.strip_prefix('+').map(|rest| (1, rest)).or(zone.strip_prefix('-').map(|rest| (-1, rest))) {
@@ -112,6 +115,7 @@ pub fn parse_duration_nanos(text: &str) -> Option<i128> {
     if rest.is_empty() || time == Some("") {
         return None;
     }
+
     let mut total = 0;
     for (mut rest, units) in
         [(days, &[('W', 604_800), ('D', 86_400)][..]), (time.unwrap_or(""), &[('H', 3600), ('M', 60), ('S', 1)])]

@@ -166,6 +166,7 @@ where
             _ => "\x1b[34m",
         };
         let [dim, colour, plain] = if line.has_ansi_escapes() { ["\x1b[2m", colour, "\x1b[0m"] } else { [""; 3] };
+
         write!(line, "{dim}")?;
         time::SystemTime.format_time(&mut line)?;
         write!(line, "{plain} {colour}{:>5}{plain} {dim}{logger}:{plain} ", level.as_str())?;
@@ -219,18 +220,20 @@ impl LogLevels {
                 Err(_) => Some((part.trim().to_owned(), LoggerLevel::from_filter(LevelFilter::TRACE))),
             },
         });
-        let mut own: BTreeMap<String, LoggerLevel> =
+
+        let mut configured: BTreeMap<String, LoggerLevel> =
             BTreeMap::from([(ROOT.to_owned(), LoggerLevel::from_filter(LevelFilter::ERROR))]);
-        own.extend(given.filter(|(path, _)| !path.is_empty()));
-        own.extend(self.set.lock().iter().map(|(path, level)| (path.clone(), *level)));
+        configured.extend(given.filter(|(path, _)| !path.is_empty()));
+        configured.extend(self.set.lock().iter().map(|(path, level)| (path.clone(), *level)));
+
         let parts = PARTS.iter().map(|part| format!("strandline::{part}"));
-        let mut all = own.clone();
+        let mut levels = configured.clone();
         for path in parts {
-            let nearest = own.iter().filter(|(known, _)| path.starts_with(known.as_str()));
-            let level = nearest.max_by_key(|(known, _)| known.len()).map_or(own[ROOT], |(_, level)| *level);
-            all.insert(path, level);
+            let nearest = configured.iter().filter(|(known, _)| path.starts_with(known.as_str()));
+            let level = nearest.max_by_key(|(known, _)| known.len()).map_or(configured[ROOT], |(_, level)| *level);
+            levels.insert(path, level);
         }
-        all
+        levels
     }
 
     fn change(&self, changes: Vec<(String, Option<LoggerLevel>)>) {
@@ -241,11 +244,13 @@ impl LogLevels {
                 None => set.remove(&logger),
             };
         }
+
         let directive = |(logger, level): (&String, &LoggerLevel)| match logger.as_str() {
             ROOT => format!(",{}", level.1),
             path => format!(",{path}={}", level.1),
         };
         let directives: String = set.iter().map(directive).collect();
+
         // Parsing should succeed: each directive was validated earlier, or consists of a known logger and level.
         if let Ok(filter) = parse(&format!("{}{directives}", self.given)) {
             *self.filter.write() = filter;

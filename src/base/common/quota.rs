@@ -80,8 +80,10 @@ impl ByteRateQuota {
         if bytes == 0 {
             return;
         }
-        let memory = self.windows.retention();
-        self.counted.retain(|window| now < window.last + memory);
+
+        let retention = self.windows.retention();
+        self.counted.retain(|window| now < window.last + retention);
+
         match self.counted.back_mut().filter(|window| now < window.start + self.windows.length) {
             Some(window) => (window.bytes, window.last) = (window.bytes.saturating_add(bytes), now),
             None => {
@@ -96,20 +98,22 @@ impl ByteRateQuota {
 
     /// Returns when the rate will be within the limit if no more bytes are counted, or `None` if it already is.
     pub fn free_at(&self, now: Duration) -> Option<Duration> {
-        let memory = self.windows.retention();
-        let live = self.counted.iter().filter(|window| now < window.last + memory);
+        let retention = self.windows.retention();
+        let live = self.counted.iter().filter(|window| now < window.last + retention);
         let mut bytes = live.clone().fold(0u64, |sum, window| sum.saturating_add(window.bytes));
+
         let mut at = now;
         for oldest in live {
-            let within = match self.time_for(bytes) {
+            let within_quota_at = match self.time_for(bytes) {
                 time if time <= self.windows.length => at,
                 time => at.max(oldest.start.saturating_add(time)),
             };
-            let forgotten = oldest.last + memory;
-            if within < forgotten {
-                return (within > now).then_some(within);
+            let expires_at = oldest.last + retention;
+            if within_quota_at < expires_at {
+                return (within_quota_at > now).then_some(within_quota_at);
             }
-            at = at.max(forgotten);
+
+            at = at.max(expires_at);
             bytes = bytes.saturating_sub(oldest.bytes);
         }
         (at > now).then_some(at)

@@ -118,6 +118,7 @@ impl<T: Clone + PartialEq> OffsetRangeMap<T> {
     fn join(&mut self, first: Offset, last: Offset) {
         let before = self.runs.range(..first).next_back();
         let Some(mut at) = before.or_else(|| self.runs.range(first..).next()).map(|(begin, _)| *begin) else { return };
+
         while let (Some((end, value)), Some((next, (next_end, next_value)))) =
             (self.runs.get(&at), self.runs.range(at + 1..).next())
         {

@@ -66,6 +66,7 @@ pub fn millis(text: &str) -> Option<f64> {
     if let Some(nanos) = parse_duration_nanos(rest).filter(|nanos| *nanos >= 0) {
         return Some(nanos as f64 / 1e6);
     }
+
     let mut total = 0.0;
     loop {
         let (number, unit, after) = term(rest)?;
@@ -73,6 +74,7 @@ pub fn millis(text: &str) -> Option<f64> {
         if matches!(unit, "M" | "MS") {
             return None;
         }
+
         let (_, length) = TIMES.iter().find(|(names, _)| names.iter().any(|name| name.eq_ignore_ascii_case(unit)))?;
         total += number * length;
         if after.is_empty() {

@@ -183,14 +183,17 @@ where
         Some((_, names)) => names.push(name.to_owned()),
         None => without_effect.push((why, vec![name.to_owned()])),
     };
+
     for (name, text) in pairs {
         // Python clients use underscores instead of dots.
         let name = &*name.as_ref().replace('_', ".");
         let text = text.as_ref();
-        let kinds = || KINDS.iter().filter_map(|kind| find(*kind, name));
-        if let Some(def) = find(scope, name).or_else(|| kinds().next().filter(|_| scope == ConfigScope::Client)) {
+        let other_definitions = || KINDS.iter().filter_map(|kind| find(*kind, name));
+        if let Some(def) =
+            find(scope, name).or_else(|| other_definitions().next().filter(|_| scope == ConfigScope::Client))
+        {
             adopted.pairs.push((def.name, translate_value(name, def, text).into_owned()));
-        } else if kinds().next().is_some() {
+        } else if other_definitions().next().is_some() {
             ignore(name, "they are for another kind of client");
         } else if let Some((_, harmless, instead)) = REJECTED.iter().find(|(known, ..)| *known == name) {
             if !harmless.iter().any(|value| value.eq_ignore_ascii_case(text.trim())) {
@@ -206,14 +209,15 @@ where
                 ClientSettingOrigin::Shared => misspelt(scope, name),
             });
             // Never ignore an unknown security setting, even if it does not resemble any known key.
-            let matters = ["security.", "ssl.", "sasl."].iter().any(|start| name.starts_with(start));
-            if origin == ClientSettingOrigin::Own || similar.is_some() || matters {
+            let is_security_setting = ["security.", "ssl.", "sasl."].iter().any(|start| name.starts_with(start));
+            if origin == ClientSettingOrigin::Own || similar.is_some() || is_security_setting {
                 let nearest = similar.or_else(|| scopes(scope).find_map(|scope| nearest(scope, name)));
                 return Err(ConfigError::Unknown { owner, name: name.to_owned(), nearest });
             }
             ignore(name, "no Kafka client has such a setting");
         }
     }
+
     let message = |(why, names): (&str, Vec<String>)| match names.as_slice() {
         [name] => format!("{name} has no effect on {owner}: {}", why.replacen("they are", "it is", 1)),
         names => format!("{} have no effect on {owner}: {why}", names.join(", ")),
@@ -247,7 +251,7 @@ pub fn is_foreign(name: &str) -> Option<&'static str> {
 /// Converts a value from another client's spelling or unit to Kafka's.
 fn translate_value<'a>(name: &str, def: &KeyDef, text: &'a str) -> Cow<'a, str> {
     let word = text.trim().to_ascii_lowercase();
-    let other = match (name, word.as_str()) {
+    let translated = match (name, word.as_str()) {
         ("auto.offset.reset", "smallest" | "beginning") => "earliest",
         ("auto.offset.reset", "largest" | "end") => "latest",
         ("auto.offset.reset", "error") => "none",
@@ -271,7 +275,7 @@ fn translate_value<'a>(name: &str, def: &KeyDef, text: &'a str) -> Cow<'a, str> 
             _ => return Cow::Borrowed(text),
         },
     };
-    Cow::Borrowed(other)
+    Cow::Borrowed(translated)
 }
 
 #[cfg(test)]

@@ -36,6 +36,7 @@ pub fn apply(
     // Listener names are case-insensitive.
     let listener_key = is_of_listener(owner.scope, name).then(|| name.to_ascii_lowercase());
     let name = listener_key.as_deref().unwrap_or(name);
+
     // Deleting an unknown key succeeds, as in Apache Kafka, whose tools delete every key that they might have set.
     if change == AlterConfigOp::Delete {
         given.remove(name);
@@ -47,16 +48,19 @@ pub fn apply(
         given.insert(name.to_owned(), value.clone());
         return Ok(());
     }
+
     let def = find(owner.scope, name).ok_or_else(|| ConfigError::Unknown {
         owner: owner.clone(),
         name: name.to_owned(),
         nearest: nearest(owner.scope, name),
     })?;
+
     let words = |given: &BTreeMap<String, String>| {
         let text = given.get(name).cloned().or_else(|| current.describe(name).and_then(|described| described.value));
         split_list(&text.unwrap_or_default())
     };
     let not_a_list = def.config_type != ConfigType::List;
+
     match change {
         AlterConfigOp::Set(value) => {
             given.insert(name.to_owned(), value);
@@ -75,9 +79,9 @@ pub fn apply(
             given.insert(name.to_owned(), words.join(","));
         }
         AlterConfigOp::Subtract(value) => {
-            let taken = split_list(&value);
+            let removed = split_list(&value);
             let mut words = words(given);
-            words.retain(|word| !taken.contains(word));
+            words.retain(|word| !removed.contains(word));
             given.insert(name.to_owned(), words.join(","));
         }
     }

@@ -22,16 +22,18 @@ pub fn markdown(scope: ConfigScope) -> String {
     let mut keys: Vec<_> =
         all(scope).filter(|def| def.scope == scope && def.support == SupportLevel::Honoured).collect();
     keys.sort_by_key(|def| def.name);
+
     // Only broker keys differ in their update mode.
-    let has_changes = scope == ConfigScope::Broker;
-    let mut page = match has_changes {
+    let has_update_column = scope == ConfigScope::Broker;
+    let mut page = match has_update_column {
         true => {
             "| Key | Type | Default | Valid values | Update | Description |\n|---|---|---|---|---|---|\n".to_owned()
         }
         false => "| Key | Type | Default | Valid values | Description |\n|---|---|---|---|---|\n".to_owned(),
     };
+
     for def in keys {
-        let changes = if has_changes { format!("{} | ", update_mode_label(def)) } else { String::new() };
+        let changes = if has_update_column { format!("{} | ", update_mode_label(def)) } else { String::new() };
         let range =
             if def.range == ValidRange::Any { String::new() } else { def.range.text(def.unit, def.config_type) };
         let name = def.name;
@@ -61,6 +63,7 @@ pub fn without_effect() -> String {
             }
         }
     }
+
     let mut page = String::from("| Key | Applies to | In Kafka | In Strandline |\n|---|---|---|---|\n");
     for ((name, here), owners) in rows {
         let text = texts.get(name).copied().unwrap_or_default();

@@ -62,6 +62,7 @@ pub(super) fn rules(values: &ConfigValues, broker: &ConfigValues) -> Option<Stri
             ));
         }
     }
+
     let session = values.get(CONSUMER_SESSION_TIMEOUT_MS);
     let interval = values.get(CONSUMER_HEARTBEAT_INTERVAL_MS);
     (session <= interval).then(|| {

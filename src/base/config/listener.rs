@@ -126,19 +126,21 @@ impl fmt::Display for ListenerEndpoint {
 
 /// Parses `NAME://host:port`. An IPv6 address must be in brackets. The error describes the valid format.
 pub fn parse(text: &str) -> Result<ListenerEndpoint, String> {
-    let must = || format!("{text} is not a listener: it must be NAME://host:port, as in PLAINTEXT://127.0.0.1:9092");
-    let (name, rest) = text.split_once("://").ok_or_else(must)?;
-    let (host, port) = rest.rsplit_once(':').ok_or_else(must)?;
+    let syntax_error =
+        || format!("{text} is not a listener: it must be NAME://host:port, as in PLAINTEXT://127.0.0.1:9092");
+    let (name, rest) = text.split_once("://").ok_or_else(syntax_error)?;
+    let (host, port) = rest.rsplit_once(':').ok_or_else(syntax_error)?;
     let host = match host.strip_prefix('[') {
-        Some(inner) => inner.strip_suffix(']').ok_or_else(must)?,
-        None if host.contains(':') => return Err(must()),
+        Some(inner) => inner.strip_suffix(']').ok_or_else(syntax_error)?,
+        None if host.contains(':') => return Err(syntax_error()),
         None => host,
     };
-    let word = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
-    if name.is_empty() || !name.chars().all(word) || host.contains(['/', ' ', '[', ']']) {
-        return Err(must());
+
+    let is_name_character = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
+    if name.is_empty() || !name.chars().all(is_name_character) || host.contains(['/', ' ', '[', ']']) {
+        return Err(syntax_error());
     }
-    let port = port.parse().map_err(|_| must())?;
+    let port = port.parse().map_err(|_| syntax_error())?;
     Ok(ListenerEndpoint { name: name.to_ascii_uppercase(), host: host.to_owned(), port })
 }
 
@@ -147,11 +149,12 @@ pub fn bound(values: &ConfigValues, role: ListenerRole) -> Result<Vec<ListenerSp
     let protocols = protocols(values)?;
     let mut specs = Vec::new();
     for endpoint in parse_all(&values.get(broker::LISTENERS))? {
-        let own =
+        let endpoint_role =
             if is_controller_listener(values, &endpoint) { ListenerRole::Controller } else { ListenerRole::Client };
-        if own != role {
+        if endpoint_role != role {
             continue;
         }
+
         let protocol = match (protocols.get(&endpoint.name), role) {
             (Some(protocol), _) => *protocol,
             (None, ListenerRole::Controller) => SecurityProtocol::Plaintext,
@@ -182,11 +185,13 @@ fn http_service_listener(values: &ConfigValues, key: Key<Option<Text>>) -> Resul
     let Some(text) = values.get(key) else { return Ok(None) };
     let name = key.name();
     let mut endpoint = parse(&text).map_err(|problem| format!("{name}: {problem}"))?;
+
     endpoint.name = match endpoint.name.as_str() {
         "HTTP" => "PLAINTEXT".to_owned(),
         "HTTPS" => "SSL".to_owned(),
         _ => endpoint.name,
     };
+
     let known = protocols(values)?.get(&endpoint.name).copied();
     let protocol = known.or_else(|| SecurityProtocol::named(&endpoint.name)).ok_or_else(|| {
         format!("{name} is {text}: {} is not defined in listener.security.protocol.map", endpoint.name)
@@ -316,6 +321,7 @@ pub fn inter_broker(values: &ConfigValues) -> Result<String, String> {
             format!("security.inter.broker.protocol is {wanted}: listeners must include a listener with this protocol")
         });
     }
+
     let advertised = advertised(values)?;
     let first = || advertised.first().map(|endpoint| endpoint.name.clone());
     let plaintext = SecurityProtocol::Plaintext.name();
@@ -343,9 +349,11 @@ fn try_check(values: &ConfigValues) -> Result<(), String> {
             None => Ok(()),
         };
     }
+
     if bound.is_empty() {
         return Err("all listeners are in controller.listener.names: a broker needs one for clients".to_owned());
     }
+
     for (index, endpoint) in bound.iter().enumerate() {
         for other in &bound[..index] {
             if other.name == endpoint.name {
@@ -357,19 +365,21 @@ fn try_check(values: &ConfigValues) -> Result<(), String> {
             }
         }
     }
+
     for endpoint in advertised(values)? {
         if !bound.iter().any(|known| known.name == endpoint.name) {
             return Err(format!(
                 "advertised.listeners contains {endpoint}: listeners must include a listener with the same name"
             ));
         }
-        let everywhere = endpoint.host == "0.0.0.0" || endpoint.host == "::";
-        if everywhere && values.is_set(broker::ADVERTISED_LISTENERS) {
+        let is_wildcard = endpoint.host == "0.0.0.0" || endpoint.host == "::";
+        if is_wildcard && values.is_set(broker::ADVERTISED_LISTENERS) {
             return Err(format!(
                 "advertised.listeners contains {endpoint}: it must be an address that clients can connect to"
             ));
         }
     }
+
     let among = inter_broker(values)?;
     let advertised = advertised(values)?;
     if !advertised.iter().any(|endpoint| endpoint.name == among) {

@@ -44,11 +44,12 @@ pub(super) fn add(
     source: ConfigSource,
     (name, text): (&str, &str),
 ) -> Result<(), ConfigError> {
-    let Some((at, def)) = find_prefixed(owner.scope, name) else {
+    let Some((prefix_len, def)) = find_prefixed(owner.scope, name) else {
         return Err(ConfigError::Unknown { owner: owner.clone(), name: name.to_owned(), nearest: None });
     };
     let (_, value) = check(owner, def.name, text)?;
-    let name = format!("{}.{}", name[..at].to_ascii_lowercase(), def.name);
+    let name = format!("{}.{}", name[..prefix_len].to_ascii_lowercase(), def.name);
+
     let reject = |message| Err(ConfigError::Conflict { owner: owner.clone(), message });
     match source {
         ConfigSource::StaticBroker => {}
@@ -60,6 +61,7 @@ pub(super) fn add(
         ConfigSource::DynamicBroker => {}
         _ => return reject(format!("{name} cannot be set cluster-wide: set it for each broker")),
     }
+
     values.insert((name, source), value);
     Ok(())
 }

@@ -112,6 +112,7 @@ pub fn check_change(before: &ConfigValues, after: &ConfigValues) -> Result<(), S
     {
         return Err(format!("mirror.failovers is {known}: entries can only be appended"));
     }
+
     let is_same_source = before.get(MIRROR_SOURCE) == after.get(MIRROR_SOURCE);
     match (mirrored_cluster(before), mirrored_cluster(after)) {
         (Some(_), _) if !is_same_source => {

@@ -111,6 +111,7 @@ pub fn markdown() -> String {
         Some((option, rest)) => format!("`{option}` {}", rest.replace("sasl.jaas.config", "`sasl.jaas.config`")),
         None => format!("`{name}`"),
     };
+
     for names in NAMES {
         let own = names.key.replace('.', "_");
         let java = code(names.java);

@@ -157,6 +157,7 @@ fn parse_unversioned(text: &str) -> Option<TopicOrigin> {
         Some(ends) => Some(ends.split(',').map(end).collect::<Option<_>>()?),
         None => None,
     };
+
     let prefix = prefix.to_owned();
     let undone = RolledBackRecords::default();
     let mut origin =

@@ -17,6 +17,7 @@ pub fn read(bytes: &[u8]) -> Result<Vec<(String, String)>, ConfigError> {
     if let Some(text) = utf16(bytes) {
         return parse(&text);
     }
+
     let text: String = bytes.iter().map(|byte| char::from(*byte)).collect();
     if let Some((line, _)) = logical_lines(&text).into_iter().find(|(_, logical)| !logical.is_ascii()) {
         let message = "non-ASCII character in an unknown encoding: save the file as UTF-8";
@@ -27,14 +28,15 @@ pub fn read(bytes: &[u8]) -> Result<Vec<(String, String)>, ConfigError> {
 
 /// Decodes a UTF-16 file, which is detected by a byte-order mark or by the zero byte of an initial ASCII character.
 pub fn utf16(bytes: &[u8]) -> Option<String> {
-    let little = match bytes {
+    let is_little_endian = match bytes {
         [0xFF, 0xFE, ..] => true,
         [0xFE, 0xFF, ..] => false,
         [first, 0, ..] if *first != 0 => true,
         [0, second, ..] if *second != 0 => false,
         _ => return None,
     };
-    let unit = |pair: &[u8]| match (pair, little) {
+
+    let unit = |pair: &[u8]| match (pair, is_little_endian) {
         ([low, high], true) | ([high, low], false) => Some(u16::from_be_bytes([*high, *low])),
         _ => None,
     };
@@ -47,9 +49,9 @@ pub fn parse(text: &str) -> Result<Vec<(String, String)>, ConfigError> {
     let mut pairs: Vec<(String, String)> = Vec::new();
     for (line, logical) in logical_lines(text) {
         let chars: Vec<char> = logical.chars().collect();
-        let (end, start) = split_at_separator(&chars);
-        let key = unescape(&chars[..end], line)?;
-        let value = unescape(&chars[start..], line)?;
+        let (key_end, value_start) = split_at_separator(&chars);
+        let key = unescape(&chars[..key_end], line)?;
+        let value = unescape(&chars[value_start..], line)?;
         if key.is_empty() {
             return Err(ConfigError::Syntax { line, message: format!("no key before {logical:?}") });
         }
@@ -62,40 +64,44 @@ pub fn parse(text: &str) -> Result<Vec<(String, String)>, ConfigError> {
 /// Returns the lines that are not blank or comments, with continuations joined. Each has the number of its first line.
 fn logical_lines(text: &str) -> Vec<(usize, String)> {
     let mut lines = Vec::new();
-    let mut open: Option<(usize, String)> = None;
+    let mut continued: Option<(usize, String)> = None;
     let text = text.strip_prefix('\u{feff}').unwrap_or(text).replace("\r\n", "\n").replace('\r', "\n");
+
     for (index, line) in text.split('\n').enumerate() {
         let line = line.trim_start_matches([' ', '\t', '\u{c}']);
-        if open.is_none() && (line.is_empty() || line.starts_with(['#', '!'])) {
+        if continued.is_none() && (line.is_empty() || line.starts_with(['#', '!'])) {
             continue;
         }
-        let (number, mut logical) = open.take().unwrap_or((index + 1, String::new()));
+
+        let (number, mut logical) = continued.take().unwrap_or((index + 1, String::new()));
         let backslashes = line.len() - line.trim_end_matches('\\').len();
         if backslashes % 2 == 1 {
             logical.push_str(&line[..line.len() - 1]);
-            open = Some((number, logical));
+            continued = Some((number, logical));
         } else {
             logical.push_str(line);
             lines.push((number, logical));
         }
     }
+
     // The file ended after a backslash. The text before it is still valid.
-    lines.extend(open.filter(|(_, logical)| !logical.is_empty()));
+    lines.extend(continued.filter(|(_, logical)| !logical.is_empty()));
     lines
 }
 
 /// Returns the end of the key and the start of the value.
 fn split_at_separator(chars: &[char]) -> (usize, usize) {
-    let blank = |c: char| matches!(c, ' ' | '\t' | '\u{c}');
+    let is_blank = |c: char| matches!(c, ' ' | '\t' | '\u{c}');
     let mut end = 0;
-    while end < chars.len() && !blank(chars[end]) && !matches!(chars[end], '=' | ':') {
+    while end < chars.len() && !is_blank(chars[end]) && !matches!(chars[end], '=' | ':') {
         end += if chars[end] == '\\' { 2 } else { 1 };
     }
     let end = end.min(chars.len());
+
     let mut start = end;
-    let mut separated = false;
-    while start < chars.len() && (blank(chars[start]) || (!separated && matches!(chars[start], '=' | ':'))) {
-        separated |= !blank(chars[start]);
+    let mut has_separator = false;
+    while start < chars.len() && (is_blank(chars[start]) || (!has_separator && matches!(chars[start], '=' | ':'))) {
+        has_separator |= !is_blank(chars[start]);
         start += 1;
     }
     (end, start)
@@ -105,6 +111,7 @@ fn unescape(chars: &[char], line: usize) -> Result<String, ConfigError> {
     // Java strings are UTF-16, so two `\u` escapes may form one character.
     let mut units: Vec<u16> = Vec::with_capacity(chars.len());
     let push = |units: &mut Vec<u16>, c: char| units.extend_from_slice(c.encode_utf16(&mut [0; 2]));
+
     let mut rest = chars.iter().copied();
     while let Some(c) = rest.next() {
         if c != '\\' {
@@ -130,6 +137,7 @@ fn unescape(chars: &[char], line: usize) -> Result<String, ConfigError> {
             None => {}
         }
     }
+
     String::from_utf16(&units).map_err(|_| ConfigError::Syntax {
         line,
         message: "incomplete surrogate pair: a character past \\uFFFF requires two \\u escapes".to_owned(),

@@ -17,7 +17,7 @@ pub const WITHOUT_ICEBERG: &str =
 
 /// Checks the rules for the scope of the configuration.
 pub(super) fn check(values: &ConfigValues) -> Result<(), ConfigError> {
-    let broken = match values.owner().scope {
+    let violation = match values.owner().scope {
         ConfigScope::Topic => topic_rules(values),
         ConfigScope::Group => values.base().and_then(|broker| group::rules(values, broker)),
         ConfigScope::ClientMetrics => client_metrics::patterns(values).err(),
@@ -26,7 +26,7 @@ pub(super) fn check(values: &ConfigValues) -> Result<(), ConfigError> {
         ConfigScope::Consumer => consumer_rules(values),
         ConfigScope::Client | ConfigScope::Admin => None,
     };
-    match broken {
+    match violation {
         None => Ok(()),
         Some(message) => Err(ConfigError::Conflict { owner: values.owner().clone(), message }),
     }
@@ -43,6 +43,7 @@ fn topic_rules(values: &ConfigValues) -> Option<String> {
              each node"
         ));
     }
+
     let min_lag = values.get(topic::MIN_COMPACTION_LAG_MS);
     let max_lag = values.get(topic::MAX_COMPACTION_LAG_MS);
     if min_lag > max_lag {
@@ -50,6 +51,7 @@ fn topic_rules(values: &ConfigValues) -> Option<String> {
             "min.compaction.lag.ms is {min_lag} and max.compaction.lag.ms is {max_lag}: the first must not be larger"
         ));
     }
+
     mirror::rules(values).or_else(|| values.get(topic::REMOTE_STORAGE_ENABLE).then(|| tiered::rules(values))?)
 }
 
@@ -62,6 +64,7 @@ fn broker_rules(values: &ConfigValues) -> Option<String> {
     if let Some(message) = quorum_rules(values) {
         return Some(message);
     }
+
     let min = values.get(broker::GROUP_MIN_SESSION_TIMEOUT_MS);
     let max = values.get(broker::GROUP_MAX_SESSION_TIMEOUT_MS);
     if min > max {
@@ -69,6 +72,7 @@ fn broker_rules(values: &ConfigValues) -> Option<String> {
             "group.min.session.timeout.ms is {min} and group.max.session.timeout.ms is {max}: the first must not be larger"
         ));
     }
+
     let min = values.get(broker::LOG_CLEANER_MIN_COMPACTION_LAG_MS);
     let max = values.get(broker::LOG_CLEANER_MAX_COMPACTION_LAG_MS);
     if min > max {
@@ -77,6 +81,7 @@ fn broker_rules(values: &ConfigValues) -> Option<String> {
              not be larger"
         ));
     }
+
     let queued_limit = values.get(broker::QUEUED_MAX_REQUEST_BYTES);
     let request_limit = values.get(broker::SOCKET_REQUEST_MAX_BYTES);
     if queued_limit > 0 && queued_limit < request_limit {
@@ -84,6 +89,7 @@ fn broker_rules(values: &ConfigValues) -> Option<String> {
             "queued.max.request.bytes is {queued_limit} and socket.request.max.bytes is {request_limit}: the first must not be smaller"
         ));
     }
+
     let dirs = data_dirs(values);
     if let Some(message) = dirs.iter().find_map(|dir| check_data_dir("log.dirs", Path::new(dir)).err()) {
         return Some(message);
@@ -92,6 +98,7 @@ fn broker_rules(values: &ConfigValues) -> Option<String> {
         let dirs = dirs.join(",");
         return Some(format!("log.dirs is {dirs}: it must be one directory, because several are not supported yet"));
     }
+
     if values.get(broker::REMOTE_LOG_STORAGE_SYSTEM_ENABLE) && values.get(broker::OBJECT_STORE_URL).is_none() {
         return Some(
             "remote.log.storage.system.enable is true: set object.store.url to the storage location for remote \
@@ -99,6 +106,7 @@ fn broker_rules(values: &ConfigValues) -> Option<String> {
                 .into(),
         );
     }
+
     connections_by_address(values).err().or_else(|| listener::check(values)).or_else(|| bucket::rules(values))
 }
 
@@ -123,37 +131,39 @@ pub fn connections_by_address(values: &ConfigValues) -> Result<HashMap<IpAddr, u
 /// Checks that `process.roles` is consistent with the controller quorum settings and the listeners.
 fn quorum_rules(values: &ConfigValues) -> Option<String> {
     let roles = values.get(broker::PROCESS_ROLES);
-    let has = |role: &str| roles.iter().any(|known| known == role);
+    let has_role = |role: &str| roles.iter().any(|known| known == role);
     let text = roles.join(",");
     let voters = match listener::voters(values) {
         Ok(voters) => voters,
         Err(message) => return Some(message),
     };
     let id = node_id(values);
-    let votes = voters.iter().any(|(voter, ..)| *voter == id);
+    let is_voter = voters.iter().any(|(voter, ..)| *voter == id);
     let servers = match listener::bootstrap_servers(values) {
         Ok(servers) => servers,
         Err(message) => return Some(message),
     };
-    if voters.is_empty() && servers.is_empty() && !has("controller") {
+
+    if voters.is_empty() && servers.is_empty() && !has_role("controller") {
         let must = "without the controller role, the node needs the controller addresses in \
              controller.quorum.bootstrap.servers";
         return Some(format!("process.roles is {text}: {must}"));
     }
-    if values.get(broker::CONTROLLER_QUORUM_AUTO_JOIN_ENABLE) && !has("controller") {
+    if values.get(broker::CONTROLLER_QUORUM_AUTO_JOIN_ENABLE) && !has_role("controller") {
         return Some(format!(
             "controller.quorum.auto.join.enable is true and process.roles is {text}: only a controller can be a voter"
         ));
     }
-    if !voters.is_empty() && votes != has("controller") {
-        let (is, must) = if votes { ("is", "include controller") } else { ("is not", "be broker") };
+    if !voters.is_empty() && is_voter != has_role("controller") {
+        let (is, must) = if is_voter { ("is", "include controller") } else { ("is not", "be broker") };
         return Some(format!(
             "node.id {id} {is} among controller.quorum.voters and process.roles is {text}: it must {must}"
         ));
     }
-    let alone = has("broker") && voters.iter().all(|(voter, ..)| *voter == id) && servers.is_empty();
-    if !alone
-        && has("controller")
+
+    let is_single_node = has_role("broker") && voters.iter().all(|(voter, ..)| *voter == id) && servers.is_empty();
+    if !is_single_node
+        && has_role("controller")
         && listener::bound(values, ListenerRole::Controller).is_ok_and(|listeners| listeners.is_empty())
     {
         return Some(
@@ -288,6 +298,7 @@ fn producer_rules(values: &ConfigValues) -> Option<String> {
         let against = idempotence_conflict(values).unwrap_or_else(|| "enable.idempotence is false".to_owned());
         return Some(format!("transactional.id is set and {against}: transactions need an idempotent producer"));
     }
+
     // Kafka disables idempotence implicitly because of acks and retries, but not because of too many requests in
     // flight.
     if !values.is_set(client::producer::ENABLE_IDEMPOTENCE)
@@ -297,6 +308,7 @@ fn producer_rules(values: &ConfigValues) -> Option<String> {
     {
         return Some(format!("enable.idempotence is true by default and {against}"));
     }
+
     let timeout = delivery_timeout_ms(values);
     let linger = values.get(client::producer::LINGER_MS);
     let request = values.get(client::REQUEST_TIMEOUT_MS);

@@ -173,6 +173,7 @@ pub(super) fn rules(values: &ConfigValues, broker: &ConfigValues) -> Option<Stri
             return Some(format!("{name} is {value}: it must be from {low} ({min_key}) to {high} ({max_key})"));
         }
     }
+
     let session = values.get(GROUP_SESSION_TIMEOUT_MS);
     let interval = values.get(GROUP_HEARTBEAT_INTERVAL_MS);
     if session <= interval {
@@ -180,6 +181,7 @@ pub(super) fn rules(values: &ConfigValues, broker: &ConfigValues) -> Option<Stri
             "share.session.timeout.ms is {session} and share.heartbeat.interval.ms is {interval}: the first must be larger"
         ));
     }
+
     let reset = values.get(AUTO_OFFSET_RESET);
     if let Some(text) = reset.strip_prefix("by_duration:")
         && strandline_common::datetime::parse_duration_millis(text).is_none()
@@ -189,6 +191,7 @@ pub(super) fn rules(values: &ConfigValues, broker: &ConfigValues) -> Option<Stri
              PT24H or P7D"
         ));
     }
+
     values.get(DEAD_LETTER_TOPIC).starts_with("__").then(|| {
         let topic = values.get(DEAD_LETTER_TOPIC);
         format!("errors.deadletterqueue.topic.name is {topic}: names that begin with __ are reserved for Kafka")

@@ -69,22 +69,24 @@ impl ConfigValues {
         if let Ok(values) = self.with_dynamic(source, pairs.iter().map(|(key, text)| (key, text))) {
             return (values, Vec::new());
         }
+
         let mut values = self.clone();
         let mut rejected = Vec::new();
         let mut accepted: Vec<(&str, &str)> = Vec::new();
         for (key, text) in &pairs {
             accepted.push((key.as_ref(), text.as_ref()));
             match self.with_dynamic(source, accepted.iter().copied()) {
-                Ok(with) => values = with,
+                Ok(updated) => values = updated,
                 Err(error) => {
                     accepted.pop();
                     rejected.push(error);
-                    let Some((key, keeps)) = KEEPS_RECORDS.iter().find(|(known, _)| *known == key.as_ref()) else {
+
+                    let Some((key, safe_value)) = KEEPS_RECORDS.iter().find(|(known, _)| *known == key.as_ref()) else {
                         continue;
                     };
-                    accepted.push((key, keeps));
+                    accepted.push((key, safe_value));
                     match self.with_dynamic(source, accepted.iter().copied()) {
-                        Ok(with) => values = with,
+                        Ok(updated) => values = updated,
                         Err(_) => drop(accepted.pop()),
                     }
                 }

@@ -124,6 +124,7 @@ pub(super) fn rules(values: &ConfigValues, broker: &ConfigValues) -> Option<Stri
             return Some(format!("{name} is {value}: it must be from {low} ({least}) to {high} ({most})"));
         }
     }
+
     let standbys = values.get(GROUP_NUM_STANDBY_REPLICAS);
     let most = broker.get(MAX_STANDBY_REPLICAS);
     if values.is_set(GROUP_NUM_STANDBY_REPLICAS) && standbys > most {
@@ -132,6 +133,7 @@ pub(super) fn rules(values: &ConfigValues, broker: &ConfigValues) -> Option<Stri
             MAX_STANDBY_REPLICAS.name()
         ));
     }
+
     let interval = values.get(GROUP_TASK_OFFSET_INTERVAL_MS);
     let least = broker.get(MIN_TASK_OFFSET_INTERVAL_MS);
     if values.is_set(GROUP_TASK_OFFSET_INTERVAL_MS) && interval < least {
@@ -140,6 +142,7 @@ pub(super) fn rules(values: &ConfigValues, broker: &ConfigValues) -> Option<Stri
             MIN_TASK_OFFSET_INTERVAL_MS.name()
         ));
     }
+
     let session = values.get(GROUP_SESSION_TIMEOUT_MS);
     let interval = values.get(GROUP_HEARTBEAT_INTERVAL_MS);
     (session <= interval).then(|| {

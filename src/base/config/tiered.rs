@@ -45,8 +45,9 @@ pub fn check_change(before: &ConfigValues, after: &ConfigValues) -> Result<(), S
             "remote.log.restore.from is read-only: remove it, because only forks and restores set it".to_owned()
         );
     }
-    let ends = before.get(topic::REMOTE_STORAGE_ENABLE) && !after.get(topic::REMOTE_STORAGE_ENABLE);
-    if !ends || after.get(topic::REMOTE_LOG_DELETE_ON_DISABLE) {
+
+    let disables_tiering = before.get(topic::REMOTE_STORAGE_ENABLE) && !after.get(topic::REMOTE_STORAGE_ENABLE);
+    if !disables_tiering || after.get(topic::REMOTE_LOG_DELETE_ON_DISABLE) {
         return Ok(());
     }
     Err("remote.storage.enable cannot be set to false on its own: also set remote.log.delete.on.disable=true to \
@@ -67,6 +68,7 @@ pub(super) fn rules(values: &ConfigValues) -> Option<String> {
             "remote.log.restore.from is {text}: it must be the value that a fork or a restore has set"
         ));
     }
+
     let policy = values.get(topic::CLEANUP_POLICY);
     if policy.iter().any(|word| word != "delete") {
         return Some(format!(
@@ -74,6 +76,7 @@ pub(super) fn rules(values: &ConfigValues) -> Option<String> {
             policy.join(",")
         ));
     }
+
     let (bytes, ms) = local_retention(values);
     let limits = [
         ("local.retention.bytes", bytes, "retention.bytes", values.get(topic::RETENTION_BYTES)),
@@ -87,8 +90,9 @@ pub(super) fn rules(values: &ConfigValues) -> Option<String> {
             return Some(format!("{name} is {value} and {limit_name} is {limit}: the first must not be larger"));
         }
     }
-    let is_whole = bytes == values.get(topic::RETENTION_BYTES) && ms == values.get(topic::RETENTION_MS);
-    (values.get(topic::REMOTE_LOG_COPY_DISABLE) && !is_whole).then(|| {
+
+    let keeps_all_locally = bytes == values.get(topic::RETENTION_BYTES) && ms == values.get(topic::RETENTION_MS);
+    (values.get(topic::REMOTE_LOG_COPY_DISABLE) && !keeps_all_locally).then(|| {
         "remote.log.copy.disable is true: local.retention.ms and local.retention.bytes must be -2 or equal to retention.ms \
          and retention.bytes, because records that are not copied stay on the brokers"
             .to_owned()

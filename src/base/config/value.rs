@@ -214,6 +214,7 @@ impl KeyDef {
                 Value::Text(trimmed.to_owned())
             }
         };
+
         if self.range.holds(&value, self.config_type) {
             Ok(value)
         } else {
@@ -276,6 +277,7 @@ impl ValidRange {
             let shown: Vec<_> = words.iter().map(|&word| if word.is_empty() { "\"\"" } else { word }).collect();
             shown.join(", ")
         };
+
         let unit = match unit {
             ConfigValueUnit::Count => "",
             ConfigValueUnit::Bytes
@@ -286,6 +288,7 @@ impl ValidRange {
             ConfigValueUnit::Bytes => " bytes",
             ConfigValueUnit::Millis => " ms",
         };
+
         match self {
             ValidRange::Any => "anything".to_owned(),
             ValidRange::AtLeast(least) => format!("at least {least}{unit}"),

@@ -72,6 +72,7 @@ impl fmt::Debug for ConfigValues {
             (*source, layer.iter().map(|(name, value)| pair(name, value)).collect::<Vec<_>>())
         };
         let of_listeners = self.of_listeners.iter().map(|((name, _), value)| pair(name, value));
+
         f.debug_struct("Values")
             .field("owner", &self.owner)
             .field("layers", &self.layers.iter().map(layer).collect::<Vec<_>>())
@@ -181,10 +182,12 @@ impl ConfigValues {
         for (name, text) in prefixed {
             listener_overrides::add(&mut of_listeners, &owner, source, (name.as_ref(), text.as_ref()))?;
         }
+
         let (mut layer, notices) = check_layer(&owner, pairs)?;
         if scope == ConfigScope::Broker {
             rules::sync_node_id_keys(&mut layer);
         }
+
         let layers = vec![(source, layer)];
         let mut values = ConfigValues { owner, layers, foreign: BTreeMap::new(), of_listeners, base: None };
         if scope == ConfigScope::Broker
@@ -192,6 +195,7 @@ impl ConfigValues {
         {
             values.layers.push((ConfigSource::Default, bucket::defaults(&url)));
         }
+
         rules::check(&values)?;
         Ok((values, notices))
     }
@@ -212,15 +216,17 @@ impl ConfigValues {
         for (name, text) in prefixed {
             listener_overrides::add(&mut of_listeners, &self.owner, source, (name.as_ref(), text.as_ref()))?;
         }
-        let (foreign, own): (Vec<_>, Vec<_>) =
+
+        let (foreign, known_keys): (Vec<_>, Vec<_>) =
             others.into_iter().partition(|(name, _)| is_foreign(self.owner.scope, name.as_ref()));
-        let (layer, _) = check_layer(&self.owner, own)?;
+        let (layer, _) = check_layer(&self.owner, known_keys)?;
         for name in layer.keys() {
             let def = find(self.owner.scope, name);
-            let fits = |def: &KeyDef| match source {
+            let is_updatable = |def: &KeyDef| match source {
                 ConfigSource::DynamicBroker => def.update != UpdateMode::ReadOnly,
                 _ => matches!(def.update, UpdateMode::ClusterWide | UpdateMode::OnlyWhileRunning),
             };
+
             if def.is_some_and(|def| def.update == UpdateMode::PerListener) {
                 let message = format!(
                     "{name} cannot change for all listeners while the broker is running: set \
@@ -228,19 +234,22 @@ impl ConfigValues {
                 );
                 return Err(ConfigError::Conflict { owner: self.owner.clone(), message });
             }
-            if let Some(def) = def.filter(|def| !fits(def)) {
+            if let Some(def) = def.filter(|def| !is_updatable(def)) {
                 return Err(ConfigError::ReadOnly { owner: self.owner.clone(), key: def.name });
             }
         }
+
         let mut values = ConfigValues { of_listeners, ..self.clone() };
         values.layers.retain(|(known, _)| *known != source);
         values.layers.push((source, layer));
         values.layers.sort_by_key(|(source, _)| *source);
+
         values.foreign.retain(|_, known| *known != source);
         for (name, _) in foreign {
             let strongest = values.foreign.entry(name.as_ref().to_owned()).or_insert(source);
             *strongest = source.min(*strongest);
         }
+
         rules::check(&values)?;
         Ok(values)
     }
@@ -254,9 +263,10 @@ impl ConfigValues {
             def.name,
             self.owner
         );
-        let counts =
+
+        let applies =
             |source: &ConfigSource| def.update != UpdateMode::OnlyWhileRunning || *source != ConfigSource::StaticBroker;
-        let read = match self.set(def.name).filter(|(_, source)| counts(source)) {
+        let read = match self.set(def.name).filter(|(_, source)| applies(source)) {
             Some((value, _)) => K::read(value),
             None => K::read(&self.inherited(def).unwrap_or_else(|| def.default_value())),
         };
@@ -311,15 +321,18 @@ impl ConfigValues {
         if def.update == UpdateMode::OnlyWhileRunning && synonyms.is_empty() {
             return None;
         }
+
         let source = synonyms.first().map_or(ConfigSource::Default, |synonym| synonym.source);
         let value = match self.set(def.name) {
             Some((value, _)) => value.text(),
             None => self.inherited(def).unwrap_or_else(|| def.default_value()).text(),
         };
         let value = value.filter(|_| !def.is_sensitive());
+
         // Report these keys as read-only, so that tools which copy a topic's configs skip them.
-        let is_own = def.name == super::topic::REMOTE_LOG_RESTORE_FROM.name() || super::mirror::is_own_key(def.name);
-        let read_only = def.is_read_only() || is_own;
+        let is_managed =
+            def.name == super::topic::REMOTE_LOG_RESTORE_FROM.name() || super::mirror::is_own_key(def.name);
+        let read_only = def.is_read_only() || is_managed;
         Some(DescribedConfig { def, value, source, read_only, synonyms })
     }
 
@@ -387,6 +400,7 @@ impl ConfigValues {
                 (value != Value::Null).then_some((value, synonym.factor))
             })
         })?;
+
         Some(match value {
             // -1 hours means no limit, so it is not converted.
             Value::Long(number) if number > 0 => Value::Long(number.saturating_mul(factor)),
@@ -403,6 +417,7 @@ impl ConfigValues {
         let broker = self.base.as_deref().unwrap_or(self);
         let names = if self.base.is_some() { synonym_names(def) } else { broker_synonyms(def) };
         let first = if self.base.is_some() { names.first().copied() } else { Some(def.name) };
+
         let mut chain = Vec::new();
         for (source, layer) in &broker.layers {
             for name in &names {
@@ -411,6 +426,7 @@ impl ConfigValues {
                 }
             }
         }
+
         for name in &names {
             let default = find(broker.owner.scope, name).filter(|def| def.update != UpdateMode::OnlyWhileRunning);
             if let Some(value) = default.map(KeyDef::default_value).filter(|value| *value != Value::Null) {
@@ -421,8 +437,10 @@ impl ConfigValues {
                 });
             }
         }
-        let weaker = chain.iter().take_while(|synonym| Some(&*synonym.name) != first).count();
-        chain.drain(..weaker);
+
+        let weaker_count = chain.iter().take_while(|synonym| Some(&*synonym.name) != first).count();
+        chain.drain(..weaker_count);
+
         if self.owner.scope == ConfigScope::Group && names.is_empty() {
             let value = show(&def.default_value());
             chain.push(DescribedSynonym { name: Cow::Borrowed(def.name), value, source: ConfigSource::Default });
@@ -509,6 +527,7 @@ where
         }
         layer.insert(def.name, value);
     }
+
     let missing = all(owner.scope)
         .find(|def| def.default == super::value::DefaultValue::Required && !layer.contains_key(def.name));
     if let Some(def) = missing.filter(|_| owner.scope != ConfigScope::Topic) {
@@ -534,6 +553,7 @@ pub fn check(owner: &ConfigOwner, name: &str, text: &str) -> Result<(&'static Ke
             nearest: nearest(owner.scope, name),
         });
     };
+
     let shown = || match (def.is_sensitive(), text.trim()) {
         (true, _) => "***".to_owned(),
         (false, "") => "empty".to_owned(),
@@ -545,6 +565,7 @@ pub fn check(owner: &ConfigOwner, name: &str, text: &str) -> Result<(&'static Ke
         value: shown(),
         must,
     })?;
+
     if def.support == SupportLevel::NotYet && !is_default(def, &value) {
         return Err(ConfigError::NotHonoured {
             owner: owner.clone(),

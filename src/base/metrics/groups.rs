@@ -26,11 +26,13 @@ pub fn add_progress<'a>(
                 samples.add(Metric::Lag, &labels, lag);
             }
         }
+
         let (offsets, lags) = sums.entry(&name.topic).or_insert((0, Some(0)));
         *offsets += committed;
         // Omit the sum if any partition's lag is unknown, because it would be too small.
         *lags = lags.zip(lag).map(|(sum, lag)| sum + lag);
     }
+
     for (topic, (offsets, lags)) in sums {
         samples.add(Metric::CommittedOffsets, &[group_id, topic], offsets);
         if let Some(lags) = lags {

@@ -63,12 +63,14 @@ pub fn encode(samples: &MetricSamples, format: ExpositionFormat) -> String {
         if samples.peek().is_none() {
             continue;
         }
+
         let MetricDef { name, kind, text: help, .. } = metric.row();
         // In the older format, the suffix of counters is part of the name.
         let suffix = if format == ExpositionFormat::Prometheus && *kind == MetricType::Counter { "_total" } else { "" };
         write_header(&mut text, name, suffix, *kind, help);
         samples.for_each(|line| write_line(&mut text, &line));
     }
+
     if format == ExpositionFormat::OpenMetrics {
         text.push_str("# EOF\n");
     }
@@ -97,6 +99,7 @@ fn write_header(text: &mut String, name: &str, suffix: &str, kind: MetricType, h
 fn write_line(text: &mut String, line: &MetricSampleLine<'_>) {
     text.push_str(line.name);
     text.push_str(line.suffix);
+
     for (index, (name, value)) in line.labels.iter().enumerate() {
         text.push(if index == 0 { '{' } else { ',' });
         text.push_str(name);
@@ -114,6 +117,7 @@ fn write_line(text: &mut String, line: &MetricSampleLine<'_>) {
     if !line.labels.is_empty() {
         text.push('}');
     }
+
     let _ = writeln!(text, " {}", line.value);
 }
 

@@ -41,10 +41,12 @@ impl CloudProvider {
         if container.contains('@') {
             return Ok(if scheme == "abfs" { url.to_owned() } else { format!("abfss://{rest}") });
         }
+
         let settings = AZURE.settings(url, options)?;
         let get = |key| settings.get(key);
         // An emulator needs no account.
         let Some(account) = get(AzureConfigKey::AccountName) else { return Ok(url.to_owned()) };
+
         let endpoint_domain =
             get(AzureConfigKey::Endpoint).and_then(|url| url.split_once(".blob.")?.1.split('/').next());
         let is_fabric = settings.is_true(AzureConfigKey::UseFabricEndpoint);
@@ -107,6 +109,7 @@ fn google_client(
             "{advice}. You can also run `gcloud auth application-default login`, or set GOOGLE_APPLICATION_CREDENTIALS"
         ))
     })?;
+
     let mut builder = GoogleCloudStorageBuilder::new()
         .with_url(url)
         .with_retry(options.retries())
@@ -137,6 +140,7 @@ fn azure_client(url: &str, options: &ObjectStoreOptions) -> Result<MicrosoftAzur
                  azure_client_secret)";
     let no_keys = |advice| OpenStoreError::NoKeys { url: url.to_owned(), advice };
     options.check_keys(has_azure_credentials(&settings), names).map_err(no_keys)?;
+
     let mut builder = MicrosoftAzureBuilder::new()
         .with_url(url)
         .with_retry(options.retries())

@@ -62,17 +62,18 @@ fn transfer_direct(
     position: u64,
     transfer: impl FnOnce(usize) -> io::Result<()>,
 ) -> io::Result<usize> {
-    let blocks = len - len % ALIGNMENT;
+    let aligned_len = len - len % ALIGNMENT;
     let is_aligned = address.is_multiple_of(ALIGNMENT) && position.is_multiple_of(ALIGNMENT as u64);
-    if blocks == 0 || !is_aligned || set_direct(file, true).is_err() {
+    if aligned_len == 0 || !is_aligned || set_direct(file, true).is_err() {
         return Ok(0);
     }
-    let transferred = transfer(blocks);
+
+    let transferred = transfer(aligned_len);
     set_direct(file, false)?;
     match transferred {
         // The file system requires a larger alignment, so fall back to buffered I/O.
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(0),
-        transferred => transferred.map(|()| blocks),
+        transferred => transferred.map(|()| aligned_len),
     }
 }
 

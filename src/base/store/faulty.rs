@@ -158,13 +158,15 @@ impl ObjectStore for FaultyStore {
     }
 
     fn delete_stream(&self, locations: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
-        let this = self.clone();
+        let store = self.clone();
         let delete = move |path: Path| {
-            let this = this.clone();
+            let store = store.clone();
             async move {
-                let one = futures_util::stream::iter([Ok(path.clone())]).boxed();
-                let work = async { this.under.delete_stream(one).try_collect::<Vec<_>>().await.map(|_| path.clone()) };
-                this.request("delete", &path, work).await
+                let single_path = futures_util::stream::iter([Ok(path.clone())]).boxed();
+                let work = async {
+                    store.under.delete_stream(single_path).try_collect::<Vec<_>>().await.map(|_| path.clone())
+                };
+                store.request("delete", &path, work).await
             }
         };
         locations.and_then(delete).boxed()

@@ -140,19 +140,21 @@ impl Store {
     /// [`OpenStoreError`].
     pub fn open(url: &str, options: &ObjectStoreOptions) -> Result<Store, OpenStoreError> {
         let Some((scheme, rest)) = url.split_once("://") else { return Store::open_local(FilePath::new(url)) };
-        let unknown = || OpenStoreError::Url(url.to_owned());
+        let invalid_url = || OpenStoreError::Url(url.to_owned());
         if let Some(dir) = local_dir_from_url(url) {
             return Store::open_local(&dir);
         }
+
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         if bucket.split('@').next().is_some_and(|user| user.contains(':')) && rest.contains('@') {
             return Err(OpenStoreError::CredentialsInUrl);
         }
-        let root = Path::parse(prefix).map_err(|_| unknown())?;
+        let root = Path::parse(prefix).map_err(|_| invalid_url())?;
         if scheme == "memory" {
             return Ok(Store::over(Arc::new(InMemory::new()), root, url));
         }
-        let cloud = CloudProvider::from_scheme(scheme).filter(|_| !bucket.is_empty()).ok_or_else(unknown)?;
+
+        let cloud = CloudProvider::from_scheme(scheme).filter(|_| !bucket.is_empty()).ok_or_else(invalid_url)?;
         let client = cloud.client(url, options)?;
         let url_in_tables = cloud.url_in_tables(url, options)?;
         let backend = ObjectStoreBackend::Cloud(cloud, Arc::new(RwLock::new(client)));
@@ -218,6 +220,7 @@ impl Store {
         if let Some(s3) = s3 {
             return s3.resolved_options().await;
         }
+
         let client = client.read();
         let given = client.options.given().into_iter();
         let mut options: BTreeMap<_, _> = given.map(|(name, value)| (name.to_ascii_lowercase(), value)).collect();
@@ -249,6 +252,7 @@ impl Store {
                 .for_each(|entry| remove(&entry.path()));
             let _ = std::fs::remove_dir(dir);
         }
+
         let (Ok(Some(dir)), depth) = (self.file_of(path), path.parts().count()) else { return };
         let removing = read::blocking(move || {
             remove(&dir);
@@ -268,6 +272,7 @@ impl Store {
         std::fs::create_dir_all(dir).map_err(failed)?;
         let dir = dir.canonicalize().map_err(failed)?;
         let url = os::file_url(&dir);
+
         let objects = LocalFileSystem::new_with_prefix(&dir)
             .map_err(|source| OpenStoreError::Refused { url: url.clone(), source })?
             .with_fsync(true);

@@ -25,6 +25,7 @@ pub async fn read(
 ) -> object_store::Result<Bytes> {
     let options = GetOptions { range: Some(GetRange::Bounded(range)), ..GetOptions::default() };
     let GetResult { payload, range, .. } = objects.get_opts(path, options).await?;
+
     let len = usize::try_from(range.end - range.start).unwrap_or(usize::MAX);
     let mut buffer = buffers.take(len).map_err(failed)?;
     match payload {
@@ -32,12 +33,13 @@ pub async fn read(
             blocking(move || file.read_exact_at(buffer.bytes_mut(), range.start).map(|()| buffer.freeze())).await
         }
         GetResultPayload::Stream(mut body) => {
-            let mut rest = buffer.bytes_mut();
+            let mut unfilled = buffer.bytes_mut();
             while let Some(bytes) = body.try_next().await? {
-                rest.write_all(&bytes)
+                unfilled
+                    .write_all(&bytes)
                     .map_err(|_| failed(io::Error::other("the response is longer than its range")))?;
             }
-            let filled = len - rest.len();
+            let filled = len - unfilled.len();
             Ok(buffer.freeze().slice(..filled))
         }
     }

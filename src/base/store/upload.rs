@@ -40,6 +40,7 @@ impl Store {
             pace(only.content_length()).await;
             return self.objects().put(path, only.clone()).await.map(drop);
         }
+
         let mut upload = self.objects().put_multipart(path).await?;
         let uploaded = async {
             for part in parts {
@@ -49,6 +50,7 @@ impl Store {
             upload.complete().await
         };
         let uploaded = uploaded.await;
+
         if uploaded.is_err() {
             // The parts of an unfinished upload are invisible, but are still billed.
             let _ = upload.abort().await;
@@ -94,6 +96,7 @@ async fn write_file<F: Future<Output = ()>>(
 ) -> Result<()> {
     let created = path.clone();
     let file = Arc::new(blocking(move || direct::create(&created)).await?);
+
     let mut position = 0;
     for part in parts {
         pace(part.content_length()).await;

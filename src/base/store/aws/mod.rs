@@ -35,11 +35,13 @@ impl S3Client {
     pub(crate) fn new(url: &str, options: &ObjectStoreOptions) -> Result<S3Client, OpenStoreError> {
         let no_keys = |advice| OpenStoreError::NoKeys { url: url.to_owned(), advice };
         let mut settings = S3.settings(url, options)?;
+
         let files =
             if options.uses_environment() { AwsConfigPaths::from_environment() } else { AwsConfigPaths::default() };
         let requested = options.profile().or_else(|| options.variable("AWS_PROFILE"));
         let requested = requested.or_else(|| options.variable("AWS_DEFAULT_PROFILE"));
         let name = requested.as_deref().unwrap_or("default");
+
         let source = match source::from_settings(&settings, options.allows_machine_identity()) {
             Some(source) => {
                 if !settings.has(Key::Region) && !settings.has(Key::DefaultRegion) {
@@ -56,6 +58,7 @@ impl S3Client {
                 source::from_profile(&mut settings, requested.as_deref(), profile.as_ref()).map_err(no_keys)?
             }
         };
+
         let provider = match source.clone() {
             CredentialSource::AccessKey => Some(access_key_provider(url, options).map_err(no_keys)?),
             CredentialSource::Profile => Some(profile_provider(files, name.to_owned())),
@@ -76,6 +79,7 @@ impl S3Client {
             | CredentialSource::Container
             | CredentialSource::InstanceMetadata => None,
         };
+
         if let Some(endpoint) = settings.get(Key::S3Endpoint).map(str::to_owned) {
             settings.set(Key::Endpoint, &endpoint);
         }
@@ -95,6 +99,7 @@ impl S3Client {
         for (key, value) in settings.iter() {
             builder = builder.with_config(key, value);
         }
+
         let mut connector = StoreHttpConnector::new(options).with_region(settings.get(Key::Region));
         if let Some(provider) = provider {
             let provider = Arc::new(provider);
@@ -166,6 +171,7 @@ fn access_key_provider(url: &str, options: &ObjectStoreOptions) -> Result<Refres
         };
         Ok(LoadedCredentials { credential, expires_at: None })
     };
+
     let provider = RefreshingCredentials::new(CredentialReloadPolicy::WhenRejected, SystemClock::shared(), load);
     provider.refresh()?;
     Ok(provider)

@@ -34,6 +34,7 @@ fn output_of(mut child: Child) -> io::Result<Vec<u8>> {
         child.wait()?;
         return Err(io::Error::other(format!("it did not finish within {} s", TIMEOUT.as_secs())));
     };
+
     let status = child.wait()?;
     if status.success() {
         return output;
@@ -65,6 +66,7 @@ fn split(command_line: &str, is_posix: bool) -> Option<Vec<String>> {
             words.extend(word.take());
             continue;
         }
+
         let word = word.get_or_insert_default();
         match (quote, character) {
             (Some(open), _) if open == character => quote = None,
@@ -77,6 +79,7 @@ fn split(command_line: &str, is_posix: bool) -> Option<Vec<String>> {
             _ => word.push(character),
         }
     }
+
     words.extend(word);
     quote.is_none().then_some(words)
 }

@@ -70,6 +70,7 @@ impl AwsProfile {
         if credentials.is_none() && config.is_none() {
             return None;
         }
+
         let config = config.unwrap_or_default();
         let services = config.get("services").and_then(|name| config_sections.remove(&format!("services {name}")));
         Some(AwsProfile {
@@ -118,15 +119,18 @@ fn sections(text: &str) -> BTreeMap<String, AwsProfileSection> {
         if content.starts_with(['#', ';']) {
             continue;
         }
+
         if let Some((header, _)) = content.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
             title = header.replace(['"', '\''], "").split_whitespace().collect::<Vec<_>>().join(" ");
             sections.entry(title.clone()).or_default();
             parent = None;
             continue;
         }
+
         let Some((name, value)) = content.split_once('=') else { continue };
         let indent = line.len() - line.trim_start().len();
         parent = parent.filter(|(_, parent_indent)| indent > *parent_indent);
+
         let mut name = name.trim().to_ascii_lowercase();
         if let Some((parent_name, _)) = &parent {
             name = format!("{parent_name}.{name}");

@@ -91,6 +91,7 @@ impl CredentialCache {
             Ok(LoadedCredentials { expires_at: None, .. }) => Timestamp::MAX,
             _ => now + BACKOFF_MS,
         };
+
         match loaded {
             Ok(LoadedCredentials { credential, expires_at }) => {
                 self.credential = Some(Arc::new(credential));

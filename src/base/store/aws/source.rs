@@ -61,16 +61,19 @@ pub(super) fn from_profile(
             None => without_profile(settings),
         };
     };
+
     if !settings.has(Key::DefaultRegion) {
         settings.set_default(Key::Region, profile.get("region"));
     }
     settings.set_default(Key::Endpoint, profile.endpoint());
+
     if let (Some(role), Some(token_file)) = (profile.get("role_arn"), profile.get("web_identity_token_file")) {
         settings.set(Key::RoleArn, role);
         settings.set(Key::WebIdentityTokenFile, token_file);
         settings.set_default(Key::RoleSessionName, profile.get("role_session_name"));
         return Ok(CredentialSource::WebIdentity);
     }
+
     let unsupported = |feature: &str| {
         let name = name.unwrap_or("default");
         format!(
@@ -78,6 +81,7 @@ pub(super) fn from_profile(
              `credential_process = aws configure export-credentials --profile {name} --format process`"
         )
     };
+
     // Any other credentials in such a profile belong to a different identity than the role.
     if profile.get("role_arn").is_some() {
         return Err(unsupported("role_arn"));
@@ -91,6 +95,7 @@ pub(super) fn from_profile(
     if profile.get("sso_session").or(profile.get("sso_start_url")).is_some() {
         return Err(unsupported("SSO"));
     }
+
     match name {
         Some(name) => Err(format!(
             "add aws_access_key_id and aws_secret_access_key, or credential_process, to AWS profile {name:?}"
