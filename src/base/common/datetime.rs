@@ -45,19 +45,20 @@ pub fn parse_nanos(text: &str) -> Option<i128> {
 /// Returns the nanoseconds since 1970, rounded down, and whether they are exact.
 fn parse_iso(text: &str) -> Option<(i128, bool)> {
     let (date, time) = text.split_once(['T', 't', ' ']).unwrap_or((text, ""));
-    let [year, month, day] = match date.as_bytes() {
+    let field_ranges = match date.as_bytes() {
         [_, _, _, _, b'-', _, _, b'-', _, _] => [0..4, 5..7, 8..10],
         // Without a time, eight digits could be a plain number.
         [_, _, _, _, _, _, _, _] if date.len() < text.len() => [0..4, 4..6, 6..8],
         _ => return None,
-    }
-    .map(|range| digits(date.get(range.clone())?, range.len()));
+    };
+    let [year, month, day] = field_ranges.map(|range| digits(date.get(range.clone())?, range.len()));
     let day = NaiveDate::from_ymd_opt(year? as i32, month? as u32, day? as u32)?;
 
     let (seconds, fraction) = if time.is_empty() { (0, "") } else { parse_time(time)? };
     let seconds = day.and_time(NaiveTime::MIN).and_utc().timestamp() + seconds;
     let nanos = fraction.bytes().chain([b'0'; 9]).take(9).fold(0, |nanos, digit| nanos * 10 + i128::from(digit - b'0'));
-    Some((i128::from(seconds) * NANOS_PER_SECOND + nanos, fraction.trim_end_matches('0').len() <= 9))
+    let is_exact = fraction.trim_end_matches('0').len() <= 9;
+    Some((i128::from(seconds) * NANOS_PER_SECOND + nanos, is_exact))
 }
 
 /// Returns the seconds since midnight UTC, and the fractional digits.
@@ -67,8 +68,10 @@ fn parse_time(text: &str) -> Option<(i64, &str)> {
     let mut rest = text;
     while count < parts.len() && rest.starts_with(|letter: char| letter.is_ascii_digit() || letter == ':') {
         let (part, after) = rest.strip_prefix(':').filter(|_| count > 0).unwrap_or(rest).split_at_checked(2)?;
-        parts[count] = digits(part, 2).filter(|part| *part < if count == 0 { 24 } else { 60 })?;
-        (count, rest) = (count + 1, after);
+        let limit = if count == 0 { 24 } else { 60 };
+        parts[count] = digits(part, 2).filter(|part| *part < limit)?;
+        count += 1;
+        rest = after;
     }
 
     // Some applications use a decimal comma, such as Python's `logging`. Only seconds may have a fraction, because
@@ -82,17 +85,24 @@ fn parse_time(text: &str) -> Option<(i64, &str)> {
     };
 
     let [hour, minute, second] = parts;
-    let zone = zone.trim_start();
-    let offset = match zone.strip_prefix('+').map(|rest| (1, rest)).or(zone.strip_prefix('-').map(|rest| (-1, rest))) {
-        None if ["", "Z", "z", "UTC", "GMT"].contains(&zone) => 0,
-        None => return None,
-        Some((sign, rest)) => {
-            let (hours, minutes) = rest.split_once(':').or_else(|| rest.split_at_checked(2))?;
-            let minutes = if minutes.is_empty() { 0 } else { digits(minutes, 2).filter(|minutes| *minutes < 60)? };
-            sign * (digits(hours, 2).filter(|hours| *hours <= 18)? * 60 + minutes)
-        }
+    let offset_minutes = parse_zone(zone.trim_start())?;
+    Some(((hour * 60 + minute - offset_minutes) * 60 + second, fraction))
+}
+
+/// Parses a time zone designator into its offset from UTC, in minutes. An empty designator means UTC.
+fn parse_zone(zone: &str) -> Option<i64> {
+    if ["", "Z", "z", "UTC", "GMT"].contains(&zone) {
+        return Some(0);
+    }
+
+    let (sign, rest) = match zone.strip_prefix('+') {
+        Some(rest) => (1, rest),
+        None => (-1, zone.strip_prefix('-')?),
     };
-    Some(((hour * 60 + minute - offset) * 60 + second, fraction))
+    let (hours, minutes) = rest.split_once(':').or_else(|| rest.split_at_checked(2))?;
+    let minutes = if minutes.is_empty() { 0 } else { digits(minutes, 2).filter(|minutes| *minutes < 60)? };
+    let hours = digits(hours, 2).filter(|hours| *hours <= 18)?;
+    Some(sign * (hours * 60 + minutes))
 }
 
 /// Formats a timestamp in UTC with milliseconds. Records may carry any timestamp, so a value that is more than 260,000
@@ -117,9 +127,9 @@ pub fn parse_duration_nanos(text: &str) -> Option<i128> {
     }
 
     let mut total = 0;
-    for (mut rest, units) in
-        [(days, &[('W', 604_800), ('D', 86_400)][..]), (time.unwrap_or(""), &[('H', 3600), ('M', 60), ('S', 1)])]
-    {
+    let date_units = [('W', 604_800), ('D', 86_400)];
+    let time_units = [('H', 3600), ('M', 60), ('S', 1)];
+    for (mut rest, units) in [(days, &date_units[..]), (time.unwrap_or(""), &time_units[..])] {
         for (letter, seconds) in units {
             if let Some((number, after)) = rest.split_once([*letter, letter.to_ascii_lowercase()]) {
                 total += billionths(number)? * seconds;

@@ -15,16 +15,18 @@ pub fn grouped(number: i64) -> String {
 
 /// Formats a size with a decimal unit.
 pub fn bytes(size: i64) -> String {
-    let mut value = size as f64 / 1000.0;
-    let mut unit = "kB";
     if size < 1000 {
         return format!("{size} bytes");
     }
+
+    let mut value = size as f64 / 1000.0;
+    let mut unit = "kB";
     for larger in ["MB", "GB", "TB"] {
         if value < 999.95 {
             break;
         }
-        (value, unit) = (value / 1000.0, larger);
+        value /= 1000.0;
+        unit = larger;
     }
     format!("{value:.1} {unit}")
 }

@@ -85,7 +85,10 @@ impl ByteRateQuota {
         self.counted.retain(|window| now < window.last + retention);
 
         match self.counted.back_mut().filter(|window| now < window.start + self.windows.length) {
-            Some(window) => (window.bytes, window.last) = (window.bytes.saturating_add(bytes), now),
+            Some(window) => {
+                window.bytes = window.bytes.saturating_add(bytes);
+                window.last = now;
+            }
             None => {
                 // One window more than configured is kept, because the oldest may partly overlap the measured range.
                 if self.counted.len() > self.windows.number as usize {

@@ -42,7 +42,8 @@ impl TokenBucket {
 
     /// Spends tokens, even if that makes the balance negative. Returns how long the caller must wait.
     pub fn spend(&mut self, tokens: f64, now: Duration) -> Duration {
-        (self.tokens, self.at) = (self.tokens_at(now) - tokens, now);
+        self.tokens = self.tokens_at(now) - tokens;
+        self.at = now;
         self.wait(now)
     }
 

@@ -179,10 +179,11 @@ where
     let owner = ConfigOwner::new(scope, "");
     let mut adopted = NormalizedClientSettings::default();
     let mut without_effect: Vec<(&str, Vec<String>)> = Vec::new();
-    let mut ignore = |name: &str, why: &'static str| match without_effect.iter_mut().find(|(known, _)| *known == why) {
-        Some((_, names)) => names.push(name.to_owned()),
-        None => without_effect.push((why, vec![name.to_owned()])),
-    };
+    let mut ignore =
+        |name: &str, reason: &'static str| match without_effect.iter_mut().find(|(known, _)| *known == reason) {
+            Some((_, names)) => names.push(name.to_owned()),
+            None => without_effect.push((reason, vec![name.to_owned()])),
+        };
 
     for (name, text) in pairs {
         // Python clients use underscores instead of dots.
@@ -201,8 +202,8 @@ where
             }
         } else if is_for_registry(name) {
             adopted.registry.push((name.to_owned(), text.to_owned()));
-        } else if let Some(why) = is_foreign(name) {
-            ignore(name, why);
+        } else if let Some(reason) = is_foreign(name) {
+            ignore(name, reason);
         } else {
             let similar = scopes(scope).find_map(|scope| match origin {
                 ClientSettingOrigin::Own => nearest(scope, name),
@@ -218,9 +219,9 @@ where
         }
     }
 
-    let message = |(why, names): (&str, Vec<String>)| match names.as_slice() {
-        [name] => format!("{name} has no effect on {owner}: {}", why.replacen("they are", "it is", 1)),
-        names => format!("{} have no effect on {owner}: {why}", names.join(", ")),
+    let message = |(reason, names): (&str, Vec<String>)| match names.as_slice() {
+        [name] => format!("{name} has no effect on {owner}: {}", reason.replacen("they are", "it is", 1)),
+        names => format!("{} have no effect on {owner}: {reason}", names.join(", ")),
     };
     adopted.notices = without_effect.into_iter().map(message).collect();
     Ok(adopted)

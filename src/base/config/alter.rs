@@ -55,22 +55,21 @@ pub fn apply(
         nearest: nearest(owner.scope, name),
     })?;
 
-    let words = |given: &BTreeMap<String, String>| {
+    let current_words = |given: &BTreeMap<String, String>| {
         let text = given.get(name).cloned().or_else(|| current.describe(name).and_then(|described| described.value));
         split_list(&text.unwrap_or_default())
     };
-    let not_a_list = def.config_type != ConfigType::List;
 
     match change {
         AlterConfigOp::Set(value) => {
             given.insert(name.to_owned(), value);
         }
         AlterConfigOp::Delete => {}
-        AlterConfigOp::Append(_) | AlterConfigOp::Subtract(_) if not_a_list => {
+        AlterConfigOp::Append(_) | AlterConfigOp::Subtract(_) if def.config_type != ConfigType::List => {
             return Err(ConfigError::NotAList { owner: owner.clone(), key: def.name });
         }
         AlterConfigOp::Append(value) => {
-            let mut words = words(given);
+            let mut words = current_words(given);
             for word in split_list(&value) {
                 if !words.contains(&word) {
                     words.push(word);
@@ -80,7 +79,7 @@ pub fn apply(
         }
         AlterConfigOp::Subtract(value) => {
             let removed = split_list(&value);
-            let mut words = words(given);
+            let mut words = current_words(given);
             words.retain(|word| !removed.contains(word));
             given.insert(name.to_owned(), words.join(","));
         }

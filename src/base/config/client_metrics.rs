@@ -56,18 +56,25 @@ const ATTRIBUTES: [(&str, ClientMatchAttribute); 6] = [
 /// # Errors
 /// Returns a message that describes the invalid pattern.
 pub fn patterns(values: &ConfigValues) -> Result<Vec<(ClientMatchAttribute, Regex)>, String> {
-    let pattern = |text: &String| {
-        let wrong = |must: String| format!("match has {text:?}: {must}");
+    values.get(MATCH).iter().map(|text| parse_pattern(text)).collect()
+}
+
+/// Parses one `NAME=PATTERN` entry of `match`.
+fn parse_pattern(text: &str) -> Result<(ClientMatchAttribute, Regex), String> {
+    let syntax_error = || {
         let names = ATTRIBUTES.map(|(name, _)| name).join(", ");
-        let must = || wrong(format!("it must be NAME=PATTERN, and NAME one of {names}"));
-        let (name, pattern) = text.split_once('=').filter(|(_, pattern)| !pattern.contains('=')).ok_or_else(must)?;
-        let (_, attribute) = ATTRIBUTES.iter().find(|(known, _)| *known == name.trim()).ok_or_else(must)?;
-        let regex = RegexBuilder::new(&format!("^(?:{})$", pattern.trim())).size_limit(MAX_PATTERN_BYTES).build();
-        // A regex error spans several lines to show the pattern, and its last line is the reason.
-        let reason = |error: regex::Error| error.to_string().lines().last().map(str::to_owned).unwrap_or_default();
-        let regex = regex
-            .map_err(|error| wrong(format!("its pattern is not a valid regular expression: {}", reason(error))))?;
-        Ok((*attribute, regex))
+        format!("match has {text:?}: it must be NAME=PATTERN, and NAME one of {names}")
     };
-    values.get(MATCH).iter().map(pattern).collect()
+    let (name, pattern) =
+        text.split_once('=').filter(|(_, pattern)| !pattern.contains('=')).ok_or_else(syntax_error)?;
+    let (_, attribute) = ATTRIBUTES.iter().find(|(known, _)| *known == name.trim()).ok_or_else(syntax_error)?;
+
+    let regex = RegexBuilder::new(&format!("^(?:{})$", pattern.trim())).size_limit(MAX_PATTERN_BYTES).build();
+    let regex = regex.map_err(|error| {
+        // A regex error spans several lines to show the pattern, and its last line is the reason.
+        let description = error.to_string();
+        let reason = description.lines().last().unwrap_or_default();
+        format!("match has {text:?}: its pattern is not a valid regular expression: {reason}")
+    })?;
+    Ok((*attribute, regex))
 }

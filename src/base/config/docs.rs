@@ -25,22 +25,21 @@ pub fn markdown(scope: ConfigScope) -> String {
 
     // Only broker keys differ in their update mode.
     let has_update_column = scope == ConfigScope::Broker;
-    let mut page = match has_update_column {
-        true => {
-            "| Key | Type | Default | Valid values | Update | Description |\n|---|---|---|---|---|---|\n".to_owned()
-        }
-        false => "| Key | Type | Default | Valid values | Description |\n|---|---|---|---|---|\n".to_owned(),
+    let mut page = if has_update_column {
+        "| Key | Type | Default | Valid values | Update | Description |\n|---|---|---|---|---|---|\n".to_owned()
+    } else {
+        "| Key | Type | Default | Valid values | Description |\n|---|---|---|---|---|\n".to_owned()
     };
 
     for def in keys {
-        let changes = if has_update_column { format!("{} | ", update_mode_label(def)) } else { String::new() };
+        let update_cell = if has_update_column { format!("{} | ", update_mode_label(def)) } else { String::new() };
         let range =
             if def.range == ValidRange::Any { String::new() } else { def.range.text(def.unit, def.config_type) };
         let name = def.name;
         let kind = kind(def);
         let text = def.text.trim();
         // Writing to a String cannot fail.
-        let _ = writeln!(page, "| `{name}` | {kind} | {} | {range} | {changes}{text} |", default(def));
+        let _ = writeln!(page, "| `{name}` | {kind} | {} | {range} | {update_cell}{text} |", default(def));
     }
     page
 }
@@ -52,12 +51,12 @@ pub fn without_effect() -> String {
     let mut texts: BTreeMap<&str, &str> = BTreeMap::new();
     for (scope, owner) in SCOPES {
         for def in all(scope).filter(|def| def.support != SupportLevel::Honoured) {
-            let here = match def.support {
+            let behavior = match def.support {
                 SupportLevel::NoEffect(why) => format!("no effect: {why}"),
                 _ if def.default_text().is_none() => "must not be set".to_owned(),
                 SupportLevel::Honoured | SupportLevel::NotYet => format!("must be {}", default(def)),
             };
-            rows.entry((def.name, here)).or_default().push(owner);
+            rows.entry((def.name, behavior)).or_default().push(owner);
             if !def.text.is_empty() {
                 texts.entry(def.name).or_insert(def.text.trim());
             }
@@ -65,9 +64,9 @@ pub fn without_effect() -> String {
     }
 
     let mut page = String::from("| Key | Applies to | In Kafka | In Strandline |\n|---|---|---|---|\n");
-    for ((name, here), owners) in rows {
+    for ((name, behavior), owners) in rows {
         let text = texts.get(name).copied().unwrap_or_default();
-        let _ = writeln!(page, "| `{name}` | {} | {text} | {here} |", owners.join(", "));
+        let _ = writeln!(page, "| `{name}` | {} | {text} | {behavior} |", owners.join(", "));
     }
     page
 }

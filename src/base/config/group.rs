@@ -65,12 +65,12 @@ pub(super) fn rules(values: &ConfigValues, broker: &ConfigValues) -> Option<Stri
 
     let session = values.get(CONSUMER_SESSION_TIMEOUT_MS);
     let interval = values.get(CONSUMER_HEARTBEAT_INTERVAL_MS);
-    (session <= interval).then(|| {
-        format!(
+    if session <= interval {
+        return Some(format!(
             "consumer.session.timeout.ms is {session} and consumer.heartbeat.interval.ms is {interval}: the first must be \
              larger"
-        )
-    })
-    .or_else(|| share::rules(values, broker))
-    .or_else(|| streams::rules(values, broker))
+        ));
+    }
+
+    share::rules(values, broker).or_else(|| streams::rules(values, broker))
 }

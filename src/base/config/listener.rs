@@ -292,18 +292,20 @@ pub fn protocol_of(values: &ConfigValues, name: &str) -> Result<SecurityProtocol
 /// Returns the security protocol for each listener name.
 fn protocols(values: &ConfigValues) -> Result<HashMap<String, SecurityProtocol>, String> {
     let text = values.get(broker::LISTENER_SECURITY_PROTOCOL_MAP);
-    let pair = |pair: &String| {
-        let known = |(name, protocol): (&str, &str)| {
-            Some((name.trim().to_ascii_uppercase(), SecurityProtocol::named(protocol.trim())?))
-        };
-        pair.split_once(':').and_then(known).ok_or_else(|| {
-            let all = SecurityProtocol::ALL.map(SecurityProtocol::name).join(", ");
-            format!(
-                "listener.security.protocol.map contains {pair}: each entry must be NAME:PROTOCOL, with one of {all}"
-            )
-        })
-    };
-    super::value::split_list(&text).iter().map(pair).collect()
+    super::value::split_list(&text).iter().map(|entry| parse_protocol_entry(entry)).collect()
+}
+
+/// Parses one `NAME:PROTOCOL` entry of `listener.security.protocol.map`.
+fn parse_protocol_entry(entry: &str) -> Result<(String, SecurityProtocol), String> {
+    if let Some((name, protocol)) = entry.split_once(':')
+        && let Some(protocol) = SecurityProtocol::named(protocol.trim())
+    {
+        return Ok((name.trim().to_ascii_uppercase(), protocol));
+    }
+    let known = SecurityProtocol::ALL.map(SecurityProtocol::name).join(", ");
+    Err(format!(
+        "listener.security.protocol.map contains {entry}: each entry must be NAME:PROTOCOL, with one of {known}"
+    ))
 }
 
 /// Returns the name of the inter-broker listener. In order of precedence, this is `inter.broker.listener.name`, the
@@ -323,12 +325,11 @@ pub fn inter_broker(values: &ConfigValues) -> Result<String, String> {
     }
 
     let advertised = advertised(values)?;
-    let first = || advertised.first().map(|endpoint| endpoint.name.clone());
     let plaintext = SecurityProtocol::Plaintext.name();
-    Ok(match advertised.iter().any(|endpoint| endpoint.name == plaintext) {
-        true => plaintext.to_owned(),
-        false => first().unwrap_or_else(|| plaintext.to_owned()),
-    })
+    if advertised.iter().any(|endpoint| endpoint.name == plaintext) {
+        return Ok(plaintext.to_owned());
+    }
+    Ok(advertised.first().map_or_else(|| plaintext.to_owned(), |endpoint| endpoint.name.clone()))
 }
 
 /// Validates the listener configuration, and returns the first error message.
@@ -380,13 +381,13 @@ fn try_check(values: &ConfigValues) -> Result<(), String> {
         }
     }
 
-    let among = inter_broker(values)?;
+    let inter_broker_name = inter_broker(values)?;
     let advertised = advertised(values)?;
-    if !advertised.iter().any(|endpoint| endpoint.name == among) {
+    if !advertised.iter().any(|endpoint| endpoint.name == inter_broker_name) {
         let names: Vec<&str> = advertised.iter().map(|endpoint| endpoint.name.as_str()).collect();
         let advertised = names.join(", ");
         return Err(format!(
-            "inter.broker.listener.name is {among}: it must be one of the advertised listeners, {advertised}"
+            "inter.broker.listener.name is {inter_broker_name}: it must be one of the advertised listeners, {advertised}"
         ));
     }
     Ok(())

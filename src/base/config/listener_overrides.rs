@@ -42,7 +42,8 @@ pub(super) fn add(
     values: &mut ListenerOverrides,
     owner: &ConfigOwner,
     source: ConfigSource,
-    (name, text): (&str, &str),
+    name: &str,
+    text: &str,
 ) -> Result<(), ConfigError> {
     let Some((prefix_len, def)) = find_prefixed(owner.scope, name) else {
         return Err(ConfigError::Unknown { owner: owner.clone(), name: name.to_owned(), nearest: None });

@@ -113,12 +113,12 @@ pub fn markdown() -> String {
     };
 
     for names in NAMES {
-        let own = names.key.replace('.', "_");
+        let strandline = names.key.replace('.', "_");
         let java = code(names.java);
         let librdkafka = code(names.librdkafka);
         let python = code(names.python);
         // Writing to a String cannot fail.
-        let _ = writeln!(page, "| {} | `{own}` | {java} | {librdkafka} | {python} |", names.what);
+        let _ = writeln!(page, "| {} | `{strandline}` | {java} | {librdkafka} | {python} |", names.what);
     }
     page
 }

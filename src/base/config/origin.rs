@@ -152,16 +152,20 @@ fn parse_unversioned(text: &str) -> Option<TopicOrigin> {
     let (prefix, rest) = text.rsplit_once('@')?;
     let mut parts = rest.split(':');
     let epoch = parts.next()?.parse().ok()?;
-    let end = |end: &str| end.parse().ok();
     let ends = match parts.next() {
-        Some(ends) => Some(ends.split(',').map(end).collect::<Option<_>>()?),
+        Some(ends) => Some(ends.split(',').map(|end| end.parse().ok()).collect::<Option<_>>()?),
         None => None,
     };
 
-    let prefix = prefix.to_owned();
-    let undone = RolledBackRecords::default();
-    let mut origin =
-        TopicOrigin { folder: prefix, epoch, ends, is_fork: false, is_complete: false, undone, earlier: None };
+    let mut origin = TopicOrigin {
+        folder: prefix.to_owned(),
+        epoch,
+        ends,
+        is_fork: false,
+        is_complete: false,
+        undone: RolledBackRecords::default(),
+        earlier: None,
+    };
     for flag in parts {
         match flag.split_once('=') {
             None if flag == "fork" => origin.is_fork = true,

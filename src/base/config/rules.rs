@@ -52,7 +52,8 @@ fn topic_rules(values: &ConfigValues) -> Option<String> {
         ));
     }
 
-    mirror::rules(values).or_else(|| values.get(topic::REMOTE_STORAGE_ENABLE).then(|| tiered::rules(values))?)
+    mirror::rules(values)
+        .or_else(|| if values.get(topic::REMOTE_STORAGE_ENABLE) { tiered::rules(values) } else { None })
 }
 
 fn broker_rules(values: &ConfigValues) -> Option<String> {
@@ -116,23 +117,29 @@ fn broker_rules(values: &ConfigValues) -> Option<String> {
 /// Returns a message if the value is not a list of `address:limit` pairs.
 pub fn connections_by_address(values: &ConfigValues) -> Result<HashMap<IpAddr, usize>, String> {
     let text = values.get(broker::MAX_CONNECTIONS_PER_IP_OVERRIDES);
-    let pair = |pair: &String| {
-        let (address, limit) = pair.rsplit_once(':')?;
-        let address = address.trim().trim_start_matches('[').trim_end_matches(']');
-        Some((address.parse::<IpAddr>().ok()?.to_canonical(), limit.trim().parse().ok()?))
-    };
-    let must = |wrong: &String| {
-        let must = "it must be an address and its connection limit, as in 192.0.2.1:100";
-        format!("max.connections.per.ip.overrides has {wrong:?}: {must}")
-    };
-    split_list(&text).iter().map(|text| pair(text).ok_or_else(|| must(text))).collect()
+
+    let mut limits = HashMap::new();
+    for entry in split_list(&text) {
+        let Some((address, limit)) = parse_address_limit(&entry) else {
+            let expected = "it must be an address and its connection limit, as in 192.0.2.1:100";
+            return Err(format!("max.connections.per.ip.overrides has {entry:?}: {expected}"));
+        };
+        limits.insert(address, limit);
+    }
+    Ok(limits)
+}
+
+fn parse_address_limit(entry: &str) -> Option<(IpAddr, usize)> {
+    let (address, limit) = entry.rsplit_once(':')?;
+    let address = address.trim().trim_start_matches('[').trim_end_matches(']');
+    Some((address.parse::<IpAddr>().ok()?.to_canonical(), limit.trim().parse().ok()?))
 }
 
 /// Checks that `process.roles` is consistent with the controller quorum settings and the listeners.
 fn quorum_rules(values: &ConfigValues) -> Option<String> {
     let roles = values.get(broker::PROCESS_ROLES);
     let has_role = |role: &str| roles.iter().any(|known| known == role);
-    let text = roles.join(",");
+    let roles_text = roles.join(",");
     let voters = match listener::voters(values) {
         Ok(voters) => voters,
         Err(message) => return Some(message),
@@ -145,19 +152,19 @@ fn quorum_rules(values: &ConfigValues) -> Option<String> {
     };
 
     if voters.is_empty() && servers.is_empty() && !has_role("controller") {
-        let must = "without the controller role, the node needs the controller addresses in \
+        let requirement = "without the controller role, the node needs the controller addresses in \
              controller.quorum.bootstrap.servers";
-        return Some(format!("process.roles is {text}: {must}"));
+        return Some(format!("process.roles is {roles_text}: {requirement}"));
     }
     if values.get(broker::CONTROLLER_QUORUM_AUTO_JOIN_ENABLE) && !has_role("controller") {
         return Some(format!(
-            "controller.quorum.auto.join.enable is true and process.roles is {text}: only a controller can be a voter"
+            "controller.quorum.auto.join.enable is true and process.roles is {roles_text}: only a controller can be a voter"
         ));
     }
     if !voters.is_empty() && is_voter != has_role("controller") {
-        let (is, must) = if is_voter { ("is", "include controller") } else { ("is not", "be broker") };
+        let (is, requirement) = if is_voter { ("is", "include controller") } else { ("is not", "be broker") };
         return Some(format!(
-            "node.id {id} {is} among controller.quorum.voters and process.roles is {text}: it must {must}"
+            "node.id {id} {is} among controller.quorum.voters and process.roles is {roles_text}: it must {requirement}"
         ));
     }
 
@@ -290,13 +297,13 @@ fn idempotence_conflict(values: &ConfigValues) -> Option<String> {
 fn producer_rules(values: &ConfigValues) -> Option<String> {
     if values.is_set(client::producer::ENABLE_IDEMPOTENCE)
         && values.get(client::producer::ENABLE_IDEMPOTENCE)
-        && let Some(against) = idempotence_conflict(values)
+        && let Some(conflict) = idempotence_conflict(values)
     {
-        return Some(format!("enable.idempotence is true and {against}"));
+        return Some(format!("enable.idempotence is true and {conflict}"));
     }
     if values.get(client::producer::TRANSACTIONAL_ID).is_some() && !idempotence(values) {
-        let against = idempotence_conflict(values).unwrap_or_else(|| "enable.idempotence is false".to_owned());
-        return Some(format!("transactional.id is set and {against}: transactions need an idempotent producer"));
+        let conflict = idempotence_conflict(values).unwrap_or_else(|| "enable.idempotence is false".to_owned());
+        return Some(format!("transactional.id is set and {conflict}: transactions need an idempotent producer"));
     }
 
     // Kafka disables idempotence implicitly because of acks and retries, but not because of too many requests in
@@ -304,9 +311,9 @@ fn producer_rules(values: &ConfigValues) -> Option<String> {
     if !values.is_set(client::producer::ENABLE_IDEMPOTENCE)
         && matches!(values.get(client::producer::ACKS).as_str(), "all" | "-1")
         && values.get(client::producer::RETRIES) != 0
-        && let Some(against) = idempotence_conflict(values)
+        && let Some(conflict) = idempotence_conflict(values)
     {
-        return Some(format!("enable.idempotence is true by default and {against}"));
+        return Some(format!("enable.idempotence is true by default and {conflict}"));
     }
 
     let timeout = delivery_timeout_ms(values);

@@ -113,32 +113,32 @@ pub const GROUP_TIMES: [GroupTimeoutConfigKeys; 3] = [
 
 /// Validates a group's streams configs, and returns the error message for the first violated rule.
 pub(super) fn rules(values: &ConfigValues, broker: &ConfigValues) -> Option<String> {
-    for (_, least, most, key) in GROUP_TIMES {
+    for (_, min, max, key) in GROUP_TIMES {
         let value = values.get(key);
-        let low = broker.get(least);
-        let high = broker.get(most);
+        let low = broker.get(min);
+        let high = broker.get(max);
         if values.is_set(key) && !(low..=high).contains(&value) {
             let name = key.name();
-            let least = least.name();
-            let most = most.name();
-            return Some(format!("{name} is {value}: it must be from {low} ({least}) to {high} ({most})"));
+            let min = min.name();
+            let max = max.name();
+            return Some(format!("{name} is {value}: it must be from {low} ({min}) to {high} ({max})"));
         }
     }
 
     let standbys = values.get(GROUP_NUM_STANDBY_REPLICAS);
-    let most = broker.get(MAX_STANDBY_REPLICAS);
-    if values.is_set(GROUP_NUM_STANDBY_REPLICAS) && standbys > most {
+    let max = broker.get(MAX_STANDBY_REPLICAS);
+    if values.is_set(GROUP_NUM_STANDBY_REPLICAS) && standbys > max {
         return Some(format!(
-            "streams.num.standby.replicas is {standbys}: it must be at most {most} ({})",
+            "streams.num.standby.replicas is {standbys}: it must be at most {max} ({})",
             MAX_STANDBY_REPLICAS.name()
         ));
     }
 
     let interval = values.get(GROUP_TASK_OFFSET_INTERVAL_MS);
-    let least = broker.get(MIN_TASK_OFFSET_INTERVAL_MS);
-    if values.is_set(GROUP_TASK_OFFSET_INTERVAL_MS) && interval < least {
+    let min = broker.get(MIN_TASK_OFFSET_INTERVAL_MS);
+    if values.is_set(GROUP_TASK_OFFSET_INTERVAL_MS) && interval < min {
         return Some(format!(
-            "streams.task.offset.interval.ms is {interval}: it must be at least {least} ({})",
+            "streams.task.offset.interval.ms is {interval}: it must be at least {min} ({})",
             MIN_TASK_OFFSET_INTERVAL_MS.name()
         ));
     }

@@ -223,9 +223,9 @@ impl KeyDef {
     }
 }
 
-fn whole(text: &str, least: i64, most: i64, def: &KeyDef) -> Result<Value, String> {
+fn whole(text: &str, min: i64, max: i64, def: &KeyDef) -> Result<Value, String> {
     match text.parse::<i64>() {
-        Ok(number) if (least..=most).contains(&number) => Ok(Value::Long(number)),
+        Ok(number) if (min..=max).contains(&number) => Ok(Value::Long(number)),
         _ => {
             let unit = match def.unit {
                 ConfigValueUnit::Count => "",
@@ -233,9 +233,9 @@ fn whole(text: &str, least: i64, most: i64, def: &KeyDef) -> Result<Value, Strin
                 ConfigValueUnit::Millis => " of milliseconds",
             };
             Err(match def.range {
-                ValidRange::Any => format!("it must be a whole number{unit}, from {least} to {most}"),
+                ValidRange::Any => format!("it must be a whole number{unit}, from {min} to {max}"),
                 range => format!(
-                    "it must be a whole number{unit}: {}, and at most {most}",
+                    "it must be a whole number{unit}: {}, and at most {max}",
                     range.text(def.unit, def.config_type)
                 ),
             })
@@ -291,15 +291,15 @@ impl ValidRange {
 
         match self {
             ValidRange::Any => "anything".to_owned(),
-            ValidRange::AtLeast(least) => format!("at least {least}{unit}"),
-            ValidRange::Between(least, most) => format!("from {least} to {most}{unit}"),
-            ValidRange::SpecialOrAtLeast(special, meaning, least) => {
-                format!("{special} ({meaning}) or at least {least}{unit}")
+            ValidRange::AtLeast(min) => format!("at least {min}{unit}"),
+            ValidRange::Between(min, max) => format!("from {min} to {max}{unit}"),
+            ValidRange::SpecialOrAtLeast(special, meaning, min) => {
+                format!("{special} ({meaning}) or at least {min}{unit}")
             }
-            ValidRange::SpecialOrBetween(special, meaning, least, most) => {
-                format!("{special} ({meaning}) or from {least} to {most}{unit}")
+            ValidRange::SpecialOrBetween(special, meaning, min, max) => {
+                format!("{special} ({meaning}) or from {min} to {max}{unit}")
             }
-            ValidRange::Fraction(least, most) => format!("from {least} to {most}"),
+            ValidRange::Fraction(min, max) => format!("from {min} to {max}"),
             ValidRange::OneOf(list) if config_type == ConfigType::List => format!("one or more of {}", words(list)),
             ValidRange::OneOf(list) => format!("one of {}", words(list)),
             ValidRange::OneOfIgnoringCase(list) => format!("one of {} (case-insensitive)", words(list)),

@@ -180,7 +180,7 @@ impl ConfigValues {
             pairs.into_iter().partition(|(name, _)| is_of_listener(scope, name.as_ref()));
         let mut of_listeners = ListenerOverrides::new();
         for (name, text) in prefixed {
-            listener_overrides::add(&mut of_listeners, &owner, source, (name.as_ref(), text.as_ref()))?;
+            listener_overrides::add(&mut of_listeners, &owner, source, name.as_ref(), text.as_ref())?;
         }
 
         let (mut layer, notices) = check_layer(&owner, pairs)?;
@@ -214,7 +214,7 @@ impl ConfigValues {
         let (prefixed, others): (Vec<_>, Vec<_>) =
             pairs.into_iter().partition(|(name, _)| is_of_listener(self.owner.scope, name.as_ref()));
         for (name, text) in prefixed {
-            listener_overrides::add(&mut of_listeners, &self.owner, source, (name.as_ref(), text.as_ref()))?;
+            listener_overrides::add(&mut of_listeners, &self.owner, source, name.as_ref(), text.as_ref())?;
         }
 
         let (foreign, known_keys): (Vec<_>, Vec<_>) =
@@ -366,10 +366,8 @@ impl ConfigValues {
                 Some((_, known)) => known.synonyms.insert(1, synonym),
                 None => {
                     let synonyms = std::iter::once(synonym).chain(self.chain(def)).collect();
-                    described.push((
-                        name.clone(),
-                        DescribedConfig { def, value, source: *source, read_only: true, synonyms },
-                    ));
+                    let config = DescribedConfig { def, value, source: *source, read_only: true, synonyms };
+                    described.push((name.clone(), config));
                 }
             }
         }

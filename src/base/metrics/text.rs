@@ -25,20 +25,8 @@ impl ExpositionFormat {
     /// Negotiates the format from an `Accept` header. Returns OpenMetrics unless the client prefers plain text or, as
     /// browsers do, HTML. A browser displays plain text, but would download OpenMetrics as a file.
     pub fn accepted(accept: &str) -> ExpositionFormat {
-        // `types` is ordered from most to least specific, and the first type that the header lists determines the
-        // weight.
-        let weight = |types: &[&str]| {
-            types.iter().find_map(|known| {
-                accept.split(',').find_map(|range| {
-                    let mut parts = range.split(';').map(str::trim);
-                    let is_known = parts.next().is_some_and(|name| name.eq_ignore_ascii_case(known));
-                    let weight = parts.find_map(|part| part.strip_prefix("q="));
-                    is_known.then(|| weight.and_then(|text| text.parse::<f64>().ok()).unwrap_or(1.0))
-                })
-            })
-        };
-        let open_metrics = weight(&["application/openmetrics-text", "application/*", "*/*"]);
-        let text = weight(&["text/plain", "text/html", "text/*"]);
+        let open_metrics = accept_weight(accept, &["application/openmetrics-text", "application/*", "*/*"]);
+        let text = accept_weight(accept, &["text/plain", "text/html", "text/*"]);
         if open_metrics == Some(0.0) || text > open_metrics {
             ExpositionFormat::Prometheus
         } else {
@@ -53,6 +41,21 @@ impl ExpositionFormat {
             ExpositionFormat::Prometheus => "text/plain; version=0.0.4; charset=utf-8",
         }
     }
+}
+
+/// Returns the weight that the `Accept` header `accept` gives to the first of `types` that it lists. `types` is ordered
+/// from most to least specific.
+fn accept_weight(accept: &str, types: &[&str]) -> Option<f64> {
+    for media_type in types {
+        for range in accept.split(',') {
+            let mut parts = range.split(';').map(str::trim);
+            if parts.next().is_some_and(|name| name.eq_ignore_ascii_case(media_type)) {
+                let weight = parts.find_map(|part| part.strip_prefix("q="));
+                return Some(weight.and_then(|text| text.parse().ok()).unwrap_or(1.0));
+            }
+        }
+    }
+    None
 }
 
 /// Returns the samples as text.

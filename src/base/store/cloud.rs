@@ -82,9 +82,10 @@ impl CloudProvider {
             CloudProvider::S3 => s3.insert(Arc::new(S3Client::new(url, options)?)).objects.clone(),
             CloudProvider::Google => {
                 let mut settings = GOOGLE.settings(url, options)?;
-                gcloud_login = match has_google_credentials(&settings) {
-                    true => gcloud::user_login_given_as_service_account(&settings),
-                    false => gcloud::login_file(options),
+                gcloud_login = if has_google_credentials(&settings) {
+                    gcloud::user_login_given_as_service_account(&settings)
+                } else {
+                    gcloud::login_file(options)
                 };
                 if let Some(path) = &gcloud_login {
                     settings.set(GoogleConfigKey::ServiceAccount, "");

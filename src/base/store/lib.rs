@@ -246,14 +246,16 @@ impl Store {
     /// An empty directory is harmless, so errors are ignored.
     pub async fn remove_empty_dirs(&self, path: &Path) {
         fn remove(dir: &FilePath) {
-            let inside = std::fs::read_dir(dir).into_iter().flatten().flatten();
-            inside
-                .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
-                .for_each(|entry| remove(&entry.path()));
+            for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
+                if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                    remove(&entry.path());
+                }
+            }
             let _ = std::fs::remove_dir(dir);
         }
 
-        let (Ok(Some(dir)), depth) = (self.file_of(path), path.parts().count()) else { return };
+        let Ok(Some(dir)) = self.file_of(path) else { return };
+        let depth = path.parts().count();
         let removing = read::blocking(move || {
             remove(&dir);
             dir.ancestors().take(depth).skip(1).try_for_each(std::fs::remove_dir)

@@ -46,8 +46,10 @@ impl S3Client {
             Some(source) => {
                 if !settings.has(Key::Region) && !settings.has(Key::DefaultRegion) {
                     match files.read(name) {
-                        Ok(profile) => settings
-                            .set_default(Key::Region, profile.as_ref().and_then(|profile| profile.get("region"))),
+                        Ok(profile) => {
+                            let region = profile.as_ref().and_then(|profile| profile.get("region"));
+                            settings.set_default(Key::Region, region);
+                        }
                         Err(error) => tracing::warn!(error, "ignoring the AWS profile's region: set aws_region"),
                     }
                 }
@@ -62,11 +64,10 @@ impl S3Client {
         let provider = match source.clone() {
             CredentialSource::AccessKey => Some(access_key_provider(url, options).map_err(no_keys)?),
             CredentialSource::Profile => Some(profile_provider(files, name.to_owned())),
-            CredentialSource::Process(command) => Some(RefreshingCredentials::new(
-                CredentialReloadPolicy::WhenRejected,
-                SystemClock::shared(),
-                move || process::run(&command),
-            )),
+            CredentialSource::Process(command) => {
+                let load = move || process::run(&command);
+                Some(RefreshingCredentials::new(CredentialReloadPolicy::WhenRejected, SystemClock::shared(), load))
+            }
             CredentialSource::ContainerEndpoint(uri) => {
                 let uri = container::parse_uri(&uri).map_err(no_keys)?;
                 let token = options.variable("AWS_CONTAINER_AUTHORIZATION_TOKEN");
