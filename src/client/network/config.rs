@@ -120,7 +120,8 @@ impl NetworkConfig {
                 })
             })
             .collect::<Result<Vec<_>>>()?;
-        let idle = values.get(client::CONNECTIONS_MAX_IDLE_MS);
+
+        let max_idle_ms = values.get(client::CONNECTIONS_MAX_IDLE_MS);
         // Config validation has already rejected unknown names.
         let protocol = SecurityProtocol::named(&values.get(client::SECURITY_PROTOCOL));
         let protocol = protocol.unwrap_or(SecurityProtocol::Plaintext);
@@ -129,6 +130,7 @@ impl NetworkConfig {
         let security = ClientSecurity::from_config(protocol, &mechanism, &keys, connector.tokens.clone());
         let proxy = Socks5Proxy::parse(&values.get(client::SOCKS5_PROXY).unwrap_or_default());
         let security = security.and_then(|security| Ok(ClientSecurity { proxy: proxy?, ..security }));
+
         let client_id = values.get(client::CLIENT_ID);
         Ok(NetworkConfig {
             bootstrap,
@@ -140,7 +142,7 @@ impl NetworkConfig {
                 longest: ms(values.get(client::RECONNECT_BACKOFF_MAX_MS)),
             },
             metadata_max_age: ms(values.get(client::METADATA_MAX_AGE_MS)),
-            max_idle: (idle >= 0).then(|| ms(idle)),
+            max_idle: (max_idle_ms >= 0).then(|| ms(max_idle_ms)),
             response_buffers: ResponseBuffers::new(RESPONSE_POOL_BYTES),
             connect_timeout: ms(values.get(client::SOCKET_CONNECTION_SETUP_TIMEOUT_MS)),
             partitioner: Partitioner::new(values),
@@ -261,6 +263,7 @@ impl ProducerConfig {
             Some(level) => Compression::with_level(codec, level).map_err(|error| invalid(&error))?,
             None => Compression::new(codec),
         };
+
         Ok(ProducerConfig {
             acks: match values.get(producer::ACKS).as_str() {
                 "0" => 0,
@@ -377,7 +380,8 @@ impl ConsumerConfig {
                 OffsetResetStrategy::ByDuration(Duration::from_millis(millis.unsigned_abs()))
             }
         };
-        let interval = values.get(consumer::AUTO_COMMIT_INTERVAL_MS);
+
+        let auto_commit_interval_ms = values.get(consumer::AUTO_COMMIT_INTERVAL_MS);
         Ok(ConsumerConfig {
             group_id: values.get(consumer::GROUP_ID).filter(|group| !group.is_empty()),
             group_instance_id: values.get(consumer::GROUP_INSTANCE_ID),
@@ -390,7 +394,7 @@ impl ConsumerConfig {
             remote_assignor: values.get(consumer::GROUP_REMOTE_ASSIGNOR),
             offset_reset,
             offset_reset_is_default: !values.is_set(consumer::AUTO_OFFSET_RESET),
-            auto_commit: values.get(consumer::ENABLE_AUTO_COMMIT).then(|| ms(interval)),
+            auto_commit: values.get(consumer::ENABLE_AUTO_COMMIT).then(|| ms(auto_commit_interval_ms)),
             session_timeout: ms(values.get(consumer::SESSION_TIMEOUT_MS)),
             heartbeat_interval: ms(values.get(consumer::HEARTBEAT_INTERVAL_MS)),
             max_poll_interval: ms(values.get(consumer::MAX_POLL_INTERVAL_MS)),

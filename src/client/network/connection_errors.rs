@@ -46,32 +46,34 @@ impl ConnectionErrors {
 
     /// Like [`ConnectionErrors::failed`], for a failure that started at `since`.
     pub fn failed_since(&self, what: &str, since: Duration, now: Duration, error: &ClientError) {
-        let mut troubles = self.0.lock();
-        let fresh = || OngoingConnectionError { since, last: now, error: error.clone(), logged: false };
-        let trouble = troubles.entry(what.to_owned()).or_insert_with(fresh);
-        (trouble.last, trouble.error) = (now, error.clone());
-        let log = !trouble.logged && now.saturating_sub(trouble.since.min(since)) >= EARLY;
-        trouble.logged |= log;
-        drop(troubles);
-        if log {
+        let mut errors = self.0.lock();
+        let first_failure = || OngoingConnectionError { since, last: now, error: error.clone(), logged: false };
+        let ongoing = errors.entry(what.to_owned()).or_insert_with(first_failure);
+        (ongoing.last, ongoing.error) = (now, error.clone());
+
+        let should_log = !ongoing.logged && now.saturating_sub(ongoing.since.min(since)) >= EARLY;
+        ongoing.logged |= should_log;
+        drop(errors);
+
+        if should_log {
             warn(error);
         }
     }
 
     /// Records that the subject `what` has recovered.
     pub fn passed(&self, what: &str) {
-        let mut troubles = self.0.lock();
-        if !troubles.is_empty() && troubles.remove(what).is_some_and(|trouble| trouble.logged) {
-            drop(troubles);
+        let mut errors = self.0.lock();
+        if !errors.is_empty() && errors.remove(what).is_some_and(|ongoing| ongoing.logged) {
+            drop(errors);
             tracing::info!("{what} works again");
         }
     }
 
     /// Returns the latest failure, if it is recent.
     pub fn latest(&self, now: Duration) -> Option<ClientError> {
-        let troubles = self.0.lock();
-        let recent = troubles.values().filter(|trouble| now.saturating_sub(trouble.last) <= RECENT);
-        recent.max_by_key(|trouble| trouble.last).map(|trouble| trouble.error.clone())
+        let errors = self.0.lock();
+        let recent = errors.values().filter(|ongoing| now.saturating_sub(ongoing.last) <= RECENT);
+        recent.max_by_key(|ongoing| ongoing.last).map(|ongoing| ongoing.error.clone())
     }
 }
 

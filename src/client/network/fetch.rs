@@ -43,12 +43,12 @@ impl FetchBatchesRequest {
     ) -> BoxFuture<'a, Result<FetchedBatches>> {
         Box::pin(async move {
             let topic: [Arc<str>; 1] = [self.partition.topic.as_str().into()];
-            let mut known = network.view().topics.contains_key(&topic[0]);
+            let mut is_cached = network.view().topics.contains_key(&topic[0]);
             retrying(network, within, || {
-                let refresh = !std::mem::take(&mut known);
+                let needs_refresh = !std::mem::take(&mut is_cached);
                 let topic = &topic;
                 async move {
-                    if refresh {
+                    if needs_refresh {
                         network.refresh(MetadataRequestScope::Topics(topic), false).await?;
                     }
                     self.fetch_once(network).await

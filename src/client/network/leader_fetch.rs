@@ -67,6 +67,7 @@ impl LeaderFetch<'_> {
         if request.topics.iter().any(|topic| topic.topic_id.is_zero()) {
             version = version.min(TOPIC_IDS - 1);
         }
+
         let timeout = self.timeout.min(network.config().request_timeout) + MAX_WAIT;
         let response = loop {
             let response = connection.call_at(&request, version, timeout).await?;
@@ -78,6 +79,7 @@ impl LeaderFetch<'_> {
                 break response;
             }
         };
+
         // A replaced leader still returns its old records, so repeated scans of them are not progress.
         network.note_response(self.leader, false);
 

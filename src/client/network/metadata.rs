@@ -123,11 +123,13 @@ impl MetadataSnapshot {
                 }
             }
         }
+
         let mut brokers = broker_views(response);
         if self.is_newer_than(response) {
             let known = self.brokers.iter().map(|(id, known)| (*id, brokers.get(id).unwrap_or(known).clone()));
             brokers = known.collect();
         }
+
         MetadataSnapshot {
             cluster_id: response.cluster_id.as_ref().map(ToString::to_string).or_else(|| self.cluster_id.clone()),
             controller: (response.controller_id >= 0).then_some(response.controller_id),
@@ -194,6 +196,7 @@ impl MetadataSnapshot {
         if leader < 0 || epoch <= known.leader_epoch || (endpoint.is_none() && !self.brokers.contains_key(&leader)) {
             return None;
         }
+
         let mut view = self.clone();
         let topic = view.topics.get_mut(topic)?;
         let partition = Arc::make_mut(topic).partitions.get_mut(partition as usize)?;
@@ -236,6 +239,7 @@ fn topic_view(
 ) -> CachedTopicMetadata {
     // Ignore the cached metadata if the topic was recreated.
     let known = known.filter(|known| known.id == topic.topic_id);
+
     let count = topic.partitions.len();
     let empty = CachedPartitionMetadata {
         leader: None,
@@ -245,18 +249,19 @@ fn topic_view(
         offline: Vec::new(),
     };
     let mut partitions = vec![empty; count];
+
     for partition in &topic.partitions {
-        let Some(slot) = usize::try_from(partition.partition_index).ok().filter(|index| *index < count) else {
+        let Some(index) = usize::try_from(partition.partition_index).ok().filter(|index| *index < count) else {
             continue;
         };
-        let older = known.and_then(|known| known.partitions.get(slot));
-        if let Some(older) =
-            older.filter(|older| partition.leader_epoch >= 0 && older.leader_epoch > partition.leader_epoch)
+        let cached = known.and_then(|known| known.partitions.get(index));
+        if let Some(cached) =
+            cached.filter(|cached| partition.leader_epoch >= 0 && cached.leader_epoch > partition.leader_epoch)
         {
-            partitions[slot] = older.clone();
+            partitions[index] = cached.clone();
             continue;
         }
-        partitions[slot] = partition_view(partition);
+        partitions[index] = partition_view(partition);
     }
     CachedTopicMetadata { name, id: topic.topic_id, internal: topic.is_internal, partitions }
 }

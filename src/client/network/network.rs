@@ -260,49 +260,54 @@ impl NetworkClient {
                 main.filter_map(|((host, port, _), slot)| Some(((host.clone(), *port), slot.open()?))).collect()
             };
             open.retain(|(address, _)| !is_doubted(address));
-            let brokers = self.view();
+
+            let view = self.view();
             // An address that the metadata does not list may belong to a broker that has been replaced.
             let best = open.into_iter().min_by_key(|((host, port), connection)| {
-                let is_listed = brokers.brokers.values().any(|broker| broker.host == *host && broker.port == *port);
-                (brokers.brokers.len() > 1 && !is_listed, connection.in_flight())
+                let is_listed = view.brokers.values().any(|broker| broker.host == *host && broker.port == *port);
+                (view.brokers.len() > 1 && !is_listed, connection.in_flight())
             });
             if let Some((_, connection)) = best {
                 return Ok(connection);
             }
-            let mut addresses: Vec<_> = brokers.brokers.values().map(|b| (b.host.clone(), b.port)).collect();
-            let turn = |len: usize| if len == 0 { 0 } else { rand::random_range(0..len) };
-            let first = turn(addresses.len());
+
+            let mut addresses: Vec<_> =
+                view.brokers.values().map(|broker| (broker.host.clone(), broker.port)).collect();
+            let random_start = |len: usize| if len == 0 { 0 } else { rand::random_range(0..len) };
+            let first = random_start(addresses.len());
             addresses.rotate_left(first);
             let mut bootstrap = self.config.bootstrap.clone();
-            let first = turn(bootstrap.len());
+            let first = random_start(bootstrap.len());
             bootstrap.rotate_left(first);
             addresses.extend(bootstrap);
             // The sort is stable: the order among the others is kept.
             addresses.sort_by_key(is_doubted);
-            let mut last = ClientError::disconnected(&"the cluster".into(), "bootstrap.servers is empty");
+
+            let mut last_error = ClientError::disconnected(&"the cluster".into(), "bootstrap.servers is empty");
             let mut addresses = addresses.into_iter();
             let mut attempts = FuturesUnordered::new();
             loop {
                 if let Some((host, port)) = addresses.next() {
                     let address = format!("{host}:{port}");
-                    let broker = brokers.brokers.values().find(|broker| broker.host == host && broker.port == port);
+                    let broker = view.brokers.values().find(|broker| broker.host == host && broker.port == port);
                     let connecting =
                         self.connect((host, port, BrokerConnectionPurpose::Main), broker.map(|broker| broker.id));
                     attempts.push(async move { (address, connecting.await) });
                 }
-                let ended = tokio::select! {
+
+                let finished = tokio::select! {
                     biased;
-                    ended = attempts.next() => ended,
+                    finished = attempts.next() => finished,
                     () = async { self.connector.clock.sleep(HEAD_START).await }, if addresses.len() > 0 => continue,
                 };
-                match ended {
-                    None => return Err(last),
+                match finished {
+                    None => return Err(last_error),
                     Some((_, Ok(connection))) => return Ok(connection),
                     // Do not try the other brokers: they have the same users and CAs, so they would fail too.
                     Some((_, Err(error))) if error.is_refusal() => return Err(error),
                     Some((address, Err(error))) => {
                         self.doubt_at(&address);
-                        last = error;
+                        last_error = error;
                     }
                 }
             }
@@ -334,7 +339,7 @@ impl NetworkClient {
     /// the request for a given version. Returns the first response and the address it came from.
     async fn call_hedged<R: Request>(&self, request: impl Fn(i16) -> R) -> Result<(R::Response, Arc<str>)> {
         let request = &request;
-        let ask = |connection: Arc<Connection>| async move {
+        let call = |connection: Arc<Connection>| async move {
             let version = connection.version(R::KEY)?;
             let response = self.call_or_doubt(&connection, &request(version), version).await?;
             Ok::<_, ClientError>((response, connection.address().clone()))
@@ -345,13 +350,13 @@ impl NetworkClient {
             self.connector.clock.sleep(HEDGE_DELAY).await;
             self.doubt_at(first.address());
             let second = self.any().await.ok().filter(|second| second.address() != first.address())?;
-            ask(second).await.ok()
+            call(second).await.ok()
         };
         let has_other_brokers = self.view().brokers.len() > 1;
         tokio::select! {
             biased;
-            result = ask(first.clone()) => result,
-            Some(answer) = hedged, if has_other_brokers => Ok(answer),
+            result = call(first.clone()) => result,
+            Some(response) = hedged, if has_other_brokers => Ok(response),
         }
     }
 
@@ -381,6 +386,7 @@ impl NetworkClient {
             if let Some(connection) = slot.open() {
                 return Ok(connection);
             }
+
             tokio::select! {
                 biased;
                 () = slot.abandoned.notified() => {
@@ -402,12 +408,14 @@ impl NetworkClient {
         if let Some(connection) = slot.open() {
             return Ok(connection);
         }
+
         let backoff = attempt.not_before.saturating_sub(self.connector.clock.monotonic());
         if !backoff.is_zero() {
             self.connector.clock.sleep(backoff).await;
         }
+
         let name: Arc<str> = format!("{}:{}", address.0, address.1).into();
-        let may_lack_login = slot.ready.read().as_ref().is_some_and(|last| last.may_lack_login());
+        let may_lack_login = slot.ready.read().as_ref().is_some_and(|previous| previous.may_lack_login());
         let mut opened = self.open(address, &name, advertised).await;
         if let (true, Ok(connection)) = (may_lack_login, &opened) {
             opened = match connection.check_no_login().await {
@@ -415,6 +423,7 @@ impl NetworkClient {
                 Err(error) => Err(error),
             };
         }
+
         match opened {
             Ok(connection) => {
                 self.reached.store(true, Ordering::Relaxed);
@@ -449,6 +458,7 @@ impl NetworkClient {
             }
             _ => String::new(),
         };
+
         let (progress, mut stage) = tokio::sync::watch::channel(ConnectStage::Connecting);
         let on_progress = |reached| _ = progress.send_replace(reached);
         let opening = async {
@@ -462,6 +472,7 @@ impl NetworkClient {
             })
         };
         let mut opening = std::pin::pin!(opening);
+
         loop {
             // Allow extra time for a distant broker, judging by how long the earlier stages took.
             let stage_timeout = 2 * EARLY + clock.monotonic().saturating_sub(started_at);
@@ -472,6 +483,7 @@ impl NetworkClient {
                 () = clock.sleep(stage_timeout) => break,
             }
         }
+
         let late = self.connector.transport.explain_silence().unwrap_or_else(|| stage.borrow().silence().to_owned());
         self.troubles.failed_since(
             address,
@@ -500,11 +512,12 @@ impl NetworkClient {
         create: bool,
     ) -> BoxFuture<'a, Result<Arc<MetadataSnapshot>>> {
         Box::pin(async move {
-            let _one = self.refreshing.lock().await;
+            let _refresh_guard = self.refreshing.lock().await;
             let (response, address) = self.call_hedged(|version| metadata_request(wanted, create, version)).await?;
             if response.error_code != ErrorCode::NONE {
                 return Err(ClientError::kafka(response.error_code, "Metadata"));
             }
+
             self.doubted.lock().retain(|doubted| **doubted == *address);
             let mut view = self.view.write();
             if view.is_newer_than(&response) {
@@ -556,6 +569,7 @@ impl NetworkClient {
             if let Some(topic) = self.view().topics.get(name) {
                 return Ok(topic.clone());
             }
+
             let what = format!("topic {name}");
             let clock = &self.connector.clock;
             let started_at = clock.monotonic();
@@ -568,6 +582,7 @@ impl NetworkClient {
                         return Err(ClientError::timeout(format!("metadata of {what}"), within).because(self.trouble()));
                     }
                 };
+
                 let error = match result {
                     Ok(view) => match (view.topics.get(name), view.errors.get(name)) {
                         (Some(topic), None) => {
@@ -581,6 +596,7 @@ impl NetworkClient {
                     },
                     Err(error) => error,
                 };
+
                 failures += 1;
                 let backoff = self.config.retry.after(failures);
                 let until = started_at + if error.is_missing_topic() { missing.min(within) } else { within };
@@ -605,6 +621,7 @@ impl NetworkClient {
             if let Some(node) = self.coordinators.lock().get(group) {
                 return Ok(*node);
             }
+
             let (response, _) = self.call_hedged(|version| coordinator_request(GROUP_ID, group, version)).await?;
             let (code, message, node, host, port) = match response.coordinators.into_iter().next() {
                 Some(found) => (found.error_code, found.error_message, found.node_id, found.host, found.port),
@@ -617,6 +634,7 @@ impl NetworkClient {
                     message.as_deref(),
                 ));
             }
+
             let mut view = self.view.write();
             if !view.brokers.contains_key(&node)
                 && let Ok(port) = u16::try_from(port)
@@ -626,6 +644,7 @@ impl NetworkClient {
                 *view = Arc::new(newer);
             }
             drop(view);
+
             self.coordinators.lock().insert(group.to_owned(), node);
             Ok(node)
         })

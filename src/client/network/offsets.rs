@@ -118,11 +118,13 @@ impl RetryState<'_> {
         if !error.retriable() || backoff >= self.left() {
             return Err(error);
         }
+
         // Connection failures are logged separately.
         if !self.logged && error.code().is_some() && clock.monotonic() - self.began >= EARLY {
             connection_errors::warn(&error);
             self.logged = true;
         }
+
         self.last = Some(error);
         clock.sleep(backoff).await;
         Ok(())
@@ -143,20 +145,21 @@ pub fn list_offsets<'a>(
 ) -> BoxFuture<'a, Result<HashMap<TopicPartition, ListedOffset>>> {
     Box::pin(async move {
         let topics: Vec<Arc<str>> = {
-            let names: BTreeSet<&str> = wanted.keys().map(|p| p.topic.as_str()).collect();
+            let names: BTreeSet<&str> = wanted.keys().map(|partition| partition.topic.as_str()).collect();
             names.into_iter().map(Arc::from).collect()
         };
         let found = parking_lot::Mutex::new(HashMap::new());
         let clock = &network.connector().clock;
         let missing_until = clock.monotonic() + MISSING;
-        let mut first = true;
+
+        let mut is_first_attempt = true;
         retrying(network, within, || {
-            let known =
-                std::mem::take(&mut first) && topics.iter().all(|topic| network.view().topics.contains_key(topic));
+            let is_cached = std::mem::take(&mut is_first_attempt)
+                && topics.iter().all(|topic| network.view().topics.contains_key(topic));
             let found = &found;
             let topics = &topics;
             async move {
-                if !known {
+                if !is_cached {
                     network.refresh(MetadataRequestScope::Topics(topics), false).await?;
                 }
                 match list_offsets_once(network, wanted, read_committed, found).await {
@@ -204,9 +207,10 @@ pub fn epoch_end<'a>(
         let topics = [Arc::from(partition.topic.as_str())];
         retrying(network, within, || async {
             network.refresh(MetadataRequestScope::Topics(&topics), false).await?;
-            let what = || format!("the end of leader epoch {epoch} in {partition}");
+            let context = || format!("the end of leader epoch {epoch} in {partition}");
             let leader = network.view().leader_or_error(partition);
-            let (leader, current_leader_epoch) = leader.map_err(|code| ClientError::kafka(code, what()))?;
+            let (leader, current_leader_epoch) = leader.map_err(|code| ClientError::kafka(code, context()))?;
+
             let connection = network.connection(leader).await?;
             let version = connection.version(ApiKey::OffsetForLeaderEpoch)?;
             let wanted =
@@ -214,8 +218,11 @@ pub fn epoch_end<'a>(
             let topic = OffsetForLeaderTopic { topic: partition.topic.as_str().into(), partitions: vec![wanted] };
             let request = OffsetForLeaderEpochRequest { replica_id: -1, topics: vec![topic] };
             let response = connection.call_at(&request, version, network.config().request_timeout).await?;
+
             match response.topics.into_iter().flat_map(|topic| topic.partitions).next() {
-                Some(found) if found.error_code != ErrorCode::NONE => Err(ClientError::kafka(found.error_code, what())),
+                Some(found) if found.error_code != ErrorCode::NONE => {
+                    Err(ClientError::kafka(found.error_code, context()))
+                }
                 found => Ok(found.filter(|found| found.leader_epoch >= 0).map(|found| found.end_offset)),
             }
         })
@@ -234,6 +241,7 @@ async fn list_offsets_once(
         let missing = wanted.iter().filter(|(partition, _)| !found.contains_key(partition));
         missing.map(|(partition, timestamp)| (partition.clone(), *timestamp)).collect()
     };
+
     let mut failure = None;
     list_offsets_each(network, &missing, read_committed, |results| {
         for (partition, result) in results {
@@ -277,6 +285,7 @@ pub fn list_offsets_each<'a>(
             });
         }
         answered(leaderless);
+
         let calls = requests.into_iter().map(|(leader, topics)| async move {
             let names: Vec<_> = topics
                 .iter()
@@ -301,6 +310,7 @@ pub fn list_offsets_each<'a>(
             };
             (names, result.await)
         });
+
         let mut calls: FuturesUnordered<_> = calls.collect();
         while let Some((names, result)) = calls.next().await {
             let response = match result {
@@ -312,14 +322,14 @@ pub fn list_offsets_each<'a>(
             };
             let mut results = Vec::with_capacity(names.len());
             for topic in response.topics {
-                for answer in topic.partitions {
-                    let partition = TopicPartition::new(topic.name.to_string(), answer.partition_index);
-                    let result = match answer.error_code {
+                for listed in topic.partitions {
+                    let partition = TopicPartition::new(topic.name.to_string(), listed.partition_index);
+                    let result = match listed.error_code {
                         ErrorCode::NONE => Ok(ListedOffset {
-                            offset: answer.offset,
-                            timestamp: answer.timestamp,
-                            leader_epoch: answer.leader_epoch,
-                            has_deleted_match: answer.has_deleted_match,
+                            offset: listed.offset,
+                            timestamp: listed.timestamp,
+                            leader_epoch: listed.leader_epoch,
+                            has_deleted_match: listed.has_deleted_match,
                         }),
                         code => Err(ClientError::kafka(code, format!("offsets of {partition}"))
                             .for_request(ApiKey::ListOffsets)),

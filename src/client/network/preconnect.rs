@@ -35,6 +35,7 @@ pub fn for_transactions(network: &Arc<NetworkClient>, group: Option<String>) {
         if client.refresh(MetadataRequestScope::Topics(&[]), false).await.is_err() {
             return;
         }
+
         to_small_cluster(&client, &[BrokerConnectionPurpose::Main]);
         if let Some(group) = group
             && let Ok(coordinator) = client.coordinator(&group).await

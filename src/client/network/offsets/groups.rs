@@ -91,6 +91,7 @@ async fn committed_once(
         .connection_for(coordinator, BrokerConnectionPurpose::Group)
         .await
         .inspect_err(|_| network.forget_coordinator(group))?;
+
     let version = connection.version_up_to(ApiKey::OffsetFetch, COMMIT_BY_NAME)?;
     let request = committed_request(group, partitions, stable, version);
     let response = connection
@@ -111,6 +112,7 @@ pub fn committed_request(
     for partition in partitions.unwrap_or_default() {
         topics.entry(&partition.topic).or_default().push(partition.partition);
     }
+
     if version >= 8 {
         let topics = topics.into_iter().map(|(name, partition_indexes)| OffsetFetchRequestTopics {
             name: name.into(),
@@ -140,27 +142,42 @@ pub fn committed_request(
 /// The group's error, or the first partition error.
 pub fn read_committed(group: &str, response: OffsetFetchResponse) -> Result<HashMap<TopicPartition, CommittedOffset>> {
     let mut code = response.error_code;
-    let mut answers: Vec<(Str, i32, Offset, LeaderEpoch, Option<Str>, ErrorCode)> = Vec::new();
+    let mut entries: Vec<(Str, i32, Offset, LeaderEpoch, Option<Str>, ErrorCode)> = Vec::new();
     for topic in response.topics {
-        for p in topic.partitions {
+        for partition in topic.partitions {
             let name = topic.name.clone();
-            let epoch = p.committed_leader_epoch;
-            answers.push((name, p.partition_index, p.committed_offset, epoch, p.metadata, p.error_code));
+            let epoch = partition.committed_leader_epoch;
+            entries.push((
+                name,
+                partition.partition_index,
+                partition.committed_offset,
+                epoch,
+                partition.metadata,
+                partition.error_code,
+            ));
         }
     }
     for group in response.groups {
         code = group.error_code;
         for topic in group.topics {
-            for p in topic.partitions {
+            for partition in topic.partitions {
                 let name = topic.name.clone();
-                let epoch = p.committed_leader_epoch;
-                answers.push((name, p.partition_index, p.committed_offset, epoch, p.metadata, p.error_code));
+                let epoch = partition.committed_leader_epoch;
+                entries.push((
+                    name,
+                    partition.partition_index,
+                    partition.committed_offset,
+                    epoch,
+                    partition.metadata,
+                    partition.error_code,
+                ));
             }
         }
     }
     check(ApiKey::OffsetFetch, code, || format!("offsets of group {group}"))?;
+
     let mut found = HashMap::new();
-    for (topic, partition, offset, leader_epoch, metadata, code) in answers {
+    for (topic, partition, offset, leader_epoch, metadata, code) in entries {
         let partition = TopicPartition::new(topic.to_string(), partition);
         check(ApiKey::OffsetFetch, code, || format!("offset of group {group} in {partition}"))?;
         if offset >= 0 {
@@ -200,23 +217,28 @@ pub fn commit_once<'a>(
         if offsets.is_empty() {
             return Ok(());
         }
+
         let group = committer.group.as_str();
         let coordinator = network.coordinator(group).await?;
         let connection = network
             .connection_for(coordinator, BrokerConnectionPurpose::Group)
             .await
             .inspect_err(|_| network.forget_coordinator(group))?;
-        let read = offsets.iter().filter(|(_, offset)| !offset.topic_id.is_zero());
-        let read: HashMap<&str, Uuid> = read.map(|(name, offset)| (name.topic.as_str(), offset.topic_id)).collect();
-        let id_of = |topic: &str| read.get(topic).copied().unwrap_or_else(|| view.topic_id(topic));
-        let by_id = !read.is_empty() && offsets.keys().all(|name| !id_of(&name.topic).is_zero());
+
+        let topic_ids = offsets.iter().filter(|(_, offset)| !offset.topic_id.is_zero());
+        let topic_ids: HashMap<&str, Uuid> =
+            topic_ids.map(|(name, offset)| (name.topic.as_str(), offset.topic_id)).collect();
+        let id_of = |topic: &str| topic_ids.get(topic).copied().unwrap_or_else(|| view.topic_id(topic));
+        let by_id = !topic_ids.is_empty() && offsets.keys().all(|name| !id_of(&name.topic).is_zero());
         let version = connection.version_up_to(ApiKey::OffsetCommit, COMMIT_BY_NAME + i16::from(by_id))?;
         let mut request = commit_request(committer, offsets, version);
         request.topics.iter_mut().for_each(|topic| topic.topic_id = id_of(&topic.name));
+
         let mut response = connection
             .call_at(&request, version, network.config().request_timeout)
             .await
             .inspect_err(|_| network.forget_coordinator(group))?;
+
         let names: HashMap<Uuid, &Str> = request.topics.iter().map(|topic| (topic.topic_id, &topic.name)).collect();
         for topic in response.topics.iter_mut().filter(|topic| topic.name.is_empty()) {
             topic.name = names.get(&topic.topic_id).copied().cloned().unwrap_or_default();
@@ -240,6 +262,7 @@ pub fn commit_request(
             committed_metadata: Some(committed.metadata.as_str().into()),
         });
     }
+
     let topics = topics.into_iter().map(|(name, partitions)| OffsetCommitRequestTopic {
         name: name.into(),
         partitions,
@@ -261,11 +284,11 @@ pub fn commit_request(
 /// The error of the first partition that was not committed.
 pub fn check_committed(group: &str, response: &OffsetCommitResponse) -> Result<()> {
     for topic in &response.topics {
-        for answer in &topic.partitions {
+        for partition in &topic.partitions {
             let name = &topic.name;
-            let index = answer.partition_index;
+            let index = partition.partition_index;
             // Report a deleted topic with the same error, whether the request used topic ids or names.
-            let code = match answer.error_code {
+            let code = match partition.error_code {
                 ErrorCode::UNKNOWN_TOPIC_ID => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
                 code => code,
             };
@@ -290,6 +313,7 @@ pub fn commit<'a>(
             let names: BTreeSet<&str> = offsets.keys().map(|partition| partition.topic.as_str()).collect();
             names.into_iter().map(Arc::from).collect()
         };
+
         let attempt = || async {
             let Err(error) = commit_once(network, committer, offsets).await else { return Ok(Ok(())) };
             if error.is_missing_topic() {
@@ -322,6 +346,7 @@ pub fn explained(error: ClientError) -> ClientError {
         Some(ErrorCode::REBALANCE_IN_PROGRESS) => "poll to complete the rebalance, then commit again",
         _ => return error,
     };
+
     match error {
         ClientError::Kafka { code, context, message: None } => {
             ClientError::Kafka { code, context, message: Some(advice.into()) }

@@ -137,6 +137,7 @@ impl FetchPlanner {
             failures: 0,
             stalled_for: Duration::ZERO,
         };
+
         let mut planner = FetchPlanner {
             options,
             ranges: ranges.into_iter().map(state).collect(),
@@ -212,13 +213,14 @@ impl FetchPlanner {
         is_waiting: bool,
         leader_of: LeaderLookup<'_>,
     ) -> usize {
-        let (mut offsets_left, mut room) = self.read_ahead(is_waiting);
+        let (mut offsets_left, mut bytes_left) = self.read_ahead(is_waiting);
         for index in self.front..self.ranges.len() {
             let state = &self.ranges[index];
-            if room == 0 && index > self.front {
+            if bytes_left == 0 && index > self.front {
                 return index;
             }
-            room = room.saturating_sub(state.ready_bytes);
+
+            bytes_left = bytes_left.saturating_sub(state.ready_bytes);
             offsets_left = offsets_left.saturating_sub(state.fetch_offset.abs_diff(state.read_offset));
             if !state.needs_fetch() {
                 continue;
@@ -227,10 +229,10 @@ impl FetchPlanner {
             let offsets = state.range.end.abs_diff(state.fetch_offset).min(offsets_left);
             let size = self.fetch_size(state, offsets);
             let is_awaited = is_waiting && index == self.front;
-            if !is_awaited && (offsets == 0 || size.max > room) {
+            if !is_awaited && (offsets == 0 || size.max > bytes_left) {
                 return index.max(self.front + 1);
             }
-            room = room.saturating_sub(size.remaining.max(size.max));
+            bytes_left = bytes_left.saturating_sub(size.remaining.max(size.max));
             offsets_left -= offsets;
 
             if state.is_in_flight() || self.may_arrive_with_previous(index) {
@@ -255,15 +257,15 @@ impl FetchPlanner {
         let beyond = window_end..self.ranges.len().min(window_end + MAX_RANGES_BEYOND_WINDOW);
         let budget = room_beyond_window(self.delivered_bytes);
         let held_beyond: usize = self.ranges[beyond.clone()].iter().map(RangeState::held_bytes).sum();
-        let mut room = budget.saturating_sub(held_beyond);
-        if room == 0 {
+        let mut bytes_left = budget.saturating_sub(held_beyond);
+        if bytes_left == 0 {
             return;
         }
 
         let in_window = &self.ranges[self.front..window_end];
         let busy: HashSet<NodeId> = in_window.iter().filter_map(|state| leader_of(&state.range.partition)).collect();
         let mut unreserved = budget;
-        let mut leader_rooms: HashMap<NodeId, usize> = HashMap::new();
+        let mut leader_budgets: HashMap<NodeId, usize> = HashMap::new();
         for index in beyond {
             if unreserved == 0 {
                 break;
@@ -275,15 +277,15 @@ impl FetchPlanner {
 
             let size = self.fetch_size(state, state.range.end.abs_diff(state.fetch_offset));
             let unfetched_bytes = if state.needs_fetch() { size.remaining.max(size.max) } else { 0 };
-            let leader_room = leader_rooms.entry(leader).or_insert(budget / 2);
-            let reserved = state.ready_bytes.saturating_add(unfetched_bytes).min(*leader_room).min(unreserved);
-            *leader_room -= reserved;
+            let leader_budget = leader_budgets.entry(leader).or_insert(budget / 2);
+            let reserved = state.ready_bytes.saturating_add(unfetched_bytes).min(*leader_budget).min(unreserved);
+            *leader_budget -= reserved;
             unreserved -= reserved;
 
-            let max_bytes = size.max.min(reserved.saturating_sub(state.ready_bytes)).min(room);
+            let max_bytes = size.max.min(reserved.saturating_sub(state.ready_bytes)).min(bytes_left);
             let fits = max_bytes >= size.min && self.held_bytes + max_bytes <= MAX_WINDOW + MAX_BEYOND_WINDOW;
             if fits && !state.is_in_flight() && !self.may_arrive_with_previous(index) {
-                room -= max_bytes;
+                bytes_left -= max_bytes;
                 self.max_held_bytes = MAX_WINDOW + MAX_BEYOND_WINDOW;
                 self.assign(requests, Some(leader), index, max_bytes);
             }
@@ -391,6 +393,7 @@ impl FetchPlanner {
             self.options.estimates.sizes.add(&batch);
             covered.end = batch.next_offset();
         }
+
         if covered.is_empty() {
             return self.accept_empty(index, fetch, fetched.end, is_first);
         }
