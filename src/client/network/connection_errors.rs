@@ -49,7 +49,8 @@ impl ConnectionErrors {
         let mut errors = self.0.lock();
         let first_failure = || OngoingConnectionError { since, last: now, error: error.clone(), logged: false };
         let ongoing = errors.entry(what.to_owned()).or_insert_with(first_failure);
-        (ongoing.last, ongoing.error) = (now, error.clone());
+        ongoing.last = now;
+        ongoing.error = error.clone();
 
         let should_log = !ongoing.logged && now.saturating_sub(ongoing.since.min(since)) >= EARLY;
         ongoing.logged |= should_log;

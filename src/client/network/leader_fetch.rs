@@ -86,9 +86,10 @@ impl LeaderFetch<'_> {
         let names: HashMap<_, _> = request.topics.iter().map(|topic| (topic.topic_id, &*topic.topic)).collect();
         let mut by_partition = HashMap::new();
         for topic in response.responses {
-            let name = match version >= TOPIC_IDS {
-                true => names.get(&topic.topic_id).copied().unwrap_or_default(),
-                false => &*topic.topic,
+            let name = if version >= TOPIC_IDS {
+                names.get(&topic.topic_id).copied().unwrap_or_default()
+            } else {
+                &*topic.topic
             };
             for data in topic.partitions {
                 by_partition.insert(TopicPartition::new(name, data.partition_index), data);

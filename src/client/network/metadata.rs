@@ -255,13 +255,8 @@ fn topic_view(
             continue;
         };
         let cached = known.and_then(|known| known.partitions.get(index));
-        if let Some(cached) =
-            cached.filter(|cached| partition.leader_epoch >= 0 && cached.leader_epoch > partition.leader_epoch)
-        {
-            partitions[index] = cached.clone();
-            continue;
-        }
-        partitions[index] = partition_view(partition);
+        let newer = cached.filter(|cached| partition.leader_epoch >= 0 && cached.leader_epoch > partition.leader_epoch);
+        partitions[index] = newer.cloned().unwrap_or_else(|| partition_view(partition));
     }
     CachedTopicMetadata { name, id: topic.topic_id, internal: topic.is_internal, partitions }
 }

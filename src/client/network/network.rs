@@ -417,7 +417,7 @@ impl NetworkClient {
         let name: Arc<str> = format!("{}:{}", address.0, address.1).into();
         let may_lack_login = slot.ready.read().as_ref().is_some_and(|previous| previous.may_lack_login());
         let mut opened = self.open(address, &name, advertised).await;
-        if let (true, Ok(connection)) = (may_lack_login, &opened) {
+        if may_lack_login && let Ok(connection) = &opened {
             opened = match connection.check_no_login().await {
                 Ok(()) => self.open(address, &name, advertised).await,
                 Err(error) => Err(error),
@@ -445,10 +445,11 @@ impl NetworkClient {
     /// Opens a connection, and logs early if the broker stops responding.
     async fn open(
         &self,
-        (host, port, _): &(String, u16, BrokerConnectionPurpose),
+        key: &(String, u16, BrokerConnectionPurpose),
         address: &Arc<str>,
         advertised: Option<NodeId>,
     ) -> Result<Arc<Connection>> {
+        let (host, port, _) = key;
         let clock = &self.connector.clock;
         let started_at = clock.monotonic();
         // The user may not recognize this address, so the error explains where it came from.
@@ -484,13 +485,9 @@ impl NetworkClient {
             }
         }
 
-        let late = self.connector.transport.explain_silence().unwrap_or_else(|| stage.borrow().silence().to_owned());
-        self.troubles.failed_since(
-            address,
-            started_at,
-            clock.monotonic(),
-            &ClientError::disconnected(address, late).with(&origin),
-        );
+        let cause = self.connector.transport.explain_silence().unwrap_or_else(|| stage.borrow().silence().to_owned());
+        let error = ClientError::disconnected(address, cause).with(&origin);
+        self.troubles.failed_since(address, started_at, clock.monotonic(), &error);
         opening.await
     }
 
@@ -570,7 +567,7 @@ impl NetworkClient {
                 return Ok(topic.clone());
             }
 
-            let what = format!("topic {name}");
+            let subject = format!("topic {name}");
             let clock = &self.connector.clock;
             let started_at = clock.monotonic();
             let mut failures = 0;
@@ -579,33 +576,33 @@ impl NetworkClient {
                 let result = tokio::select! {
                     result = self.refresh(MetadataRequestScope::Topics(std::slice::from_ref(name)), create) => result,
                     () = clock.sleep(remaining) => {
-                        return Err(ClientError::timeout(format!("metadata of {what}"), within).because(self.trouble()));
+                        return Err(ClientError::timeout(format!("metadata of {subject}"), within).because(self.trouble()));
                     }
                 };
 
                 let error = match result {
                     Ok(view) => match (view.topics.get(name), view.errors.get(name)) {
                         (Some(topic), None) => {
-                            self.troubles.passed(&what);
+                            self.troubles.passed(&subject);
                             return Ok(topic.clone());
                         }
                         (_, Some(code)) => {
-                            ClientError::with_message(*code, what.as_str(), self.permission_hint(*code).as_deref())
+                            ClientError::with_message(*code, subject.as_str(), self.permission_hint(*code).as_deref())
                         }
-                        (None, None) => ClientError::kafka(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, what.as_str()),
+                        (None, None) => ClientError::kafka(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, subject.as_str()),
                     },
                     Err(error) => error,
                 };
 
                 failures += 1;
                 let backoff = self.config.retry.after(failures);
-                let until = started_at + if error.is_missing_topic() { missing.min(within) } else { within };
-                if !error.retriable() || clock.monotonic() + backoff >= until {
+                let timeout = if error.is_missing_topic() { missing.min(within) } else { within };
+                if !error.retriable() || clock.monotonic() + backoff >= started_at + timeout {
                     return Err(error);
                 }
                 // Connection failures are logged separately.
                 if error.code().is_some() {
-                    self.note_trouble(&what, &error);
+                    self.note_trouble(&subject, &error);
                 }
                 clock.sleep(backoff).await;
             }
@@ -628,11 +625,8 @@ impl NetworkClient {
                 None => (response.error_code, response.error_message, response.node_id, response.host, response.port),
             };
             if code != ErrorCode::NONE {
-                return Err(ClientError::with_message(
-                    code,
-                    format!("coordinator of group {group}"),
-                    message.as_deref(),
-                ));
+                let context = format!("coordinator of group {group}");
+                return Err(ClientError::with_message(code, context, message.as_deref()));
             }
 
             let mut view = self.view.write();

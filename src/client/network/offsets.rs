@@ -13,7 +13,9 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition};
 use strandline_connection::{ClientError, Result, TransferProgress};
-use strandline_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use strandline_protocol::messages::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic,
+};
 use strandline_protocol::messages::offset_for_leader_epoch::{
     OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
@@ -58,8 +60,8 @@ pub async fn retrying<T, F>(network: &NetworkClient, within: Duration, mut attem
 where
     F: Future<Output = Result<T>>,
 {
-    let began = network.connector().clock.monotonic();
-    let mut attempts = RetryState { network, within, began, failures: 0, logged: false, last: None };
+    let started_at = network.connector().clock.monotonic();
+    let mut attempts = RetryState { network, within, started_at, failures: 0, logged: false, last_error: None };
     loop {
         let progress = TransferProgress::current();
         let error = tokio::select! {
@@ -67,7 +69,7 @@ where
                 Ok(value) => return Ok(value),
                 Err(error) => error,
             },
-            () = attempts.late(&progress) => return Err(attempts.timed_out()),
+            () = attempts.expired(&progress) => return Err(attempts.timed_out()),
         };
         attempts.failed(error).await?;
     }
@@ -77,23 +79,23 @@ where
 struct RetryState<'a> {
     network: &'a NetworkClient,
     within: Duration,
-    began: Duration,
+    started_at: Duration,
     failures: u32,
     logged: bool,
-    last: Option<ClientError>,
+    last_error: Option<ClientError>,
 }
 
 impl RetryState<'_> {
-    fn left(&self) -> Duration {
-        let deadline = self.network.deadline(self.began, self.within);
+    fn remaining(&self) -> Duration {
+        let deadline = self.network.deadline(self.started_at, self.within);
         deadline.saturating_sub(self.network.connector().clock.monotonic())
     }
 
     /// Completes when the timeout expires. Transfer progress restarts the timeout.
-    async fn late(&self, progress: &TransferProgress) {
+    async fn expired(&self, progress: &TransferProgress) {
         let clock = &self.network.connector().clock;
         let remaining = || {
-            let deadline = self.network.deadline(self.began.max(progress.latest()), self.within);
+            let deadline = self.network.deadline(self.started_at.max(progress.latest()), self.within);
             deadline.saturating_sub(clock.monotonic())
         };
         clock.sleep(remaining()).await;
@@ -103,7 +105,7 @@ impl RetryState<'_> {
     }
 
     fn timed_out(&mut self) -> ClientError {
-        let cause = self.last.take().or_else(|| self.network.trouble());
+        let cause = self.last_error.take().or_else(|| self.network.trouble());
         ClientError::timeout("the call", self.within).because(cause)
     }
 
@@ -115,17 +117,17 @@ impl RetryState<'_> {
         self.failures += 1;
         let clock = &self.network.connector().clock;
         let backoff = self.network.config().retry.after(self.failures);
-        if !error.retriable() || backoff >= self.left() {
+        if !error.retriable() || backoff >= self.remaining() {
             return Err(error);
         }
 
         // Connection failures are logged separately.
-        if !self.logged && error.code().is_some() && clock.monotonic() - self.began >= EARLY {
+        if !self.logged && error.code().is_some() && clock.monotonic() - self.started_at >= EARLY {
             connection_errors::warn(&error);
             self.logged = true;
         }
 
-        self.last = Some(error);
+        self.last_error = Some(error);
         clock.sleep(backoff).await;
         Ok(())
     }
@@ -287,57 +289,64 @@ pub fn list_offsets_each<'a>(
         answered(leaderless);
 
         let calls = requests.into_iter().map(|(leader, topics)| async move {
-            let names: Vec<_> = topics
-                .iter()
-                .flat_map(|(name, requested)| {
-                    requested.iter().map(|requested| TopicPartition::new(*name, requested.partition_index))
-                })
-                .collect();
+            let mut names = Vec::new();
+            for (name, partitions) in &topics {
+                names.extend(partitions.iter().map(|partition| TopicPartition::new(*name, partition.partition_index)));
+            }
             let topics =
                 topics.into_iter().map(|(name, partitions)| ListOffsetsTopic { name: name.into(), partitions });
             let topics = topics.collect();
-            let result = async {
-                let connection = network.connection(leader).await?;
-                let version = connection.version(ApiKey::ListOffsets)?;
-                let isolation_level = i8::from(read_committed && version >= 2);
-                let timeout_ms = network.config().request_timeout.as_millis() as i32;
-                let request = ListOffsetsRequest { replica_id: -1, isolation_level, topics, timeout_ms };
-                let response = connection.call_at(&request, version, network.config().request_timeout).await;
-                // Let the watchdog check this leader: an application that polls for new records may send only these
-                // requests.
-                network.note_response(leader, false);
-                response
-            };
-            (names, result.await)
+            (names, list_offsets_at(network, leader, topics, read_committed).await)
         });
 
         let mut calls: FuturesUnordered<_> = calls.collect();
         while let Some((names, result)) = calls.next().await {
-            let response = match result {
-                Ok(response) => response,
-                Err(error) => {
-                    answered(names.into_iter().map(|name| (name, Err(error.clone()))).collect());
-                    continue;
-                }
-            };
-            let mut results = Vec::with_capacity(names.len());
-            for topic in response.topics {
-                for listed in topic.partitions {
-                    let partition = TopicPartition::new(topic.name.to_string(), listed.partition_index);
-                    let result = match listed.error_code {
-                        ErrorCode::NONE => Ok(ListedOffset {
-                            offset: listed.offset,
-                            timestamp: listed.timestamp,
-                            leader_epoch: listed.leader_epoch,
-                            has_deleted_match: listed.has_deleted_match,
-                        }),
-                        code => Err(ClientError::kafka(code, format!("offsets of {partition}"))
-                            .for_request(ApiKey::ListOffsets)),
-                    };
-                    results.push((partition, result));
-                }
+            match result {
+                Ok(response) => answered(listed_offsets(response)),
+                Err(error) => answered(names.into_iter().map(|name| (name, Err(error.clone()))).collect()),
             }
-            answered(results);
         }
     })
+}
+
+async fn list_offsets_at(
+    network: &NetworkClient,
+    leader: NodeId,
+    topics: Vec<ListOffsetsTopic>,
+    read_committed: bool,
+) -> Result<ListOffsetsResponse> {
+    let connection = network.connection(leader).await?;
+    let version = connection.version(ApiKey::ListOffsets)?;
+    let isolation_level = i8::from(read_committed && version >= 2);
+    let timeout_ms = network.config().request_timeout.as_millis() as i32;
+    let request = ListOffsetsRequest { replica_id: -1, isolation_level, topics, timeout_ms };
+
+    let response = connection.call_at(&request, version, network.config().request_timeout).await;
+    // Let the watchdog check this leader: an application that polls for new records may send only these
+    // requests.
+    network.note_response(leader, false);
+    response
+}
+
+/// Returns the result for each partition in `response`.
+fn listed_offsets(response: ListOffsetsResponse) -> Vec<(TopicPartition, Result<ListedOffset>)> {
+    let mut results = Vec::new();
+    for topic in response.topics {
+        for listed in topic.partitions {
+            let partition = TopicPartition::new(topic.name.to_string(), listed.partition_index);
+            let result = match listed.error_code {
+                ErrorCode::NONE => Ok(ListedOffset {
+                    offset: listed.offset,
+                    timestamp: listed.timestamp,
+                    leader_epoch: listed.leader_epoch,
+                    has_deleted_match: listed.has_deleted_match,
+                }),
+                code => {
+                    Err(ClientError::kafka(code, format!("offsets of {partition}")).for_request(ApiKey::ListOffsets))
+                }
+            };
+            results.push((partition, result));
+        }
+    }
+    results
 }

@@ -232,7 +232,9 @@ pub fn commit_once<'a>(
         let by_id = !topic_ids.is_empty() && offsets.keys().all(|name| !id_of(&name.topic).is_zero());
         let version = connection.version_up_to(ApiKey::OffsetCommit, COMMIT_BY_NAME + i16::from(by_id))?;
         let mut request = commit_request(committer, offsets, version);
-        request.topics.iter_mut().for_each(|topic| topic.topic_id = id_of(&topic.name));
+        for topic in &mut request.topics {
+            topic.topic_id = id_of(&topic.name);
+        }
 
         let mut response = connection
             .call_at(&request, version, network.config().request_timeout)

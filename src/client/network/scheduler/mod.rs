@@ -153,7 +153,9 @@ async fn execute(network: Arc<NetworkClient>, request: PlannedRequest, options: 
         };
         if let Some(failure) = failure {
             let retried = results.iter_mut().filter(|result| result.as_ref().is_err_and(ClientError::retriable));
-            retried.for_each(|result| *result = Err(failure.clone()));
+            for result in retried {
+                *result = Err(failure.clone());
+            }
         }
         lost_time += clock.monotonic().saturating_sub(answered_at);
     }
