@@ -110,9 +110,10 @@ impl TopicOrigin {
         for (partition, end) in (0..).zip(origin.ends.as_mut()?) {
             *end = self.end_of(partition)?.min(*end);
         }
+
         let RolledBackRecords { aborted, as_of, unknown } = &mut origin.undone;
-        for (offsets, own) in [(aborted, &self.undone.aborted), (unknown, &self.undone.unknown)] {
-            for (partition, first) in own {
+        for (offsets, own_offsets) in [(aborted, &self.undone.aborted), (unknown, &self.undone.unknown)] {
+            for (partition, first) in own_offsets {
                 offsets.entry(*partition).and_modify(|known| *known = *first.min(known)).or_insert(*first);
             }
         }
@@ -137,6 +138,7 @@ impl fmt::Display for TopicOrigin {
         for ends in incarnations.iter_mut().filter_map(|origin| origin.ends.as_mut()) {
             ends.truncate(ends.iter().rposition(|end| *end > 0).unwrap_or(0) + 1);
         }
+
         f.write_str(
             &serde_json::to_string(&TopicLineage { version: VERSION, lives: incarnations }).map_err(|_| fmt::Error)?,
         )

@@ -89,15 +89,15 @@ impl HistogramSnapshot {
     /// Returns the quantile `rank` (0 to 1) of the recent durations, or `None` if there are none.
     pub fn quantile(&self, rank: f64) -> Option<Duration> {
         let count: u64 = self.recent.iter().sum();
-        let mut left = (count as f64 * rank).max(1.0);
+        let mut remaining = (count as f64 * rank).max(1.0);
         for (bucket, count) in self.recent.iter().enumerate().filter(|(_, count)| **count > 0) {
             let count = *count as f64;
-            if left <= count {
+            if remaining <= count {
                 let start = start_of(bucket) as f64;
                 let end = start_of(bucket + 1) as f64;
-                return Some(Duration::from_secs_f64((start + (end - start) * left / count) / 1e6));
+                return Some(Duration::from_secs_f64((start + (end - start) * remaining / count) / 1e6));
             }
-            left -= count;
+            remaining -= count;
         }
         None
     }

@@ -144,9 +144,9 @@ impl Admin {
         partitions: &[TopicPartition],
     ) -> Result<PerItemResults<NodeId, Vec<LogDir>>> {
         let request = &log_dirs_request(partitions);
-        let all: Vec<NodeId> = self.describe_cluster().await?.brokers.iter().map(|broker| broker.id).collect();
-        let asking = all.into_iter().map(|node| async move { (node, self.request_log_dirs(node, request).await) });
-        Ok(join_all(asking).await)
+        let nodes: Vec<NodeId> = self.describe_cluster().await?.brokers.iter().map(|broker| broker.id).collect();
+        let requests = nodes.into_iter().map(|node| async move { (node, self.request_log_dirs(node, request).await) });
+        Ok(join_all(requests).await)
     }
 
     pub(super) async fn log_dirs_of(&self, node: NodeId) -> Result<Vec<LogDir>> {

@@ -175,8 +175,8 @@ impl Admin {
             let result = offsets::retrying(&self.network, self.timeout, || async {
                 let context = || format!("delete group {id}");
                 let response = self.ask_coordinator(id, &request).await?;
-                let answer = response.results.into_iter().next().ok_or_else(|| unanswered(context()))?;
-                group_error(ApiKey::DeleteGroups, &self.network, id, answer.error_code, context)
+                let entry = response.results.into_iter().next().ok_or_else(|| unanswered(context()))?;
+                group_error(ApiKey::DeleteGroups, &self.network, id, entry.error_code, context)
             });
             results.push((id.clone(), result.await));
         }

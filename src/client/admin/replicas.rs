@@ -55,18 +55,18 @@ impl Admin {
     }
 
     /// Returns the start or end offset of each partition whose leader responds in time.
-    async fn ends(&self, topic: &CachedTopicMetadata, which: Timestamp) -> HashMap<i32, Offset> {
+    async fn ends(&self, topic: &CachedTopicMetadata, timestamp: Timestamp) -> HashMap<i32, Offset> {
         let led = (0..).zip(&topic.partitions).filter(|(_, partition)| partition.leader.is_some());
-        let asking = led.map(|(index, _)| async move {
+        let lookups = led.map(|(index, _)| async move {
             let name = TopicPartition::new(&*topic.name, index);
-            let wanted = HashMap::from([(name, which)]);
+            let wanted = HashMap::from([(name, timestamp)]);
             let found = tokio::select! {
                 found = self.list_offsets(&wanted) => found.unwrap_or_default(),
                 () = self.network.connector().clock.sleep(BROKER_TIMEOUT) => HashMap::new(),
             };
             found.into_values().next().map(|listed| (index, listed.offset))
         });
-        join_all(asking).await.into_iter().flatten().collect()
+        join_all(lookups).await.into_iter().flatten().collect()
     }
 
     async fn log_ends(&self, topic: &CachedTopicMetadata) -> Vec<((i32, NodeId), Offset)> {
@@ -97,8 +97,8 @@ impl Admin {
         let topics = vec![ListOffsetsTopic { name: topic.into(), partitions: partitions.collect() }];
         let request = ListOffsetsRequest { replica_id: DEBUGGING_REPLICA_ID, topics, ..Default::default() };
         let response = self.ask_broker(node, &request).await?;
-        let answers = response.topics.into_iter().flat_map(|topic| topic.partitions);
-        let good = answers.filter(|answer| answer.error_code == ErrorCode::NONE);
-        Ok(good.map(|answer| (answer.partition_index, answer.offset)).collect())
+        let results = response.topics.into_iter().flat_map(|topic| topic.partitions);
+        let successful = results.filter(|result| result.error_code == ErrorCode::NONE);
+        Ok(successful.map(|result| (result.partition_index, result.offset)).collect())
     }
 }

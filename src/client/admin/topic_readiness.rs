@@ -25,7 +25,7 @@ impl Admin {
     pub fn until_usable<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let problem = tokio::select! {
-                tried = self.try_topics(names) => tried.err().map(|error| error.to_string()),
+                result = self.try_topics(names) => result.err().map(|error| error.to_string()),
                 () = self.network.connector().clock.sleep(READINESS_TIMEOUT) => Some(format!("no response within {READINESS_TIMEOUT:?}")),
             };
             if let Some(problem) = problem {

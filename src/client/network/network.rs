@@ -219,8 +219,12 @@ impl NetworkClient {
 
     /// Returns the main connection to a broker, if it is open and not stalled.
     pub fn ready(&self, node: NodeId) -> Option<Arc<Connection>> {
-        let address =
-            self.view.read().brokers.get(&node).map(|b| (b.host.clone(), b.port, BrokerConnectionPurpose::Main))?;
+        let address = self
+            .view
+            .read()
+            .brokers
+            .get(&node)
+            .map(|broker| (broker.host.clone(), broker.port, BrokerConnectionPurpose::Main))?;
         self.slots.lock().get(&address)?.open()
     }
 

@@ -306,8 +306,8 @@ impl<'a> Iterator for RecordIter<'a> {
     fn size_hint(&self) -> (usize, Option<usize>) {
         // A record takes at least seven bytes. Cap the hint accordingly, so that a false count cannot make a caller
         // over-allocate.
-        let left = (self.count - self.index).max(0) as usize;
-        (0, Some(left.min((self.body.len() - self.at) / 7 + 1)))
+        let remaining = (self.count - self.index).max(0) as usize;
+        (0, Some(remaining.min((self.body.len() - self.at) / 7 + 1)))
     }
 }
 

@@ -40,8 +40,8 @@ pub(crate) fn certified(
     let mut problem = "it has no private key".to_owned();
     for key in keys {
         match find_certificate(key, certificates, provider) {
-            Ok((own, signing)) => return Ok(CertifiedKey::new(chain(own, certificates), signing)),
-            Err(other) => problem = other,
+            Ok((leaf, signing_key)) => return Ok(CertifiedKey::new(chain(leaf, certificates), signing_key)),
+            Err(error) => problem = error,
         }
     }
     Err(problem)

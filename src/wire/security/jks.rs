@@ -79,8 +79,8 @@ pub fn read(
 }
 
 fn take<'a>(rest: &mut &'a [u8], length: usize) -> Result<&'a [u8], String> {
-    let (taken, left) = rest.split_at_checked(length).ok_or("it is truncated")?;
-    *rest = left;
+    let (taken, remainder) = rest.split_at_checked(length).ok_or("it is truncated")?;
+    *rest = remainder;
     Ok(taken)
 }
 

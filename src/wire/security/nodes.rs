@@ -236,8 +236,8 @@ fn has_others(values: &ConfigValues) -> Result<bool, String> {
 /// Returns the host at which other nodes reach this node's listener, or an empty string if it is unknown.
 fn host(values: &ConfigValues, name: &str, role: ListenerRole) -> Result<String, String> {
     if role == ListenerRole::Controller {
-        let own = listener::bound(values, role)?;
-        let Some(ListenerSpec { endpoint, .. }) = own.first() else { return Ok(String::new()) };
+        let bound_listeners = listener::bound(values, role)?;
+        let Some(ListenerSpec { endpoint, .. }) = bound_listeners.first() else { return Ok(String::new()) };
         return Ok(listener::advertised_controller(values, &endpoint.host, endpoint.port)?.0);
     }
     let advertised = listener::advertised(values)?;

@@ -75,6 +75,7 @@ fn block(label: &str, body: &str) -> Result<PemBlock, String> {
             cipher = value.map(str::to_owned);
         }
     }
+
     let bytes = BASE64.decode(words.collect::<String>());
     let bytes = bytes.map_err(|_| format!("its {label} is damaged: it is not valid base64"))?;
     Ok(PemBlock { label: label.to_owned(), cipher, bytes })

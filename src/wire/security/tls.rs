@@ -84,15 +84,17 @@ impl TlsSettings {
     pub fn from_config(keys: &SecurityConfigReader<'_>) -> Result<TlsSettings, SecurityConfigError> {
         let secret = |text: Option<String>| text.filter(|text| !text.is_empty()).map(Secret::new);
         let inline = |key: &'static str, text| secret(text).map(|text| KeystoreSource::Inline(key, text));
-        let file = |key: &'static str, text: Option<String>| {
+        let from_file = |key: &'static str, text: Option<String>| {
             text.filter(|text| !text.is_empty()).map(|path| KeystoreSource::File(key, path))
         };
 
         let store = inline(key::SSL_KEYSTORE_CERTIFICATE_CHAIN.name(), keys.get(key::SSL_KEYSTORE_CERTIFICATE_CHAIN))
-            .or_else(|| file(key::SSL_KEYSTORE_LOCATION.name(), keys.get(key::SSL_KEYSTORE_LOCATION)))
-            .or_else(|| file(key::SSL_CERTIFICATE_LOCATION.name(), keys.client_only(key::SSL_CERTIFICATE_LOCATION)));
+            .or_else(|| from_file(key::SSL_KEYSTORE_LOCATION.name(), keys.get(key::SSL_KEYSTORE_LOCATION)))
+            .or_else(|| {
+                from_file(key::SSL_CERTIFICATE_LOCATION.name(), keys.client_only(key::SSL_CERTIFICATE_LOCATION))
+            });
         let private_key = inline(key::SSL_KEYSTORE_KEY.name(), keys.get(key::SSL_KEYSTORE_KEY))
-            .or_else(|| file(key::SSL_KEY_LOCATION.name(), keys.client_only(key::SSL_KEY_LOCATION)));
+            .or_else(|| from_file(key::SSL_KEY_LOCATION.name(), keys.client_only(key::SSL_KEY_LOCATION)));
         let identity = match (store, private_key) {
             (Some(store), key) => Some(TlsIdentitySource {
                 store,
@@ -107,7 +109,7 @@ impl TlsSettings {
         };
 
         let trust = inline(key::SSL_TRUSTSTORE_CERTIFICATES.name(), keys.get(key::SSL_TRUSTSTORE_CERTIFICATES))
-            .or_else(|| file(key::SSL_TRUSTSTORE_LOCATION.name(), keys.get(key::SSL_TRUSTSTORE_LOCATION)));
+            .or_else(|| from_file(key::SSL_TRUSTSTORE_LOCATION.name(), keys.get(key::SSL_TRUSTSTORE_LOCATION)));
         let identification_algorithm = keys.get(key::SSL_ENDPOINT_IDENTIFICATION_ALGORITHM);
         Ok(TlsSettings {
             identity,
@@ -183,6 +185,7 @@ impl TlsSettings {
             Ok(trust) => trust,
             Err(error) => return Some(error.0),
         };
+
         let name = ServerName::try_from(host.to_owned()).ok()?;
         let now = UnixTime::since_unix_epoch(Duration::from_millis(u64::try_from(now).unwrap_or(0)));
         let (own, issuers) = own.cert.split_first()?;

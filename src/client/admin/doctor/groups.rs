@@ -303,7 +303,8 @@ fn lag(
 fn lag_growth(group: &GroupDiagnostics) -> Offset {
     let Some(second) = &group.second else { return 0 };
     let (Ok(before), Ok(after)) = (&group.first.committed, &second.committed) else { return 0 };
-    if after.iter().any(|(partition, now)| before.get(partition).is_none_or(|then| then.offset < now.offset)) {
+    if after.iter().any(|(partition, later)| before.get(partition).is_none_or(|earlier| earlier.offset < later.offset))
+    {
         return 0;
     }
 

@@ -377,7 +377,7 @@ impl Consumer {
     pub fn poll_events(&mut self) -> Result<Vec<RebalanceEvent>> {
         self.check_open()?;
         let Some(group) = self.group.as_ref().filter(|_| self.subscription.is_shared()) else { return Ok(Vec::new()) };
-        let _polling = ConsumerPollGuard::begin(&group.link);
+        let _poll_guard = ConsumerPollGuard::begin(&group.link);
         self.step()
     }
 

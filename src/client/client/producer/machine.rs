@@ -166,8 +166,8 @@ impl ProducerStateMachine {
     }
 
     /// Handles the response to a request, or the request's failure. With `acks=0`, the response is empty.
-    pub fn answered(&mut self, now: Duration, sent: Vec<InFlightBatch>, answer: Result<ProduceResponse>) {
-        self.partitions.answered(now, sent, answer);
+    pub fn answered(&mut self, now: Duration, sent: Vec<InFlightBatch>, result: Result<ProduceResponse>) {
+        self.partitions.answered(now, sent, result);
         self.deliver(now);
     }
 
@@ -183,8 +183,8 @@ impl ProducerStateMachine {
     }
 
     /// Handles the response to [`ProducerStateMachine::identity_request`].
-    pub fn identified(&mut self, now: Duration, answer: Result<InitProducerIdResponse>) {
-        self.partitions.identified(now, answer);
+    pub fn identified(&mut self, now: Duration, result: Result<InitProducerIdResponse>) {
+        self.partitions.identified(now, result);
         self.deliver(now);
     }
 
@@ -194,9 +194,9 @@ impl ProducerStateMachine {
     }
 
     /// Handles the response to [`ProducerStateMachine::transaction_call`].
-    pub fn transaction_answered(&mut self, now: Duration, answer: Result<TxnResponse>) {
+    pub fn transaction_answered(&mut self, now: Duration, result: Result<TxnResponse>) {
         if let Some(transactions) = &self.accumulator.transactions {
-            transactions.pass(|transaction| transaction.answered(now, answer));
+            transactions.pass(|transaction| transaction.answered(now, result));
         }
     }
 
@@ -204,10 +204,16 @@ impl ProducerStateMachine {
     pub fn wake_at(&mut self, now: Duration) -> Option<Duration> {
         self.deliver(now);
         let transactions = self.accumulator.transactions.as_ref();
-        let coordinator = transactions.and_then(|transactions| transactions.pass(|transaction| transaction.wake_at()));
+        let transaction_deadline =
+            transactions.and_then(|transactions| transactions.pass(|transaction| transaction.wake_at()));
         // The other batches of a failed transaction fail in the next turn.
-        let again = (self.has_failed && transactions.is_some()).then_some(now);
-        self.partitions.wake_at(self.accumulator.in_a_hurry()).into_iter().chain(coordinator).chain(again).min()
+        let next_turn = (self.has_failed && transactions.is_some()).then_some(now);
+        self.partitions
+            .wake_at(self.accumulator.in_a_hurry())
+            .into_iter()
+            .chain(transaction_deadline)
+            .chain(next_turn)
+            .min()
     }
 
     fn deliver(&mut self, now: Duration) {

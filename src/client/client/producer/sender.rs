@@ -231,11 +231,11 @@ impl ProducerSender {
         }
     }
 
-    fn count_response(&self, now: Duration, batches: &[InFlightBatch], answer: &Result<ProduceResponse>) {
+    fn count_response(&self, now: Duration, batches: &[InFlightBatch], result: &Result<ProduceResponse>) {
         let mut counters = self.accumulator.counters.lock();
         counters.requests_in_flight = counters.requests_in_flight.saturating_sub(1);
         // With `acks=0`, there is no response to measure.
-        if let (Ok(response), Some(batch)) = (answer, batches.first())
+        if let (Ok(response), Some(batch)) = (result, batches.first())
             && self.config.acks != 0
         {
             counters.latency.record_latency(now, batch.at);
@@ -343,8 +343,8 @@ impl ProducerSender {
             let size = batch_size::largest_joined(self.network.clone(), self.config.clone(), topic.clone());
             self.tasks.push(Box::pin(async move { SenderEvent::Limited(topic, size.await) }));
         }
-        for (name, trouble) in news.troubles {
-            match trouble {
+        for (name, error) in news.troubles {
+            match error {
                 Some(error) => self.network.note_trouble(&name, &error),
                 None => self.network.troubles().passed(&name),
             }

@@ -198,8 +198,8 @@ fn own_headers(letter: &RecordView<'_>) -> usize {
 
 /// Returns the value of the header `__dlq.errors.NAME` that this letter added.
 fn header<'a>(letter: &RecordView<'a>, name: &str) -> Option<&'a str> {
-    let own = letter.headers.skip(own_headers(letter));
-    let headers = own.filter(|header| header.key.strip_prefix(PREFIX) == Some(name.as_bytes()));
+    let added = letter.headers.skip(own_headers(letter));
+    let headers = added.filter(|header| header.key.strip_prefix(PREFIX) == Some(name.as_bytes()));
     std::str::from_utf8(headers.last()?.value?).ok()
 }
 

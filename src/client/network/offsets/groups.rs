@@ -193,8 +193,9 @@ pub fn of_current_topics(
     view: &MetadataSnapshot,
     mut offsets: HashMap<TopicPartition, CommittedOffset>,
 ) -> HashMap<TopicPartition, CommittedOffset> {
-    let differ = |own: Uuid, current: Uuid| own != current && !own.is_zero() && !current.is_zero();
-    for (partition, _) in offsets.extract_if(|name, offset| differ(offset.topic_id, view.topic_id(&name.topic))) {
+    let is_recreated =
+        |read_from: Uuid, current: Uuid| read_from != current && !read_from.is_zero() && !current.is_zero();
+    for (partition, _) in offsets.extract_if(|name, offset| is_recreated(offset.topic_id, view.topic_id(&name.topic))) {
         tracing::warn!(%partition, "the topic was recreated, so the old topic's offset was not committed");
     }
     offsets

@@ -56,9 +56,9 @@ impl KerberosAcceptor {
     fn begin(&self) -> Result<(Context, Credential), KerberosError> {
         let library = GssApiLibrary::get()?;
         let name = self.principal.as_deref().map(|principal| library.principal(principal)).transpose()?;
-        let own =
+        let credential =
             library.credential(name.as_ref(), GssCredentialUsage::Accept, &[(c"keytab", self.keytab.as_c_str())])?;
-        Ok((Context::new(library), own))
+        Ok((Context::new(library), credential))
     }
 
     fn user(&self, principal: &str) -> Result<String, SaslResponse> {

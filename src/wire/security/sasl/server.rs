@@ -190,9 +190,9 @@ impl SaslServerExchange {
             SaslExchangeState::Kerberos(server) => server,
             _ => kerberos::KerberosSaslServer::default(),
         };
-        let answer = server.respond(message, acceptor);
+        let response = server.respond(message, acceptor);
         self.state = SaslExchangeState::Kerberos(server);
-        answer
+        response
     }
 
     fn answer_token(&mut self, message: &[u8], accounts: &dyn SaslCredentialStore, now: Timestamp) -> SaslResponse {

@@ -432,8 +432,8 @@ impl PartitionProduceState {
     /// Returns when the oldest batch that is not in flight was created.
     pub(super) fn oldest(&self) -> Option<Duration> {
         let refused = self.refused.first().map(|(sealed, _)| sealed.created);
-        let again = self.again.front().map(|sealed| sealed.created);
-        refused.into_iter().chain(again).chain(self.queue.oldest()).min()
+        let retried = self.again.front().map(|sealed| sealed.created);
+        refused.into_iter().chain(retried).chain(self.queue.oldest()).min()
     }
 
     /// Returns whether the valid records of a rejected batch can be resent without duplicating or reordering them.
