@@ -139,9 +139,9 @@ impl fmt::Display for TopicOrigin {
             ends.truncate(ends.iter().rposition(|end| *end > 0).unwrap_or(0) + 1);
         }
 
-        f.write_str(
-            &serde_json::to_string(&TopicLineage { version: VERSION, lives: incarnations }).map_err(|_| fmt::Error)?,
-        )
+        let lineage = TopicLineage { version: VERSION, lives: incarnations };
+        let json = serde_json::to_string(&lineage).map_err(|_| fmt::Error)?;
+        f.write_str(&json)
     }
 }
 

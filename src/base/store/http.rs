@@ -83,7 +83,11 @@ impl StoreHttpConnector {
     /// Returns an error if S3 responded that the bucket is in another region.
     fn check_region(&self, response: &HttpResponse) -> Result<(), HttpError> {
         let status = response.status().as_u16();
-        let (301 | 400, Some(configured)) = (status, self.region.clone()) else { return Ok(()) };
+        if !matches!(status, 301 | 400) {
+            return Ok(());
+        }
+        let Some(configured) = self.region.clone() else { return Ok(()) };
+
         let actual = response.headers().get("x-amz-bucket-region").and_then(|region| region.to_str().ok());
         let cause = match actual {
             Some(actual) if actual != configured => WrongRegionError::Known { configured, actual: actual.to_owned() },

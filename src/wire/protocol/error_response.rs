@@ -270,7 +270,9 @@ pub fn int(request: &mut dyn VisitMessageFields, version: i16, name: &str) -> Op
 pub fn text(request: &mut dyn VisitMessageFields, version: i16, name: &str) -> Option<Str> {
     let mut found = None;
     request.each_field(version, &mut |field| {
-        if let (true, Some(EchoedRequestField::Text(text))) = (field.name == name, read(field.value, version)) {
+        if field.name == name
+            && let Some(EchoedRequestField::Text(text)) = read(field.value, version)
+        {
             found = Some(text);
         }
     });

@@ -122,8 +122,9 @@ impl TlsSettings {
 
     /// Returns the paths of all files with certificates and keys.
     pub fn files(&self) -> impl Iterator<Item = &str> {
-        let own = self.identity.iter().flat_map(|own| [Some(&own.store), own.key.as_ref()]);
-        own.flatten().chain(self.trust.iter().map(|(source, _)| source)).filter_map(file)
+        let identity_sources = self.identity.iter().flat_map(|identity| [Some(&identity.store), identity.key.as_ref()]);
+        let trust_sources = self.trust.iter().map(|(source, _)| source);
+        identity_sources.flatten().chain(trust_sources).filter_map(file)
     }
 
     /// Returns these settings without a client certificate, for connecting to servers other than brokers.
@@ -180,7 +181,7 @@ impl TlsSettings {
     /// Returns `None` if the certificate would be accepted, or if it cannot be loaded.
     pub fn refusal_of_itself(&self, host: &str, now: Timestamp) -> Option<String> {
         let provider = self.provider().ok()?;
-        let own = self.identity.as_ref()?.load(&provider).ok()?;
+        let identity = self.identity.as_ref()?.load(&provider).ok()?;
         let trust = match self.trust(&provider, true) {
             Ok(trust) => trust,
             Err(error) => return Some(error.0),
@@ -188,9 +189,9 @@ impl TlsSettings {
 
         let name = ServerName::try_from(host.to_owned()).ok()?;
         let now = UnixTime::since_unix_epoch(Duration::from_millis(u64::try_from(now).unwrap_or(0)));
-        let (own, issuers) = own.cert.split_first()?;
-        let refused = trust.verify_server_cert(own, issuers, &name, &[], now).err()?;
-        Some(explain(&io::Error::other(refused), host))
+        let (leaf, issuers) = identity.cert.split_first()?;
+        let error = trust.verify_server_cert(leaf, issuers, &name, &[], now).err()?;
+        Some(explain(&io::Error::other(error), host))
     }
 
     /// Returns the enabled TLS versions.

@@ -182,11 +182,14 @@ impl Consumer {
     /// is cleared, and the offset is committed by topic name.
     pub fn with_topic_ids(&self, mut offsets: OffsetsToCommit, are_positions: bool) -> OffsetsToCommit {
         let assignment = self.assignment.lock();
-        for (name, offset) in
-            offsets.iter_mut().filter(|(_, committed)| !assignment.read_topics.contains(&committed.topic_id))
-        {
-            offset.topic_id =
-                assignment.get(name).filter(|_| are_positions).map_or(Uuid::ZERO, |partition| partition.read_from);
+        for (name, offset) in &mut offsets {
+            if assignment.read_topics.contains(&offset.topic_id) {
+                continue;
+            }
+            offset.topic_id = match assignment.get(name) {
+                Some(partition) if are_positions => partition.read_from,
+                _ => Uuid::ZERO,
+            };
         }
         offsets
     }

@@ -208,12 +208,8 @@ impl ProducerStateMachine {
             transactions.and_then(|transactions| transactions.pass(|transaction| transaction.wake_at()));
         // The other batches of a failed transaction fail in the next turn.
         let next_turn = (self.has_failed && transactions.is_some()).then_some(now);
-        self.partitions
-            .wake_at(self.accumulator.in_a_hurry())
-            .into_iter()
-            .chain(transaction_deadline)
-            .chain(next_turn)
-            .min()
+        let batch_deadline = self.partitions.wake_at(self.accumulator.in_a_hurry());
+        [batch_deadline, transaction_deadline, next_turn].into_iter().flatten().min()
     }
 
     fn deliver(&mut self, now: Duration) {

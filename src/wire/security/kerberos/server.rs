@@ -133,8 +133,9 @@ impl KerberosSaslServer {
 
 /// Converts an error into a rejection. The library's message may contain local paths, so it is logged but not sent to
 /// the client.
-fn refused(KerberosError { reason, text }: KerberosError) -> SaslResponse {
-    let what = match reason {
+fn refused(error: KerberosError) -> SaslResponse {
+    let KerberosError { reason, text } = error;
+    let problem = match reason {
         KerberosErrorKind::Skew => "the clocks of the client and the broker differ too much",
         KerberosErrorKind::Expired => "the Kerberos ticket has expired",
         KerberosErrorKind::WrongKey => {
@@ -142,5 +143,5 @@ fn refused(KerberosError { reason, text }: KerberosError) -> SaslResponse {
         }
         _ => "the Kerberos ticket is invalid",
     };
-    SaslResponse::Refused { message: format!("Authentication failed: {what}"), cause: format!("{what} ({text})") }
+    SaslResponse::Refused { message: format!("Authentication failed: {problem}"), cause: format!("{problem} ({text})") }
 }
