@@ -28,13 +28,13 @@ pub struct BulkProducer<'a> {
     topic: Arc<str>,
     queues: Arc<TopicBatchQueues>,
     /// Whether the partition count has been refreshed since the last harvest.
-    learnt: bool,
+    has_fetched_metadata: bool,
     /// The monotonic time at which `buffer.memory` became exhausted.
     full_since: Option<Duration>,
     /// Disables `linger.ms` from the first call to [`BulkProducer::finish`] onward, including between calls.
-    hurry: Option<FlushInProgressGuard<'a>>,
+    flush_guard: Option<FlushInProgressGuard<'a>>,
     /// Makes quota throttling slow the send down instead of failing records.
-    _patience: LingerGuard<'a>,
+    _linger_guard: LingerGuard<'a>,
     runs: BulkDeliveryTracker,
     batch_size: AdaptiveBatchSize,
 }
@@ -142,10 +142,10 @@ impl<'a> BulkProducer<'a> {
             producer,
             topic: topic.clone(),
             queues,
-            learnt: false,
+            has_fetched_metadata: false,
             full_since: None,
-            hurry: None,
-            _patience: producer.accumulator.patience(),
+            flush_guard: None,
+            _linger_guard: producer.accumulator.patience(),
             runs: BulkDeliveryTracker::default(),
             batch_size: AdaptiveBatchSize::new(&producer.config),
         })
@@ -245,7 +245,7 @@ impl<'a> BulkProducer<'a> {
                     });
                 }
                 RecordAppendRejection::Topic => {
-                    if !self.learnt {
+                    if !self.has_fetched_metadata {
                         let fetched = connector.runtime.block_on(async {
                             tokio::select! {
                                 fetched = producer.fetch_topic_metadata(record, max_block) => Some(fetched),
@@ -254,7 +254,7 @@ impl<'a> BulkProducer<'a> {
                         });
                         match fetched {
                             None => return Ok(false),
-                            Some(Ok(()) | Err(ClientError::Invalid(_))) => self.learnt = true,
+                            Some(Ok(()) | Err(ClientError::Invalid(_))) => self.has_fetched_metadata = true,
                             Some(Err(error)) => return Err(error),
                         }
                         self.look_up();
@@ -300,7 +300,7 @@ impl<'a> BulkProducer<'a> {
 
     /// Collects the results of completed batches. Never blocks.
     pub fn harvest(&mut self) {
-        self.learnt = false;
+        self.has_fetched_metadata = false;
         self.look_up();
         self.runs.harvest();
     }
@@ -315,7 +315,7 @@ impl<'a> BulkProducer<'a> {
     pub fn finish(&mut self, deadline: Duration) -> bool {
         let connector = self.producer.network.connector();
         let producer = self.producer;
-        self.hurry.get_or_insert_with(|| producer.accumulator.hurry());
+        self.flush_guard.get_or_insert_with(|| producer.accumulator.hurry());
         self.runs.close_all();
 
         loop {

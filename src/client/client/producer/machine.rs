@@ -59,7 +59,7 @@ pub struct ProducerStateMachineOutput {
 pub struct ProducerStateMachine {
     accumulator: Arc<RecordAccumulator>,
     partitions: ProduceBatchScheduler,
-    news: ProducerStateMachineOutput,
+    output: ProducerStateMachineOutput,
     /// Whether a batch has failed in this turn.
     has_failed: bool,
     /// A bug that simulations inject on purpose: failed records are not reported to the transaction.
@@ -74,7 +74,7 @@ impl ProducerStateMachine {
         ProducerStateMachine {
             accumulator,
             partitions,
-            news: ProducerStateMachineOutput::default(),
+            output: ProducerStateMachineOutput::default(),
             has_failed: false,
             #[cfg(any(test, feature = "test-util"))]
             forgets_failures: false,
@@ -88,7 +88,7 @@ impl ProducerStateMachine {
 
     /// Takes the output accumulated since the last call.
     pub fn take_news(&mut self) -> ProducerStateMachineOutput {
-        std::mem::take(&mut self.news)
+        std::mem::take(&mut self.output)
     }
 
     /// Extends `delivery.timeout.ms` while a table is being sent. With `Some`, the timeout runs from the end of quota
@@ -135,7 +135,7 @@ impl ProducerStateMachine {
         view: &MetadataSnapshot,
         may_send: impl FnMut(NodeId) -> bool,
     ) -> Vec<OutgoingProduceRequest> {
-        let context = ProducerSendContext { now, view, hurry: self.accumulator.in_a_hurry() };
+        let context = ProducerSendContext { now, view, skips_linger: self.accumulator.in_a_hurry() };
         let Some(transactions) = &self.accumulator.transactions else {
             let requests = self.partitions.requests(&context, may_send, |_, _| true);
             return requests.into_iter().map(|(node, sent)| self.outgoing(node, sent)).collect();
@@ -214,9 +214,9 @@ impl ProducerStateMachine {
 
     fn deliver(&mut self, now: Duration) {
         let results = self.partitions.take_results();
-        self.news.troubles.extend(results.troubles);
-        self.news.wants_metadata |= results.wants_metadata;
-        self.news.wants_limits.extend(results.wants_limits);
+        self.output.troubles.extend(results.troubles);
+        self.output.wants_metadata |= results.wants_metadata;
+        self.output.wants_limits.extend(results.wants_limits);
         results.joined.iter().for_each(|batch| self.accumulator.release(batch, 0));
         for (whole, parts) in results.split {
             parts.iter().for_each(|part| self.accumulator.track(part));

@@ -79,14 +79,14 @@ impl UnsentBatchQueue {
         UnsentBatchQueue { topic, partition, inner, slot, is_deleted, busy_batch_size, ratio }
     }
 
-    /// Returns the next batch to send at `now`: a full one, or the open one if it has waited for `linger` or `hurry` is
-    /// set.
-    pub(crate) fn take(&self, now: Duration, linger: Duration, hurry: bool) -> Option<UnsentBatch> {
+    /// Returns the next batch to send at `now`: a full one, or the open one if it has waited for `linger` or
+    /// `skips_linger` is set.
+    pub(crate) fn take(&self, now: Duration, linger: Duration, skips_linger: bool) -> Option<UnsentBatch> {
         let mut inner = self.inner.lock();
         if let Some(full) = inner.full.pop_front() {
             return Some(full);
         }
-        inner.open.take_if(|open| hurry || now >= open.created + linger)
+        inner.open.take_if(|open| skips_linger || now >= open.created + linger)
     }
 
     /// Merges the following full batches into `first` for as long as it stays within `size` bytes. Returns the merged
@@ -116,9 +116,9 @@ impl UnsentBatchQueue {
 
     /// Returns the time at which [`UnsentBatchQueue::take`] will return a batch. If the queue is empty, marks it as off
     /// the sender's list and returns `None`.
-    pub(crate) fn due(&self, linger: Duration, hurry: bool) -> Option<Duration> {
+    pub(crate) fn due(&self, linger: Duration, skips_linger: bool) -> Option<Duration> {
         let mut inner = self.inner.lock();
-        if !inner.full.is_empty() || (hurry && inner.open.is_some()) {
+        if !inner.full.is_empty() || (skips_linger && inner.open.is_some()) {
             return Some(Duration::ZERO);
         }
         match &inner.open {

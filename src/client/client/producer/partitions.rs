@@ -90,7 +90,7 @@ pub(crate) struct ProducerSendContext<'a> {
     /// The cluster's metadata.
     pub(crate) view: &'a MetadataSnapshot,
     /// Whether batches are sent without waiting for `linger.ms`.
-    pub(crate) hurry: bool,
+    pub(crate) skips_linger: bool,
 }
 
 /// Schedules the batches of all of a producer's partitions.
@@ -305,7 +305,7 @@ impl ProduceBatchScheduler {
             let drain_context = BatchDrainContext {
                 now: context.now,
                 linger: self.config.linger,
-                hurry: context.hurry,
+                skips_linger: context.skips_linger,
                 leader,
                 idempotent: self.config.idempotent,
                 identity: self.identity,
@@ -362,13 +362,13 @@ impl ProduceBatchScheduler {
         }
     }
 
-    /// Ends a turn and returns the deadline for the next one. With `hurry`, batches do not wait for `linger.ms`.
-    pub(crate) fn wake_at(&mut self, hurry: bool) -> Option<Duration> {
+    /// Ends a turn and returns the deadline for the next one. With `skips_linger`, batches do not wait for `linger.ms`.
+    pub(crate) fn wake_at(&mut self, skips_linger: bool) -> Option<Duration> {
         self.first = self.first.wrapping_add(1);
         let linger = self.config.linger;
         self.active.retain(|slot| {
             let partition = &mut self.all[*slot];
-            partition.active = partition.queue.due(linger, hurry).is_some() || !partition.is_idle();
+            partition.active = partition.queue.due(linger, skips_linger).is_some() || !partition.is_idle();
             partition.active
         });
         let expiries = self.active.iter().filter_map(|slot| Some(self.expires_at(*slot, self.all[*slot].oldest()?)));

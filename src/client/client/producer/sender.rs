@@ -156,7 +156,7 @@ impl ProducerSender {
         self.send_transaction_request(now);
 
         let wake_at = self.machine.wake_at(now);
-        self.note_news();
+        self.handle_machine_output();
         let next_report = self.log_failures(now);
         let next_warning = self.brokers.warn_if_silent(now);
         let deadlines = [wake_at, self.brokers.take_wake_at(), self.refresh(now), next_report, next_warning];
@@ -336,14 +336,14 @@ impl ProducerSender {
         }
     }
 
-    fn note_news(&mut self) {
-        let news = self.machine.take_news();
-        self.refreshing.is_needed |= news.wants_metadata;
-        for topic in news.wants_limits {
+    fn handle_machine_output(&mut self) {
+        let output = self.machine.take_news();
+        self.refreshing.is_needed |= output.wants_metadata;
+        for topic in output.wants_limits {
             let size = batch_size::largest_joined(self.network.clone(), self.config.clone(), topic.clone());
             self.tasks.push(Box::pin(async move { SenderEvent::Limited(topic, size.await) }));
         }
-        for (name, error) in news.troubles {
+        for (name, error) in output.troubles {
             match error {
                 Some(error) => self.network.note_trouble(&name, &error),
                 None => self.network.troubles().passed(&name),

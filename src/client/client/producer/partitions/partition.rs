@@ -146,7 +146,7 @@ pub(super) struct BatchDrainContext {
     /// `linger.ms`
     pub(super) linger: Duration,
     /// Whether batches are sent without waiting for `linger.ms`.
-    pub(super) hurry: bool,
+    pub(super) skips_linger: bool,
     /// The partition's leader.
     pub(super) leader: NodeId,
     /// Whether batches get sequence numbers.
@@ -248,7 +248,7 @@ impl PartitionProduceState {
         if context.idempotent {
             match context.identity {
                 None => {
-                    return match self.queue.due(context.linger, context.hurry) {
+                    return match self.queue.due(context.linger, context.skips_linger) {
                         Some(due) if due <= context.now => PartitionSendAction::NeedsIdentity,
                         due => PartitionSendAction::Later(due),
                     };
@@ -268,8 +268,8 @@ impl PartitionProduceState {
             }
         }
 
-        let Some(mut waiting) = self.queue.take(context.now, context.linger, context.hurry) else {
-            return PartitionSendAction::Later(self.queue.due(context.linger, context.hurry));
+        let Some(mut waiting) = self.queue.take(context.now, context.linger, context.skips_linger) else {
+            return PartitionSendAction::Later(self.queue.due(context.linger, context.skips_linger));
         };
         if self.joining.size() > 0 {
             self.joined = self.queue.join(&mut waiting, self.joining.size());

@@ -66,7 +66,7 @@ impl Bench {
     /// Returns the next request to any broker.
     fn next(&mut self) -> Option<(NodeId, Vec<InFlightBatch>)> {
         self.partitions.collect(self.accumulator.take_listed());
-        let turn = ProducerSendContext { now: self.now(), view: &self.view, hurry: false };
+        let turn = ProducerSendContext { now: self.now(), view: &self.view, skips_linger: false };
         let next = self.partitions.requests(&turn, |_| true, |_, _| true).pop();
         self.deliver();
         next
