@@ -387,7 +387,8 @@ fn try_check(values: &ConfigValues) -> Result<(), String> {
         let names: Vec<&str> = advertised.iter().map(|endpoint| endpoint.name.as_str()).collect();
         let advertised = names.join(", ");
         return Err(format!(
-            "inter.broker.listener.name is {inter_broker_name}: it must be one of the advertised listeners, {advertised}"
+            "inter.broker.listener.name is {inter_broker_name}: it must be one of the advertised listeners, \
+             {advertised}"
         ));
     }
     Ok(())

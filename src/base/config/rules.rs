@@ -158,7 +158,8 @@ fn quorum_rules(values: &ConfigValues) -> Option<String> {
     }
     if values.get(broker::CONTROLLER_QUORUM_AUTO_JOIN_ENABLE) && !has_role("controller") {
         return Some(format!(
-            "controller.quorum.auto.join.enable is true and process.roles is {roles_text}: only a controller can be a voter"
+            "controller.quorum.auto.join.enable is true and process.roles is {roles_text}: only a controller can be \
+             a voter"
         ));
     }
     if !voters.is_empty() && is_voter != has_role("controller") {

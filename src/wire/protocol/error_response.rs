@@ -175,8 +175,8 @@ pub fn split(request: &dyn AnyMessage, version: i16, topic: &TopicNameAndId) -> 
     Some((topic_part, remainder))
 }
 
-/// Copies `request` with only `topic` if `keep_matching`, or else with only the other topics. Returns `None` if no topic
-/// is left.
+/// Copies `request` with only `topic` if `keep_matching`, or else with only the other topics. Returns `None` if no
+/// topic is left.
 fn filter_topics(
     request: &dyn AnyMessage,
     version: i16,

@@ -134,7 +134,7 @@ impl BalancerClusterModel {
                     let dirs = dirs?;
                     let is_cordoned = dirs.iter().all(|dir| dir.is_cordoned);
                     if is_cordoned {
-                        self.cordoned.extend([id]);
+                        self.cordoned.push(id);
                     }
                     if leaving.contains(&id) {
                         let replicas = dirs.iter().flat_map(|dir| &dir.replicas);

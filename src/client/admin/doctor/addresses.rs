@@ -118,8 +118,8 @@ fn advertised(diagnostics: &ClusterDiagnostics, reached: &ConnectivityCheck, rep
             report.problem(
                 DiagnosticCode::AdvertisedUnreachable,
                 format!(
-                    "{} of {} advertise addresses that this host cannot reach ({}): {outage_advice}set advertised.listeners \
-                     on each broker to an address that its clients can reach.",
+                    "{} of {} advertise addresses that this host cannot reach ({}): {outage_advice}set \
+                     advertised.listeners on each broker to an address that its clients can reach.",
                     unreachable.len(),
                     counted(diagnostics.brokers.len(), "broker"),
                     truncated_list(failures),

@@ -91,9 +91,9 @@ fn members(
                 DiagnosticCode::Rebalancing,
                 format!(
                     "Group {id} is still rebalancing after a second, and its members receive no records meanwhile. It \
-                     is waiting for a member that is not polling ({member_labels}). Close any unused consumers. A member whose \
-                     process has exited is removed after its session.timeout.ms; the others must poll more often than \
-                     max.poll.interval.ms."
+                     is waiting for a member that is not polling ({member_labels}). Close any unused consumers. A \
+                     member whose process has exited is removed after its session.timeout.ms; the others must poll \
+                     more often than max.poll.interval.ms."
                 ),
             );
         } else {
@@ -120,8 +120,8 @@ fn members(
             report.problem(
                 DiagnosticCode::NotSubscribed,
                 format!(
-                    "No member of group {id} reads topic {}, because they read {subscribed}: check the topics that the consumer \
-                     subscribes to.",
+                    "No member of group {id} reads topic {}, because they read {subscribed}: check the topics that \
+                     the consumer subscribes to.",
                     topic.name
                 ),
             );
@@ -194,7 +194,6 @@ fn offsets(
     };
     let past_end: Vec<_> =
         partitions.iter().filter(|progress| progress.committed.is_some_and(|offset| offset > progress.end)).collect();
-
     if !past_end.is_empty() {
         let details = past_end.iter().map(|progress| {
             format!("{} at {}, which ends at {}", progress.partition, progress.committed.unwrap_or(0), progress.end)

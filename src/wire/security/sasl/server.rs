@@ -148,7 +148,7 @@ impl SaslServerExchange {
         }
     }
 
-    /// Responds to the first SCRAM message. An unknown user is challenged too, so that it cannot be told from a known one.
+    /// Responds to the first SCRAM message. An unknown user is challenged too, so that it looks like a known one.
     fn challenge(
         &mut self,
         hash: scram::ScramHashAlgorithm,
