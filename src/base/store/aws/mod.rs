@@ -81,15 +81,7 @@ impl S3Client {
             | CredentialSource::InstanceMetadata => None,
         };
 
-        if let Some(endpoint) = settings.get(Key::S3Endpoint).map(str::to_owned) {
-            settings.set(Key::Endpoint, &endpoint);
-        }
-        if settings.get(Key::Endpoint).is_some_and(|endpoint| endpoint.starts_with("http://")) {
-            settings.set(Key::Client(ClientConfigKey::AllowHttp), "true");
-        }
-        let region = settings.get(Key::DefaultRegion).unwrap_or("us-east-1").to_owned();
-        settings.set_default(Key::Region, Some(&region));
-        set_china_endpoints(&mut settings, url);
+        complete_endpoint_settings(&mut settings, url);
 
         let refused = |source| OpenStoreError::Refused { url: url.to_owned(), source };
         let mut builder = AmazonS3Builder::new()
@@ -142,6 +134,20 @@ impl fmt::Debug for S3Client {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("S3Client").finish_non_exhaustive()
     }
+}
+
+/// Derives the endpoint and region settings that `object_store` needs from those that were given.
+fn complete_endpoint_settings(settings: &mut CloudClientSettings<Key>, url: &str) {
+    if let Some(endpoint) = settings.get(Key::S3Endpoint).map(str::to_owned) {
+        settings.set(Key::Endpoint, &endpoint);
+    }
+    if settings.get(Key::Endpoint).is_some_and(|endpoint| endpoint.starts_with("http://")) {
+        settings.set(Key::Client(ClientConfigKey::AllowHttp), "true");
+    }
+
+    let region = settings.get(Key::DefaultRegion).unwrap_or("us-east-1").to_owned();
+    settings.set_default(Key::Region, Some(&region));
+    set_china_endpoints(settings, url);
 }
 
 /// Sets the default endpoints of China's regions, whose domain `object_store` does not know.
