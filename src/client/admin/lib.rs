@@ -180,23 +180,25 @@ impl Admin {
         error_code: impl Fn(&R::Response) -> Option<ErrorCode>,
     ) -> Result<R::Response> {
         let error_code = &error_code;
-        let last = parking_lot::Mutex::new(None);
+        let last_response = parking_lot::Mutex::new(None);
         let network = &self.network;
-        let kept = &last;
+        let slot = &last_response;
+
         let result = offsets::retrying(network, self.timeout, || async move {
             let response = self.route(request).await?;
             match error_code(&response).filter(|code| code.retriable()) {
                 Some(code) => {
-                    *kept.lock() = Some(response);
+                    *slot.lock() = Some(response);
                     Err(ClientError::kafka(code, R::KEY.name()))
                 }
                 None => Ok(response),
             }
         })
         .await;
+
         // Return the last response if there is one: its per-item results are more useful than a single error.
         match result {
-            Err(error) if error.code().is_some() => last.into_inner().ok_or(error),
+            Err(error) if error.code().is_some() => last_response.into_inner().ok_or(error),
             other => other,
         }
     }
@@ -241,6 +243,7 @@ fn outcome<T>(
     if code == ErrorCode::NONE {
         return Ok(value);
     }
+
     let message = message.map(|message| &**message);
     let error = ClientError::with_message(code, context(), message);
     // If the broker's message already names the missing permission, which may be on another resource such as a topic

@@ -164,16 +164,24 @@ impl TlsServer {
         if is_due {
             self.config.reload_if_changed();
         }
+
         let config = self.config.get().map_err(io::Error::other)?.config.clone();
         let stream = TlsAcceptor::from(config).accept(stream).await?;
+
         let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-        let subject = certificate.map(|certificate| subject(certificate).unwrap_or_default());
-        let user = subject.map(|subject| {
-            self.rules.apply(&subject).ok_or_else(|| {
-                io::Error::other(format!("no rule of ssl.principal.mapping.rules matches the certificate of {subject}"))
-            })
-        });
-        Ok((Box::new(EofTolerantStream(stream)), user.transpose()?))
+        let user = match certificate {
+            Some(certificate) => {
+                let subject = subject(certificate).unwrap_or_default();
+                let user = self.rules.apply(&subject).ok_or_else(|| {
+                    io::Error::other(format!(
+                        "no rule of ssl.principal.mapping.rules matches the certificate of {subject}"
+                    ))
+                })?;
+                Some(user)
+            }
+            None => None,
+        };
+        Ok((Box::new(EofTolerantStream(stream)), user))
     }
 }
 
@@ -183,6 +191,7 @@ fn load(settings: &TlsSettings, client_auth: &str, reading: u64) -> Result<Arc<L
         ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&settings.versions()?)
             .map_err(|cause| SecurityConfigError(format!("ssl.cipher.suites and ssl.enabled.protocols: {cause}")))?;
+
     let builder = if client_auth == "none" {
         builder.with_no_client_auth()
     } else {
@@ -193,17 +202,47 @@ fn load(settings: &TlsSettings, client_auth: &str, reading: u64) -> Result<Arc<L
         let trust = ClientCertificateVerifier::new(provider, trusted, client_auth == "required")?;
         builder.with_client_cert_verifier(Arc::new(trust))
     };
+
     let source = settings.identity.as_ref().ok_or_else(|| {
         SecurityConfigError("ssl.keystore.location is not set: TLS needs a certificate with its key".to_owned())
     })?;
     let identity = source.load(builder.crypto_provider())?;
+
     // Ignore truststore errors, because a listener that does not request client certificates works without a
     // truststore.
     let trusted = settings.trust.as_ref().and_then(|(source, password)| store::trusted(source, password.as_ref()).ok());
     let first_to_expire = first_to_expire(&identity.cert, &trusted.unwrap_or_default());
     let own = identity.cert.first().cloned();
+
     let config = Arc::new(builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(identity))));
     Ok(Arc::new(LoadedTlsConfig { config, reading, first_to_expire, own }))
+}
+
+/// Parses `sasl.enabled.mechanisms`, which must not be empty.
+fn enabled_mechanisms(keys: &SecurityConfigReader<'_>) -> Result<Vec<SaslMechanism>, SecurityConfigError> {
+    let known = SaslMechanism::ALL.map(SaslMechanism::name).join(", ");
+
+    let mut mechanisms = Vec::new();
+    for name in keys.get(key::SASL_ENABLED_MECHANISMS) {
+        let Some(mechanism) = SaslMechanism::named(&name) else {
+            return Err(SecurityConfigError(format!(
+                "sasl.enabled.mechanisms contains the unknown mechanism {name}: expected one or more of {known}"
+            )));
+        };
+        mechanisms.push(mechanism);
+    }
+
+    if mechanisms.is_empty() {
+        return Err(SecurityConfigError(format!("sasl.enabled.mechanisms is empty: expected one or more of {known}")));
+    }
+    Ok(mechanisms)
+}
+
+/// Returns the users and passwords that the JAAS config `text` defines.
+fn parse_passwords(keys: &SecurityConfigReader<'_>, text: &str) -> Result<SaslPlainPasswords, SecurityConfigError> {
+    let module = jaas::parse(text)
+        .map_err(|problem| SecurityConfigError(format!("{}: {problem}", keys.name_of(key::SASL_JAAS_CONFIG))))?;
+    Ok(SaslPlainPasswords::from_module(&module))
 }
 
 /// A listener's SASL settings.
@@ -230,37 +269,26 @@ pub struct SaslSettings {
 
 impl SaslSettings {
     fn new(values: &ConfigValues, keys: &SecurityConfigReader<'_>) -> Result<SaslSettings, SecurityConfigError> {
-        let names = keys.get(key::SASL_ENABLED_MECHANISMS);
-        let known = SaslMechanism::ALL.map(SaslMechanism::name).join(", ");
-        let mechanism = |name: &String| {
-            SaslMechanism::named(name).ok_or_else(|| {
-                SecurityConfigError(format!(
-                    "sasl.enabled.mechanisms contains the unknown mechanism {name}: expected one or more of {known}"
-                ))
-            })
-        };
-        let mechanisms = names.iter().map(mechanism).collect::<Result<Vec<_>, _>>()?;
-        if mechanisms.is_empty() {
-            return Err(SecurityConfigError(format!(
-                "sasl.enabled.mechanisms is empty: expected one or more of {known}"
-            )));
+        let mechanisms = enabled_mechanisms(keys)?;
+        let mut max_sessions = BTreeMap::new();
+        for mechanism in &mechanisms {
+            let max_reauth_ms = keys.of_mechanism(mechanism.name()).get(key::CONNECTIONS_MAX_REAUTH_MS);
+            if let Some(lifetime) = positive(max_reauth_ms) {
+                max_sessions.insert(*mechanism, lifetime);
+            }
         }
+
         let mut logins = SaslSettings {
             passwords: SaslPlainPasswords::default(),
             scram: SaslPlainPasswords::default(),
             issuer: None,
             kerberos: None,
-            max_sessions: mechanisms
-                .iter()
-                .filter_map(|mechanism| {
-                    let keys = keys.of_mechanism(mechanism.name());
-                    Some((*mechanism, positive(keys.get(key::CONNECTIONS_MAX_REAUTH_MS))?))
-                })
-                .collect(),
+            max_sessions,
             delay: positive(values.get(key::CONNECTION_FAILED_AUTHENTICATION_DELAY_MS)).unwrap_or_default(),
             largest_message: usize::try_from(values.get(key::SASL_SERVER_MAX_RECEIVE_SIZE)).unwrap_or(0),
             mechanisms,
         };
+
         if logins.mechanisms.contains(&SaslMechanism::Plain) {
             let keys = keys.of_mechanism(SaslMechanism::Plain.name());
             let text = keys.own(key::SASL_JAAS_CONFIG).flatten().ok_or_else(|| {
@@ -269,26 +297,23 @@ impl SaslSettings {
                     "{name} is not set: PLAIN needs users, as in CLASS required user_app=\"secret\";"
                 ))
             })?;
-            let module = jaas::parse(&text).map_err(|problem| {
-                SecurityConfigError(format!("{}: {problem}", keys.name_of(key::SASL_JAAS_CONFIG)))
-            })?;
-            logins.passwords = SaslPlainPasswords::from_module(&module);
+            logins.passwords = parse_passwords(&keys, &text)?;
         }
+
         for mechanism in [SaslMechanism::ScramSha256, SaslMechanism::ScramSha512] {
             let keys = keys.of_mechanism(mechanism.name());
             if let Some(text) = keys.own(key::SASL_JAAS_CONFIG).flatten() {
-                let name = || keys.name_of(key::SASL_JAAS_CONFIG);
-                let module =
-                    jaas::parse(&text).map_err(|problem| SecurityConfigError(format!("{}: {problem}", name())))?;
-                logins.scram = SaslPlainPasswords::from_module(&module);
+                logins.scram = parse_passwords(&keys, &text)?;
             }
         }
+
         if logins.mechanisms.contains(&SaslMechanism::OauthBearer) {
-            logins.issuer =
-                Some(Arc::new(OAuthIssuer::from_config(&keys.of_mechanism(SaslMechanism::OauthBearer.name()))?));
+            let keys = keys.of_mechanism(SaslMechanism::OauthBearer.name());
+            logins.issuer = Some(Arc::new(OAuthIssuer::from_config(&keys)?));
         }
         if logins.mechanisms.contains(&SaslMechanism::Gssapi) {
-            logins.kerberos = Some(KerberosAcceptor::from_config(&keys.of_mechanism(SaslMechanism::Gssapi.name()))?);
+            let keys = keys.of_mechanism(SaslMechanism::Gssapi.name());
+            logins.kerberos = Some(KerberosAcceptor::from_config(&keys)?);
         }
         Ok(logins)
     }

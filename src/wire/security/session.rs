@@ -120,10 +120,12 @@ impl SaslSession {
         if state.is_bare && state.exchange.is_some() {
             return SaslFrameKind::Message;
         }
+
         let key = frame.first_chunk().map_or(-1, |key| i16::from_be_bytes(*key));
         if is_login_api(key) {
             return SaslFrameKind::Request;
         }
+
         match &state.user {
             _ if state.exchange.is_some() => {
                 SaslFrameKind::Forbidden(format!("API {key} was requested during authentication"))
@@ -146,14 +148,16 @@ impl SaslSession {
         let mut state = self.state.lock();
         let mechanism = SaslMechanism::named(name).filter(|mechanism| self.logins.mechanisms.contains(mechanism));
         let mechanism = mechanism.ok_or(SaslHandshakeError::Unsupported)?;
-        if let Some(known) = &state.user {
-            if known.until.is_none() || now < known.since + MIN_REAUTH_INTERVAL {
+
+        if let Some(current_user) = &state.user {
+            if current_user.until.is_none() || now < current_user.since + MIN_REAUTH_INTERVAL {
                 return Err(SaslHandshakeError::AlreadyLoggedIn);
             }
-            if known.mechanism != mechanism {
+            if current_user.mechanism != mechanism {
                 return Err(SaslHandshakeError::Changed);
             }
         }
+
         state.is_bare = version == 0;
         state.exchange = Some((mechanism, SaslServerExchange::new(mechanism)));
         Ok(())
@@ -170,9 +174,10 @@ impl SaslSession {
         let mut state = self.state.lock();
         let Some((mechanism, exchange)) = &mut state.exchange else { return SaslLoginProgress::NoHandshake };
         let mechanism = *mechanism;
+
         let nonce = format!("{:032x}", rand::random::<u128>());
-        let known = CombinedSaslCredentialStore { logins: &self.logins, users };
-        let (message, user, expires, is_delegated) = match exchange.respond(message, &known, &nonce, wall) {
+        let accounts = CombinedSaslCredentialStore { logins: &self.logins, users };
+        let (message, user, expires, is_delegated) = match exchange.respond(message, &accounts, &nonce, wall) {
             SaslResponse::Continue(message) => return SaslLoginProgress::Continue(message),
             SaslResponse::Refused { message: error_message, cause } => {
                 state.exchange = None;
@@ -181,6 +186,7 @@ impl SaslSession {
             SaslResponse::Accepted { message, user, expires, is_delegated } => (message, user, expires, is_delegated),
         };
         state.exchange = None;
+
         if let Some(previous) = state.user.as_ref().filter(|previous| previous.user != user) {
             let cause = format!("{} logged in again as {user}", previous.user);
             return SaslLoginProgress::Refused {
@@ -188,9 +194,10 @@ impl SaslSession {
                 cause,
             };
         }
+
         let time_until = |expires: Timestamp| Duration::from_millis(u64::try_from(expires - wall).unwrap_or(0));
-        let lifetime =
-            self.logins.max_sessions.get(&mechanism).copied().into_iter().chain(expires.map(time_until)).min();
+        let max_lifetime = self.logins.max_sessions.get(&mechanism).copied();
+        let lifetime = max_lifetime.into_iter().chain(expires.map(time_until)).min();
         let until = lifetime.map(|lifetime| now + lifetime);
         state.user = Some(AuthenticatedUser { user: user.clone(), mechanism, since: now, until });
         SaslLoginProgress::LoggedIn { message, user, is_delegated, lifetime: lifetime.unwrap_or_default() }

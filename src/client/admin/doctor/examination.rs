@@ -114,19 +114,23 @@ impl<'a> DiagnosticsCollector<'a> {
             reader: self.question.reader.clone(),
             ..ClusterDiagnostics::default()
         };
-        if diagnostics.bootstrap.iter().all(|tried| tried.failure.is_some()) {
+        if diagnostics.bootstrap.iter().all(|check| check.failure.is_some()) {
             return diagnostics;
         }
-        let view = match self.with_timeout("the metadata", self.network.refresh(MetadataRequestScope::All, false)).await
-        {
+
+        let refresh = self.network.refresh(MetadataRequestScope::All, false);
+        let view = match self.with_timeout("the metadata", refresh).await {
             Ok(view) => view,
             Err(error) => return ClusterDiagnostics { no_metadata: Some(error), ..diagnostics },
         };
+
         let (brokers, health) = tokio::join!(self.brokers(&view, &diagnostics.bootstrap), self.health());
-        (diagnostics.brokers, diagnostics.health) = (brokers, health);
+        diagnostics.brokers = brokers;
+        diagnostics.health = health;
         if diagnostics.health.outdated_for().is_some() {
             return diagnostics;
         }
+
         let Some(admin) = diagnostics.health.source(&self.admin) else {
             return self.with_details(&view, diagnostics).await;
         };
@@ -156,7 +160,9 @@ impl<'a> DiagnosticsCollector<'a> {
         };
         let (quorum, group, jobs) = tokio::join!(self.quorum(), group, self.jobs(view));
         diagnostics.jobs = jobs;
-        (diagnostics.quorum, diagnostics.group) = (Some(quorum), group);
+        diagnostics.quorum = Some(quorum);
+        diagnostics.group = group;
+
         // Committed offsets are fetched before end offsets, so that a healthy group never appears to be past the end of
         // the log.
         diagnostics.topics = self.topics(view, diagnostics.group.as_ref()).await;
@@ -173,6 +179,7 @@ impl<'a> DiagnosticsCollector<'a> {
         let stage = Mutex::new(ConnectStage::default());
         let on_progress = |reached| *stage.lock() = reached;
         let options = self.network.config().connections();
+
         let failure = tokio::select! {
             dialed = Connection::dial_watched(connector, host, port, options, &on_progress) => match dialed {
                 Ok(connection) => {
@@ -242,6 +249,7 @@ impl<'a> DiagnosticsCollector<'a> {
             self.with_timeout("the group description", describing),
             self.with_timeout("the committed offsets", self.admin.group_offsets(id, None)),
         );
+
         let (committed, jobs) = match &described {
             Ok(group) if group.is_share_group() => {
                 match self.with_timeout("the jobs", self.admin.offsets_of(group)).await {
@@ -258,7 +266,9 @@ impl<'a> DiagnosticsCollector<'a> {
     /// topics.
     async fn topics(&self, view: &MetadataSnapshot, group: Option<&GroupDiagnostics>) -> Vec<TopicDiagnostics> {
         let mut names: BTreeSet<String> = self.question.topics.iter().cloned().collect();
-        if let (true, Some(group)) = (names.is_empty(), group) {
+        if names.is_empty()
+            && let Some(group) = group
+        {
             let committed = group.first.committed.iter().flat_map(HashMap::keys);
             let members = group.first.described.iter().flat_map(|described| &described.members);
             let partitions = committed.chain(members.flat_map(|member| &member.assignment));
@@ -266,34 +276,34 @@ impl<'a> DiagnosticsCollector<'a> {
             let existing = partitions.filter(|partition| view.topics.contains_key(partition.topic.as_str()));
             names = existing.map(|partition| partition.topic.clone()).collect();
         }
+
         let is_in_question = !names.is_empty() || group.is_some();
         if !is_in_question {
             names = view.topics.keys().map(|name| name.to_string()).collect();
         }
-        let details = match is_in_question {
-            true => self.with_timeout("the topics", self.details(&names)).await.unwrap_or_default(),
-            false => HashMap::new(),
+        let details = if is_in_question {
+            self.with_timeout("the topics", self.details(&names)).await.unwrap_or_default()
+        } else {
+            HashMap::new()
         };
-        let mut topics: Vec<TopicDiagnostics> = names
-            .into_iter()
-            .map(|name| {
-                let (code, rights) =
-                    details.get(&name).copied().unwrap_or((ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, None));
-                let found = view.topics.get(name.as_str()).cloned().ok_or(code);
-                let known = || similar(&name, view.topics.keys().map(|known| &**known));
-                let similar = if found.is_err() { known() } else { None };
-                TopicDiagnostics {
-                    name,
-                    is_in_question,
-                    found,
-                    similar,
-                    rights,
-                    min_isr: None,
-                    mirror: None,
-                    offsets: BTreeMap::new(),
-                }
-            })
-            .collect();
+
+        let mut topics = Vec::with_capacity(names.len());
+        for name in names {
+            let (code, rights) = details.get(&name).copied().unwrap_or((ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, None));
+            let found = view.topics.get(name.as_str()).cloned().ok_or(code);
+            let similar = if found.is_err() { similar(&name, view.topics.keys().map(|known| &**known)) } else { None };
+            topics.push(TopicDiagnostics {
+                name,
+                is_in_question,
+                found,
+                similar,
+                rights,
+                min_isr: None,
+                mirror: None,
+                offsets: BTreeMap::new(),
+            });
+        }
+
         self.add_min_isr(&mut topics).await;
         topics
     }
@@ -308,6 +318,7 @@ impl<'a> DiagnosticsCollector<'a> {
         if version < NO_AUTO_CREATE_MIN_VERSION {
             return Ok(HashMap::new());
         }
+
         let topic = |name: &String| MetadataRequestTopic { name: Some(Str::from(name)), ..Default::default() };
         let request = MetadataRequest {
             topics: Some(names.iter().map(topic).collect()),
@@ -316,13 +327,14 @@ impl<'a> DiagnosticsCollector<'a> {
             ..Default::default()
         };
         let response = connection.call(&request).await?;
+
         let details = response.topics.into_iter().filter_map(|topic| {
-            let may = |operation: Operation| topic.topic_authorized_operations & (1 << operation as i8) != 0;
+            let allows = |operation: Operation| topic.topic_authorized_operations & (1 << operation as i8) != 0;
             // Any visible topic grants Describe, so a missing Describe bit means that the broker did not compute the
             // operations.
-            let is_known = topic.topic_authorized_operations > 0 && may(Operation::Describe);
+            let is_known = topic.topic_authorized_operations > 0 && allows(Operation::Describe);
             let rights =
-                is_known.then(|| TopicPermissions { read: may(Operation::Read), write: may(Operation::Write) });
+                is_known.then(|| TopicPermissions { read: allows(Operation::Read), write: allows(Operation::Write) });
             Some((topic.name?.to_string(), (topic.error_code, rights)))
         });
         Ok(details.collect())
@@ -330,49 +342,50 @@ impl<'a> DiagnosticsCollector<'a> {
 
     /// Fetches `min.insync.replicas` and the mirror state for topics that are in scope or under-replicated.
     async fn add_min_isr(&self, topics: &mut [TopicDiagnostics]) {
-        let matters = |topic: &&TopicDiagnostics| {
+        let needs_min_isr = |topic: &&TopicDiagnostics| {
             topic.found.is_ok()
                 && (topic.is_in_question
                     || topic.partitions().any(|(_, partition)| partition.isr.len() < partition.replicas.len()))
         };
         let resources: Vec<ConfigResource> = topics
             .iter()
-            .filter(matters)
+            .filter(needs_min_isr)
             .take(MAX_CONFIG_TOPICS)
             .map(|topic| ConfigResource::Topic(topic.name.clone()))
             .collect();
+
         let Ok(described) = self.with_timeout("the configs", self.admin.describe_configs(&resources, false)).await
         else {
             return;
         };
+
         for (resource, configs) in described {
             let (ConfigResource::Topic(name), Ok(configs)) = (resource, configs) else { continue };
             let mirror = crate::configs::mirror_state(&configs);
-            let min = configs.into_iter().find(|config| config.name == "min.insync.replicas");
-            let min = min.and_then(|config| config.value?.parse().ok());
-            topics
-                .iter_mut()
-                .filter(|topic| topic.name == name)
-                .for_each(|topic| (topic.min_isr, topic.mirror) = (min, mirror.clone()));
+            let min_isr_config = configs.into_iter().find(|config| config.name == "min.insync.replicas");
+            let min_isr = min_isr_config.and_then(|config| config.value?.parse().ok());
+            for topic in topics.iter_mut().filter(|topic| topic.name == name) {
+                topic.min_isr = min_isr;
+                topic.mirror.clone_from(&mirror);
+            }
         }
     }
 
     /// Fetches the offsets of the topics in scope from the leaders that this host can reach.
     async fn add_offsets(&self, view: &MetadataSnapshot, diagnostics: &mut ClusterDiagnostics) {
         let reached: HashSet<i32> =
-            diagnostics.brokers.iter().filter(|(_, tried)| tried.failure.is_none()).map(|(id, _)| *id).collect();
+            diagnostics.brokers.iter().filter(|(_, check)| check.failure.is_none()).map(|(id, _)| *id).collect();
         let partitions =
             diagnostics.topics.iter().filter(|topic| topic.is_in_question).flat_map(|topic| topic.partitions());
         let partitions = partitions.map(|(name, _)| name).filter(|name| {
             view.leader(&name.topic, name.partition).is_some_and(|(leader, _)| reached.contains(&leader))
         });
         let wanted: Vec<TopicPartition> = partitions.collect();
+
         let (starts, ends) = tokio::join!(self.list(&wanted, EARLIEST, false), self.list(&wanted, LATEST, false));
         // Fetch last stable offsets after end offsets, so that only an open transaction can make the former lower.
-        let stable = match ends.is_empty() {
-            true => HashMap::new(),
-            false => self.list(&wanted, LATEST, true).await,
-        };
+        let stable = if ends.is_empty() { HashMap::new() } else { self.list(&wanted, LATEST, true).await };
+
         for topic in &mut diagnostics.topics {
             let found = topic.partitions().filter_map(|(name, _)| {
                 let start = *starts.get(&name)?;
@@ -382,14 +395,17 @@ impl<'a> DiagnosticsCollector<'a> {
             });
             topic.offsets = found.collect();
         }
+
         if let Some(group) = &mut diagnostics.group
             && let Ok(committed) = &group.first.committed
         {
-            let from = |name: &TopicPartition| committed.get(name).map(|committed| committed.offset);
-            let range = |(name, end): (&TopicPartition, &Offset)| {
-                Some((name.clone(), from(name).or_else(|| starts.get(name).copied())?, *end))
-            };
-            let ranges: Vec<OffsetRange> = ends.iter().filter_map(range).collect();
+            let mut ranges: Vec<OffsetRange> = Vec::new();
+            for (name, end) in &ends {
+                let committed_offset = committed.get(name).map(|committed| committed.offset);
+                if let Some(from) = committed_offset.or_else(|| starts.get(name).copied()) {
+                    ranges.push((name.clone(), from, *end));
+                }
+            }
             let counts = self.admin.count_records(&ranges, SAMPLE_INTERVAL).await;
             group.unread = ranges.into_iter().map(|(name, ..)| name).zip(counts).collect();
             group.first.ends = ends.into_iter().filter(|(name, _)| committed.contains_key(name)).collect();
@@ -405,12 +421,12 @@ impl<'a> DiagnosticsCollector<'a> {
     ) -> HashMap<TopicPartition, Offset> {
         let wanted: Vec<_> = partitions.iter().map(|partition| (partition.clone(), timestamp)).collect();
         let mut found = HashMap::new();
-        let asking = list_offsets_each(&self.network, &wanted, read_committed, |results| {
+        let lookup = list_offsets_each(&self.network, &wanted, read_committed, |results| {
             let listed = results.into_iter().filter_map(|(name, result)| Some((name, result.ok()?.offset)));
             found.extend(listed);
         });
         tokio::select! {
-            () = asking => {}
+            () = lookup => {}
             () = self.wait(STEP_TIMEOUT) => {}
         }
         found
@@ -426,6 +442,7 @@ impl<'a> DiagnosticsCollector<'a> {
         if blocked.is_empty() {
             return Vec::new();
         }
+
         let topics: BTreeSet<String> = blocked.keys().map(|partition| partition.topic.clone()).collect();
         let topics = Vec::from_iter(topics);
         let Ok(mut open) = self.with_timeout("the open transactions", self.admin.open_transactions(&topics)).await
@@ -440,8 +457,10 @@ impl<'a> DiagnosticsCollector<'a> {
             });
             return unnamed.collect();
         };
+
         open.retain(|transaction| blocked.contains_key(&transaction.partition));
         let owners = self.with_timeout("their transactional ids", self.owners(&topics, &open)).await.ok();
+
         let open = open.into_iter().filter_map(|transaction| {
             let owner = match &owners {
                 // A transaction with no owner has completed since it was listed.
@@ -469,17 +488,15 @@ impl<'a> DiagnosticsCollector<'a> {
         let listed = self.admin.list_transactions(&["Ongoing".to_owned()], &Vec::from_iter(producers.clone())).await?;
         let ids: Vec<String> = listed.iter().map(|listing| listing.id.clone()).collect();
         let described = self.admin.describe_transactions(&ids).await?;
-        let began: HashMap<_, _> =
+
+        let start_times: HashMap<_, _> =
             described.into_iter().filter_map(|(id, described)| Some((id, described.ok()?.started))).collect();
-        let mut owners: HashMap<ProducerId, TransactionalIdLookupResult> = listed
-            .into_iter()
-            .map(|listing| {
-                (
-                    listing.producer_id,
-                    TransactionalIdLookupResult::Id(listing.id.clone(), began.get(&listing.id).copied().flatten()),
-                )
-            })
-            .collect();
+        let mut owners = HashMap::new();
+        for listing in listed {
+            let started = start_times.get(&listing.id).copied().flatten();
+            owners.insert(listing.producer_id, TransactionalIdLookupResult::Id(listing.id, started));
+        }
+
         if producers.iter().any(|producer| !owners.contains_key(producer)) {
             let hanging = self.admin.hanging_transactions(topics).await?;
             owners.extend(
@@ -500,6 +517,7 @@ impl<'a> DiagnosticsCollector<'a> {
         if described.members.is_empty() || (described.state == "Stable" && !is_behind) {
             return;
         }
+
         let partitions: Vec<TopicPartition> = group.first.ends.keys().cloned().collect();
         self.wait(SAMPLE_INTERVAL).await;
         let (second, ends) = tokio::join!(self.group_now(&group.id), self.list(&partitions, LATEST, false));

@@ -16,16 +16,19 @@ pub(super) fn add_findings(
     if let Err(error) = &group.first.committed {
         return report.not_checked(&format!("the jobs of share group {id}"), error);
     }
+
     let mut topics = Vec::new();
-    let (mut jobs, mut lag): (Vec<&SharePartitionBacklog>, i64) = (Vec::new(), 0);
+    let mut jobs: Vec<&SharePartitionBacklog> = Vec::new();
+    let mut lag: i64 = 0;
     for topic in diagnostics.topics.iter().filter(|topic| topic.is_in_question && topic.found.is_ok()) {
-        let before = jobs.len();
-        for (name, found) in group.first.jobs.iter().filter(|(name, _)| name.topic == topic.name) {
-            lag += found.lag.or_else(|| group.unread.get(name).copied()).unwrap_or(0);
-            jobs.push(found);
+        let count_before = jobs.len();
+        for (name, backlog) in group.first.jobs.iter().filter(|(name, _)| name.topic == topic.name) {
+            lag += backlog.lag.or_else(|| group.unread.get(name).copied()).unwrap_or(0);
+            jobs.push(backlog);
         }
+
         let mut assigned = described.members.iter().flat_map(|member| &member.assignment);
-        if jobs.len() > before {
+        if jobs.len() > count_before {
             topics.push(topic.name.as_str());
         } else if diagnostics.names_topics && !assigned.any(|partition| partition.topic == topic.name) {
             let text = format!("Share group {id} has never read topic {}: check the topics of its queue.", topic.name);
@@ -35,24 +38,28 @@ pub(super) fn add_findings(
     if topics.is_empty() {
         return;
     }
+
     let topics = truncated_list(topics);
-    let left = counted(usize::try_from(lag).unwrap_or(0), "job");
+    let pending = counted(usize::try_from(lag).unwrap_or(0), "job");
     if lag == 0 {
         report.fine(DiagnosticCode::GroupLag, format!("Share group {id} has no jobs left in {topics}."));
     } else if described.members.is_empty() {
         let text = format!(
-            "Share group {id} has no members and {left} pending in {topics}: start a worker, or find out why it \
+            "Share group {id} has no members and {pending} pending in {topics}: start a worker, or find out why it \
              stopped."
         );
         report.problem(DiagnosticCode::GroupWithoutMembers, text);
     } else {
         let locked: Option<i64> = jobs.iter().map(|jobs| jobs.locked).sum();
-        let parts = locked.map(|locked| format!(": {} waiting, {locked} locked", (lag - locked).max(0)));
+        let breakdown = locked.map(|locked| format!(": {} waiting, {locked} locked", (lag - locked).max(0)));
         let members = counted(described.members.len(), "member");
-        let text =
-            format!("Share group {id} has {members} and {left} pending in {topics}{}.", parts.unwrap_or_default());
+        let text = format!(
+            "Share group {id} has {members} and {pending} pending in {topics}{}.",
+            breakdown.unwrap_or_default()
+        );
         report.fine(DiagnosticCode::GroupLag, text);
     }
+
     let given_up: i64 = jobs.iter().filter_map(|jobs| jobs.given_up).sum();
     if given_up > 0 {
         let text = format!(

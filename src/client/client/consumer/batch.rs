@@ -46,27 +46,36 @@ impl FetchedBatch {
     ) -> std::result::Result<Option<FetchedBatch>, BatchError> {
         let batch = Batch::parse(&bytes)?;
         let body = read_body(&batch, &bytes)?;
+
         // Every record is parsed once here, so that reading them later cannot fail.
         let mut records = batch.records(&body);
         let mut start = 0;
         let mut index = 0;
         let mut count = 0;
         loop {
-            let at = (records.position(), records.index());
+            let record_start = records.position();
+            let record_index = records.index();
             let Some(record) = records.next().transpose()? else { break };
             if record.offset >= from {
                 if count == 0 {
-                    (start, index) = at;
+                    start = record_start;
+                    index = record_index;
                 }
                 count += 1;
             }
         }
-        let next_offset = batch.next_offset();
-        let end = body.len();
-        let topic_id = Uuid::ZERO;
-        let partition = partition.clone();
-        let batch = bytes;
-        let fetched = FetchedBatch { topic_id, partition, batch, body, start, index, count, end, next_offset };
+
+        let fetched = FetchedBatch {
+            topic_id: Uuid::ZERO,
+            partition: partition.clone(),
+            next_offset: batch.next_offset(),
+            end: body.len(),
+            batch: bytes,
+            body,
+            start,
+            index,
+            count,
+        };
         Ok((count > 0).then_some(fetched))
     }
 
@@ -149,14 +158,20 @@ impl FetchedBatch {
             self.count = 0;
             return first;
         }
-        let (position, index, last) = {
+
+        let (position, index, last_offset) = {
             let mut records = self.header().records_from(&self.body, self.start, self.index);
-            let last = records.by_ref().take(count).flatten().last().map(|record| record.offset);
-            (records.position(), records.index(), last)
+            let last_offset = records.by_ref().take(count).flatten().last().map(|record| record.offset);
+            (records.position(), records.index(), last_offset)
         };
-        (first.count, first.end) = (count, position);
-        first.next_offset = last.map_or(first.next_offset, |last| last + 1);
-        (self.start, self.index, self.count) = (position, index, self.count - count);
+
+        first.count = count;
+        first.end = position;
+        first.next_offset = last_offset.map_or(first.next_offset, |last_offset| last_offset + 1);
+
+        self.start = position;
+        self.index = index;
+        self.count -= count;
         first
     }
 }
@@ -257,32 +272,36 @@ impl FetchedPartition {
             next_offset: from,
             leader_epoch: None,
         };
+
         let mut aborted = aborted.map(AbortedProducers::new);
-        let mut at = 0;
+        let mut position = 0;
         for batch in batches(bytes) {
             let batch = match batch {
                 Ok(batch) => batch,
                 // The last batch may be incomplete if the response was full; it is fetched again.
-                Err(BatchError::Incomplete { .. }) if at > 0 => break,
+                Err(BatchError::Incomplete { .. }) if position > 0 => break,
                 Err(error) => return Err(batch_error(error)),
             };
-            let slice = bytes.slice(at..at + batch.size_in_bytes());
-            at += batch.size_in_bytes();
+            let slice = bytes.slice(position..position + batch.size_in_bytes());
+            position += batch.size_in_bytes();
+
             if batch.last_offset() < from {
                 continue;
             }
             if check_crcs {
                 batch.verify_crc().map_err(batch_error)?;
             }
+
             fetched.next_offset = batch.next_offset();
             fetched.leader_epoch = Some(batch.partition_leader_epoch());
-            let dropped = match &mut aborted {
+            let is_aborted = match &mut aborted {
                 Some(aborted) => aborted.drops(&batch).map_err(batch_error)?,
                 None => false,
             };
-            if dropped || batch.is_control() {
+            if is_aborted || batch.is_control() {
                 continue;
             }
+
             if batch.is_compressed() && batch.record_count() > 0 {
                 fetched.batches.push_back(BufferedBatch::Compressed(slice));
             } else {

@@ -83,18 +83,20 @@ impl Fetcher {
         if self.refreshing.swap(true, Ordering::AcqRel) {
             return;
         }
-        let this = self.clone();
+
+        let fetcher = self.clone();
         self.network.spawn(async move {
-            let wanted = topics.as_deref().map_or(MetadataRequestScope::All, MetadataRequestScope::Topics);
-            if let Err(error) = this.network.refresh(wanted, this.config.allow_auto_create).await {
+            let scope = topics.as_deref().map_or(MetadataRequestScope::All, MetadataRequestScope::Topics);
+            if let Err(error) = fetcher.network.refresh(scope, fetcher.config.allow_auto_create).await {
                 tracing::debug!(%error, "could not refresh the metadata");
                 if error.is_refusal() {
-                    this.assignment.lock().fail_all(error);
+                    fetcher.assignment.lock().fail_all(error);
                 }
-                this.network.connector().clock.sleep(this.config.retry.first).await;
+                fetcher.network.connector().clock.sleep(fetcher.config.retry.first).await;
             }
-            this.refreshing.store(false, Ordering::Release);
-            this.arrived.notify_one();
+
+            fetcher.refreshing.store(false, Ordering::Release);
+            fetcher.arrived.notify_one();
         });
     }
 
@@ -120,12 +122,14 @@ impl Fetcher {
         let now = self.now();
         let view = self.network.view();
         let mut wake_at: Option<Duration> = None;
-        let mut leaderless = false;
+        let mut has_leaderless = false;
         let mut requests: HashMap<NodeId, Vec<PartitionFetchRequest>> = HashMap::new();
         let mut blocked_nodes: HashSet<NodeId> = self.busy.lock().clone();
         let mut prefetched_bytes: HashMap<NodeId, usize> = HashMap::new();
         let prefetch_budget = usize::try_from(self.config.fetch_max_bytes).unwrap_or(0).max(MIN_PREFETCH_BYTES);
-        let (mut assignment, mut recreated) = (self.assignment.lock(), Vec::new());
+
+        let mut assignment = self.assignment.lock();
+        let mut recreated = Vec::new();
         for partition in assignment.iter_mut() {
             if now < partition.not_before {
                 wake_at = Some(wake_at.map_or(partition.not_before, |at| at.min(partition.not_before)));
@@ -133,19 +137,22 @@ impl Fetcher {
             if !partition.wants_more(now) {
                 continue;
             }
+
             let topic_id = view.topic_id(&partition.name.topic);
             if !partition.enter_topic(topic_id) {
                 recreated.push(partition.name.clone());
                 continue;
             }
+
             let name = &partition.name;
             let Some((leader, leader_epoch)) = view.leader(&name.topic, name.partition) else {
-                leaderless = true;
+                has_leaderless = true;
                 continue;
             };
             if partition.needs_validation(leader_epoch) {
                 continue;
             }
+
             let preferred = partition.preferred.filter(|(node, until)| now < *until && view.brokers.contains_key(node));
             let node = preferred.map_or(leader, |(node, _)| node);
             let node_bytes = prefetched_bytes.entry(node).or_default();
@@ -154,19 +161,25 @@ impl Fetcher {
                 blocked_nodes.insert(node);
                 continue;
             }
-            let params = PartitionFetchParams { topic_id, from: partition.fetch_from, leader_epoch };
-            let name = name.clone();
-            let stamp = partition.stamp;
-            let from_leader = preferred.is_none();
-            requests.entry(node).or_default().push(PartitionFetchRequest { name, stamp, params, from_leader });
+
+            requests.entry(node).or_default().push(PartitionFetchRequest {
+                name: name.clone(),
+                stamp: partition.stamp,
+                params: PartitionFetchParams { topic_id, from: partition.fetch_from, leader_epoch },
+                from_leader: preferred.is_none(),
+            });
         }
-        recreated.iter().for_each(|name| assignment.on_topic_recreated(name, self.config.offset_reset));
+
+        for name in &recreated {
+            assignment.on_topic_recreated(name, self.config.offset_reset);
+        }
         drop(assignment);
+
         if !recreated.is_empty() {
             self.locate();
             wake_at = Some(now + self.config.retry.after(1));
         }
-        if leaderless {
+        if has_leaderless {
             self.refresh_assigned();
         }
         requests.retain(|node, _| !blocked_nodes.contains(node));
@@ -178,43 +191,51 @@ impl Fetcher {
         if !self.busy.lock().insert(node) {
             return;
         }
+
         {
             let mut assignment = self.assignment.lock();
             requested.retain(|requested| {
-                let partition = assignment.unchanged(&requested.name, requested.stamp);
-                let due =
-                    partition.filter(|partition| !partition.fetching && partition.fetch_from == requested.params.from);
-                due.map(|partition| partition.fetching = true).is_some()
+                let Some(partition) = assignment.unchanged(&requested.name, requested.stamp) else { return false };
+                let is_due = !partition.fetching && partition.fetch_from == requested.params.from;
+                if is_due {
+                    partition.fetching = true;
+                }
+                is_due
             });
         }
         if requested.is_empty() {
             self.busy.lock().remove(&node);
             return;
         }
-        let this = self.clone();
+
+        let fetcher = self.clone();
         self.network.spawn(async move {
-            let result = this.exchange(node, &requested).await;
+            let result = fetcher.exchange(node, &requested).await;
             match result {
-                Ok(response) => this.answered(node, &requested, response),
-                Err(error) => {
-                    match error {
-                        ClientError::Timeout { .. } => strandline_network::connection_errors::warn(&error),
-                        _ => tracing::debug!(node, %error, "a fetch failed"),
-                    }
-                    this.sessions.lock().entry(node).or_default().lost();
-                    if error.wants_metadata() {
-                        this.network.doubt(node);
-                    }
-                    for requested in &requested {
-                        this.failed(requested, &error);
-                    }
-                }
+                Ok(response) => fetcher.answered(node, &requested, response),
+                Err(error) => fetcher.on_fetch_failed(node, &requested, &error),
             }
-            this.busy.lock().remove(&node);
+
+            fetcher.busy.lock().remove(&node);
             // The next fetch need not wait for the caller.
-            this.drive();
-            this.arrived.notify_one();
+            fetcher.drive();
+            fetcher.arrived.notify_one();
         });
+    }
+
+    fn on_fetch_failed(&self, node: NodeId, requested: &[PartitionFetchRequest], error: &ClientError) {
+        match error {
+            ClientError::Timeout { .. } => strandline_network::connection_errors::warn(error),
+            _ => tracing::debug!(node, %error, "a fetch failed"),
+        }
+
+        self.sessions.lock().entry(node).or_default().lost();
+        if error.wants_metadata() {
+            self.network.doubt(node);
+        }
+        for partition in requested {
+            self.failed(partition, error);
+        }
     }
 
     async fn exchange(&self, node: NodeId, requested: &[PartitionFetchRequest]) -> Result<FetchResponse> {
@@ -223,6 +244,7 @@ impl Fetcher {
         if requested.iter().any(|requested| requested.params.topic_id.is_zero()) {
             version = version.min(TOPIC_IDS - 1);
         }
+
         let wanted =
             requested.iter().map(|requested| (TopicPartition::clone(&requested.name), requested.params)).collect();
         let session_request = self.sessions.lock().entry(node).or_default().next(wanted);
@@ -238,6 +260,7 @@ impl Fetcher {
         self.sizes.lock().entry(node).or_default().record_response(bytes, self.now().saturating_sub(sent_at));
         self.metrics.record_fetch(sent_at, bytes, response.throttle_time_ms);
         self.sessions.lock().entry(node).or_default().answered(response.error_code, response.session_id);
+
         match response.error_code {
             ErrorCode::NONE => Ok(response),
             code => Err(ClientError::kafka(code, format!("fetch from broker {node}"))),
@@ -260,6 +283,7 @@ impl Fetcher {
                 ..FetchPartition::default()
             });
         }
+
         let mut forgotten: BTreeMap<String, ForgottenTopic> = BTreeMap::new();
         for (name, topic_id) in session_request.forget {
             let topic = forgotten.entry(name.topic).or_insert_with_key(|topic| ForgottenTopic {
@@ -269,6 +293,7 @@ impl Fetcher {
             });
             topic.partitions.push(name.partition);
         }
+
         // Without a session, the broker fills each response in request order, which would starve the last topics.
         let mut topics: Vec<FetchTopic> = topics.into_values().collect();
         if session_request.epoch == 0 {
@@ -289,25 +314,27 @@ impl Fetcher {
     }
 
     fn answered(&self, node: NodeId, requested: &[PartitionFetchRequest], mut response: FetchResponse) {
-        let mut answers: HashMap<(usize, i32), PartitionData> = HashMap::new();
+        let mut results: HashMap<(usize, i32), PartitionData> = HashMap::new();
         for (index, topic) in response.responses.iter_mut().enumerate() {
-            for answer in std::mem::take(&mut topic.partitions) {
-                answers.insert((index, answer.partition_index), answer);
+            for result in std::mem::take(&mut topic.partitions) {
+                results.insert((index, result.partition_index), result);
             }
         }
+
         let has_records =
-            answers.values().filter_map(|answer| answer.records.as_ref()).any(|records| !records.is_empty());
+            results.values().filter_map(|result| result.records.as_ref()).any(|records| !records.is_empty());
         self.network.note_response(node, has_records);
+
         for requested in requested {
             let topic = response.responses.iter().position(|topic| {
                 *topic.topic == *requested.name.topic
                     || (topic.topic.is_empty() && topic.topic_id == requested.params.topic_id)
             });
-            let answer = topic.and_then(|topic| answers.remove(&(topic, requested.name.partition)));
-            match answer {
-                Some(answer) => {
-                    self.note_leader(requested, &answer, &response);
-                    self.partition_answered(node, requested, answer);
+            let result = topic.and_then(|topic| results.remove(&(topic, requested.name.partition)));
+            match result {
+                Some(result) => {
+                    self.note_leader(requested, &result, &response);
+                    self.partition_answered(node, requested, result);
                 }
                 // An incremental fetch response omits unchanged partitions.
                 None => {
@@ -341,15 +368,17 @@ impl Fetcher {
             let error = ClientError::fetch_failed(answer.error_code, &requested.name, answer.error_message.as_deref());
             return self.failed(requested, &error);
         }
+
         let aborted = self.config.read_committed.then(|| {
             let aborted = answer.aborted_transactions.iter().flatten();
             aborted.map(|transaction| (transaction.producer_id, transaction.first_offset)).collect()
         });
         let partition = requested.name.clone();
         let from = requested.params.from;
-        let reading = FetchDecodeOptions { partition, from, check_crcs: self.config.check_crcs, aborted };
+        let options = FetchDecodeOptions { partition, from, check_crcs: self.config.check_crcs, aborted };
         // The records are checked before the lock is taken.
-        let fetched = FetchedPartition::read(reading, answer.records.as_deref().unwrap_or(&bytes::Bytes::new()));
+        let fetched = FetchedPartition::read(options, answer.records.as_deref().unwrap_or(&bytes::Bytes::new()));
+
         let marks = Watermarks {
             high_watermark: answer.high_watermark,
             last_stable: answer.last_stable_offset,
@@ -358,15 +387,18 @@ impl Fetcher {
         self.sessions.lock().entry(node).or_default().record_watermarks(&requested.name, marks);
         let preferred = Some(answer.preferred_read_replica).filter(|replica| *replica >= 0 && *replica != node);
         let awaits_metadata = preferred.is_some_and(|replica| !self.look_up_replica(replica));
+
         let mut assignment = self.assignment.lock();
         let Some(partition) = assignment.unchanged(&requested.name, requested.stamp) else { return };
-        (partition.fetching, partition.marks) = (false, marks);
+        partition.fetching = false;
+        partition.marks = marks;
         if partition.failures > 0 {
             self.network.troubles().passed(&requested.name.to_string());
         }
         if let Some(replica) = preferred {
             partition.preferred = Some((replica, self.now() + self.network.config().metadata_max_age));
         }
+
         match fetched {
             Ok(fetched) => {
                 partition.arrived(fetched);
@@ -399,7 +431,7 @@ impl Fetcher {
 
     fn failed(&self, requested: &PartitionFetchRequest, error: &ClientError) {
         let now = self.now();
-        let mut refresh = error.wants_metadata();
+        let mut needs_refresh = error.wants_metadata();
         {
             let mut assignment = self.assignment.lock();
             let Some(partition) = assignment.unchanged(&requested.name, requested.stamp) else { return };
@@ -424,7 +456,7 @@ impl Fetcher {
             } else if !requested.from_leader {
                 // Fall back to the leader immediately, without backoff.
                 partition.preferred = None;
-                refresh = false;
+                needs_refresh = false;
             } else {
                 partition.failures += 1;
                 partition.not_before = now + self.config.retry.after(partition.failures);
@@ -444,7 +476,8 @@ impl Fetcher {
                 assignment.fail(&requested.name, error);
             }
         }
-        if refresh {
+
+        if needs_refresh {
             self.refresh_assigned();
         }
     }

@@ -218,20 +218,28 @@ impl Assignment {
     }
 
     /// Sets a partition's position and drops its fetched records. Returns `false` if it is not assigned.
-    pub(super) fn seek(&mut self, name: &TopicPartition, place: ConsumerPosition) -> bool {
+    pub(super) fn seek(&mut self, name: &TopicPartition, position: ConsumerPosition) -> bool {
         let Some(partition) = self.partitions.get_mut(name) else { return false };
         self.stamps += 1;
         self.errors.remove(name);
+
         partition.stamp = self.stamps;
         partition.fetched.clear();
-        (partition.fetching, partition.locating) = (false, false);
-        (partition.fetched_epoch, partition.compared_epoch) = (-1, -1);
-        (partition.leader_epoch, partition.topic_id) = (-1, Uuid::ZERO);
-        (partition.preferred, partition.reset_by) = (None, None);
-        (partition.failures, partition.not_before) = (0, Duration::ZERO);
+        partition.fetching = false;
+        partition.locating = false;
+        partition.fetched_epoch = -1;
+        partition.compared_epoch = -1;
+        partition.leader_epoch = -1;
+        partition.topic_id = Uuid::ZERO;
+
+        partition.preferred = None;
+        partition.reset_by = None;
+        partition.failures = 0;
+        partition.not_before = Duration::ZERO;
         partition.decompression_failures = 0;
-        partition.fetch_from = if let ConsumerPosition::At(offset) = place { offset } else { -1 };
-        partition.place = place;
+
+        partition.fetch_from = if let ConsumerPosition::At(offset) = position { offset } else { -1 };
+        partition.place = position;
         true
     }
 
@@ -256,6 +264,7 @@ impl Assignment {
         if count == 0 {
             return Vec::new();
         }
+
         // Paused partitions are excluded, because their batches could occupy the budget indefinitely.
         let unpaused = self.partitions.values().filter(|partition| !partition.paused);
         let next_fetches = unpaused.filter_map(|partition| partition.fetched.front());
@@ -270,6 +279,7 @@ impl Assignment {
             if partition.paused {
                 continue;
             }
+
             let remaining_before = taken.remaining;
             if let Err(error) = partition.take(&mut taken) {
                 self.stamps += 1;
@@ -278,6 +288,7 @@ impl Assignment {
                 partition.not_before = retry_at(partition.decompression_failures);
                 self.errors.entry(TopicPartition::clone(&partition.name)).or_insert(error);
             }
+
             if taken.remaining < remaining_before {
                 self.read_topics.insert(partition.topic_id);
             } else if !partition.fetched.is_empty() {
@@ -330,6 +341,7 @@ impl AssignedPartition {
                 taken.decompressed_bytes += fetched.decompressed_bytes();
                 self.decompression_failures = 0;
             }
+
             if let Some(mut batch) = fetched.take(taken.remaining) {
                 self.place = ConsumerPosition::At(batch.next_offset());
                 self.leader_epoch = batch.leader_epoch();
@@ -337,6 +349,7 @@ impl AssignedPartition {
                 batch.topic_id = self.topic_id;
                 taken.push(batch);
             }
+
             if fetched.is_empty() {
                 // Advance the position past any trailing control batches and aborted batches.
                 self.place = ConsumerPosition::At(fetched.next_offset());
@@ -394,11 +407,15 @@ impl AssignedPartition {
 
     /// Handles the response to the last fetch.
     pub(super) fn arrived(&mut self, fetched: FetchedPartition) {
-        (self.fetch_from, self.is_draining, self.is_sought) = (fetched.next_offset(), false, false);
+        self.fetch_from = fetched.next_offset();
+        self.is_draining = false;
+        self.is_sought = false;
         self.fetched_epoch = fetched.leader_epoch().unwrap_or(self.fetched_epoch);
-        (self.failures, self.not_before) = (0, Duration::ZERO);
-        let moves = matches!(self.place, ConsumerPosition::At(offset) if offset != fetched.next_offset());
-        if !fetched.is_empty() || moves {
+        self.failures = 0;
+        self.not_before = Duration::ZERO;
+
+        let advances_position = matches!(self.place, ConsumerPosition::At(offset) if offset != fetched.next_offset());
+        if !fetched.is_empty() || advances_position {
             self.fetched.push_back(fetched);
         }
     }
@@ -416,7 +433,8 @@ impl AssignedPartition {
     pub(super) fn reset(&mut self, policy: OffsetResetStrategy, now: Timestamp) -> Result<(), ClientError> {
         let timestamp =
             policy.timestamp(now).ok_or_else(|| ClientError::NoOffset(TopicPartition::clone(&self.name)))?;
-        (self.place, self.reset_by) = (ConsumerPosition::Reset(timestamp), Some(policy));
+        self.place = ConsumerPosition::Reset(timestamp);
+        self.reset_by = Some(policy);
         self.fetched.clear();
         Ok(())
     }
@@ -447,8 +465,10 @@ impl AssignedPartition {
             self.compared_epoch = leader_epoch;
             return LogDivergence::Nowhere;
         }
+
         self.fetched.clear();
-        (self.fetch_from, self.fetched_epoch) = (position, self.leader_epoch);
+        self.fetch_from = position;
+        self.fetched_epoch = self.leader_epoch;
         if position <= end { LogDivergence::Nowhere } else { LogDivergence::At { position } }
     }
 
@@ -458,8 +478,11 @@ impl AssignedPartition {
         if offset < 0 {
             self.place = ConsumerPosition::Reset(LATEST);
         } else {
-            (self.place, self.fetch_from, self.fetched_epoch) = (ConsumerPosition::At(offset), offset, epoch);
-            (self.failures, self.not_before) = (0, Duration::ZERO);
+            self.place = ConsumerPosition::At(offset);
+            self.fetch_from = offset;
+            self.fetched_epoch = epoch;
+            self.failures = 0;
+            self.not_before = Duration::ZERO;
         }
     }
 }

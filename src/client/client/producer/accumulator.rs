@@ -144,13 +144,14 @@ impl RecordAccumulator {
     }
 
     fn unknown(&self) -> RecordAppendRejection {
-        match self.closed.load(Ordering::Acquire) {
-            true => RecordAppendRejection::Never(self.closed_error()),
-            false => RecordAppendRejection::Topic,
+        if self.closed.load(Ordering::Acquire) {
+            RecordAppendRejection::Never(self.closed_error())
+        } else {
+            RecordAppendRejection::Topic
         }
     }
 
-    /// Like [`RecordAccumulator::append`], for an already resolved topic and a given `batch_size`. `taken` is called
+    /// Like [`RecordAccumulator::append`], for an already resolved topic and a given `batch_size`. `on_appended` runs
     /// under the partition's lock with the batch, and with the record's index and timestamp.
     #[inline]
     pub(crate) fn append_to_topic<T>(
@@ -159,7 +160,7 @@ impl RecordAccumulator {
         record: &ProducerRecord<'_>,
         batch_size: usize,
         view: impl Fn() -> Option<Arc<CachedTopicMetadata>>,
-        taken: impl FnOnce(&Arc<BatchDeliveryHandle>, u32, Timestamp) -> T,
+        on_appended: impl FnOnce(&Arc<BatchDeliveryHandle>, u32, Timestamp) -> T,
     ) -> Result<T, RecordAppendRejection> {
         if self.closed.load(Ordering::Acquire) {
             return Err(RecordAppendRejection::Never(self.closed_error()));
@@ -167,12 +168,12 @@ impl RecordAccumulator {
         if let Some(transactions) = &self.transactions {
             transactions.check_accepts().map_err(RecordAppendRejection::Never)?;
         }
-        let headers: usize = record.headers.iter().map(|h| h.key.len() + h.value.map_or(0, <[u8]>::len) + 10).sum();
-        let key = record.key.unwrap_or_default();
-        let bound = BatchBuilder::record_size_bound(key.len(), record.value.map_or(0, <[u8]>::len), headers);
+
+        let bound = record_size_bound(record);
         if bound > self.config.max_request_size || bound > self.memory.limit {
             return Err(RecordAppendRejection::Never(self.too_large(bound)));
         }
+
         let count = topic.count;
         let partition = match record.partition {
             Some(partition) => partition,
@@ -182,8 +183,9 @@ impl RecordAccumulator {
         };
         let queue = usize::try_from(partition)
             .ok()
-            .and_then(|at| topic.partitions[..count].get(at))
+            .and_then(|index| topic.partitions[..count].get(index))
             .ok_or(RecordAppendRejection::Topic)?;
+
         let timestamp = match record.timestamp {
             None => self.clock.now(),
             Some(timestamp) if timestamp >= 0 => timestamp,
@@ -192,6 +194,7 @@ impl RecordAccumulator {
                 return Err(RecordAppendRejection::Never(ClientError::invalid(message)));
             }
         };
+
         let mut inner = queue.inner.lock();
         // The transaction may have been closed since the first check.
         if let Some(transactions) = self.transactions.as_ref().filter(|transactions| !transactions.accepts()) {
@@ -199,6 +202,7 @@ impl RecordAccumulator {
             drop(inner);
             return Err(RecordAppendRejection::Never(transactions.refusal()));
         }
+
         if !matches!(&inner.open, Some(open) if open.builder.has_room(bound, open.batch_size)) {
             let mut batch_size = batch_size;
             if let Some(full) = inner.open.take() {
@@ -212,23 +216,26 @@ impl RecordAccumulator {
                 self.wake.notify_one();
             }
         }
+
         let Some(open) = &mut inner.open else { return Err(RecordAppendRejection::Memory) };
         let index = open.builder.append(timestamp, record.key, record.value, record.headers.iter().copied());
+
         // A compressed batch can outgrow its reservation. Account for the excess, but never wait for it.
-        let over = open.builder.uncompressed_size().saturating_sub(open.reserved);
-        if over > 0 {
-            open.reserved += over;
-            self.memory.used.fetch_add(over, Ordering::AcqRel);
+        let excess = open.builder.uncompressed_size().saturating_sub(open.reserved);
+        if excess > 0 {
+            open.reserved += excess;
+            self.memory.used.fetch_add(excess, Ordering::AcqRel);
         }
+
         open.delivery.set_records(index as u32 + 1);
-        let taken = taken(&open.delivery, index as u32, timestamp);
+        let result = on_appended(&open.delivery, index as u32, timestamp);
         if open.builder.is_full(open.batch_size)
             && let Some(full) = inner.open.take()
         {
             inner.full.push_back(full);
             self.wake.notify_one();
         }
-        Ok(taken)
+        Ok(result)
     }
 
     #[cold]
@@ -240,12 +247,14 @@ impl RecordAccumulator {
         batch_size: usize,
     ) -> Result<UnsentBatch, RecordAppendRejection> {
         self.largest_batch.fetch_max(batch_size, Ordering::AcqRel);
+
         let size = batch_size.max(bound + strandline_record::HEADER_LEN);
         if !self.memory.reserve(size) {
             // Wake the sender so that open batches stop lingering: no records can be added until memory is freed.
             self.wake.notify_one();
             return Err(RecordAppendRejection::Memory);
         }
+
         let compression = self.config.compression;
         let transactional = self.transactions.is_some();
         let options = BatchOptions { compression, transactional, capacity: size, ..BatchOptions::default() };
@@ -255,6 +264,7 @@ impl RecordAccumulator {
         if compression.codec() != Codec::None && batch_size == self.config.batch_size && self.config.acks != 0 {
             builder.set_expected_ratio(topic.ratio.get());
         }
+
         let delivery = BatchDeliveryHandle::new(queue.topic.clone(), queue.partition);
         self.track(&delivery);
         Ok(UnsentBatch { builder, delivery, created: self.clock.monotonic(), reserved: size, batch_size })
@@ -272,17 +282,19 @@ impl RecordAccumulator {
         if known.is_some_and(|known| (known.id, known.count) == (id, count)) {
             return;
         }
+
         let mut partitions = known.map(|known| known.partitions.clone()).unwrap_or_default();
         let ratio = known.map_or_else(|| Arc::new(CompressionRatio::new()), |known| known.ratio.clone());
         // If the topic id is unchanged, a smaller count comes from stale metadata and does not mean that partitions
         // were deleted.
-        let is_new = known.is_some_and(|known| known.id != id);
-        for (at, queue) in partitions.iter().enumerate().filter(|(at, _)| is_new || *at < count) {
-            queue.is_deleted.store(at >= count, Ordering::Release);
+        let is_recreated = known.is_some_and(|known| known.id != id);
+        for (index, queue) in partitions.iter().enumerate().filter(|(index, _)| is_recreated || *index < count) {
+            queue.is_deleted.store(index >= count, Ordering::Release);
         }
         for partition in partitions.len()..count {
             partitions.push(Arc::new(UnsentBatchQueue::new(name.clone(), partition as i32, ratio.clone())));
         }
+
         let queues = TopicBatchQueues { id, count, partitions, sticky: StickyPartitioner::default(), ratio };
         topics.insert(name.clone(), Arc::new(queues));
     }
@@ -307,9 +319,11 @@ impl RecordAccumulator {
         if let Some(transactions) = &self.transactions {
             transactions.pass(|transaction| transaction.shut_down(self.closed_error()));
         }
+
         self.stopped.begin();
         self.counters.lock().requests_in_flight = 0;
         self.memory.freed.notify_waiters();
+
         let error = self.closed_error();
         let incomplete = std::mem::take(&mut *self.incomplete.lock());
         for batch in incomplete.into_values() {
@@ -409,6 +423,15 @@ impl RecordAccumulator {
         freed.as_mut().enable();
         freed
     }
+}
+
+/// Returns an upper bound on the encoded size of `record`.
+#[inline]
+fn record_size_bound(record: &ProducerRecord<'_>) -> usize {
+    let key_len = record.key.map_or(0, <[u8]>::len);
+    let value_len = record.value.map_or(0, <[u8]>::len);
+    let header_lens = record.headers.iter().map(|header| header.key.len() + header.value.map_or(0, <[u8]>::len) + 10);
+    BatchBuilder::record_size_bound(key_len, value_len, header_lens.sum())
 }
 
 /// The guard returned by [`RecordAccumulator::hurry`].

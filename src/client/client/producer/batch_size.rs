@@ -91,10 +91,13 @@ impl AdaptiveBatchSize {
                 let admin = Admin::with_network(producer.network.clone(), producer.config.request_timeout);
                 // Assume no batch limit here: unlike the coalescing limit, this size does not shrink after a rejection.
                 let assumed = AssumedLimits { batch: None, ..AssumedLimits::new(&producer.config) };
-                let ask = |brokers| producer.network.spawn(limits(admin, topic.clone(), brokers, assumed));
-                self.state = brokers(&producer.network.view(), topic)
-                    .map(ask)
-                    .map_or(AdaptiveBatchSizeState::Settled, AdaptiveBatchSizeState::Asking);
+                self.state = match brokers(&producer.network.view(), topic) {
+                    Some(brokers) => {
+                        let request = producer.network.spawn(limits(admin, topic.clone(), brokers, assumed));
+                        AdaptiveBatchSizeState::Asking(request)
+                    }
+                    None => AdaptiveBatchSizeState::Settled,
+                };
             }
             AdaptiveBatchSizeState::Asking(request) => {
                 let Some(answer) = request.now_or_never() else { return };
@@ -146,11 +149,9 @@ async fn limits(
     let requests = brokers
         .into_iter()
         .map(|id| min_config_value(&admin, ConfigResource::Broker(Some(id)), REQUEST_LIMITS, assumed.request));
-    let (batch, requests) = join(
-        min_config_value(&admin, ConfigResource::Topic(topic.to_string()), BATCH_LIMITS, assumed.batch),
-        join_all(requests),
-    )
-    .await;
+    let batch = min_config_value(&admin, ConfigResource::Topic(topic.to_string()), BATCH_LIMITS, assumed.batch);
+    let (batch, requests) = join(batch, join_all(requests)).await;
+
     // `None` sorts before every `Some`, so one unknown limit makes the minimum `None`.
     Some(ProduceSizeLimits { batch: batch?, request: requests.into_iter().min()?? })
 }

@@ -113,8 +113,8 @@ impl Producer {
     /// [`ClientError::Invalid`] for invalid values.
     pub fn new(connector: ConnectionFactory, values: &ConfigValues) -> Result<Producer> {
         let config = ProducerConfig::new(values)?;
-        let connections = NetworkConfig::new(&connector, values)?;
-        let network = NetworkClient::new(connector.clone(), connections);
+        let network_config = NetworkConfig::new(&connector, values)?;
+        let network = NetworkClient::new(connector.clone(), network_config);
         let accumulator = Arc::new(RecordAccumulator::new(config.clone(), connector.clock.clone(), rand::random()));
 
         let weak = Arc::downgrade(&accumulator);
@@ -203,17 +203,18 @@ impl Producer {
         loop {
             // Registered before the attempt, so that memory freed in between is not missed.
             let freed = self.accumulator.freed();
-            let refused = match self.append(record) {
+            let rejection = match self.append(record) {
                 Ok(delivery) => return Ok(delivery),
-                Err(refused) => refused,
+                Err(rejection) => rejection,
             };
-            let left = deadline.saturating_sub(clock.monotonic());
-            match refused {
+
+            let remaining = deadline.saturating_sub(clock.monotonic());
+            match rejection {
                 RecordAppendRejection::Never(error) => return Err(error),
-                RecordAppendRejection::Topic => self.fetch_topic_metadata(record, left).await?,
+                RecordAppendRejection::Topic => self.fetch_topic_metadata(record, remaining).await?,
                 RecordAppendRejection::Memory => tokio::select! {
                     () = freed => {}
-                    () = clock.sleep(left) => {
+                    () = clock.sleep(remaining) => {
                         let limit = self.config.buffer_memory;
                         return Err(ClientError::BufferFull { limit, after: Some(self.config.max_block) });
                     }
@@ -230,19 +231,18 @@ impl Producer {
     /// Requests the metadata of a record's topic.
     async fn fetch_topic_metadata(&self, record: &ProducerRecord<'_>, within: Duration) -> Result<()> {
         let topic = self.partitions(record.topic, within).await?;
-        let known = topic.partitions.len();
+        let partition_count = topic.partitions.len();
         match record.partition {
-            Some(partition) if usize::try_from(partition).is_ok_and(|at| at >= known) => {
+            Some(partition) if usize::try_from(partition).is_ok_and(|index| index >= partition_count) => {
                 // Partitions may have been added since the metadata was cached.
-                let view = self
-                    .network
-                    .refresh(MetadataRequestScope::Topics(std::slice::from_ref(&topic.name)), false)
-                    .await?;
-                let known = view.topics.get(record.topic).map_or(0, |topic| topic.partitions.len());
-                self.accumulator.set_partitions_if_known(&topic.name, view.topic_id(record.topic), known);
-                if partition as usize >= known {
-                    let text = format!("{} has no partition {partition}: it has {known}", record.topic);
-                    return Err(ClientError::invalid(text));
+                let scope = MetadataRequestScope::Topics(std::slice::from_ref(&topic.name));
+                let view = self.network.refresh(scope, false).await?;
+                let partition_count = view.topics.get(record.topic).map_or(0, |topic| topic.partitions.len());
+                self.accumulator.set_partitions_if_known(&topic.name, view.topic_id(record.topic), partition_count);
+
+                if partition as usize >= partition_count {
+                    let message = format!("{} has no partition {partition}: it has {partition_count}", record.topic);
+                    return Err(ClientError::invalid(message));
                 }
                 Ok(())
             }
@@ -446,6 +446,7 @@ impl Producer {
         Box::pin(async move {
             self.accumulator.closed.store(true, Ordering::Release);
             self.accumulator.wake.notify_one();
+
             let sender = self.sender.lock().take();
             if let Some(sender) = sender {
                 tokio::select! {
@@ -453,6 +454,7 @@ impl Producer {
                     () = self.network.connector().clock.sleep(timeout) => {}
                 }
             }
+
             self.stop.abort();
             self.accumulator.shut_down();
             self.network.close();

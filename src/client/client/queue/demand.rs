@@ -95,20 +95,23 @@ impl ShareFetchDemand {
         while self.taken.front().is_some_and(|(at, _)| now.saturating_sub(*at) > PREFETCH_WINDOW) {
             self.taken.pop_front();
         }
+
         let recent: usize = self.taken.iter().map(|(_, count)| count).sum();
         let batch = if self.is_urgent() { self.batch_size } else { 0 };
         let wanted = (recent + self.waiting).max(batch).min(max_records);
         let position = self.rich.iter().position(|(rich, _)| *rich == node);
-        let requested: usize = if position.is_some() { self.rich.iter().map(|(_, want)| want).sum() } else { 0 };
+        let requested: usize = if position.is_some() { self.rich.iter().map(|(_, records)| records).sum() } else { 0 };
         let available = ready + requested;
+
         // Refill only once less than half of the target is buffered or requested.
         if 2 * available >= wanted {
             return None;
         }
+
         let records = wanted - available;
         let mut waits = true;
         if let Some(position) = position {
-            let turn = self.rich.iter().position(|(_, want)| *want == 0);
+            let turn = self.rich.iter().position(|(_, records)| *records == 0);
             if turn != Some(position) {
                 return None;
             }

@@ -79,8 +79,10 @@ impl AcquisitionLocks {
         &mut self,
         node: NodeId,
         partition: PartitionId,
-        (first, last): (Offset, Offset),
-        (duration, now): (Duration, Duration),
+        first: Offset,
+        last: Offset,
+        duration: Duration,
+        now: Duration,
     ) {
         self.duration = duration;
         let locked = self.partitions.entry((node, partition)).or_default();
@@ -90,14 +92,15 @@ impl AcquisitionLocks {
 
     /// Queues an acknowledgement for a record. Returns `false` if the record is not locked.
     pub(super) fn decide(&mut self, partition: PartitionId, offset: Offset, kind: AcknowledgeType) -> bool {
-        self.decide_all(partition, (offset, offset), kind)
+        self.decide_all(partition, offset, offset, kind)
     }
 
     /// Queues an acknowledgement for a range of offsets. Returns `false` if the first offset is not locked.
     pub(super) fn decide_all(
         &mut self,
         partition: PartitionId,
-        (first, last): (Offset, Offset),
+        first: Offset,
+        last: Offset,
         kind: AcknowledgeType,
     ) -> bool {
         let mut partition_locks = self.partitions.iter_mut().filter(|((_, known), _)| *known == partition);
@@ -157,12 +160,13 @@ impl AcquisitionLocks {
         for ((_, partition), locked) in self.of_node(node) {
             let partition = *partition;
             let decided = std::mem::take(&mut locked.decided);
-            reports.extend(decided.from(0).map(|run| {
-                let first = run.first;
-                let last = run.last;
-                let kind = *run.value;
-                AcknowledgedRange { partition, first, last, kind }
+            reports.extend(decided.from(0).map(|run| AcknowledgedRange {
+                partition,
+                first: run.first,
+                last: run.last,
+                kind: *run.value,
             }));
+
             if may_renew {
                 let due: Vec<(Offset, Offset)> =
                     locked.open.from(0).filter(|run| *run.value <= now).map(|run| (run.first, run.last)).collect();
@@ -173,6 +177,7 @@ impl AcquisitionLocks {
                 }
             }
         }
+
         self.partitions.retain(|_, locked| !locked.open.is_empty() || !locked.decided.is_empty());
         reports.sort_unstable_by_key(|report| (report.partition, report.first));
         reports
@@ -182,9 +187,10 @@ impl AcquisitionLocks {
     pub(super) fn renewed(&mut self, node: NodeId, report: AcknowledgedRange, is_ok: bool, now: Duration) {
         let due = now + self.duration / RENEWAL_DIVISOR;
         if let Some(locked) = self.partitions.get_mut(&(node, report.partition)) {
-            match is_ok {
-                true => locked.open.change(report.first, report.last, |run| *run.value = due),
-                false => locked.open.remove(report.first, report.last),
+            if is_ok {
+                locked.open.change(report.first, report.last, |run| *run.value = due);
+            } else {
+                locked.open.remove(report.first, report.last);
             }
         }
     }
@@ -239,7 +245,7 @@ mod tests {
     #[test]
     fn acknowledgements_are_sent_once_and_merged_into_ranges() {
         let mut locks = AcquisitionLocks::default();
-        locks.add(1, PARTITION, (0, 9), (LOCK, Duration::ZERO));
+        locks.add(1, PARTITION, 0, 9, LOCK, Duration::ZERO);
         for offset in [3, 1, 0] {
             assert!(locks.decide(PARTITION, offset, AcknowledgeType::Accept));
         }
@@ -263,7 +269,7 @@ mod tests {
     #[test]
     fn lock_is_renewed_until_record_is_acknowledged() {
         let mut locks = AcquisitionLocks::default();
-        locks.add(1, PARTITION, (0, 4), (LOCK, Duration::ZERO));
+        locks.add(1, PARTITION, 0, 4, LOCK, Duration::ZERO);
         locks.decide(PARTITION, 0, AcknowledgeType::Accept);
         let due = locks.next_renewal(1).unwrap();
         assert_eq!(due, Duration::from_secs(15));

@@ -8,6 +8,7 @@ use strandline_common::ids::NodeId;
 use strandline_network::{BrokerConnectionPurpose, MetadataRequestScope};
 use strandline_protocol::messages::share_group_heartbeat::ShareGroupHeartbeatRequest;
 use strandline_protocol::{ApiKey, ErrorCode, Str};
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::{PartitionId, ShareConsumerInner, reader, stalls, start};
@@ -28,7 +29,8 @@ pub(super) fn start(inner: &Arc<ShareConsumerInner>) -> JoinHandle<()> {
 
     let weak = Arc::downgrade(inner);
     let network = inner.network.clone();
-    let what = format!("group {}", inner.config.group_id);
+    let subject = format!("group {}", inner.config.group_id);
+
     inner.network.spawn(async move {
         let mut member = ShareMembership::default();
         let mut failures = 0;
@@ -44,14 +46,15 @@ pub(super) fn start(inner: &Arc<ShareConsumerInner>) -> JoinHandle<()> {
                 inner.has_left.send_replace(true);
                 return;
             }
+
             let delay = match inner.advance(&mut member).await {
                 Ok(delay) => {
                     failures = 0;
-                    network.troubles().passed(&what);
+                    network.troubles().passed(&subject);
                     delay
                 }
                 Err(error) if error.retriable() => {
-                    network.note_trouble(&what, &error);
+                    network.note_trouble(&subject, &error);
                     failures += 1;
                     network.config().retry.after(failures)
                 }
@@ -61,23 +64,39 @@ pub(super) fn start(inner: &Arc<ShareConsumerInner>) -> JoinHandle<()> {
                 }
             };
             drop(inner);
-            let mut sleep = std::pin::pin!(network.connector().clock.sleep(delay));
-            loop {
-                tokio::select! {
-                    () = &mut sleep => break,
-                    // An error means that the queue was dropped.
-                    changed = news.changed() => {
-                        let Some(inner) = weak.upgrade().filter(|_| changed.is_ok()) else { return };
-                        let state = inner.state.lock();
-                        let is_back = (member.epoch == 0 || member.is_unsubscribed) && state.demand.is_urgent();
-                        if state.is_over() || (failures == 0 && (state.is_stale || is_back)) {
-                            break;
-                        }
-                    }
-                }
+
+            let sleep = network.connector().clock.sleep(delay);
+            if !wait_for_next_step(sleep, &weak, &mut news, &member, failures > 0).await {
+                return;
             }
         }
     })
+}
+
+/// Waits until `sleep` completes, or until a state change requires the member to act. Returns `false` if the queue was
+/// dropped.
+async fn wait_for_next_step(
+    sleep: impl Future<Output = ()>,
+    weak: &Weak<ShareConsumerInner>,
+    news: &mut watch::Receiver<u64>,
+    member: &ShareMembership,
+    is_backing_off: bool,
+) -> bool {
+    let mut sleep = std::pin::pin!(sleep);
+    loop {
+        let changed = tokio::select! {
+            () = &mut sleep => return true,
+            changed = news.changed() => changed,
+        };
+        // An error means that the queue was dropped.
+        let Some(inner) = weak.upgrade().filter(|_| changed.is_ok()) else { return false };
+
+        let state = inner.state.lock();
+        let should_rejoin = (member.epoch == 0 || member.is_unsubscribed) && state.demand.is_urgent();
+        if state.is_over() || (!is_backing_off && (state.is_stale || should_rejoin)) {
+            return true;
+        }
+    }
 }
 
 /// The member's state in its share group.
@@ -102,11 +121,12 @@ impl ShareConsumerInner {
     /// is assigned all partitions.
     async fn advance(self: &Arc<Self>, member: &mut ShareMembership) -> Result<Duration> {
         let clock = &self.network.connector().clock;
-        let (over_at, has_locks, assigned) = {
+        let (over_at, has_locks, assigned_count) = {
             let state = self.state.lock();
             let has_locks = !state.locks.is_empty() || !state.reporting.is_empty() || !state.fetching.is_empty();
             (state.demand.over_at(), has_locks, state.assigned.len())
         };
+
         let is_busy = over_at.is_some_and(|over_at| over_at <= clock.monotonic());
         if is_busy && !has_locks {
             self.leave(member).await;
@@ -116,14 +136,16 @@ impl ShareConsumerInner {
             self.wake_tasks();
             return Ok(FOREVER);
         }
-        let unsubscribes = is_busy && (member.is_unsubscribed || assigned < self.partition_count());
+
+        let unsubscribes = is_busy && (member.is_unsubscribed || assigned_count < self.partition_count());
         if clock.monotonic() >= member.next_beat || unsubscribes != member.is_unsubscribed {
             self.beat(member, unsubscribes).await?;
         }
-        let is_complete = self.read_from_leaders().await?;
-        let next = over_at.filter(|_| !is_busy).map_or(member.next_beat, |over_at| over_at.min(member.next_beat));
-        let delay = next.saturating_sub(clock.monotonic());
-        Ok(if is_complete { delay } else { delay.min(LEADER_REFRESH_INTERVAL) })
+
+        let has_all_leaders = self.read_from_leaders().await?;
+        let wake_at = over_at.filter(|_| !is_busy).map_or(member.next_beat, |over_at| over_at.min(member.next_beat));
+        let delay = wake_at.saturating_sub(clock.monotonic());
+        Ok(if has_all_leaders { delay } else { delay.min(LEADER_REFRESH_INTERVAL) })
     }
 
     /// Returns the number of partitions of all topics.
@@ -136,6 +158,7 @@ impl ShareConsumerInner {
     async fn beat(&self, member: &mut ShareMembership, unsubscribes: bool) -> Result<()> {
         // A member cannot join with an empty subscription.
         let unsubscribes = unsubscribes && member.epoch != 0;
+
         if member.epoch == 0 {
             for topic in &self.config.topics {
                 // Look each topic up first, so that an error identifies the topic.
@@ -149,15 +172,17 @@ impl ShareConsumerInner {
                 member.is_prepared = true;
             }
         }
+
         let topics = self.config.topics.iter().filter(|_| !unsubscribes).map(|name| Str::from(name.as_str()));
+        let sends_subscription = member.epoch == 0 || unsubscribes != member.is_unsubscribed;
         let request = ShareGroupHeartbeatRequest {
             group_id: Str::from(self.config.group_id.as_str()),
             member_id: Str::from(self.member_id.as_str()),
             member_epoch: member.epoch,
-            subscribed_topic_names: (member.epoch == 0 || unsubscribes != member.is_unsubscribed)
-                .then(|| topics.collect()),
+            subscribed_topic_names: sends_subscription.then(|| topics.collect()),
             ..Default::default()
         };
+
         let coordinator = self.network.coordinator(&self.config.group_id).await?;
         let exchange = async {
             let connection = self.network.connection_for(coordinator, BrokerConnectionPurpose::Group).await?;
@@ -168,6 +193,7 @@ impl ShareConsumerInner {
                 self.network.forget_coordinator(&self.config.group_id);
             }
         })?;
+
         match response.error_code {
             ErrorCode::NONE => {}
             ErrorCode::FENCED_MEMBER_EPOCH | ErrorCode::UNKNOWN_MEMBER_ID if member.epoch != 0 => {
@@ -179,17 +205,20 @@ impl ShareConsumerInner {
                 if matches!(code, ErrorCode::NOT_COORDINATOR | ErrorCode::COORDINATOR_NOT_AVAILABLE) {
                     self.network.forget_coordinator(&self.config.group_id);
                 }
-                let what = format!("share group {}", self.config.group_id);
-                return Err(ClientError::with_message(code, what, response.error_message.as_deref())
+                let context = format!("share group {}", self.config.group_id);
+                return Err(ClientError::with_message(code, context, response.error_message.as_deref())
                     .for_request(ApiKey::ShareGroupHeartbeat));
             }
         }
+
         member.epoch = response.member_epoch;
-        if !std::mem::replace(&mut member.is_unsubscribed, unsubscribes) && unsubscribes {
+        let was_unsubscribed = std::mem::replace(&mut member.is_unsubscribed, unsubscribes);
+        if unsubscribes && !was_unsubscribed {
             self.state.lock().reads_since = None;
         }
         let interval = Duration::from_millis(u64::try_from(response.heartbeat_interval_ms).unwrap_or(0));
         member.next_beat = self.network.connector().clock.monotonic() + interval;
+
         if let Some(assignment) = response.assignment {
             let topics = assignment.topic_partitions.into_iter();
             let partitions =
@@ -210,6 +239,7 @@ impl ShareConsumerInner {
             leaders = self.leaders();
             self.wake_tasks();
         }
+
         let nodes: BTreeSet<NodeId> = leaders.values().copied().flatten().collect();
         let mut state = self.state.lock();
         for node in nodes {
@@ -222,7 +252,8 @@ impl ShareConsumerInner {
 
     /// Returns the leader of each assigned partition, or `None` where it is unknown.
     pub(super) fn leaders(&self) -> BTreeMap<PartitionId, Option<NodeId>> {
-        let (view, assigned) = (self.network.view(), self.state.lock().assigned.clone());
+        let view = self.network.view();
+        let assigned = self.state.lock().assigned.clone();
         let leader = |(topic, index): &PartitionId| {
             let topic = view.topics.values().find(|known| known.id == *topic)?;
             topic.partitions.get(usize::try_from(*index).ok()?)?.leader
@@ -234,12 +265,14 @@ impl ShareConsumerInner {
         if member.epoch == 0 {
             return;
         }
+
         let request = ShareGroupHeartbeatRequest {
             group_id: Str::from(self.config.group_id.as_str()),
             member_id: Str::from(self.member_id.as_str()),
             member_epoch: LEAVE_EPOCH,
             ..Default::default()
         };
+
         let leaving = async {
             let coordinator = self.network.coordinator(&self.config.group_id).await?;
             self.network.connection_for(coordinator, BrokerConnectionPurpose::Group).await?.call(&request).await

@@ -183,12 +183,13 @@ impl ShareConsumer {
         values: &ConfigValues,
         config: ShareConsumerConfig,
     ) -> Result<ShareConsumer> {
-        let connections = NetworkConfig::new(&connector, values)?;
+        let network_config = NetworkConfig::new(&connector, values)?;
         if config.group_id.is_empty() || config.topics.is_empty() {
             return Err(ClientError::invalid("a queue needs a group_id and at least one topic"));
         }
+
         let inner = ShareConsumerInner {
-            network: NetworkClient::new(connector, connections),
+            network: NetworkClient::new(connector, network_config),
             config,
             member_id: Uuid::random().to_string(),
             state: Mutex::default(),
@@ -280,12 +281,13 @@ impl ShareConsumer {
         Box::pin(async move {
             let inner = &*self.inner;
             let clock = &self.inner.network.connector().clock;
-            let began = clock.monotonic();
-            let mut waiting = None;
+            let started_at = clock.monotonic();
+            let mut poll_guard = None;
             loop {
                 let mut arrived = std::pin::pin!(inner.arrived.notified());
                 // Register before checking the state, so that no notification is missed.
                 arrived.as_mut().enable();
+
                 let until = {
                     let mut state = inner.state.lock();
                     if let Some(error) = &state.failed {
@@ -294,21 +296,24 @@ impl ShareConsumer {
                     if state.is_closing || state.is_stopped {
                         return Ok(ShareConsumerPollStatus::Closed);
                     }
+
                     if state.heartbeats.is_none() {
                         state.heartbeats = Some(member::start(&self.inner));
                     }
                     if state.has_job(clock.monotonic()) {
                         return Ok(ShareConsumerPollStatus::Job);
                     }
-                    if waiting.is_none() {
+                    if poll_guard.is_none() {
                         state.demand.begin();
-                        waiting = Some(ShareConsumerPollGuard(inner));
+                        poll_guard = Some(ShareConsumerPollGuard(inner));
                     }
+
                     // Start the idle timeout only once fetching has begun, because no job can arrive while joining.
-                    let until = idle.map(|idle| state.reads_since.map(|since| since.max(began) + idle));
+                    let until = idle.map(|idle| state.reads_since.map(|since| since.max(started_at) + idle));
                     if state.ready.is_empty() { until } else { Some(None) }
                 };
                 inner.wake_tasks();
+
                 let idle = async {
                     match until {
                         Some(Some(until)) => clock.sleep_until(until).await,
@@ -392,9 +397,11 @@ impl ShareConsumer {
                 state.hand_back(|_| true);
                 state.heartbeats.is_some()
             };
+
             self.inner.arrived.notify_waiters();
             self.inner.confirmed.notify_waiters();
             self.inner.wake_tasks();
+
             if has_joined {
                 // This cannot fail, because `self` owns the channel's sender.
                 let _ = self.inner.has_left.subscribe().wait_for(|has_left| *has_left).await;

@@ -354,14 +354,14 @@ impl ShareConsumerInner {
 
         let mut state = self.state.lock();
         for range in &data.acquired_records {
-            state.locks.add(node, id, (range.first_offset, range.last_offset), (lock_duration, now));
+            state.locks.add(node, id, range.first_offset, range.last_offset, lock_duration, now);
         }
         for (first, last) in fetched.gaps {
-            state.locks.decide_all(id, (first, last), AcknowledgeType::Gap);
+            state.locks.decide_all(id, first, last, AcknowledgeType::Gap);
         }
         for (first, last, error) in fetched.damaged {
             tracing::error!("{partition} has a damaged batch, so the group skips offsets {first} to {last}: {error}");
-            state.locks.decide_all(id, (first, last), AcknowledgeType::Reject);
+            state.locks.decide_all(id, first, last, AcknowledgeType::Reject);
         }
 
         let has_records = !fetched.jobs.is_empty();

@@ -113,12 +113,14 @@ impl ShareConsumerState {
     /// Adds the records of a response.
     pub(super) fn add(&mut self, records: impl IntoIterator<Item = PrefetchedShareRecords>) {
         for ready in records {
-            let position = match self.is_suspect(ready.deliveries) {
-                true => self.ready.iter().take_while(|known| known.deliveries >= ready.deliveries).count(),
-                false => self.ready.len(),
+            let position = if self.is_suspect(ready.deliveries) {
+                self.ready.iter().take_while(|known| known.deliveries >= ready.deliveries).count()
+            } else {
+                self.ready.len()
             };
             self.ready.insert(position, ready);
         }
+
         let limit = self.limit();
         if self.is_over() {
             self.hand_back(|_| true);
