@@ -70,9 +70,11 @@ fn write_short<const N: usize>(text: &[u8], out: &mut Vec<u8>) -> bool {
         // Flipping bit 1 maps `"` to 0x20, right after the control characters, so one range check finds both.
         ((word ^ (ONES * 2)).wrapping_sub(ONES * 0x21) | (word ^ (ONES * u64::from(b'\\'))).wrapping_sub(ONES)) & !word
     };
+
     if (escapes(first) | escapes(last)) & (ONES << 7) != 0 {
         return false;
     }
+
     let start = out.len();
     out.extend_from_slice(&[b'"'; 18]);
     let inside = &mut out[start + 1..][..text.len()];
@@ -169,6 +171,7 @@ impl Writer {
         let len = dict.len();
         let changed = || PyRuntimeError::new_err("dictionary changed size while it was being serialized");
         let mut position = 0;
+
         self.out.push(b'{');
         for _ in 0..len {
             let mut entry_position = position;
@@ -181,6 +184,7 @@ impl Writer {
                     self.scalar(value)
                 }
             };
+
             if !is_written {
                 self.out.truncate(entry_start);
                 let entry = next_entry(dict, &mut entry_position).ok_or_else(changed)?;
@@ -195,6 +199,7 @@ impl Writer {
             }
             self.out.push(b',');
         }
+
         self.out.pop_if(|last| *last == b',');
         self.out.push(b'}');
         Ok(())
@@ -244,6 +249,7 @@ impl Writer {
         if let Ok(items) = value.cast_exact::<PyTuple>() {
             return self.parts(*b"[]", items.iter(), |writer, item| writer.value(&item, depth + 1));
         }
+
         let isoformat = |time: &Bound<'_, PyAny>| time.call_method0(intern!(py, "isoformat"))?.extract::<String>();
         // This fails if the time in UTC is outside Python's range of years. `plain` handles that case.
         let in_utc = || {
@@ -255,6 +261,7 @@ impl Writer {
                 false => Ok(isoformat(&value.call_method1(intern!(py, "astimezone"), (utc,))?)?.replace("+00:00", "Z")),
             }
         };
+
         if let Ok(bytes) = value.cast_exact::<PyBytes>() {
             write::bytes(bytes.as_bytes(), &mut self.out);
         } else if value.is_exact_instance(DATE.import(py, "datetime", "date")?) {

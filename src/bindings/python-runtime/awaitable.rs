@@ -74,6 +74,7 @@ impl PendingFutures {
                     None => loops.push(vec![future]),
                 }
             }
+
             for ready in loops {
                 let Some(event_loop) = ready.first().map(|other| other.event_loop().clone_ref(py)) else { continue };
                 let callback = Ready { ready: ready.clone() };

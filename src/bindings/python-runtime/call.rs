@@ -92,6 +92,7 @@ impl AsyncCallState {
         if let Some(callback) = self.awaited.take() {
             callback.succeed();
         }
+
         while let Some(callback) = self.call.as_mut().and_then(|call| call.callbacks.pop_front()) {
             match callback.start(py) {
                 Ok(None) => callback.succeed(),
@@ -102,10 +103,12 @@ impl AsyncCallState {
                 Err(error) => self.failed = self.failed.take().or(Some(error)),
             }
         }
+
         if let Some(call) = self.call.take() {
             let started = self.running.insert(RunningFuture::start(py, call.future, call.whole)?);
             return Ok(CoroutineStep::Await(started.awaited(py)));
         }
+
         let output = match self.running.take() {
             Some(ended) => ended.output()?(py),
             None => py.None().into_py_any(py),

@@ -116,17 +116,20 @@ impl MessageRecipient {
         if self.watch.has_raised() {
             return Ok(false);
         }
+
         let loops = self.loops.lock().as_ref().map(|loops| loops.clone_ref(py));
         if let Some(loops) = loops.filter(|_| self.has_polled.load(Ordering::Relaxed))
             && names::closing::has_stopped_early.call(py, (loops,))?.is_truthy()?
         {
             return Ok(false);
         }
+
         let task = self.task.lock().as_ref().map(|task| task.clone_ref(py));
         let is_recipient = match task.filter(|task| !task.is_none(py)) {
             Some(task) => task.call_method0(py, "is_here_or_has_returned")?.is_truthy(py)?,
             None => self.thread.load(Ordering::Relaxed) == this_thread(),
         };
+
         match cause {
             CloseCause::Call if is_recipient => names::closing::is_orderly_call.call(py, ())?.is_truthy(),
             CloseCause::Exit if is_recipient => names::closing::has_program_returned.call(py, ())?.is_truthy(),

@@ -118,10 +118,12 @@ fn other_bytes(value: &Bound<'_, PyAny>, what: &str, expected: &str) -> PyResult
     if let Ok(array) = value.cast::<PyByteArray>() {
         return Ok(array.to_vec());
     }
+
     let type_error = || {
         let kind = value.get_type().name().map_or_else(|_| "?".to_owned(), |name| name.to_string());
         PyTypeError::new_err(format!("{what} is {kind}: it must be {expected}"))
     };
+
     // Reject numbers first: a NumPy scalar supports the buffer protocol, and would be sent in native byte order.
     let number = plain(value)?;
     if what == "key" && number.is_instance_of::<PyInt>() {
@@ -138,6 +140,7 @@ fn other_bytes(value: &Bound<'_, PyAny>, what: &str, expected: &str) -> PyResult
             if number.is_instance_of::<PyInt>() { 'q' } else { 'd' }
         )));
     }
+
     let Ok(view) = PyMemoryView::from(value) else {
         static UUID: PyOnceLock<Py<PyType>> = PyOnceLock::new();
         // The canonical text form, as Kafka's `UUIDSerializer` writes it.
@@ -146,6 +149,7 @@ fn other_bytes(value: &Bound<'_, PyAny>, what: &str, expected: &str) -> PyResult
             false => Err(type_error()),
         };
     };
+
     // Format code `O` means Python objects. Skip struct field names, which are enclosed in colons.
     if view.getattr("format")?.extract::<String>()?.split(':').step_by(2).any(|types| types.contains('O')) {
         return Err(PyTypeError::new_err(format!(
@@ -156,6 +160,7 @@ fn other_bytes(value: &Bound<'_, PyAny>, what: &str, expected: &str) -> PyResult
     if matches!(value.get_type().name()?.to_str()?, "datetime64" | "timedelta64") {
         warn(value.py(), c"a numpy time value is sent as 8 bytes without its unit: use str(time) or time.tobytes()")?;
     }
+
     Ok(view.call_method0("tobytes")?.cast_into::<PyBytes>()?.as_bytes().to_vec())
 }
 
@@ -191,11 +196,12 @@ pub fn configs(
     config: Option<&Bound<'_, PyDict>>,
     keywords: Option<&Bound<'_, PyDict>>,
 ) -> PyResult<Vec<(String, String)>> {
-    let mut all: Vec<(String, String)> = Vec::new();
+    let mut pairs: Vec<(String, String)> = Vec::new();
     let mut set = |name: String, value: String| {
-        all.retain(|(known, _)| *known != name);
-        all.push((name, value));
+        pairs.retain(|(known, _)| *known != name);
+        pairs.push((name, value));
     };
+
     for (name, value) in config.into_iter().flatten() {
         let name = name.cast::<PyString>().map_err(|_| PyTypeError::new_err("config keys must be str"))?;
         let name = name.to_str()?.to_owned();
@@ -209,7 +215,7 @@ pub fn configs(
             set(name.clone(), config_value(&name, &value)?);
         }
     }
-    Ok(all)
+    Ok(pairs)
 }
 
 /// Converts a config value to a string. `True` becomes `true`, and lists are joined with commas. A duration (a
@@ -220,6 +226,7 @@ pub fn config_value(name: &str, value: &Bound<'_, PyAny>) -> PyResult<String> {
         let options = kinds::mapping(name, value)?;
         return options_text(&options);
     }
+
     let value = &plain(value)?;
     if let Ok(truth) = value.cast::<PyBool>() {
         return Ok(truth.is_true().to_string());
@@ -252,6 +259,7 @@ pub fn config_value(name: &str, value: &Bound<'_, PyAny>) -> PyResult<String> {
         let text = value.str()?.to_str()?.to_owned();
         return Ok(text.strip_suffix(".0").map_or_else(|| text.clone(), str::to_owned));
     }
+
     let kind = value.get_type().name()?;
     Err(PyTypeError::new_err(format!("{name} is {kind}: it must be str, int, float, bool, or a list of these")))
 }
@@ -296,6 +304,7 @@ pub fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
     if value.is_instance_of::<PyInt>() && !value.is_instance_of::<PyBool>() {
         return millis(value.py(), value.extract()?);
     }
+
     let value = &plain(value)?;
     let py = value.py();
     let module = py.import("datetime")?;
@@ -305,6 +314,7 @@ pub fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
             "an int (milliseconds since 1970), a datetime, a date, or an ISO 8601 string such as '2026-01-31T12:00'";
         kinds::refused("timestamp", value, expected)
     };
+
     let moment = if let Ok(text) = value.cast::<PyString>() {
         let digits = text.to_str()?;
         if let Ok(number) = digits.parse() {
@@ -319,6 +329,7 @@ pub fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
         if let Some(moment) = datetime::parse(digits) {
             return Ok(moment);
         }
+
         // Python would misread a UTC offset that directly follows a date as a time of day.
         if matches!(digits.as_bytes(), [_, _, _, _, b'-', _, _, b'-', _, _, b'+' | b'-', ..]) {
             return Err(type_error());
@@ -345,6 +356,7 @@ pub fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
     } else {
         return Err(type_error());
     };
+
     let utc = module.getattr("timezone")?.getattr("utc")?;
     let zone = PyDict::new(py);
     zone.set_item("tzinfo", &utc)?;
@@ -352,6 +364,7 @@ pub fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
         true => moment.call_method("replace", (), Some(&zone))?,
         false => moment,
     };
+
     // Use integer arithmetic, because a float would lose precision.
     let since = moment.sub(class.call1((1970, 1, 1, 0, 0, 0, 0, utc))?)?;
     let millisecond = module.getattr("timedelta")?.call1((0, 0, 1000))?;
@@ -399,6 +412,7 @@ pub fn header_pairs(headers: &Bound<'_, PyAny>) -> PyResult<Vec<(String, Option<
         Ok(dict) => dict.items().into_any(),
         Err(_) => headers.clone(),
     };
+
     let type_error = |what: &str, object: &Bound<'_, PyAny>| {
         let kind = object.get_type().name().map_or_else(|_| "?".to_owned(), |name| name.to_string());
         PyTypeError::new_err(format!("{what} is {kind}: headers are (str, bytes or None) pairs, or a dict"))
@@ -410,5 +424,6 @@ pub fn header_pairs(headers: &Bound<'_, PyAny>) -> PyResult<Vec<(String, Option<
         let value = if value.is_none() { None } else { Some(bytes(&value, "a header's value")?.into_owned()) };
         Ok((key, value))
     };
+
     pairs.try_iter().map_err(|_| type_error("headers", headers))?.map(|item| pair(item?)).collect()
 }

@@ -66,9 +66,9 @@ impl Coroutine {
         Coroutine::new(name, owner, move |py| Ok(CoroutineStep::Done(entered.clone_ref(py))))
     }
 
-    fn drive<'py>(&self, py: Python<'py>, how: Drive) -> PyResult<Bound<'py, PyAny>> {
-        let before = std::mem::replace(&mut *self.state.lock(), CoroutineState::Runs);
-        let (mut steps, mut awaited) = match before {
+    fn drive<'py>(&self, py: Python<'py>, action: Drive) -> PyResult<Bound<'py, PyAny>> {
+        let previous = std::mem::replace(&mut *self.state.lock(), CoroutineState::Runs);
+        let (mut steps, mut awaited) = match previous {
             CoroutineState::New(steps) => (steps, None),
             CoroutineState::Waits(steps, awaited) => (steps, Some(awaited)),
             CoroutineState::Runs => return Err(PyValueError::new_err("coroutine already executing")),
@@ -77,8 +77,9 @@ impl Coroutine {
                 return Err(PyRuntimeError::new_err("cannot reuse already awaited coroutine"));
             }
         };
+
         // The lock is released while Python runs.
-        let result = run(py, &mut steps, &mut awaited, how);
+        let result = run(py, &mut steps, &mut awaited, action);
         *self.state.lock() = match (awaited, &result) {
             (Some(awaited), Ok(_)) => CoroutineState::Waits(steps, awaited),
             _ => CoroutineState::Ended,
@@ -93,11 +94,11 @@ fn run<'py>(
     py: Python<'py>,
     steps: &mut Steps,
     awaited: &mut Option<Py<PyAny>>,
-    mut how: Drive,
+    mut action: Drive,
 ) -> PyResult<Bound<'py, PyAny>> {
     loop {
         if let Some(inner) = awaited.as_ref().map(|inner| inner.bind(py)) {
-            let yielded = match how {
+            let yielded = match action {
                 Drive::On => inner.call_method0(intern!(py, "__next__")),
                 Drive::Throw(error) => throw(inner, error),
             };
@@ -106,10 +107,11 @@ fn run<'py>(
                 Err(end) if end.is_instance_of::<PyStopIteration>(py) => *awaited = None,
                 Err(error) => return Err(error),
             }
-        } else if let Drive::Throw(error) = how {
+        } else if let Drive::Throw(error) = action {
             return Err(error);
         }
-        how = Drive::On;
+
+        action = Drive::On;
         match steps(py) {
             Ok(CoroutineStep::Await(awaitable)) => {
                 *awaited = Some(awaitable.call_method0(py, intern!(py, "__await__"))?)

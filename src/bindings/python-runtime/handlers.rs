@@ -38,6 +38,7 @@ pub fn wait_or_yield<T: Send + 'static>(py: Python<'_>, future: BoxFuture<'stati
     let handle = handle()?;
     let mut future = future;
     end_interrupted_waits(py);
+
     loop {
         let ticked = outside(py, move || {
             let output = handle.block_on(async { tokio::time::timeout(TICK, &mut future).await.ok() });
@@ -50,14 +51,16 @@ pub fn wait_or_yield<T: Send + 'static>(py: Python<'_>, future: BoxFuture<'stati
             Err(None) => return Ok(None),
             Err(Some(pending)) => pending,
         };
+
         let thread = std::thread::current().id();
         INTERRUPTED.lock().push((thread, Box::new(pending)));
         let handled = py.check_signals();
         let kept = {
             let mut interrupted = INTERRUPTED.lock();
-            interrupted.iter().position(|(owner, _)| *owner == thread).map(|at| interrupted.swap_remove(at).1)
+            interrupted.iter().position(|(owner, _)| *owner == thread).map(|index| interrupted.swap_remove(index).1)
         };
         handled?;
+
         match kept.and_then(|kept| kept.downcast().ok()) {
             Some(kept) => future = *kept,
             None => return Ok(None),
@@ -74,11 +77,13 @@ pub fn wait_on_runtime<T: Send + 'static>(py: Python<'_>, mut future: BoxFuture<
         let output = handle.block_on(async { tokio::time::timeout(TICK, &mut future).await.ok() });
         output.ok_or_else(|| (!is_ending()).then(|| handle.spawn(future)))
     });
+
     let mut task = match first {
         Ok(output) => return Ok(output),
         Err(Some(task)) => task,
         Err(None) => return Err(crate::shutting_down()),
     };
+
     let abort = task.abort_handle();
     let joined = py.check_signals().and_then(|()| join(py, &mut task));
     if joined.is_err() && !abort.is_finished() {

@@ -114,21 +114,24 @@ pub fn _at_exit(py: Python<'_>) {
         errors.into_iter().for_each(|error| error.write_unraisable(py, None));
     }
     py.detach(foreign::close);
+
     IS_EXIT_THREAD.set(true);
     let is_first = !ENDING.swap(true, Ordering::SeqCst);
     let Some(process) = process().filter(|_| is_first) else { return };
+
     py.detach(|| {
         process.handle.block_on(process.open.close(EXIT_CLOSE));
         // Threads in a blocking wait wake within one tick, notice the exit, and park without the GIL. They need the
         // runtime until then.
-        let end = Instant::now() + 5 * TICK;
-        while OUTSIDE.load(Ordering::SeqCst) > 0 && Instant::now() < end {
+        let deadline = Instant::now() + 5 * TICK;
+        while OUTSIDE.load(Ordering::SeqCst) > 0 && Instant::now() < deadline {
             std::thread::yield_now();
         }
         if let Some(runtime) = process.runtime.lock().take() {
             runtime.shutdown_timeout(EXIT_THREADS);
         }
     });
+
     // Discard signals that arrived during the wait, because their exceptions would interrupt logging the data loss
     // warnings.
     while py.check_signals().is_err() {}
@@ -153,6 +156,7 @@ fn start() -> PyResult<&'static Process> {
         .enable_all()
         .build()
         .map_err(|cause| PyRuntimeError::new_err(format!("strandline cannot start its threads: {cause}")))?;
+
     let handle = runtime.handle().clone();
     let process: &'static Process = Box::leak(Box::new(Process {
         handle,
@@ -161,6 +165,7 @@ fn start() -> PyResult<&'static Process> {
         log: log::LogQueue::default(),
         locals: Mutex::default(),
     }));
+
     let new = std::ptr::from_ref(process).cast_mut();
     // If two threads race to start the runtime, one runtime wins and the other stays idle.
     let _ = CURRENT.compare_exchange(std::ptr::null_mut(), new, Ordering::AcqRel, Ordering::Acquire);
@@ -275,6 +280,7 @@ where
 {
     let handle = handle()?;
     handlers::end_interrupted_waits(py);
+
     let mut future = Some(Box::pin(future));
     loop {
         let tick = || {

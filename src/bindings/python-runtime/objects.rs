@@ -28,6 +28,7 @@ pub fn object<'py>(py: Python<'py>, array: &ArrayRef, row: usize) -> PyResult<Bo
     if array.is_null(row) {
         return Ok(py.None().into_bound(py));
     }
+
     let datetime = || py.import("datetime");
     match array.data_type() {
         DataType::Null => Ok(py.None().into_bound(py)),
@@ -97,9 +98,10 @@ pub fn object<'py>(py: Python<'py>, array: &ArrayRef, row: usize) -> PyResult<Bo
                     .call_method1("Timestamp", (number,))?
                     .call_method1("tz_localize", (zone.as_ref().map(|_| "UTC"),));
             }
+
             let seconds = number.div_euclid(per_second);
-            let rest = number.rem_euclid(per_second);
-            let micros = rest * 1_000_000 / per_second;
+            let fraction = number.rem_euclid(per_second);
+            let micros = fraction * 1_000_000 / per_second;
             let datetime = datetime()?;
             let zone = if zone.is_some() { Some(datetime.getattr("timezone")?.getattr("utc")?) } else { None };
             let epoch = datetime.call_method1("datetime", (1970, 1, 1, 0, 0, 0, 0, zone))?;
@@ -136,19 +138,20 @@ pub fn json<'py>(py: Python<'py>, data: &[u8], kind: &DataType) -> PyResult<Boun
     let options = PyDict::new(py);
     options.set_item("parse_float", &decimal)?;
     let whole = PyList::new(py, [py.import("json")?.call_method("loads", (PyBytes::new(py, data),), Some(&options))?])?;
+
     // A stack of `(container, index or key, value, type)` entries that remain to be visited.
-    let mut waiting = vec![(whole.clone().into_any(), 0usize.into_bound_py_any(py)?, whole.get_item(0)?, kind)];
-    while let Some((parent, key, value, kind)) = waiting.pop() {
+    let mut pending = vec![(whole.clone().into_any(), 0usize.into_bound_py_any(py)?, whole.get_item(0)?, kind)];
+    while let Some((parent, key, value, kind)) = pending.pop() {
         if let Ok(items) = value.cast::<PyList>() {
             let kind = if let DataType::List(item) = kind { item.data_type() } else { &DataType::Null };
             for (index, item) in items.iter().enumerate() {
-                waiting.push((value.clone(), index.into_bound_py_any(py)?, item, kind));
+                pending.push((value.clone(), index.into_bound_py_any(py)?, item, kind));
             }
         } else if let Ok(fields) = value.cast::<PyDict>() {
             for (name, field) in fields {
                 let named = name.extract::<String>().map_or(&DataType::Null, |name| field_of(kind, &name));
                 let kind = pair_of(kind).map_or(named, |(_, value)| value);
-                waiting.push((value.clone(), name, field, kind));
+                pending.push((value.clone(), name, field, kind));
             }
         } else if value.is_instance(&decimal)? && !matches!(kind, DataType::Decimal128(..)) {
             let text = value.str()?.extract::<String>()?;

@@ -69,12 +69,14 @@ impl Watch<'_> {
         let py = self.module.py();
         let signals: Vec<i32> =
             self.module.call_method0("valid_signals")?.try_iter()?.map(|s| s?.extract()).collect::<PyResult<_>>()?;
+
         for number in signals {
             let handler = self.module.call_method1("getsignal", (number,))?;
             // `SIG_DFL` and `SIG_IGN` are integers, and `None` means a handler that was not installed from Python.
             if !handler.is_callable() {
                 continue;
             }
+
             let noting = Noting { handler: handler.clone().unbind(), raised: raised.clone() };
             let noting = Bound::new(py, noting)?.into_any();
             match self.module.call_method1("signal", (number, &noting)) {

@@ -63,8 +63,8 @@ impl OAuthTokenSource for PyTokenProvider {
         Box::pin(async move {
             // Use a blocking thread, because the provider may be slow and must wait for the GIL.
             let asking = tokio::task::spawn_blocking(move || {
-                let ask = |py: Python<'_>| ask(provider.bind(py)).map_err(|error| error.to_string());
-                Python::try_attach(ask).unwrap_or_else(|| Err("the interpreter is shutting down".to_owned()))
+                let fetch_token = |py: Python<'_>| call_provider(provider.bind(py)).map_err(|error| error.to_string());
+                Python::try_attach(fetch_token).unwrap_or_else(|| Err("the interpreter is shutting down".to_owned()))
             });
             let token = asking.await.unwrap_or_else(|error| Err(error.to_string()));
             token.map_err(|cause| OAuthTokenError::lasting(format!("sasl_oauth_token_provider failed: {cause}")))
@@ -73,19 +73,22 @@ impl OAuthTokenSource for PyTokenProvider {
 }
 
 /// Calls the provider, which returns either a token or a tuple that starts with a token and its expiry.
-fn ask(provider: &Bound<'_, PyAny>) -> PyResult<OAuthToken> {
+fn call_provider(provider: &Bound<'_, PyAny>) -> PyResult<OAuthToken> {
     let py = provider.py();
     let mut returned = match provider.hasattr("token")? {
         true => provider.call_method0("token")?,
         false => provider.call0()?,
     };
+
     if py.import("inspect")?.call_method1("iscoroutine", (&returned,))?.is_truthy()? {
         returned = py.import("asyncio")?.call_method1("run", (returned,))?;
     }
+
     let (token, expires) = match returned.cast::<PyTuple>() {
         Ok(parts) => (parts.get_item(0)?, parts.get_item(1).ok().filter(|expires| !expires.is_none())),
         Err(_) => (returned.clone(), None),
     };
+
     let token = match token.cast::<PyBytes>() {
         Ok(bytes) => String::from_utf8_lossy(bytes.as_bytes()).into_owned(),
         Err(_) => match token.cast::<PyString>() {

@@ -165,16 +165,18 @@ impl<'a> ContainerFile<'a> {
         if input.take(MAGIC.len())? != MAGIC {
             return Err(IcebergError::File("it is not an Avro file".to_owned()));
         }
+
         let metadata = input.list(|input| Ok((input.text()?, input.bytes()?)))?;
         let metadata: BTreeMap<_, _> = metadata.into_iter().collect();
         if metadata.get("avro.codec").is_some_and(|codec| *codec != b"null") {
             return Err(IcebergError::File("it is compressed, so another program has written it".to_owned()));
         }
-        let mark = input.take(16)?;
+
+        let sync_marker = input.take(16)?;
         let mut blocks = Vec::new();
         while !input.0.rest().is_empty() {
             blocks.push((input.long()?, input.bytes()?));
-            if input.take(16)? != mark {
+            if input.take(16)? != sync_marker {
                 return Err(truncated_error());
             }
         }

@@ -71,6 +71,7 @@ impl DataWriter {
                 _ => {}
             }
         }
+
         let options = ArrowWriterOptions::new().with_properties(properties.build()).with_skip_arrow_metadata(true);
         let open = Vec::new();
         let done = Vec::new();
@@ -94,32 +95,36 @@ impl DataWriter {
                 Some(column) => conform(column, arrow.data_type(), &self.sources),
             });
         let batch = RecordBatch::try_new(self.arrow.clone(), converted.collect::<Result<_, _>>()?)?;
-        let time = self.schema.fields.iter().position(|field| field.id == TIMESTAMP);
-        let time = time.filter(|_| self.by != Partitioning::None);
-        let Some(time) = time else { return self.write_to(None, &batch) };
-        let times = batch.column(time).as_primitive::<TimestampMicrosecondType>();
+
+        let time_index = self.schema.fields.iter().position(|field| field.id == TIMESTAMP);
+        let time_index = time_index.filter(|_| self.by != Partitioning::None);
+        let Some(time_index) = time_index else { return self.write_to(None, &batch) };
+
+        let times = batch.column(time_index).as_primitive::<TimestampMicrosecondType>();
         let partition = |row: usize| times.is_valid(row).then(|| self.by.partition_for(times.value(row))).flatten();
-        let mut parts: BTreeMap<Option<i32>, Vec<u32>> = BTreeMap::new();
+
+        let mut rows_by_partition: BTreeMap<Option<i32>, Vec<u32>> = BTreeMap::new();
         let mut start = 0;
         while start < rows {
-            let own = partition(start);
-            let end = (start + 1..rows).find(|row| partition(*row) != own).unwrap_or(rows);
+            let row_partition = partition(start);
+            let end = (start + 1..rows).find(|row| partition(*row) != row_partition).unwrap_or(rows);
             if start == 0 && end == rows {
-                return self.write_to(own, &batch);
+                return self.write_to(row_partition, &batch);
             }
-            parts.entry(own).or_default().extend(start as u32..end as u32);
+            rows_by_partition.entry(row_partition).or_default().extend(start as u32..end as u32);
             start = end;
         }
-        for (own, rows) in parts {
+
+        for (row_partition, rows) in rows_by_partition {
             let part = take_record_batch(&batch, &UInt32Array::from(rows))?;
-            self.write_to(own, &part)?;
+            self.write_to(row_partition, &part)?;
         }
         Ok(())
     }
 
     fn write_to(&mut self, partition: Option<i32>, batch: &RecordBatch) -> Result<(), IcebergError> {
         let mut writer = match self.open.iter().position(|(open, _)| *open == partition) {
-            Some(at) => self.open.remove(at).1,
+            Some(index) => self.open.remove(index).1,
             None => {
                 if self.open.len() >= MAX_OPEN {
                     let (oldest, writer) = self.open.remove(0);
@@ -128,10 +133,12 @@ impl DataWriter {
                 ArrowWriter::try_new_with_options(Vec::new(), self.arrow.clone(), self.options.clone())?
             }
         };
+
         writer.write(batch)?;
         if size(&writer) >= self.full {
             return self.close(partition, writer);
         }
+
         self.open.push((partition, writer));
         // Open files are buffered in memory, so limit their total size.
         while self.open.iter().map(|(_, writer)| size(writer)).sum::<usize>() >= 2 * self.full {
@@ -186,39 +193,44 @@ fn id(field: &FieldRef) -> Option<i32> {
 fn conform(array: &ArrayRef, kind: &DataType, sources: &BTreeMap<i32, String>) -> Result<ArrayRef, ArrowError> {
     let conform = |array: &ArrayRef, kind: &DataType| conform(array, kind, sources);
     match (kind, array.data_type()) {
-        (kind, own) if kind == own => Ok(array.clone()),
+        (kind, current) if kind == current => Ok(array.clone()),
         (DataType::Struct(fields), DataType::Struct(_)) => {
-            let own = array.as_struct();
-            let keys = own.fields().iter().map(|field| id(field).ok_or(field.name()));
-            let known: HashMap<Result<i32, &String>, &ArrayRef> = keys.zip(own.columns()).collect();
+            let source = array.as_struct();
+            let keys = source.fields().iter().map(|field| id(field).ok_or(field.name()));
+            let columns_by_key: HashMap<Result<i32, &String>, &ArrayRef> = keys.zip(source.columns()).collect();
             let find = |field: &FieldRef| {
                 let name = sources.get(&id(field)?).unwrap_or(field.name());
-                known.get(&Ok(id(field)?)).or_else(|| known.get(&Err(name))).map(|column| (*column).clone())
+                columns_by_key
+                    .get(&Ok(id(field)?))
+                    .or_else(|| columns_by_key.get(&Err(name)))
+                    .map(|column| (*column).clone())
             };
+
             let columns = fields.iter().map(|field| match &find(field) {
                 Some(column) => conform(column, field.data_type()),
-                None => Ok(new_null_array(field.data_type(), own.len())),
+                None => Ok(new_null_array(field.data_type(), source.len())),
             });
+
             let columns = columns.collect::<Result<_, _>>()?;
-            let nulls = own.nulls().cloned();
-            Ok(Arc::new(StructArray::try_new_with_length(fields.clone(), columns, nulls, own.len())?))
+            let nulls = source.nulls().cloned();
+            Ok(Arc::new(StructArray::try_new_with_length(fields.clone(), columns, nulls, source.len())?))
         }
         (DataType::List(item), DataType::List(_)) => {
-            let own = array.as_list::<i32>();
-            let items = conform(own.values(), item.data_type())?;
-            Ok(Arc::new(ListArray::try_new(item.clone(), own.offsets().clone(), items, own.nulls().cloned())?))
+            let source = array.as_list::<i32>();
+            let items = conform(source.values(), item.data_type())?;
+            Ok(Arc::new(ListArray::try_new(item.clone(), source.offsets().clone(), items, source.nulls().cloned())?))
         }
         (DataType::Map(pair, sorted), DataType::Map(..)) => {
-            let own = array.as_map();
+            let source = array.as_map();
             let DataType::Struct(fields) = pair.data_type() else { return cast(array, kind) };
-            let columns = own.entries().columns().iter().zip(fields);
+            let columns = source.entries().columns().iter().zip(fields);
             let columns = columns.map(|(column, field)| conform(column, field.data_type()));
             let pairs = StructArray::try_new(fields.clone(), columns.collect::<Result<_, _>>()?, None)?;
-            let ends = own.offsets().clone();
-            let nulls = own.nulls().cloned();
-            Ok(Arc::new(MapArray::try_new(pair.clone(), ends, pairs, nulls, *sorted)?))
+            let offsets = source.offsets().clone();
+            let nulls = source.nulls().cloned();
+            Ok(Arc::new(MapArray::try_new(pair.clone(), offsets, pairs, nulls, *sorted)?))
         }
-        (DataType::Utf8, own) if own.is_nested() && is_untyped(own) => {
+        (DataType::Utf8, current) if current.is_nested() && is_untyped(current) => {
             Ok(Arc::new(as_json(array).map_err(ArrowError::JsonError)?))
         }
         _ => cast(array, kind),
@@ -267,6 +279,7 @@ pub fn rows_before(
         let offsets = batch.column_by_name("offset").and_then(|column| column.as_primitive_opt::<Int64Type>());
         let missing = || ArrowError::SchemaError("a data file lacks the column partition or offset".to_owned());
         let (partitions, offsets) = partitions.zip(offsets).ok_or_else(missing)?;
+
         let rows = (0u32..).zip(partitions.values().iter().zip(offsets.values()));
         let times =
             batch.column_by_name("timestamp").and_then(|column| column.as_primitive_opt::<TimestampMicrosecondType>());
@@ -278,6 +291,7 @@ pub fn rows_before(
             limits.ends.get(partition).is_some_and(|end| *offset < end)
                 && limits.older.get(partition).is_none_or(is_older)
         });
+
         take_record_batch(&batch, &rows.map(|(row, _)| row).collect::<UInt32Array>())
     })
 }
@@ -306,25 +320,28 @@ fn rewrite(
 
 /// Extracts per-column statistics from a data file's footer.
 fn summaries(metadata: &ParquetMetaData) -> BTreeMap<i32, ColumnSummary> {
-    let mut found: BTreeMap<i32, ColumnSummary> = BTreeMap::new();
+    let mut summaries: BTreeMap<i32, ColumnSummary> = BTreeMap::new();
     for group in metadata.row_groups() {
         for column in group.columns() {
             let info = column.column_descr().self_type().get_basic_info();
             if !info.has_id() {
                 continue;
             }
+
             let is_repeated = column.column_descr().max_rep_level() > 0;
-            let is_first = !found.contains_key(&info.id());
-            let summary = found.entry(info.id()).or_default();
+            let is_first = !summaries.contains_key(&info.id());
+            let summary = summaries.entry(info.id()).or_default();
             summary.bytes += column.compressed_size();
             summary.values += column.num_values();
+
             let statistics = column.statistics();
-            let nulls = statistics.and_then(|known| known.null_count_opt()).and_then(|nulls| i64::try_from(nulls).ok());
+            let nulls = statistics.and_then(|stats| stats.null_count_opt()).and_then(|nulls| i64::try_from(nulls).ok());
             summary.nulls = match (is_first, summary.nulls, nulls) {
                 (true, _, nulls) => nulls,
                 (false, Some(before), Some(nulls)) => Some(before + nulls),
                 _ => None,
             };
+
             // Parquet encodes numeric bounds the same way as Iceberg, except for decimals.
             let kind = column.column_descr().physical_type();
             let is_plain = match kind {
@@ -336,20 +353,21 @@ fn summaries(metadata: &ParquetMetaData) -> BTreeMap<i32, ColumnSummary> {
             };
             let bounds = statistics
                 .filter(|_| is_plain && !is_repeated)
-                .and_then(|known| Some((known.min_bytes_opt()?.to_vec(), known.max_bytes_opt()?.to_vec())));
+                .and_then(|stats| Some((stats.min_bytes_opt()?.to_vec(), stats.max_bytes_opt()?.to_vec())));
             let all_null = nulls == Some(column.num_values());
+
             summary.bounds = match (summary.bounds.take(), bounds) {
                 (None, bounds) if is_first => bounds,
                 (Some((low, high)), Some((other_low, other_high))) => Some((
                     if is_less(kind, &other_low, &low) { other_low } else { low },
                     if is_less(kind, &high, &other_high) { other_high } else { high },
                 )),
-                (known, None) if all_null => known,
+                (bounds, None) if all_null => bounds,
                 _ => None,
             };
         }
     }
-    found
+    summaries
 }
 
 /// Returns whether `one` is less than `other`, both encoded as the Parquet physical type `kind`.

@@ -95,29 +95,32 @@ impl ColumnAnnotations {
         let mut taken: HashSet<String> = reserved.map(str::to_owned).collect();
         let parents = fields.iter().filter(|field| !matches!(field.kind, Type::Plain(_)));
         let parents: HashSet<String> = parents.map(|field| field.name.to_lowercase()).collect();
+
         let clean = |name: &str| -> String {
             name.chars().take(LONGEST_NAME).map(|c| if c == '.' || c.is_control() { '_' } else { c }).collect()
         };
-        let mut keeps = |field: &Field| {
+        let mut keeps_name = |field: &Field| {
             let lower = field.name.to_lowercase();
-            let is_clear = match field.id >= first_new {
+            let is_valid = match field.id >= first_new {
                 true => !lower.is_empty() && clean(&field.name) == field.name,
                 false => !lower.match_indices('.').any(|(at, _)| parents.contains(&lower[..at])),
             };
-            is_clear && taken.insert(lower)
+            is_valid && taken.insert(lower)
         };
-        let kept: Vec<bool> = fields.iter().map(&mut keeps).collect();
+        let kept: Vec<bool> = fields.iter().map(&mut keeps_name).collect();
+
         for (field, is_kept) in fields.iter_mut().zip(kept) {
             if !is_kept {
-                let own = clean(&field.name);
-                let numbered = (2..).map(|number| format!("value_{own}_{number}"));
-                let mut names = [own.clone(), format!("value_{own}")].into_iter().chain(numbered);
+                let cleaned = clean(&field.name);
+                let numbered = (2..).map(|number| format!("value_{cleaned}_{number}"));
+                let mut names = [cleaned.clone(), format!("value_{cleaned}")].into_iter().chain(numbered);
                 let name = names.find(|name| !name.is_empty() && taken.insert(name.to_lowercase())).unwrap_or_default();
                 let source = std::mem::replace(&mut field.name, name);
                 if !is_top {
                     self.sources.entry(field.id).or_insert(source);
                 }
             }
+
             if let Some(inner) = field.kind.fields_mut() {
                 self.settle(inner, first_new, false);
             }

@@ -115,6 +115,7 @@ fn entry_schema(spec: &PartitionSpec) -> Value {
         optional(field.field_id, &field.name, kind)
     });
     let partition = json!({"type": "record", "name": "r102", "fields": partition.collect::<Vec<_>>()});
+
     let file = [
         required(134, "content", "int".into()),
         required(100, "file_path", "string".into()),
@@ -128,6 +129,7 @@ fn entry_schema(spec: &PartitionSpec) -> Value {
         optional(125, "lower_bounds", by_column(126, 127, "bytes")),
         optional(128, "upper_bounds", by_column(129, 130, "bytes")),
     ];
+
     let fields = [
         required(0, "status", "int".into()),
         optional(1, "snapshot_id", "long".into()),
@@ -146,6 +148,7 @@ fn list_schema() -> Value {
         optional(511, "upper_bound", "bytes".into()),
     ];
     let summary = json!({"type": "record", "name": "r508", "fields": summary});
+
     let fields = [
         required(500, "manifest_path", "string".into()),
         required(501, "manifest_length", "long".into()),
@@ -189,6 +192,7 @@ pub fn write_manifest(entries: &[Entry], schema: &Schema, spec: &PartitionSpec, 
     let mut manifest = Manifest { spec: spec.spec_id, ..Manifest::default() };
     let mut has_null = false;
     let mut limits = None::<(i32, i32)>;
+
     for entry in entries {
         let file = &entry.file;
         out.long(entry.status as i64);
@@ -209,13 +213,14 @@ pub fn write_manifest(entries: &[Entry], schema: &Schema, spec: &PartitionSpec, 
         write_map(&mut out, file, |column| column.nulls, Encoder::long);
         write_map(&mut out, file, |column| Some(&column.bounds.as_ref()?.0), |out, bytes| out.bytes(bytes));
         write_map(&mut out, file, |column| Some(&column.bounds.as_ref()?.1), |out, bytes| out.bytes(bytes));
-        let place = match entry.status {
+
+        let status_index = match entry.status {
             Status::Added => 0,
             Status::Existing => 1,
             Status::Deleted => 2,
         };
-        manifest.files[place] += 1;
-        manifest.rows[place] += file.rows;
+        manifest.files[status_index] += 1;
+        manifest.rows[status_index] += file.rows;
         match file.partition {
             None => has_null = true,
             Some(value) => {
@@ -223,6 +228,7 @@ pub fn write_manifest(entries: &[Entry], schema: &Schema, spec: &PartitionSpec, 
             }
         }
     }
+
     manifest.partitions = (!spec.fields.is_empty()).then_some((has_null, limits));
     let fields = serde_json::to_value(&spec.fields).unwrap_or_default();
     let metadata = [
@@ -243,16 +249,17 @@ pub fn write_manifest(entries: &[Entry], schema: &Schema, spec: &PartitionSpec, 
 /// # Errors
 /// Returns [`IcebergError::File`] if the manifest is corrupt.
 pub fn read_manifest(bytes: &[u8]) -> Result<Vec<Entry>> {
-    let opened = ContainerFile::new(bytes)?;
-    let spec = opened.metadata.get("partition-spec").copied().unwrap_or(b"[]");
+    let container = ContainerFile::new(bytes)?;
+    let spec = container.metadata.get("partition-spec").copied().unwrap_or(b"[]");
     let has_partition = serde_json::from_slice::<Vec<Value>>(spec).is_ok_and(|fields| !fields.is_empty());
-    opened.records(|input| {
+    container.records(|input| {
         let status = match input.long()? {
             0 => Status::Existing,
             1 => Status::Added,
             2 => Status::Deleted,
             other => return Err(IcebergError::File(format!("a data file has the status {other}"))),
         };
+
         let snapshot = input.optional(Decoder::long)?;
         let sequence = input.optional(Decoder::long)?;
         input.optional(Decoder::long)?;
@@ -260,22 +267,24 @@ pub fn read_manifest(bytes: &[u8]) -> Result<Vec<Entry>> {
         let path = input.text()?;
         input.text()?;
         let partition = if has_partition { input.optional(Decoder::int)? } else { None };
+
         let mut file =
             DataFile { path, partition, rows: input.long()?, bytes: input.long()?, columns: BTreeMap::new() };
-        let mut map = |input: &mut Decoder<'_>, set: &dyn Fn(&mut ColumnSummary, i64)| {
+        let mut read_counts = |input: &mut Decoder<'_>, set: &dyn Fn(&mut ColumnSummary, i64)| {
             let pairs = input.optional(|input| input.list(|input| Ok((input.int()?, input.long()?))))?;
             pairs.into_iter().flatten().for_each(|(id, value)| set(file.columns.entry(id).or_default(), value));
             Ok::<_, IcebergError>(())
         };
-        map(input, &|column, value| column.bytes = value)?;
-        map(input, &|column, value| column.values = value)?;
-        map(input, &|column, value| column.nulls = Some(value))?;
-        let bounds = |input: &mut Decoder<'_>| {
+        read_counts(input, &|column, value| column.bytes = value)?;
+        read_counts(input, &|column, value| column.values = value)?;
+        read_counts(input, &|column, value| column.nulls = Some(value))?;
+
+        let read_bounds = |input: &mut Decoder<'_>| {
             let pairs = input.optional(|input| input.list(|input| Ok((input.int()?, input.bytes()?.to_vec()))))?;
             Ok::<_, IcebergError>(pairs.unwrap_or_default())
         };
-        let lower = bounds(input)?;
-        let upper = bounds(input)?;
+        let lower = read_bounds(input)?;
+        let upper = read_bounds(input)?;
         for ((id, low), (_, high)) in lower.into_iter().zip(upper) {
             file.columns.entry(id).or_default().bounds = Some((low, high));
         }
@@ -311,6 +320,7 @@ pub fn write_list(
             });
         });
     }
+
     let metadata = [
         ("snapshot-id", snapshot.to_string()),
         ("parent-snapshot-id", parent.map_or("null".to_owned(), |parent| parent.to_string())),
@@ -325,10 +335,11 @@ pub fn write_list(
 /// # Errors
 /// Returns [`IcebergError::File`] if the list is corrupt.
 pub fn read_list(bytes: &[u8]) -> Result<Vec<Manifest>> {
-    let limit = |input: &mut Decoder<'_>| {
+    let read_bound = |input: &mut Decoder<'_>| {
         let bytes = input.optional(Decoder::bytes)?;
         Ok::<_, IcebergError>(bytes.and_then(|bytes| Some(i32::from_le_bytes(bytes.try_into().ok()?))))
     };
+
     ContainerFile::new(bytes)?.records(|input| {
         let path = input.text()?;
         let length = input.long()?;
@@ -348,8 +359,8 @@ pub fn read_list(bytes: &[u8]) -> Result<Vec<Manifest>> {
                     input.list(|input| {
                         let has_null = input.boolean()?;
                         input.optional(Decoder::boolean)?;
-                        let low = limit(input)?;
-                        let high = limit(input)?;
+                        let low = read_bound(input)?;
+                        let high = read_bound(input)?;
                         Ok((has_null, low.zip(high)))
                     })
                 })?

@@ -16,14 +16,15 @@ type SizeClasses = BTreeMap<(Option<i32>, u32), Vec<(usize, i64)>>;
 
 /// Returns groups of file indexes. Each group can be merged into one file of at most about `full` bytes.
 pub fn plan<'a>(files: impl Iterator<Item = &'a DataFile>, full: i64) -> Vec<Vec<usize>> {
-    let mut alike = SizeClasses::new();
+    let mut size_classes = SizeClasses::new();
     for (index, file) in files.enumerate().filter(|(_, file)| file.bytes < full / 2) {
         // Each size class is eight times as large as the previous one.
         let class = u64::try_from(file.bytes).unwrap_or(0).max(1).ilog2() / MIN_FILES_TO_MERGE.ilog2();
-        alike.entry((file.partition, class)).or_default().push((index, file.bytes));
+        size_classes.entry((file.partition, class)).or_default().push((index, file.bytes));
     }
+
     let mut groups = Vec::new();
-    for files in alike.into_values().filter(|files| files.len() >= MIN_FILES_TO_MERGE) {
+    for files in size_classes.into_values().filter(|files| files.len() >= MIN_FILES_TO_MERGE) {
         let mut group = Vec::new();
         let mut size = 0;
         for (index, bytes) in files {
@@ -36,6 +37,7 @@ pub fn plan<'a>(files: impl Iterator<Item = &'a DataFile>, full: i64) -> Vec<Vec
         }
         groups.push(group);
     }
+
     groups.retain(|group| group.len() > 1);
     groups
 }

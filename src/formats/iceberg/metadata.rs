@@ -253,6 +253,7 @@ impl TableMetadata {
     pub fn parse(bytes: &[u8]) -> Result<TableMetadata, IcebergError> {
         let metadata: TableMetadata =
             serde_json::from_slice(bytes).map_err(|error| IcebergError::Metadata(error.to_string()))?;
+
         let has_schema = metadata.schemas.iter().any(|schema| schema.id == metadata.current_schema_id);
         let has_spec = metadata.partition_specs.iter().any(|spec| spec.spec_id == metadata.default_spec_id);
         match has_schema && has_spec {
@@ -362,15 +363,18 @@ impl TableMetadata {
 
     /// Adds a snapshot and makes it current.
     pub fn add_snapshot(&mut self, new: &NewSnapshot) {
-        let last = self.snapshot().map(|last| last.summary.clone()).unwrap_or_default();
+        let previous_summary =
+            self.snapshot().map(|previous_summary| previous_summary.summary.clone()).unwrap_or_default();
         let mut summary = BTreeMap::from([("operation".to_owned(), new.operation.to_owned())]);
         for (index, [added, removed, total]) in TOTALS.into_iter().enumerate() {
-            let before: i64 = last.get(total).and_then(|text| text.parse().ok()).unwrap_or_default();
+            let previous_total: i64 =
+                previous_summary.get(total).and_then(|text| text.parse().ok()).unwrap_or_default();
             let changes = [(added, new.added[index]), (removed, new.removed[index])];
             summary
                 .extend(changes.into_iter().filter(|(_, n)| *n > 0).map(|(name, n)| (name.to_owned(), n.to_string())));
-            summary.insert(total.to_owned(), (before + new.added[index] - new.removed[index]).to_string());
+            summary.insert(total.to_owned(), (previous_total + new.added[index] - new.removed[index]).to_string());
         }
+
         self.last_sequence_number += 1;
         self.snapshots.push(Snapshot {
             snapshot_id: new.id,
@@ -381,6 +385,7 @@ impl TableMetadata {
             summary,
             schema_id: Some(self.current_schema_id),
         });
+
         self.snapshot_log.push(SnapshotLogEntry { timestamp_ms: self.last_updated_ms, snapshot_id: new.id });
         self.current_snapshot_id = Some(new.id);
         self.refs.insert(MAIN.to_owned(), json!({"snapshot-id": new.id, "type": "branch"}));

@@ -59,6 +59,7 @@ pub enum TableOwner<'a> {
 pub fn origin<'a>(own: &TableMetadata, copy: &'a TableMetadata, replaced: Option<&str>) -> TableOwner<'a> {
     /// The length of a topic ID, including the preceding dash.
     const ID: usize = 23;
+
     /// Splits a location into the cluster, the topic name with a dead-letter flag, and the topic ID.
     fn parts(location: &str) -> Option<(&str, (&str, bool), &str)> {
         let mut segments = location.rsplit('/');
@@ -68,6 +69,7 @@ pub fn origin<'a>(own: &TableMetadata, copy: &'a TableMetadata, replaced: Option
         let (topic, id) = name.split_at_checked(name.len().checked_sub(ID)?)?;
         Some((cluster, (topic, name != directory), id))
     }
+
     let Some((own, copy)) = parts(&own.location).zip(parts(&copy.location)) else { return TableOwner::Other };
     match (copy.0 == own.0 || Some(copy.0) == replaced, copy.1 == own.1) {
         _ if own == copy => TableOwner::Other,
@@ -86,6 +88,7 @@ pub fn update(own: &TableMetadata, copy: &TableMetadata) -> Result<Option<Value>
     if own.location != copy.location {
         return Err(format!("the external catalog has another table with this name, in {}", copy.location));
     }
+
     // Some catalogs use -1 for "no snapshot".
     let current = copy.current_snapshot_id.filter(|id| *id != -1);
     let is_ours = |id: i64| own.snapshots.iter().any(|snapshot| snapshot.snapshot_id == id);
@@ -95,33 +98,38 @@ pub fn update(own: &TableMetadata, copy: &TableMetadata) -> Result<Option<Value>
             "another program has changed the table there: its snapshot {id} is not one of the topic's"
         ));
     }
+
     let mut updates = Vec::new();
-    let alike = |schema: Schema| Schema { id: 0, ..schema };
-    if alike(own.schema()) != alike(copy.schema()) {
+    let without_id = |schema: Schema| Schema { id: 0, ..schema };
+    if without_id(own.schema()) != without_id(copy.schema()) {
         let schema = own.schema();
         updates.push(json!({"action": "add-schema", "schema": schema, "last-column-id": own.last_column_id}));
         updates.push(json!({"action": "set-current-schema", "schema-id": -1}));
     }
+
     // Catalogs reject snapshots that are older than the table's last update.
     let mut time = copy.last_updated_ms;
     for snapshot in own.snapshots.iter().filter(|snapshot| snapshot.sequence_number > copy.last_sequence_number) {
         time = snapshot.timestamp_ms.max(time + 1);
-        let mut sent = json!(snapshot);
-        sent["timestamp-ms"] = time.into();
-        if let Some(fields) = sent.as_object_mut() {
+        let mut entry = json!(snapshot);
+        entry["timestamp-ms"] = time.into();
+        if let Some(fields) = entry.as_object_mut() {
             // The external catalog assigns its own schema IDs.
             fields.remove("schema-id");
         }
-        updates.push(json!({"action": "add-snapshot", "snapshot": sent}));
+        updates.push(json!({"action": "add-snapshot", "snapshot": entry}));
     }
+
     if let Some(id) = own.current_snapshot_id.filter(|id| Some(*id) != current) {
         updates.push(json!({"action": "set-snapshot-ref", "ref-name": "main", "type": "branch", "snapshot-id": id}));
     }
+
     let expired: Vec<i64> =
         copy.snapshots.iter().map(|snapshot| snapshot.snapshot_id).filter(|id| !is_ours(*id)).collect();
     if !expired.is_empty() {
         updates.push(json!({"action": "remove-snapshots", "snapshot-ids": expired}));
     }
+
     if updates.is_empty() && own.properties.get(OFFSETS) == copy.properties.get(OFFSETS) {
         return Ok(None);
     }

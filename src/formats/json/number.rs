@@ -115,6 +115,7 @@ fn short_decimal(text: &[u8]) -> Option<(i64, usize)> {
     if digits.len() > 16 || matches!(digits, [b'0', b'0'..=b'9', ..] | [b'.', ..] | [.., b'.'] | []) {
         return None;
     }
+
     let mut number = 0i64;
     let mut point = None;
     for (at, byte) in digits.iter().enumerate() {
@@ -140,6 +141,7 @@ fn short_integer(text: &[u8]) -> Option<i64> {
     if digits.is_empty() || digits.len() > 18 || (digits[0] == b'0' && digits.len() > 1) {
         return None;
     }
+
     let mut number = 0i64;
     for byte in digits {
         let digit = byte.wrapping_sub(b'0');
@@ -168,9 +170,11 @@ fn keeps_digits(text: &[u8], value: f64) -> bool {
     let whole = sign + text[sign..].iter().take_while(is_digit).count();
     let point = usize::from(text.get(whole) == Some(&b'.'));
     let decimals = text[whole + point..].iter().take_while(is_digit).count();
+
     if point == 1 && whole + point + decimals == text.len() && (decimals <= 6 || whole > 15) {
         return decimals < 1_100 && format!("{value:.decimals$}").as_bytes() == text;
     }
+
     // Leading zeros are not significant.
     let zeros = if text[sign] == b'0' {
         1 + text[whole + point..].iter().take_while(|digit| **digit == b'0').count()
@@ -180,6 +184,7 @@ fn keeps_digits(text: &[u8], value: f64) -> bool {
     if (whole - sign + decimals).saturating_sub(zeros) <= 17 {
         return true;
     }
+
     let Some(parts) = NumberParts::parse(text) else { return false };
     let count = parts.digits.len();
     // The exact decimal expansion of a double has at most 767 significant digits.
@@ -199,13 +204,16 @@ pub fn nearest(text: &[u8]) -> Option<f64> {
     if let Some((number, decimals)) = short_decimal(text).filter(|(number, _)| *number != 0) {
         return Some(number as f64 / POWERS[decimals]);
     }
+
     if !is_number(text) {
         return not_finite(text);
     }
+
     let value: f64 = str::from_utf8(text).ok()?.parse().ok()?;
-    let vanished = || value == 0.0 && text.iter().take_while(|byte| !b"eE".contains(byte)).any(|byte| *byte > b'0');
-    let kept = || text.iter().any(|byte| b".eE".contains(byte)) || integer(text) == Some(value as i128);
-    (value.is_finite() && !vanished() && kept()).then_some(value)
+    let has_underflowed =
+        || value == 0.0 && text.iter().take_while(|byte| !b"eE".contains(byte)).any(|byte| *byte > b'0');
+    let keeps_value = || text.iter().any(|byte| b".eE".contains(byte)) || integer(text) == Some(value as i128);
+    (value.is_finite() && !has_underflowed() && keeps_value()).then_some(value)
 }
 
 /// Returns whether `text` is a valid JSON number.
@@ -218,6 +226,7 @@ pub fn is_number(text: &[u8]) -> bool {
         return false;
     }
     rest = &rest[whole..];
+
     if let [b'.', fraction @ ..] = rest {
         let count = digits(fraction);
         if count == 0 {
@@ -225,6 +234,7 @@ pub fn is_number(text: &[u8]) -> bool {
         }
         rest = &fraction[count..];
     }
+
     if let [b'e' | b'E', exponent @ ..] = rest {
         let exponent = exponent.strip_prefix(b"+").or_else(|| exponent.strip_prefix(b"-")).unwrap_or(exponent);
         return !exponent.is_empty() && digits(exponent) == exponent.len();

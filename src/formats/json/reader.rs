@@ -275,6 +275,7 @@ impl<'a> Reader<'a> {
             if is_last {
                 return Some(());
             }
+
             let character = match self.escaped()? {
                 None if self.strictness != Strictness::Lenient => return self.fail("a surrogate pair is incomplete"),
                 character => character.unwrap_or(char::REPLACEMENT_CHARACTER),
@@ -304,7 +305,7 @@ impl<'a> Reader<'a> {
     /// Reads the escape sequence after a backslash. The inner value is `None` for an unpaired surrogate.
     fn escaped(&mut self) -> Option<Option<char>> {
         let character = match *self.rest().first()? {
-            own @ (b'"' | b'\\' | b'/') => own.into(),
+            literal @ (b'"' | b'\\' | b'/') => literal.into(),
             b'b' => '\u{8}',
             b'f' => '\u{c}',
             b'n' => '\n',
@@ -383,7 +384,8 @@ impl<'a> Reader<'a> {
         let mut open = 0u64;
         let mut depth = 0usize;
         let mut outer = Vec::new();
-        let close = |open: u64| if open & 1 == 1 { b'}' } else { b']' };
+        let closing_bracket = |open: u64| if open & 1 == 1 { b'}' } else { b']' };
+
         loop {
             let mut has_more = match self.peek()? {
                 first @ (b'{' | b'[') => {
@@ -391,18 +393,20 @@ impl<'a> Reader<'a> {
                         outer.push(open);
                     }
                     (open, depth) = (open << 1 | u64::from(first == b'{'), depth + 1);
-                    self.open(close(open))?
+                    self.open(closing_bracket(open))?
                 }
-                first => self.skip_single(first).and_then(|()| self.more(close(open)))?,
+                first => self.skip_single(first).and_then(|()| self.more(closing_bracket(open)))?,
             };
+
             while !has_more {
                 depth -= 1;
                 if depth == 0 {
                     return Some(());
                 }
                 open = if depth.is_multiple_of(64) { outer.pop()? } else { open >> 1 };
-                has_more = self.more(close(open))?;
+                has_more = self.more(closing_bracket(open))?;
             }
+
             if open & 1 == 1 {
                 self.before_name()?;
                 self.skip_string()?;

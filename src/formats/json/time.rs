@@ -81,6 +81,7 @@ fn put_date(days: i64, out: &mut Vec<u8>) -> Option<()> {
     let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
     let day = day - (365 * year + year / 4 - year / 100);
     let month = (5 * day + 2) / 153;
+
     match cycle * 400 + year + i64::from(month >= 10) {
         year @ 0..=9_999 => padded::<4>(year, out),
         year => out.extend_from_slice(format!("{year:+05}").as_bytes()),

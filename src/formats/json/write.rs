@@ -57,11 +57,13 @@ pub fn double(number: f64, options: Options, out: &mut Vec<u8>) {
     if options.style == Style::Arrow {
         return out.extend_from_slice(lexical_core::write(number, &mut [0; lexical_core::BUFFER_SIZE]));
     }
+
     let mut buffer = zmij::Buffer::new();
     let text = buffer.format_finite(number).as_bytes();
     if number.abs() >= 1e-4 || number == 0.0 {
         return out.extend_from_slice(text);
     }
+
     // Like Python, write smaller numbers with an exponent of at least two digits.
     let (sign, text) = text.split_at(usize::from(number < 0.0));
     let parts: [&[u8]; 5] = match text {

@@ -102,10 +102,12 @@ impl Seen {
             }
             return false;
         }
+
         self.cells += 1;
         self.not_booleans += u64::from(boolean(cell).is_none());
         let is_word = !starts_with_digit(cell);
         self.words += u64::from(is_word);
+
         // Once a column is clearly text, there is no need to parse its cells as numbers.
         if self.texts <= MAX_ODD {
             match (DecimalSeparator::Point.number(cell), DecimalSeparator::Comma.number(cell)) {
@@ -170,12 +172,14 @@ impl Seen {
         if is_boolean {
             return Some(Type::Boolean);
         }
+
         match given {
             Some(DecimalSeparator::Point) if self.no_point => return Some(Type::Text),
             Some(DecimalSeparator::Comma) if self.no_comma => return Some(Type::Text),
             Some(given) => return Some(Type::Number(given)),
             None => {}
         }
+
         match self.decimal().or(file) {
             Some(decimal) => Some(Type::Number(decimal)),
             None if self.unclear.is_none() => Some(Type::Number(DecimalSeparator::Point)),

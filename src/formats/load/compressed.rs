@@ -176,9 +176,11 @@ fn only_entry(archive: &mut ZipArchive<File>) -> Result<(usize, String), String>
             files.push((index, name.into_owned()));
         }
     }
+
     let [(index, name)] = &files[..] else {
         return Err(file_count_error(files.iter().map(|(_, name)| name.as_str()).collect()));
     };
+
     let method = archive.by_index(*index).map_err(unreadable)?.compression();
     if !zip::SUPPORTED_COMPRESSION_METHODS.contains(&method) {
         return Err(format!("it is a zip archive with compression method {}: unpack it first", number(method)));

@@ -110,6 +110,7 @@ impl<R: Read> Rows<R> {
         let mut source = source;
         let mut beginning = Vec::new();
         source.by_ref().take(SAMPLE_BYTES).read_to_end(&mut beginning).map_err(|error| error.to_string())?;
+
         // Excel reads and writes a first line such as `sep=;`.
         let declared = match &beginning[..] {
             [b's' | b'S', b'e' | b'E', b'p' | b'P', b'=', declared, b'\r' | b'\n', ..] => Some(*declared),
@@ -121,10 +122,12 @@ impl<R: Read> Rows<R> {
             beginning.drain(..end);
             taken = 1;
         }
+
         let separator = match separator.or(declared) {
             Some(separator) => separator,
             None => find_separator(&beginning)?,
         };
+
         let width = split(&beginning, separator).map_or(1, |split| split.width);
         let trim = if is_spaced(&beginning, separator) { csv::Trim::All } else { csv::Trim::None };
         let reader = csv::ReaderBuilder::new()
@@ -155,17 +158,20 @@ impl<R: Read> Rows<R> {
         if std::mem::take(&mut self.again) {
             return Ok(true);
         }
+
         while self.reader.read_record(&mut self.record).map_err(|error| error.to_string())? {
             // The record's own position precedes any skipped empty lines, so count back from the reader's position: one
             // newline ends the row, and cells may contain more.
-            let inner = memchr::memchr_iter(b'\n', self.record.as_slice().as_bytes()).count() as u64;
-            self.line = self.reader.position().line().saturating_sub(inner + 1) + self.taken;
-            self.ends_with_lines = inner > 0 && self.cells().last().is_some_and(|cell| cell.contains('\n'));
+            let inner_newlines = memchr::memchr_iter(b'\n', self.record.as_slice().as_bytes()).count() as u64;
+            self.line = self.reader.position().line().saturating_sub(inner_newlines + 1) + self.taken;
+            self.ends_with_lines = inner_newlines > 0 && self.cells().last().is_some_and(|cell| cell.contains('\n'));
+
             // In a single-column file, an empty line may be a missing value, and `""` certainly is one.
             if self.columns == 1 && self.line > self.next_line {
                 self.empty.get_or_insert((self.next_line, 0)).1 += self.line - self.next_line;
             }
-            self.next_line = self.line + inner + 1;
+            self.next_line = self.line + inner_newlines + 1;
+
             if self.cells().any(|cell| !cell.is_empty()) || self.columns == 1 && self.record.len() == 1 {
                 return Ok(true);
             }
@@ -173,6 +179,7 @@ impl<R: Read> Rows<R> {
                 self.empty.get_or_insert((self.line, 0)).1 += 1;
             }
         }
+
         if self.ends_with_lines && self.reader.get_ref().lacks_closing_mark() {
             // The unterminated row had no newline of its own, so its line number is one too low.
             let line = self.line + 1;
@@ -237,21 +244,23 @@ fn split(beginning: &[u8], separator: u8) -> Option<Split> {
     let end = if is_cut { beginning.iter().rposition(|byte| b"\r\n".contains(byte))? } else { beginning.len() };
     let text = Unpadded::new(&beginning[..end], separator);
     let reader = csv::ReaderBuilder::new().delimiter(separator).has_headers(false).flexible(true).from_reader(text);
+
     // With the wrong separator, a multi-line cell is parsed as several rows, so compare line counts instead of row
     // counts.
-    let lines = |row: &csv::ByteRecord| {
+    let count_lines = |row: &csv::ByteRecord| {
         row.as_slice().split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty()).count().max(1)
     };
     let rows: Vec<_> =
-        reader.into_byte_records().map_while(Result::ok).map(|record| (record.len(), lines(&record))).collect();
+        reader.into_byte_records().map_while(Result::ok).map(|record| (record.len(), count_lines(&record))).collect();
+
     let first = rows.iter().position(|(cells, _)| *cells > 1)?;
     let (width, _) = rows[first];
     // The first row counts as one line, because with the wrong separator a closing quote can open a cell that swallows
     // all later lines.
     let later = rows[first + 1..].iter().filter(|(cells, _)| (2..=width).contains(cells));
-    let fitting = 1 + later.map(|(_, lines)| lines).sum::<usize>();
-    let whole = rows[first..].iter().filter(|(cells, _)| *cells == 1).count();
-    Some(Split { separator, width, order: (fitting, Reverse(whole), Reverse(first)) })
+    let matching_lines = 1 + later.map(|(_, count_lines)| count_lines).sum::<usize>();
+    let unsplit_rows = rows[first..].iter().filter(|(cells, _)| *cells == 1).count();
+    Some(Split { separator, width, order: (matching_lines, Reverse(unsplit_rows), Reverse(first)) })
 }
 
 /// Returns whether every separator in the first row is followed by a space, in which case the space is part of the
@@ -271,6 +280,7 @@ impl Csv {
         let mut rows = Rows::new(source, options.separator)?;
         let mut notices = Vec::new();
         let (header_names, above) = header(&mut rows, options.header, &mut notices)?;
+
         let as_field = |name: &String| field_name(name, &header_names, &options.fields).to_owned();
         let names: Vec<String> = header_names.iter().map(as_field).collect();
         let key = options.key.as_ref().map(as_field);
@@ -282,16 +292,20 @@ impl Csv {
         let mut odd = OddRows::default();
         let mut count = 0;
         rows.columns = names.len();
+
         // Delay each row until it is known to be above the footer, because footer rows may contain anything.
         let footer = options.skip_footer.unwrap_or(0);
-        let mut held = VecDeque::new();
+        let mut delayed = VecDeque::new();
         let mut closing_fence = None;
         while rows.next()? {
             if footer > 0 {
-                held.push_back((rows.record.clone(), rows.line));
-                let Some(row) = (held.len() as u64 > footer).then(|| held.pop_front()).flatten() else { continue };
+                delayed.push_back((rows.record.clone(), rows.line));
+                let Some(row) = (delayed.len() as u64 > footer).then(|| delayed.pop_front()).flatten() else {
+                    continue;
+                };
                 (rows.record, rows.line) = row;
             }
+
             if let Some(fence_line) = closing_fence {
                 return Err(format!(
                     "line {} follows the end of the Markdown code block in line {fence_line}: remove the text after \
@@ -304,6 +318,7 @@ impl Csv {
                 closing_fence = Some(rows.line);
                 continue;
             }
+
             rows.check(names.len())?;
             let mut is_odd = false;
             for (index, cell) in rows.cells().enumerate().filter(|(_, cell)| !cell.is_empty()) {
@@ -318,6 +333,7 @@ impl Csv {
                 is_odd |= seen[index].see(cell, count, rows.line);
                 odd.sums.add(index, cell, 1.0);
             }
+
             if is_odd || (count == 0 && rows.cells().all(|cell| cell.is_empty() || is_missing(cell))) {
                 odd.add(count, rows.line, rows.cells().take(names.len()));
             }
@@ -337,18 +353,20 @@ impl Csv {
         let is_odd = |index: usize, cell: &str| !is_text(index) && seen[index].is_odd(cell);
         // With `skip_footer`, pass an impossibly large row count, so that no row is detected as a trailing total.
         let [mut skipped, sent] = odd.skipped(if options.skip_footer.is_some() { u64::MAX } else { count }, is_odd);
+
         // If the column contains other words too, then words are normal there, and the row is kept.
-        let words = |rows: &[(OddRow, usize)], column: usize| {
+        let count_words = |rows: &[(OddRow, usize)], column: usize| {
             rows.iter().filter(|(row, _)| row.cells.get(column).is_some_and(|cell| is_odd(column, cell))).count() as u64
         };
-        while let Some(at) = skipped
-            .iter()
-            .position(|(_, column)| words(&skipped, *column) + words(&sent, *column) < seen[*column].words())
-        {
-            skipped.remove(at);
+        while let Some(position) = skipped.iter().position(|(_, column)| {
+            count_words(&skipped, *column) + count_words(&sent, *column) < seen[*column].words()
+        }) {
+            skipped.remove(position);
         }
-        if let Some((row, column)) =
-            sent.first().filter(|(_, column)| words(&skipped, *column) + words(&sent, *column) == seen[*column].words())
+
+        if let Some((row, column)) = sent
+            .first()
+            .filter(|(_, column)| count_words(&skipped, *column) + count_words(&sent, *column) == seen[*column].words())
         {
             let line = row.line;
             let cell = &row.cells[*column];
@@ -366,6 +384,7 @@ impl Csv {
                 count - first
             ));
         }
+
         for (row, column) in &skipped {
             let line = row.line;
             let cell = &row.cells[*column];
@@ -377,7 +396,7 @@ impl Csv {
             row.cells.iter().enumerate().for_each(|(index, cell)| seen[index].remove(cell, row.row));
         }
         let reveals = |sign| seen.iter().any(|seen| seen.decimal() == Some(sign));
-        let file = match (reveals(DecimalSeparator::Point), reveals(DecimalSeparator::Comma)) {
+        let file_decimal = match (reveals(DecimalSeparator::Point), reveals(DecimalSeparator::Comma)) {
             (true, false) => Some(DecimalSeparator::Point),
             (false, true) => Some(DecimalSeparator::Comma),
             _ => None,
@@ -397,13 +416,15 @@ impl Csv {
                 ));
                 Type::Text
             };
-            let kind = match seen.kind(options.decimal, file) {
+
+            let kind = match seen.kind(options.decimal, file_decimal) {
                 // Parse the column as numbers anyway, so that the schema rejects only the non-numeric cells.
                 Some(Type::Text) if options.declared[1].contains(&name) => {
-                    Type::Number(options.decimal.or(file).unwrap_or(DecimalSeparator::Point))
+                    Type::Number(options.decimal.or(file_decimal).unwrap_or(DecimalSeparator::Point))
                 }
                 kind => kind.unwrap_or_else(unclear),
             };
+
             if let (Type::Text, Some(Odd { line, cell, .. })) = (kind, seen.exception()) {
                 notices.push(format!("column {name:?} is sent as text: {cell:?} in line {line} is not a number"));
             }
@@ -452,6 +473,7 @@ impl Csv {
             rows.next()?;
         }
         rows.columns = self.columns.len();
+
         let fields = self.json_fields();
         let mut row = 0;
         let mut json = Vec::new();
@@ -533,22 +555,26 @@ fn header<R: Read>(
             above += 1;
             continue;
         }
+
         if given == Some(0) {
             let names = (1..=rows.record.len()).map(|number| format!("column{number}")).collect();
             rows.again = true;
             return Ok((names, above));
         }
+
         above += 1;
         let line = rows.line;
         let mut cells = rows.cells();
         if given.is_some_and(|given| line < given) {
             continue;
         }
+
         let first = cells.next().unwrap_or_default();
         if given.is_none() && rows.width > 1 && !first.is_empty() && cells.all(str::is_empty) {
             notices.push(format!("line {line} ({first:?}) is above the header: it is not sent"));
             continue;
         }
+
         let is_number =
             |cell: &str| DecimalSeparator::Point.number(cell).or(DecimalSeparator::Comma.number(cell)).is_some();
         if given.is_none() && rows.cells().all(is_number) {
@@ -557,13 +583,16 @@ fn header<R: Read>(
                  is none"
             ));
         }
+
         let mut names: Vec<String> = rows.cells().map(str::to_owned).collect();
         if names[0].is_empty() {
             // Tools that write row numbers leave that column unnamed.
             names[0] = "column1".to_owned();
         }
-        let twice = names.iter().enumerate().find(|(at, name)| !name.is_empty() && names[..*at].contains(name));
-        if let Some((_, name)) = twice {
+
+        let duplicate =
+            names.iter().enumerate().find(|(index, name)| !name.is_empty() && names[..*index].contains(name));
+        if let Some((_, name)) = duplicate {
             return Err(format!("line {line} has two columns with the name {name:?}: rename one of them"));
         }
         return Ok((names, above));

@@ -86,6 +86,7 @@ fn batches<'a>(mut read: impl FnMut(&mut Pairs) -> Result<bool, ArrowError> + 'a
                 return Some(Err(error));
             }
         }
+
         previous_bytes = pairs.values.values_slice().len();
         let keys = pairs.keys.finish();
         let values = pairs.values.finish();

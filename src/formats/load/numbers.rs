@@ -51,10 +51,11 @@ impl DecimalSeparator {
         let (decimal, thousands) = self.signs();
         // In some locales, spreadsheets group thousands with non-breaking spaces. Ordinary spaces are not accepted,
         // because they occur in plain text.
-        let spaced = cell.contains(['\u{a0}', '\u{202f}']) && !cell.contains(thousands);
+        let has_spaces = cell.contains(['\u{a0}', '\u{202f}']) && !cell.contains(thousands);
         let unspaced =
-            if spaced { cell.replace(['\u{a0}', '\u{202f}'], &thousands.to_string()) } else { String::new() };
-        let cell = if spaced { &unspaced } else { cell };
+            if has_spaces { cell.replace(['\u{a0}', '\u{202f}'], &thousands.to_string()) } else { String::new() };
+        let cell = if has_spaces { &unspaced } else { cell };
+
         let (sign, digits) = cell.strip_prefix('-').map_or(("", cell), |digits| ("-", digits));
         let (whole, fraction) = digits.split_once(decimal).map_or((digits, None), |(w, f)| (w, Some(f)));
         let whole = match whole.split_once(thousands) {
@@ -68,6 +69,7 @@ impl DecimalSeparator {
                 whole.replace(thousands, "")
             }
         };
+
         let number = fraction.map_or_else(|| format!("{sign}{whole}"), |fraction| format!("{sign}{whole}.{fraction}"));
         is_number(number.as_bytes()).then_some(number)
     }

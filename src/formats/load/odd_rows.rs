@@ -112,7 +112,7 @@ impl OddRows {
     /// column.
     pub(crate) fn skipped(self, count: u64, is_odd: impl Fn(usize, &str) -> bool) -> [Vec<(OddRow, usize)>; 2] {
         let OddRows { first, last, mut sums } = self;
-        let label = |row: &OddRow| {
+        let label_column = |row: &OddRow| {
             // Total and unit rows start with a word. An ID, such as `C536379`, does not count, and has a digit in every
             // word.
             let (column, cell) =
@@ -120,7 +120,8 @@ impl OddRows {
             let is_id = cell.split_whitespace().all(|word| word.contains(|letter: char| letter.is_ascii_digit()));
             (is_odd(column, cell) && !is_id).then_some(column)
         };
-        let units = |row: &OddRow| {
+
+        let unit_column = |row: &OddRow| {
             if row.cells.iter().all(|cell| cell.is_empty() || is_missing(cell)) {
                 return row.cells.iter().position(|cell| !cell.is_empty());
             }
@@ -128,23 +129,26 @@ impl OddRows {
             let (column, cell) = odd.next()?;
             let has_digits = || row.cells.iter().any(|cell| cell.starts_with(|letter: char| letter.is_ascii_digit()));
             // A single word that is not a known unit may be data.
-            label(row).or(((odd.next().is_some() || is_unit(cell)) && !has_digits()).then_some(column))
+            label_column(row).or(((odd.next().is_some() || is_unit(cell)) && !has_digits()).then_some(column))
         };
+
         let mut skipped = Vec::new();
         for (row, expected) in first.into_iter().zip(0..) {
-            match units(&row) {
+            match unit_column(&row) {
                 Some(column) if row.row == expected => skipped.push((row, column)),
                 _ => break,
             }
         }
+
         let mut totals = Vec::new();
         let mut sent = Vec::new();
-        for (row, after) in last.into_iter().rev().zip(0..) {
-            let Some(column) = label(&row).filter(|_| row.row + after + 1 == count) else { break };
+        for (row, rows_after) in last.into_iter().rev().zip(0..) {
+            let Some(column) = label_column(&row).filter(|_| row.row + rows_after + 1 == count) else { break };
             let mut words = row.cells[column].split(|letter: char| !letter.is_alphabetic());
             let is_total = sums.end_with(&row.cells) || words.any(|word| TOTALS.contains(&&*word.to_lowercase()));
             if is_total { &mut totals } else { &mut sent }.insert(0, (row, column));
         }
+
         skipped.extend(totals);
         [skipped, sent]
     }

@@ -83,6 +83,7 @@ impl<R: Read> Unpadded<R> {
         if blanks == 0 || self.peek(blanks)? != Some(b'"') {
             return Ok(0);
         }
+
         let mut ahead = blanks + 1;
         while ahead < LONGEST_CELL
             && let Some(byte) = self.peek(ahead)?
@@ -106,6 +107,7 @@ impl<R: Read> Unpadded<R> {
             State::Unquoted | State::Quoted => 0,
         };
         self.at += skipped;
+
         let Some(mut byte) = self.peek(0)? else { return Ok(None) };
         self.at += 1;
         // The parser ends a row at CR, but counts lines only at LF, so normalize CR and CRLF to LF.
@@ -113,6 +115,7 @@ impl<R: Read> Unpadded<R> {
             self.at += usize::from(self.peek(0)? == Some(b'\n'));
             byte = b'\n';
         }
+
         self.line += u64::from(byte == b'\n');
         self.state = match (self.state, byte) {
             (State::Quoted, b'"') => State::AfterMark,

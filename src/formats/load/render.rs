@@ -34,10 +34,11 @@ pub fn parse_rows(lines: &[u8]) -> Box<dyn Iterator<Item = Vec<Value>> + '_> {
 /// parsed here because `serde_json` gets the last digit of some of them wrong.
 fn exact(json: &[u8]) -> Option<Value> {
     let digits = |number: &str| {
-        let all: String =
+        let all_digits: String =
             number.chars().take_while(|character| *character != 'e').filter(char::is_ascii_digit).collect();
-        all.trim_matches('0').to_owned()
+        all_digits.trim_matches('0').to_owned()
     };
+
     match json.first()? {
         b'{' => raw::members(json)?.into_iter().map(|(name, part)| Some((name, exact(part)?))).collect(),
         b'[' => raw::items(json)?.into_iter().map(exact).collect(),

@@ -66,22 +66,25 @@ impl<'a> Utf8Reader<'a> {
                 Err(error) => return Err(error),
             }
         }
+
         let mut rest = &block[..len];
         let decoder = self.decoder.get_or_insert_with(|| {
-            let (encoding, mark) = detect_encoding(rest).unwrap_or((self.encoding, 0));
-            rest = &rest[mark..];
+            let (encoding, mark_len) = detect_encoding(rest).unwrap_or((self.encoding, 0));
+            rest = &rest[mark_len..];
             encoding.new_decoder_without_bom_handling()
         });
+
         self.decoded.clear();
         self.given = 0;
         loop {
             let written = self.decoded.len();
             self.decoded.resize(written + BLOCK, 0);
-            let (result, read, more) =
+            let (result, read, decoded_len) =
                 decoder.decode_to_utf8_without_replacement(rest, &mut self.decoded[written..], self.ended);
-            self.decoded.truncate(written + more);
+            self.decoded.truncate(written + decoded_len);
             self.line += memchr::memchr_iter(b'\n', &self.decoded[written..]).count() as u64;
             rest = &rest[read..];
+
             match result {
                 DecoderResult::InputEmpty => return Ok(()),
                 DecoderResult::OutputFull => {}
@@ -141,6 +144,7 @@ pub fn without_mark(mut source: Box<dyn Read>) -> io::Result<Box<dyn Read>> {
             Err(error) => return Err(error),
         }
     }
+
     Ok(match MARKS.iter().position(|mark| **mark == beginning) {
         Some(0) => source,
         Some(_) => Box::new(Utf8Reader::new(io::Cursor::new(beginning).chain(source), None)),

@@ -65,8 +65,8 @@ impl<R: Read> Values<R> {
         match (json.skip(), json.error()) {
             (_, error) if error.at.is_none() && !self.is_at_end => {
                 self.block.drain(..std::mem::take(&mut self.used));
-                let wanted = self.block.len().max(BLOCK) as u64;
-                let read = self.source.by_ref().take(wanted).read_to_end(&mut self.block);
+                let read_len = self.block.len().max(BLOCK) as u64;
+                let read = self.source.by_ref().take(read_len).read_to_end(&mut self.block);
                 self.is_at_end = read.map_err(|error| error.to_string())? == 0;
                 Ok(None)
             }

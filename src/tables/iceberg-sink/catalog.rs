@@ -63,11 +63,13 @@ impl IcebergTables {
             let message = "tables change only with their topics: this catalog is read-only";
             return CatalogResponse::error(406, "UnsupportedOperationException", message);
         }
+
         let (path, query) = path.split_once('?').unwrap_or((path, ""));
         let parent = query.split('&').find_map(|pair| percent::decode(pair.strip_prefix("parent=")?));
         let parts: Option<Vec<_>> = path.trim_matches('/').split('/').map(percent::decode).collect();
         let parts = parts.unwrap_or_default();
         let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
+
         let no_namespace = |name: &str| {
             let message = format!("there is no namespace {name}: all tables are in {NAMESPACE}");
             CatalogResponse::error(404, "NoSuchNamespaceException", &message)
@@ -109,6 +111,7 @@ impl IcebergTables {
         });
         topics.retain(|(name, _)| self.broker.allows(client, Operation::Describe, name));
         topics.sort_unstable();
+
         let dir_names = TableDir::names(store, &self.node.cluster_id).await?;
         let mut names = Vec::new();
         for (topic, id) in topics {
@@ -123,12 +126,13 @@ impl IcebergTables {
     }
 
     async fn load(&self, name: &str, client: (&Principal, IpAddr)) -> CatalogResponse {
-        let missing = |why: &str| CatalogResponse::error(404, "NoSuchTableException", &format!("{name}: {why}"));
+        let missing = |reason: &str| CatalogResponse::error(404, "NoSuchTableException", &format!("{name}: {reason}"));
         let topic = name.strip_suffix(BAD_TABLE).unwrap_or(name);
         if !self.broker.allows(client, Operation::Read, topic) {
             let message = format!("{} is denied operation Read on topic {topic}", client.0);
             return CatalogResponse::error(403, "ForbiddenException", &message);
         }
+
         let found = self.broker.read(|image| {
             let found = image.topic(topic)?;
             Some((found.id, self.values(image, topic)))
@@ -139,6 +143,7 @@ impl IcebergTables {
                 Some(_) => "this topic is not a table: set its iceberg.mode",
             });
         };
+
         let dir = TableDir::new(store, &self.node.cluster_id, &dir_name_for_table(name, *id));
         let mut newest = self.newest(*id, &dir).await;
         if let (Ok(None), true) = (&newest, name == topic) {
@@ -147,6 +152,7 @@ impl IcebergTables {
             let mode = values.get(key::ICEBERG_MODE);
             newest = open_table(dir.clone(), &mode, by, self.node.clock.now()).await.map(|table| Some(table.read()));
         }
+
         match newest {
             Ok(None) => missing("the topic has had no invalid records"),
             Ok(Some((version, mut metadata))) => {

@@ -64,11 +64,13 @@ fn new_table(
         Field::plain(4, "key", false, PrimitiveType::Binary),
         headers,
     ];
+
     let mut columns =
         Columns { schema: Schema { id: 0, fields: record_columns }, ids: 9, fields: FieldColumns::default() };
     for (name, kind) in fields {
         columns.column(name, kind);
     }
+
     let mut table = TableMetadata::new(rand::random(), location, columns.schema, columns.ids, partitioning, now);
     columns.fields.store(&mut table.properties);
     table
@@ -137,16 +139,17 @@ impl TopicTables {
         now: Timestamp,
     ) -> Result<bool> {
         self.rewind(&partitions, now).await?;
-        let waiting = self.unread(partitions);
-        if waiting.is_empty() {
+        let unread = self.unread(partitions);
+        if unread.is_empty() {
             return Ok(false);
         }
+
         let files = |table: &Table| {
             let name = commit_name(table.next_version());
             DataFileSet::new(table.dir().clone(), name, columns(&table.metadata), table.metadata.partitioning())
         };
         let bad = self.bad.as_ref().map(|(dir, table)| match table {
-            Some(table) => (files(table), self.dead_letter_offsets(&table.metadata, &waiting)),
+            Some(table) => (files(table), self.dead_letter_offsets(&table.metadata, &unread)),
             None => {
                 let metadata = new_bad_table(dir.url().to_owned(), now);
                 let files = DataFileSet::new(dir.clone(), commit_name(2), columns(&metadata), metadata.partitioning());
@@ -154,13 +157,15 @@ impl TopicTables {
             }
         });
         let epochs: BTreeMap<_, _> =
-            waiting.iter().map(|partition| (partition.range.partition, partition.epoch)).collect();
+            unread.iter().map(|partition| (partition.range.partition, partition.epoch)).collect();
+
         let (stop, _guard) = Shutdown::scoped();
         let uploads = Uploads { runtime: Handle::current(), stop };
-        let filling = RecordConverter { values, table: files(&self.table), bad, uploads };
-        let filled = shutdown.blocking(move || filling.fill(waiting)).await.ok_or(TableError::Stopping)??;
+        let converter = RecordConverter { values, table: files(&self.table), bad, uploads };
+        let filled = shutdown.blocking(move || converter.fill(unread)).await.ok_or(TableError::Stopping)??;
         let ConvertedFiles { table: files, bad: bad_files, offsets, is_full } = filled;
         let epochs: BTreeMap<_, _> = epochs.into_iter().filter(|(index, _)| offsets.contains_key(index)).collect();
+
         if let (Some((dir, table)), Some(files)) = (&mut self.bad, bad_files.filter(|files| !files.files.is_empty())) {
             let table = match table {
                 Some(table) => table,
@@ -177,6 +182,7 @@ impl TopicTables {
             table.commit(Change::new(files, offsets.clone(), epochs.clone()), now).await?;
             table.tidy(shutdown, now).await?;
         }
+
         self.table.commit(Change::new(files, offsets, epochs), now).await?;
         self.table.tidy(shutdown, now).await?;
         Ok(is_full)
@@ -193,17 +199,19 @@ impl TopicTables {
         if lost.is_empty() {
             return Ok(());
         }
+
         tracing::warn!(
             table = self.table.dir().url(),
             from = ?lost,
             "the log lost records that the table has: the table keeps them, and gets the new records with the same offsets too"
         );
+
         let dead_letters = self.bad.as_mut().and_then(|(_, table)| table.as_mut());
         for table in dead_letters.into_iter().chain([&mut self.table]) {
             let files =
                 DataFileSet::new(table.dir().clone(), String::new(), columns(&table.metadata), Partitioning::None);
-            let known = table.metadata.offsets();
-            let offsets = lost.iter().filter_map(|(index, from)| Some((*index, *known.get(index)?.min(from))));
+            let committed = table.metadata.offsets();
+            let offsets = lost.iter().filter_map(|(index, from)| Some((*index, *committed.get(index)?.min(from))));
             table.commit(Change::new(files, offsets.collect(), BTreeMap::new()), now).await?;
         }
         Ok(())
@@ -245,10 +253,10 @@ impl TopicTables {
 
     /// Returns the partitions with records after the table's offsets.
     fn unread(&self, partitions: Vec<ReadablePartition>) -> Vec<ReadablePartition> {
-        let known = self.table.metadata.offsets();
+        let committed = self.table.metadata.offsets();
         let unread = partitions.into_iter().filter_map(|mut partition| {
             let range = &mut partition.range;
-            if let Some(next) = partition.lost_from.as_ref().or(known.get(&range.partition)) {
+            if let Some(next) = partition.lost_from.as_ref().or(committed.get(&range.partition)) {
                 if *next < range.start {
                     tracing::warn!(
                         table = self.table.dir().url(),
@@ -262,9 +270,10 @@ impl TopicTables {
             }
             (range.start < range.end).then_some(partition)
         });
+
         let unread: Vec<ReadablePartition> = unread.collect();
         for ReadablePartition { range, lost_from, .. } in &unread {
-            if let (Some(from), Some(to)) = (lost_from, known.get(&range.partition)) {
+            if let (Some(from), Some(to)) = (lost_from, committed.get(&range.partition)) {
                 tracing::warn!(
                     table = self.table.dir().url(),
                     partition = range.partition,

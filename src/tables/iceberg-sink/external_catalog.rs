@@ -97,10 +97,12 @@ impl ExternalCatalog {
         let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
         let normalized: String =
             name.chars().map(|letter| if is_allowed(letter) { letter.to_ascii_lowercase() } else { '_' }).collect();
+
         let token = self.token().await?;
         let prefix = self.prefix.get_or_try_init(|| self.prepare(token.as_deref())).await?;
         let token = token.as_deref();
         let tables = format!("{prefix}/namespaces/{}/tables", percent::encode(self.namespace()));
+
         let mut catalog_name = normalized;
         let replaced = self.option("replaces").map(cluster_tables_dir);
         let mut copy = self.copy(&tables, &catalog_name, own, token).await?;
@@ -108,11 +110,14 @@ impl ExternalCatalog {
             catalog_name = format!("{catalog_name}_{:08x}", crc32c::crc32c(name.as_bytes()));
             copy = self.copy(&tables, &catalog_name, own, token).await?;
         }
+
         let path = format!("{tables}/{catalog_name}");
         match rest::origin(own, &copy, replaced.as_deref()) {
             TableOwner::EarlierTopic => {
                 // Drop the earlier topic's table from the catalog, but keep its files.
-                self.require_success(self.ask("DELETE", &format!("{path}?purgeRequested=false"), None, token).await?)?;
+                self.require_success(
+                    self.request("DELETE", &format!("{path}?purgeRequested=false"), None, token).await?,
+                )?;
                 copy = self.copy(&tables, &catalog_name, own, token).await?;
             }
             TableOwner::OtherCluster(id) => {
@@ -123,8 +128,9 @@ impl ExternalCatalog {
             }
             TableOwner::Other | TableOwner::OtherTopic => {}
         }
+
         if let Some(request) = rest::update(own, &copy)? {
-            self.require_success(self.ask("POST", &path, Some(&request), token).await?)?;
+            self.require_success(self.request("POST", &path, Some(&request), token).await?)?;
         }
         Ok(())
     }
@@ -138,21 +144,21 @@ impl ExternalCatalog {
         token: Option<&str>,
     ) -> Result<TableMetadata, String> {
         let path = format!("{tables}/{name}");
-        let copy = match self.ask("GET", &path, None, token).await? {
+        let copy = match self.request("GET", &path, None, token).await? {
             (404, _) => {
-                let staged = self.ask("POST", tables, Some(&rest::stage(name, own)), token).await;
-                let staged = staged.and_then(|answer| self.require_success(answer));
+                let staged = self.request("POST", tables, Some(&rest::stage(name, own)), token).await;
+                let staged = staged.and_then(|response| self.require_success(response));
                 // A catalog that does not support staged creation may still accept the commit on its own.
                 let uuid = staged.as_ref().ok().and_then(|staged| staged["metadata"]["table-uuid"].as_str());
                 let request = rest::create(own, uuid.unwrap_or(&own.table_uuid));
-                self.require_success(self.ask("POST", &path, Some(&request), token).await?).map_err(|error| {
+                self.require_success(self.request("POST", &path, Some(&request), token).await?).map_err(|error| {
                     match &staged {
                         Ok(_) => error,
                         Err(earlier) => format!("{error}. The table could not be staged before: {earlier}"),
                     }
                 })?
             }
-            answer => self.require_success(answer)?,
+            response => self.require_success(response)?,
         };
         TableMetadata::parse(copy["metadata"].to_string().as_bytes()).map_err(|error| error.to_string())
     }
@@ -161,20 +167,22 @@ impl ExternalCatalog {
     async fn prepare(&self, token: Option<&str>) -> Result<String, String> {
         let warehouse = self.option("warehouse").map(|name| format!("?warehouse={}", percent::encode(name)));
         let path = format!("/v1/config{}", warehouse.unwrap_or_default());
-        let config = self.require_success(self.ask("GET", &path, None, token).await?)?;
-        let named = ["overrides", "defaults"].iter().find_map(|part| config[part]["prefix"].as_str());
-        let prefix = named.map_or("/v1".to_owned(), |prefix| format!("/v1/{prefix}"));
+        let config = self.require_success(self.request("GET", &path, None, token).await?)?;
+        let configured = ["overrides", "defaults"].iter().find_map(|part| config[part]["prefix"].as_str());
+        let prefix = configured.map_or("/v1".to_owned(), |prefix| format!("/v1/{prefix}"));
+
         let path = format!("{prefix}/namespaces/{}", percent::encode(self.namespace()));
-        let (found, _) = self.ask("GET", &path, None, token).await?;
-        if found == 200 {
+        let (status, _) = self.request("GET", &path, None, token).await?;
+        if status == 200 {
             return Ok(prefix);
         }
+
         let body = json!({"namespace": [self.namespace()], "properties": {}});
-        match self.ask("POST", &format!("{prefix}/namespaces"), Some(&body), token).await? {
+        match self.request("POST", &format!("{prefix}/namespaces"), Some(&body), token).await? {
             (409, _) => {}
             // The user may have permissions only on the tables, not on the namespace.
-            (403, _) if found == 403 => {}
-            answer => drop(self.require_success(answer)?),
+            (403, _) if status == 403 => {}
+            response => drop(self.require_success(response)?),
         }
         Ok(prefix)
     }
@@ -188,14 +196,16 @@ impl ExternalCatalog {
             [("grant_type", "client_credentials"), ("client_id", id), ("client_secret", secret), ("scope", scope)];
         let form: Vec<_> = form.iter().map(|(name, value)| format!("{name}={}", percent::encode(value))).collect();
         let form = form.join("&");
+
         let url = match self.option("oauth2-server-uri") {
             Some(text) => HttpUrl::parse(text)
                 .ok_or_else(|| format!("oauth2-server-uri is {}: it must be a URL", redact_url(text)))?,
             None => self.at("/v1/oauth/tokens"),
         };
+
         let body = Some(("application/x-www-form-urlencoded", form.as_bytes()));
-        let answer = self.require_success(self.exchange(&url, "POST", body, None).await?)?;
-        let token = answer["access_token"].as_str().map(str::to_owned);
+        let response = self.require_success(self.exchange(&url, "POST", body, None).await?)?;
+        let token = response["access_token"].as_str().map(str::to_owned);
         token.map(Some).ok_or_else(|| format!("{}:{} did not return a token", url.host, url.port))
     }
 
@@ -203,7 +213,7 @@ impl ExternalCatalog {
         HttpUrl { path: format!("{}{path}", self.url.path.trim_end_matches('/')), ..self.url.clone() }
     }
 
-    async fn ask(
+    async fn request(
         &self,
         method: &str,
         path: &str,

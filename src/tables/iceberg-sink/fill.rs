@@ -154,6 +154,7 @@ impl RecordConverter {
             offsets.insert(partition.range.partition, next);
             is_full = !is_complete;
         }
+
         self.table.finish(&self.uploads)?;
         let mut bad = self.bad.map(|(files, _)| files);
         if let Some(bad) = &mut bad {
@@ -175,6 +176,7 @@ impl RecordConverter {
         if let ValueColumns::WithSchemas(schemas) = &self.values {
             schemas.set_topic(partition.source.topic());
         }
+
         let mut reader = TopicScan::new(partition.source.clone(), options)?.reader();
         while let Some(batch) = reader.next_batch()? {
             if self.uploads.stop.has_begun() {
@@ -197,6 +199,7 @@ impl RecordConverter {
         else {
             return Ok(());
         };
+
         // Skip rows that an earlier attempt has already committed.
         let partitions = partitions.as_primitive::<Int32Type>();
         let offsets = offsets.as_primitive::<Int64Type>();
@@ -205,6 +208,7 @@ impl RecordConverter {
         if bad.is_empty() {
             return Ok(());
         }
+
         let (rows, reasons): (Vec<u32>, Vec<String>) = bad.into_iter().unzip();
         let rows = UInt32Array::from(rows);
         let reasons = Arc::new(StringArray::from(reasons)) as ArrayRef;

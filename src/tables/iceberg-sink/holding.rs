@@ -80,6 +80,7 @@ impl IcebergTables {
         let id = partition.topic_id();
         let name = partition.id();
         let Some(values) = self.broker.read(|image| self.values(image, &name.topic)) else { return Offset::MAX };
+
         let now = self.node.clock.now();
         let start = partition.log_start_offset();
         let end = partition.last_stable_offset();
@@ -89,8 +90,9 @@ impl IcebergTables {
             progress.waits.remove(&(id, name.partition));
             return next.max(start);
         }
+
         let until = now.saturating_add(MAX_HOLD_MS).saturating_add(values.get(key::ICEBERG_TARGET_LAG_MS));
-        let new = Wait { next, until, stage: Stage::Holding };
+        let new_wait = Wait { next, until, stage: Stage::Holding };
         if self.store.is_none() && !progress.waits.contains_key(&(id, name.partition)) {
             tracing::warn!(
                 partition = %name,
@@ -98,9 +100,10 @@ impl IcebergTables {
                  object.store.url, or give the topic iceberg.mode=disabled"
             );
         }
-        let wait = progress.waits.entry((id, name.partition)).or_insert(new);
+
+        let wait = progress.waits.entry((id, name.partition)).or_insert(new_wait);
         if wait.next != next {
-            *wait = new;
+            *wait = new_wait;
         }
         if wait.advance(now) {
             tracing::warn!(
@@ -109,6 +112,7 @@ impl IcebergTables {
                 "the table has made no progress for a day: compaction and retention may remove records that it lacks"
             );
         }
+
         if wait.stage == Stage::Over { Offset::MAX } else { next }
     }
 
@@ -122,6 +126,7 @@ impl IcebergTables {
                 turn = next => turn,
                 () = self.node.shutdown.begun() => return,
             };
+
             let has_local_replica = |topic: &&TopicImage| {
                 topic.partitions.iter().any(|partition| partition.replicas.contains(&self.node.id))
             };
@@ -129,6 +134,7 @@ impl IcebergTables {
                 let tables = image.topics().filter(|topic| self.values(image, &topic.name).is_some());
                 tables.filter(has_local_replica).map(|topic| (topic.id, topic.name.clone())).collect()
             });
+
             self.progress.lock().offsets.retain(|id, _| topics.contains_key(id));
             self.progress.lock().waits.retain(|(id, _), _| topics.contains_key(id));
             for (id, name) in topics {

@@ -159,6 +159,7 @@ impl IcebergTables {
             // Use at most half of the cores, leaving the rest for client requests.
             slots: Semaphore::new(available_parallelism().map_or(1, |cores| cores.get().div_ceil(2))),
         });
+
         tables.hold_records();
         Ok(tables)
     }
@@ -225,15 +226,17 @@ impl IcebergTables {
         loop {
             let led = self.broker.read(|image| self.led_in(image, image.topic_by_id(id)?));
             let Some(led) = led else { break };
-            let began = self.node.clock.now();
+
+            let started_at = self.node.clock.now();
             let is_last = self.draining.has_begun();
             // Abandon the commit on shutdown, because the store may hang for minutes. The next committer deletes any
             // leftover files.
             let Some(advanced) = self.node.shutdown.unless_begun(self.advance(&led, &mut table)).await else { return };
-            let next = match advanced {
+
+            let delay = match advanced {
                 Ok(true) => continue,
                 Ok(false) => {
-                    self.note_current(&name, id, began);
+                    self.note_current(&name, id, started_at);
                     led.lag
                 }
                 Err(TableError::Stopping) => return,
@@ -244,9 +247,11 @@ impl IcebergTables {
                     RETRY.min(led.lag)
                 }
             };
+
             if is_last {
                 break;
             }
+
             let next = self.node.clock.turn(next);
             drop(turn);
             turn = tokio::select! {
@@ -255,6 +260,7 @@ impl IcebergTables {
                 () = self.node.shutdown.begun() => return,
             };
         }
+
         self.running.lock().remove(&id);
         self.finished.notify_waiters();
         drop(turn);
@@ -268,6 +274,7 @@ impl IcebergTables {
         // Cancel remote reads when this future is dropped: other brokers may hang, and this broker stops responding
         // during shutdown.
         let (stop, _guard) = Shutdown::scoped();
+
         let tables = match tables {
             Some(tables) if tables.drops_bad() == led.drops_bad => tables,
             _ => {
@@ -275,17 +282,19 @@ impl IcebergTables {
                 let bad = (!led.drops_bad)
                     .then(|| TableDir::new(store, &self.node.cluster_id, &format!("{name}{BAD_DIR_SUFFIX}")));
                 let dir = TableDir::new(store, &self.node.cluster_id, &name);
+
                 self.newest(led.id, &dir).await?;
                 let table = open_table(dir, &led.mode, led.by, now).await?;
                 let mut opened = TopicTables::new(table, bad, now).await?;
+
                 let origin = self.broker.read(|image| image.origin_of(&led.name));
                 if let Some(origin) = origin.filter(|origin| origin.ends.is_some() && opened.are_new()) {
                     let partitions =
                         self.partitions_of(&led.name, led.id, &led.leaders, &BTreeMap::new(), &stop).await?;
                     let ranges = partitions.iter().filter(|_| !led.is_compacted).map(|partition| partition.range);
                     let complete_from = ranges.map(|range| (range.partition, range.start)).collect();
-                    let heir = InheritingTopic { origin, mode: &led.mode, complete_from };
-                    opened.inherit(store, heir, &self.node.shutdown, now).await.inspect_err(|_| {
+                    let inheriting = InheritingTopic { origin, mode: &led.mode, complete_from };
+                    opened.inherit(store, inheriting, &self.node.shutdown, now).await.inspect_err(|_| {
                         tracing::warn!(
                             topic = led.name,
                             "could not copy the table of the topic's origin. If its files are permanently lost, \
@@ -296,24 +305,29 @@ impl IcebergTables {
                 tables.insert(opened)
             }
         };
+
         let reached = tables.reached();
         let partitions = self.partitions_of(&led.name, led.id, &led.leaders, &reached, &stop).await?;
         let has_changed = partitions.iter().any(|source::ReadablePartition { range, lost_from, .. }| {
             lost_from.is_some() || reached.get(&range.partition).map_or(range.start, |(next, _)| *next) < range.end
         });
+
         // Confirm the store's identity before uploading. If files went to a different store and the right one then came
         // back, the commit would reference missing files.
         if let Some(checkpoint) = self.broker.store_checkpoint().filter(|_| has_changed) {
             checkpoint.confirm().await?;
         }
+
         // Load the schemas after reading the partitions' end offsets, so that every record in range has a known schema.
         let values = match led.mode.as_str() {
             "json" => ValueColumns::Json,
             "value_schema_id_prefix" => ValueColumns::WithSchemas(self.schemas(&stop).await?),
             _ => ValueColumns::Bytes,
         };
+
         tables.continue_in(&led.mode);
         let is_full = tables.advance(partitions, values, &self.node.shutdown, now).await?;
+
         if let Some(checkpoint) = self.broker.store_checkpoint() {
             let (dir, version) = tables.version();
             checkpoint.note(led.id, dir.versions(), version);
@@ -330,6 +344,7 @@ impl IcebergSinkService for IcebergTables {
             return;
         }
         self.node.shutdown.spawn(self.clone().follow_offsets(self.node.clock.busy()));
+
         let tables = self.clone();
         // Keeps the clock busy until the first wait.
         let mut turn = self.node.clock.busy();

@@ -158,9 +158,11 @@ impl Object {
                 Some(ColumnRole::Empty) => Class { leaf: Leaf::Unknown, ..class },
                 None => class,
             };
+
             let Some(name) = top.map_or(Some(notes.source(field)), |names| names.get(&field.id).copied()) else {
                 continue;
             };
+
             *count += 1;
             let slot = object.slot(name);
             let inner = Object::from_fields(inner, notes, None, count);
@@ -212,6 +214,7 @@ impl Object {
         let mut guess = 0;
         let mut others = Vec::new();
         out.push(b'{');
+
         for (name, value) in &members {
             let slot = self.find(name, guess);
             if let Some(slot) = slot {
@@ -221,6 +224,7 @@ impl Object {
                     return self.write_members(dedup_members(&members), depth, is_last, state, out);
                 }
             }
+
             if *value == b"null" {
                 continue;
             }
@@ -236,12 +240,14 @@ impl Object {
                 written => written.map(|()| out.push(b','))?,
             }
         }
+
         if !others.is_empty() {
             let id = *self.others.get_or_insert_with(|| state.ids.take());
             // Writing to a Vec cannot fail.
             let _ = write!(out, "\"{id}\":");
             out.extend(others.into_iter().chain(*b"},"));
         }
+
         out.pop_if(|last| *last == b',');
         out.push(b'}');
         Ok(())
@@ -251,8 +257,8 @@ impl Object {
         let members = dedup_members(&raw::members(json).unwrap_or_default());
         let max_fields = FREE_NAMES[depth.min(1)].max(4 * members.len());
         for (name, value) in members.iter().filter(|(_, value)| *value != b"null") {
-            let has_room = self.slots.len() < max_fields && state.count < MAX_COLUMNS;
-            let slot = self.by_name.get(&**name).copied().or_else(|| has_room.then(|| self.slot(name)));
+            let can_add_field = self.slots.len() < max_fields && state.count < MAX_COLUMNS;
+            let slot = self.by_name.get(&**name).copied().or_else(|| can_add_field.then(|| self.slot(name)));
             if let (Some(slot), Some(class)) = (slot, Class::of_value(value, 0)) {
                 self.slots[slot].grow(value, class, depth, state);
             }
@@ -294,15 +300,19 @@ impl Object {
                         (_, true) => format!("{}_{}", slot.name, short_name(&kind)),
                         _ => slot.name.clone(),
                     };
+
                     // The first typed list column takes over the name of the column created for empty lists.
                     let is_empty = |column: &&Column| known.notes.roles.get(&column.id) == Some(&ColumnRole::Empty);
                     let empty = slot.columns.iter().filter(|_| class.lists > 0).find(is_empty);
-                    if let Some(old) = empty.and_then(|old| positions.get(&old.id)).map(|at| &mut fields[*at]) {
+                    if let Some(old) =
+                        empty.and_then(|old| positions.get(&old.id)).map(|position| &mut fields[*position])
+                    {
                         name = old.name.clone();
                         old.name.push_str("_empty");
                         known.notes.roles.insert(old.id, ColumnRole::Replaced);
                         known.notes.sources.extend((!is_top).then(|| (old.id, slot.name.clone())));
                     }
+
                     match is_top {
                         true => known.top.entry(slot.name.clone()).or_default().push(*id),
                         false => known.notes.sources.extend((name != slot.name).then(|| (*id, slot.name.clone()))),
@@ -310,17 +320,20 @@ impl Object {
                     positions.insert(*id, fields.len());
                     fields.push(Field { id: *id, name, required: false, kind });
                 }
+
                 is_named |= *class != JSON;
                 match class.leaf {
                     Leaf::Json => known.notes.roles.insert(*id, ColumnRole::Json),
                     Leaf::Unknown => known.notes.roles.insert(*id, ColumnRole::Empty),
                     _ => known.notes.roles.remove(id),
                 };
+
                 if let Some(inner) = fields[positions[id]].kind.fields_mut().filter(|_| class.leaf == Leaf::Object) {
                     object.store(inner, known, false, ids);
                 }
             }
         }
+
         if let Some(id) = self.others.filter(|id| !positions.contains_key(id)) {
             fields.push(Field { id, name: OTHERS.to_owned(), required: false, kind: JSON.column(ids) });
             known.notes.roles.insert(id, ColumnRole::Others);
@@ -370,6 +383,7 @@ impl Slot {
                 }
             }
         }
+
         let column = is_last.then(|| self.column_for(JSON, state)).flatten().ok_or(RouteError::NoColumn)?;
         out.extend_from_slice(&self.columns[column].key);
         out.extend_from_slice(value);
@@ -392,6 +406,7 @@ impl Slot {
         if self.write(value, class, depth, false, state, &mut Vec::new()).is_ok() {
             return;
         }
+
         let first_new = state.first_new;
         let lists_left = state.lists_left;
         let wider = self.columns.iter_mut().enumerate().find_map(|(index, column)| {
@@ -402,6 +417,7 @@ impl Slot {
             let is_new = column.id >= first_new && depth + wider.lists < MAX_DEPTH && wider.lists <= lists_left;
             (is_same || is_new).then(|| column.class = wider).map(|()| index)
         });
+
         let is_deep = depth + class.lists + usize::from(class.leaf == Leaf::Object) > MAX_DEPTH;
         let class = if is_deep || class.lists > lists_left { JSON } else { class };
         if let Some(index) = wider.or_else(|| self.column_for(class, state)) {
@@ -432,11 +448,13 @@ impl Column {
         if lists == 0 {
             return self.object.write(value, depth + 1, is_last, state, out);
         }
+
         let items = raw::items(value).ok_or(RouteError::InvalidJson)?;
         state.cells += items.len() * self.object.width;
         if state.cells > MAX_CELLS {
             return Err(RouteError::NoColumn);
         }
+
         out.push(b'[');
         for (index, item) in items.into_iter().enumerate() {
             out.extend((index > 0).then_some(b','));

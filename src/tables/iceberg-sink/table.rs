@@ -113,14 +113,17 @@ impl Table {
     /// because the commit may have succeeded.
     pub(super) async fn commit(&mut self, change: Change, now: Timestamp) -> Result<()> {
         let mut next = self.next_metadata(now);
+
         let mut offsets = next.offsets();
         offsets.extend(change.offsets);
         next.set_offsets(&offsets);
         let mut epochs = next.epochs();
         epochs.extend(change.epochs);
         next.set_epochs(&epochs);
+
         next.set_schema(change.columns.schema, change.columns.ids);
         change.columns.fields.store(&mut next.properties);
+
         let uploaded: Vec<_> = change.files.iter().map(|file| file.path.clone()).collect();
         let mut manifests = self.manifests.clone();
         if !change.files.is_empty() {
@@ -134,6 +137,7 @@ impl Table {
             let new = NewSnapshot { id, manifest_list: String::new(), operation: "append", added, removed: [0; 3] };
             self.write_list(&name, &manifests, &mut next, new).await?;
         }
+
         self.finish(next, manifests, uploaded).await
     }
 
@@ -155,19 +159,22 @@ impl Table {
         let id = rand::random_range(1..i64::MAX);
         let uploaded = added.iter().map(|file| file.path.clone()).collect();
         let changes = (totals(added.iter()), totals(removed.iter().map(|entry| &entry.file)));
+
         kept.extend(added.into_iter().map(|file| Entry {
             status: Status::Added,
             snapshot: Some(id),
             sequence: None,
             file,
         }));
+
         let mut manifests = closed;
         manifests.push(self.write_files(&format!("{name}-files"), &kept, &next, id).await?);
         if !removed.is_empty() {
-            let gone = |entry| Entry { status: Status::Deleted, snapshot: Some(id), ..entry };
-            let removed: Vec<_> = removed.into_iter().map(gone).collect();
+            let mark_deleted = |entry| Entry { status: Status::Deleted, snapshot: Some(id), ..entry };
+            let removed: Vec<_> = removed.into_iter().map(mark_deleted).collect();
             manifests.push(self.write_files(&format!("{name}-removed"), &removed, &next, id).await?);
         }
+
         let (added, removed) = changes;
         let new = NewSnapshot { id, manifest_list: String::new(), operation: "replace", added, removed };
         self.write_list(name, &manifests, &mut next, new).await?;
@@ -227,16 +234,19 @@ impl Table {
             true => next.expire_snapshots(RETAINED_SNAPSHOTS),
             false => Vec::new(),
         };
+
         if let Err(error) = self.dir.commit(version, &next).await {
             if let TableError::Conflict = &error {
                 self.dir.delete(uploaded).await;
             }
             return Err(error);
         }
+
         (self.version, self.metadata, self.manifests) = (version, next, manifests);
         if let Some(old) = version.checked_sub(KEPT_VERSIONS as u64 + 1).filter(|old| *old > 0) {
             self.dir.delete(vec![metadata_name(old)]).await;
         }
+
         if let (false, Some(oldest)) = (expired.is_empty(), self.metadata.snapshots.first().cloned())
             && let Err(error) = self.delete_expired(&expired, &oldest).await
         {

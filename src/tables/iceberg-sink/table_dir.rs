@@ -142,17 +142,19 @@ impl TableDir {
             self.store.objects().put(&path, bytes.into()).await?;
             return Ok(());
         }
+
         let mut upload =
             WriteMultipart::new_with_chunk_size(self.store.objects().put_multipart(&path).await?, PART_BYTES);
-        let mut rest = bytes;
-        while !rest.is_empty() {
+        let mut remaining = bytes;
+        while !remaining.is_empty() {
             if let Err(error) = upload.wait_for_capacity(MAX_CONCURRENT_PARTS).await {
                 // The parts of an unfinished upload are invisible but still billed, so abort it.
                 let _ = upload.abort().await;
                 return Err(error.into());
             }
-            upload.put(rest.split_to(rest.len().min(PART_BYTES)));
+            upload.put(remaining.split_to(remaining.len().min(PART_BYTES)));
         }
+
         upload.finish().await?;
         Ok(())
     }

@@ -27,6 +27,7 @@ impl Columns {
         if kind.is_null() {
             return None;
         }
+
         let schema = &mut self.schema;
         let notes = &mut self.fields.notes;
         let first_new = self.ids + 1;
@@ -35,6 +36,7 @@ impl Columns {
         for id in known.iter().rev().copied() {
             let column = schema.fields.iter_mut().find(|field| field.id == id && takes_values(field, notes));
             let Some(column) = column else { continue };
+
             let mut wider = column.clone();
             let mut changed = Cow::Borrowed(&*notes);
             let mut ids = FieldIdAllocator { last: self.ids };
@@ -49,14 +51,17 @@ impl Columns {
                 return Some(id);
             }
         }
+
         for column in schema.fields.iter_mut().filter(|field| known.contains(&field.id)) {
             free_name = free_name.or_else(|| replace(column, kind, notes));
         }
+
         let mut ids = FieldIdAllocator { last: self.ids };
         let mut column = new_field(name, kind, notes, &mut ids);
         if !known.is_empty() {
             column.name = free_name.unwrap_or_else(|| format!("{name}_{}", short_name(&column.kind)));
         }
+
         known.push(first_new);
         schema.fields.push(column);
         notes.settle_names(schema, first_new);
@@ -159,9 +164,9 @@ fn widen(
         (Type::Plain(_), kind) => {
             // Primitive types need no field ids.
             let new = Type::of_arrow(kind, &mut FieldIdAllocator { last: 0 });
-            let own = known.to_arrow();
-            let other = new.to_arrow();
-            if join(&own, &other).filter(|_| may_promote(&own, &other))? != own {
+            let current_type = known.to_arrow();
+            let new_type = new.to_arrow();
+            if join(&current_type, &new_type).filter(|_| may_promote(&current_type, &new_type))? != current_type {
                 *known = new;
             }
         }

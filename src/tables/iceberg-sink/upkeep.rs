@@ -58,11 +58,13 @@ impl Table {
         if self.metadata.location == url || !url.starts_with("file://") {
             return Ok(());
         }
+
         let mut entries = self.entries(&self.manifests()).await?;
         for entry in &mut entries {
             entry.file.path = self.dir().url_of(name_of(&entry.file.path));
         }
         self.metadata.location = url;
+
         match entries.is_empty() {
             true => self.renew(now).await,
             false => {
@@ -81,6 +83,7 @@ impl Table {
         if open.len() < MIN_FILES_TO_MERGE {
             return Ok(());
         }
+
         let mut entries = self.entries(&open).await?;
         let name = commit_name(self.next_version());
         let mut added = Vec::new();
@@ -91,6 +94,7 @@ impl Table {
             );
             removed.extend(group);
         }
+
         removed.sort_unstable();
         let removed: Vec<_> = removed.into_iter().rev().map(|index| entries.remove(index)).collect();
         self.replace(closed, entries, added, removed, &name, now).await
@@ -107,9 +111,11 @@ impl Table {
         for file in files {
             contents.push(self.dir().get(&file.path).await?);
         }
+
         let schema = self.metadata.schema();
         let partitioning = self.metadata.partitioning();
         let merging = shutdown.blocking(move || merge(contents, schema, partitioning, FULL));
+
         let mut merged = Vec::new();
         for (index, written) in (number..).zip(merging.await.ok_or(TableError::Stopping)??) {
             let name = format!("data/{name}-{index}.parquet");
@@ -124,19 +130,21 @@ impl Table {
         let mut unused = Vec::new();
         let mut later = self.list(next).await?;
         for snapshot in expired.iter().rev() {
-            let own = self.list(snapshot).await?;
-            for manifest in own.iter().filter(|own| later.iter().all(|later| later.path != own.path)) {
+            let manifests = self.list(snapshot).await?;
+            for manifest in manifests.iter().filter(|manifests| later.iter().all(|later| later.path != manifests.path))
+            {
                 if manifest.files[2] > 0 {
                     // This snapshot replaced these files, so only earlier snapshots referenced them.
                     let entries = read_manifest(&self.dir().get(&manifest.path).await?)?;
-                    let gone = entries.into_iter().filter(|entry| entry.status == Status::Deleted);
-                    unused.extend(gone.map(|entry| entry.file.path));
+                    let deleted = entries.into_iter().filter(|entry| entry.status == Status::Deleted);
+                    unused.extend(deleted.map(|entry| entry.file.path));
                 }
                 unused.push(manifest.path.clone());
             }
             unused.push(snapshot.manifest_list.clone());
-            later = own;
+            later = manifests;
         }
+
         self.dir().delete(unused).await;
         Ok(())
     }

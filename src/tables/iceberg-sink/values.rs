@@ -39,6 +39,7 @@ impl BatchWriter<'_> {
         let (Some(values), Some(headers)) = (column(ScanColumn::Value), column(ScanColumn::Headers)) else {
             return Err(ScanError::Invalid("the scan of a table lacks the values".to_owned()).into());
         };
+
         let bytes = values.as_binary::<i32>();
         let mut bad = InvalidRows::new();
         match kind {
@@ -68,6 +69,7 @@ impl BatchWriter<'_> {
                 }
             }
         }
+
         bad.sort_by_key(|(row, _)| *row);
         bad.dedup_by_key(|(row, _)| *row);
         Ok(bad)
@@ -100,6 +102,7 @@ impl BatchWriter<'_> {
             };
             objects.iter().map(write).collect()
         };
+
         let mut written = write_all(&mut router, false);
         if written.contains(&Err(RouteError::NoColumn)) {
             router.grow(
@@ -111,37 +114,41 @@ impl BatchWriter<'_> {
             );
             written = write_all(&mut router, true);
         }
+
         let schema = Arc::new(Schema::new(router.fields()));
         router.store(&mut self.files.columns);
-        let mut piece = Vec::new();
+
+        let mut chunk = Vec::new();
         let mut cells = 0;
         for (index, ((row, json), written)) in objects.iter().zip(written).enumerate() {
             match written {
-                Ok((place, own)) => {
-                    piece.push((*row, &out[place]));
-                    cells += own;
+                Ok((range, row_cells)) => {
+                    chunk.push((*row, &out[range]));
+                    cells += row_cells;
                 }
                 Err(_) => bad.push((*row, why_no_json(json))),
             }
-            if piece.is_empty() || cells < CELLS_PER_CHUNK && index + 1 < objects.len() {
+            if chunk.is_empty() || cells < CELLS_PER_CHUNK && index + 1 < objects.len() {
                 continue;
             }
-            let (mut columns, refused) =
-                json::decode(schema.clone(), piece.iter().map(|entry| entry.1)).map_err(ScanError::from)?;
-            if !refused.is_empty() {
-                let mut is_good = vec![true; piece.len()];
-                for (at, reason) in refused {
-                    is_good[at] = false;
-                    bad.push((piece[at].0, reason));
+
+            let (mut columns, rejected) =
+                json::decode(schema.clone(), chunk.iter().map(|entry| entry.1)).map_err(ScanError::from)?;
+            if !rejected.is_empty() {
+                let mut is_good = vec![true; chunk.len()];
+                for (position, reason) in rejected {
+                    is_good[position] = false;
+                    bad.push((chunk[position].0, reason));
                 }
-                piece =
-                    piece.into_iter().zip(&is_good).filter(|(_, is_good)| **is_good).map(|(entry, _)| entry).collect();
+                chunk =
+                    chunk.into_iter().zip(&is_good).filter(|(_, is_good)| **is_good).map(|(entry, _)| entry).collect();
                 let is_good = BooleanArray::from(is_good);
                 let kept: std::result::Result<_, _> = columns.iter().map(|column| filter(column, &is_good)).collect();
                 columns = kept.map_err(ScanError::from)?;
             }
+
             let ids = schema.fields().iter().filter_map(|field| field.name().parse().ok());
-            self.rows(&piece.drain(..).map(|(row, _)| row).collect::<Vec<_>>(), ids.zip(columns).collect())?;
+            self.rows(&chunk.drain(..).map(|(row, _)| row).collect::<Vec<_>>(), ids.zip(columns).collect())?;
             cells = 0;
         }
         Ok(())
@@ -152,13 +159,15 @@ impl BatchWriter<'_> {
         if rows.is_empty() {
             return Ok(());
         }
+
         let selection =
             (rows.len() < self.batch.num_rows() || !rows.is_sorted()).then(|| UInt32Array::from(rows.to_vec()));
         for scan_column in ScanColumn::ALL.into_iter().filter(|scan_column| *scan_column != ScanColumn::Value) {
-            if let (Some(id), Some(all)) =
+            if let (Some(id), Some(whole_column)) =
                 (self.files.own(scan_column.name()), self.batch.column_by_name(scan_column.name()))
             {
-                let column = selection.as_ref().map_or_else(|| Ok(all.clone()), |rows| take(all, rows, None));
+                let column =
+                    selection.as_ref().map_or_else(|| Ok(whole_column.clone()), |rows| take(whole_column, rows, None));
                 columns.push((id, column.map_err(ScanError::from)?));
             }
         }
@@ -174,7 +183,7 @@ fn why_no_json(value: &[u8]) -> String {
 
 /// Converts a struct's nanosecond times to microseconds, Iceberg's unit. If any value has sub-microsecond digits, the
 /// remainders (0 to 999) go in a sibling `.nanos` field.
-fn with_nanos(all: &StructArray) -> std::result::Result<StructArray, ArrowError> {
+fn with_nanos(array: &StructArray) -> std::result::Result<StructArray, ArrowError> {
     fn within(column: &ArrayRef) -> std::result::Result<ArrayRef, ArrowError> {
         Ok(match column.data_type() {
             DataType::Struct(_) => Arc::new(with_nanos(column.as_struct())?),
@@ -187,8 +196,9 @@ fn with_nanos(all: &StructArray) -> std::result::Result<StructArray, ArrowError>
             _ => column.clone(),
         })
     }
+
     let mut named: Vec<(String, ArrayRef)> = Vec::new();
-    for (field, column) in all.fields().iter().zip(all.columns()) {
+    for (field, column) in array.fields().iter().zip(array.columns()) {
         let coarser = match column.data_type() {
             DataType::Timestamp(TimeUnit::Nanosecond, zone) => DataType::Timestamp(TimeUnit::Microsecond, zone.clone()),
             DataType::Time64(TimeUnit::Nanosecond) => DataType::Time64(TimeUnit::Microsecond),
@@ -197,6 +207,7 @@ fn with_nanos(all: &StructArray) -> std::result::Result<StructArray, ArrowError>
                 continue;
             }
         };
+
         let nanos = cast(column, &DataType::Int64)?;
         let nanos = nanos.as_primitive::<Int64Type>();
         named.push((
@@ -204,12 +215,13 @@ fn with_nanos(all: &StructArray) -> std::result::Result<StructArray, ArrowError>
             cast(&nanos.unary::<_, Int64Type>(|value| value.div_euclid(1000)), &coarser)?,
         ));
         if nanos.iter().flatten().any(|value| value % 1000 != 0) {
-            let rest = nanos.unary::<_, Int32Type>(|value| value.rem_euclid(1000) as i32);
-            named.push((format!("{}.nanos", field.name()), Arc::new(rest)));
+            let extra_nanos = nanos.unary::<_, Int32Type>(|value| value.rem_euclid(1000) as i32);
+            named.push((format!("{}.nanos", field.name()), Arc::new(extra_nanos)));
         }
     }
+
     let fields: Fields =
         named.iter().map(|(name, column)| Field::new(name, column.data_type().clone(), true)).collect();
     let columns = named.into_iter().map(|(_, column)| column).collect();
-    StructArray::try_new_with_length(fields, columns, all.nulls().cloned(), all.len())
+    StructArray::try_new_with_length(fields, columns, array.nulls().cloned(), array.len())
 }

@@ -136,8 +136,9 @@ impl Create {
     fn acls(&self) -> Result<Vec<Acl>, String> {
         let resource = self.resource.name();
         let (kind, name) = resource.ok_or("specify a resource, for example with --topic, --group or --cluster")?;
+
         let allowed = self.allow.iter().map(|principal| (principal, Permission::Allow));
-        let all = allowed.chain(self.deny.iter().map(|principal| (principal, Permission::Deny)));
+        let grants = allowed.chain(self.deny.iter().map(|principal| (principal, Permission::Deny)));
         let acl = |(principal, permission): (&Principal, Permission), operation: Operation| Acl {
             kind,
             name: name.clone(),
@@ -147,7 +148,7 @@ impl Create {
             operation,
             permission,
         };
-        Ok(all
+        Ok(grants
             .flat_map(|who| self.operations.iter().map(move |operation| (who, *operation)))
             .map(|(who, operation)| acl(who, operation))
             .collect())
@@ -188,6 +189,7 @@ impl Acls {
             "pattern_type",
             "host",
         ]);
+
         for acl in acls {
             table.row([
                 json!(acl.principal.to_string()),

@@ -84,6 +84,7 @@ fn with_hint(mut error: Error, args: &[OsString]) -> Error {
     else {
         return error;
     };
+
     let is_subcommand = |name: &str| args.get(1).is_some_and(|given| given == name);
     let found = HINTS.into_iter().find(|(name, guesses, _)| is_subcommand(name) && guesses.contains(&option.as_str()));
     if let Some((_, _, hint)) = found {

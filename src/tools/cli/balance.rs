@@ -63,6 +63,7 @@ impl Balance {
             ]
         });
         let move_columns = ["topic", "partition", "before", "after", "bytes"];
+
         if as_json {
             let load =
                 |load: &BrokerLoad| json!({"bytes": load.bytes, "replicas": load.replicas, "leaders": load.leaders});
@@ -70,21 +71,23 @@ impl Balance {
             let brokers =
                 brokers.map(|(id, before, after)| json!({"broker": id, "before": load(before), "after": load(after)}));
             let moves = moves.map(|row| move_columns.iter().map(|name| (*name).to_owned()).zip(row).collect::<Value>());
-            let all = json!({
+            let summary = json!({
                 "dry_run": self.dry_run,
                 "bytes": bytes,
                 "moves": moves.collect::<Vec<_>>(),
                 "brokers": brokers.collect::<Vec<_>>(),
                 "notes": report.notes,
             });
-            return writeln!(output, "{all}");
+            return writeln!(output, "{summary}");
         }
+
         if self.dry_run && !report.moves.is_empty() {
             let mut table = Table::new(&move_columns);
             moves.for_each(|row| table.row(row));
             table.write(output, false)?;
             writeln!(output)?;
         }
+
         let mut table = Table::new(&["broker", "bytes", "replicas", "leaders"]);
         for (id, before, after) in &report.brokers {
             let change = |metric: fn(&BrokerLoad) -> u64| match (metric(before), metric(after)) {
@@ -96,6 +99,7 @@ impl Balance {
             table.row([json!(id), change(|load| load.bytes), replicas, leaders]);
         }
         table.write(output, false)?;
+
         let partitions = counted(report.moves.len() as u64, "partition", "partitions");
         match (report.moves.is_empty(), self.dry_run) {
             (true, _) => writeln!(output, "\nNothing to move.")?,
@@ -131,15 +135,17 @@ async fn with_progress(
     let mut changes = options.progress.subscribe();
     let mut moving = Box::pin(moving);
     let mut pause = Duration::ZERO;
+
     loop {
-        let next = async {
+        let next_change = async {
             admin.network().connector().clock.sleep(pause).await;
             changes.changed().await
         };
         tokio::select! {
             report = &mut moving => return Ok(report?),
-            Ok(()) = next => {}
+            Ok(()) = next_change => {}
         }
+
         let progress: ReassignmentProgress = changes.borrow_and_update().clone();
         eprintln!("strandline: {progress}");
         pause = PROGRESS_INTERVAL;

@@ -79,10 +79,12 @@ impl Cluster {
         if self.bootstrap_controller.is_some() && !matches!(self.action, Action::AddVoter(_) | Action::RemoveVoter(_)) {
             return Err("a controller does not describe partitions: --bootstrap-server must be a broker".into());
         }
+
         let values = match &self.bootstrap_controller {
             Some(servers) => self.connect.values_at(servers, ConfigScope::Admin)?,
             None => self.connect.values(ConfigScope::Admin, &[])?,
         };
+
         connect::run(async |connector| {
             let mut admin = Admin::new(connector.clone(), &values)?;
             // Report an unreachable cluster immediately instead of after `default.api.timeout.ms`, except with
@@ -90,6 +92,7 @@ impl Cluster {
             if !matches!(self.action, Action::Status { wait: true }) {
                 admin.network().any().await?;
             }
+
             if self.bootstrap_controller.is_some()
                 && let Some((host, port)) = admin.active_controller().await?
             {
@@ -97,6 +100,7 @@ impl Cluster {
                 let server = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
                 admin = Admin::new(connector, &self.connect.values_at(&server, ConfigScope::Admin)?)?;
             }
+
             let mut output = Output::stdout();
             match &self.action {
                 Action::Status { wait: false } => {
@@ -201,26 +205,31 @@ impl Status {
         let admin = source.as_ref().unwrap_or(admin);
         let cluster = admin.describe_cluster().await?;
         let brokers = admin.describe_brokers().await?;
+
         let mut omissions = Vec::new();
         let described = admin.describe_quorum().await;
         let uses_zookeeper = described.as_ref().is_err_and(ClientError::is_unsupported);
         let quorum = optional(described, &mut omissions)?;
+
         let topics = admin.list_topics(true).await?;
         let moving = optional(admin.list_reassignments(None).await, &mut omissions)?;
         let has_reassignments = moving.is_some();
         let moving: HashMap<&TopicPartition, &Reassignment> =
             moving.iter().flatten().map(|reassignment| (&reassignment.partition, reassignment)).collect();
-        let (mins, denial) = min_isrs(admin, topics.iter().map(|topic| &**topic)).await?;
+
+        let (min_isr_by_topic, denial) = min_isrs(admin, topics.iter().map(|topic| &**topic)).await?;
         let has_all_min_isrs = denial.is_none();
         omissions.extend(denial);
+
         let mut partitions = Vec::new();
         for topic in &topics {
             for (index, view) in (0..).zip(&topic.partitions) {
                 let id = TopicPartition::new(&*topic.name, index);
                 let moving = moving.get(&id).copied();
-                partitions.push(Partition::new(id, view, moving, mins.get(&*topic.name).copied()));
+                partitions.push(Partition::new(id, view, moving, min_isr_by_topic.get(&*topic.name).copied()));
             }
         }
+
         let topics = topics.len();
         let controller = match &quorum {
             Some(quorum) => Some(quorum.leader).filter(|leader| *leader >= 0),
@@ -255,11 +264,13 @@ impl Status {
             let is_unready = |id: &NodeId| outdated.contains(id) || full.contains(id);
             let fenced = status.brokers.iter().filter(|entry| entry.is_fenced || is_unready(&entry.broker.id));
             let mut awaited: Vec<String> = fenced.map(|entry| format!("broker {}", entry.broker.id)).collect();
+
             let lagging = status.count(|partition| partition.is_under_replicated || partition.view.leader.is_none());
             awaited.extend((lagging > 0).then(|| counted(lagging as u64, "partition", "partitions")));
             if awaited.is_empty() {
                 return Ok(status);
             }
+
             if printed != awaited.join(", ") {
                 printed = awaited.join(", ");
                 eprintln!("strandline: waiting for {printed}");
@@ -330,18 +341,21 @@ impl Status {
             writeln!(output, "{status}")?;
             return Ok(());
         }
+
         let id = self.id.as_deref().unwrap_or("without id");
-        let absent = if self.quorum.is_some() { "no controller" } else { "controller unknown" };
-        let controller = self.controller.map_or(absent.to_owned(), |id| format!("controller {id}"));
+        let no_controller = if self.quorum.is_some() { "no controller" } else { "controller unknown" };
+        let controller = self.controller.map_or(no_controller.to_owned(), |id| format!("controller {id}"));
         let brokers = counted(self.brokers.len() as u64, "broker", "brokers");
         writeln!(output, "Cluster {id}: {brokers}, {controller}")?;
         write_table(output, &broker_columns, self.broker_rows())?;
+
         if let Some(quorum) = &self.quorum {
             let voters = counted(quorum.voters.len() as u64, "voter", "voters");
             let observers = counted(quorum.observers.len() as u64, "observer", "observers");
             writeln!(output, "\nQuorum of {voters} and {observers}, epoch {}", quorum.epoch)?;
             write_table(output, &quorum_columns, Status::quorum_rows(quorum))?;
         }
+
         health::write(&self.health, output)?;
         let partitions = counted(self.partitions.len() as u64, "partition", "partitions");
         let topics = counted(self.topics as u64, "topic", "topics");
@@ -351,8 +365,9 @@ impl Status {
         if self.health.problems().iter().any(|problem| problem.cause == "log-lost") {
             counts.push("data loss reported above".to_owned());
         }
-        let well = if counts.is_empty() { "all in sync".to_owned() } else { counts.join(", ") };
-        writeln!(output, "\n{partitions} of {topics}: {well}")?;
+        let summary = if counts.is_empty() { "all in sync".to_owned() } else { counts.join(", ") };
+        writeln!(output, "\n{partitions} of {topics}: {summary}")?;
+
         let troubles = self.trouble_rows();
         if !troubles.is_empty() {
             write_table(output, &partition_columns, troubles)?;
@@ -407,6 +422,7 @@ impl Status {
                 false => rows.extend(trouble_row(partition)),
             }
         }
+
         for ((topic, troubles), partitions) in internal.into_iter().filter(|((_, troubles), _)| !troubles.is_empty()) {
             match partitions[..] {
                 [only] => rows.extend(trouble_row(only)),
@@ -472,7 +488,8 @@ async fn min_isrs<'a>(
     let replicated = topics.filter(|topic| topic.partitions.iter().any(|partition| partition.replicas.len() > 1));
     let resources: Vec<ConfigResource> =
         replicated.map(|topic| ConfigResource::Topic(topic.name.to_string())).collect();
-    let mut mins = BTreeMap::new();
+
+    let mut min_isr_by_topic = BTreeMap::new();
     let mut denials = Vec::new();
     for (resource, configs) in admin.describe_configs(&resources, false).await? {
         // Skip topics whose configs are unavailable, such as a topic that was just deleted.
@@ -481,8 +498,8 @@ async fn min_isrs<'a>(
         };
         let min = configs.into_iter().find(|config| config.name == "min.insync.replicas");
         if let Some(min) = min.and_then(|min| min.value?.parse().ok()) {
-            mins.insert(name, min);
+            min_isr_by_topic.insert(name, min);
         }
     }
-    Ok((mins, denials.into_iter().next()))
+    Ok((min_isr_by_topic, denials.into_iter().next()))
 }

@@ -62,7 +62,7 @@ impl Connect {
         &self,
         servers: Option<&str>,
         scope: ConfigScope,
-        own: &[(&str, &str)],
+        overrides: &[(&str, &str)],
     ) -> Result<ConfigValues, Failure> {
         let file = self.file()?;
         let mut pairs = vec![("bootstrap.servers", "127.0.0.1:9092"), ("client.id", "strandline")];
@@ -70,11 +70,13 @@ impl Connect {
         let file_pairs = file.pairs.iter().filter(|(key, _)| find(scope, key).is_some());
         pairs.extend(file_pairs.map(|(key, value)| (*key, value.as_str())));
         pairs.extend(servers.map(|servers| ("bootstrap.servers", servers)));
-        pairs.extend(own);
-        let given: Vec<_> =
+        pairs.extend(overrides);
+
+        let flag_pairs: Vec<_> =
             self.client_configs.iter().map(|text| pair("-X", text.reveal())).collect::<Result<_, _>>()?;
-        pairs.extend(given.iter().map(|(key, value)| (*key, value.as_str())));
+        pairs.extend(flag_pairs.iter().map(|(key, value)| (*key, value.as_str())));
         pairs.retain(|(key, _)| !is_for_registry(key));
+
         // Later values override earlier ones, even if the key is spelled differently.
         let (values, notices) = ConfigValues::client(scope, pairs)?;
         for notice in file.notices.into_iter().chain(notices) {

@@ -39,14 +39,16 @@ pub(super) struct Console {
 
 impl Console {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let wrong = || format!("--http {:?}: it must be HOST:PORT, such as 127.0.0.1:8080", self.http);
-        let (host, port) = self.http.rsplit_once(':').ok_or_else(wrong)?;
-        let port: u16 = port.parse().map_err(|_| wrong())?;
+        let invalid = || format!("--http {:?}: it must be HOST:PORT, such as 127.0.0.1:8080", self.http);
+        let (host, port) = self.http.rsplit_once(':').ok_or_else(invalid)?;
+        let port: u16 = port.parse().map_err(|_| invalid())?;
         let host = host.trim_start_matches('[').trim_end_matches(']');
-        let mut own = vec![TIMEOUT];
-        own.extend(self.bootstrap.as_deref().map(|servers| ("bootstrap.servers", servers)));
-        let values = self.connect.values(ConfigScope::Admin, &own)?;
+
+        let mut overrides = vec![TIMEOUT];
+        overrides.extend(self.bootstrap.as_deref().map(|servers| ("bootstrap.servers", servers)));
+        let values = self.connect.values(ConfigScope::Admin, &overrides)?;
         let registry = self.connect.registry(self.schema_registry.as_deref())?;
+
         connect::run(async |connector| {
             let registry = registry.map(|settings| {
                 Arc::new(RegistryClient::new(settings, connector.transport.clone(), connector.clock.clone()))
@@ -55,6 +57,7 @@ impl Console {
             let admin = Admin::new(connector, &values)?;
             // Report a wrong address on the command line rather than in the page.
             admin.network().any().await?;
+
             let options = Options { can_change: self.allow_changes, registry, ..Options::default() };
             let served = console::serve(admin, options, (host, port)).await;
             let served = served.map_err(|error| format!("--http {}: {error}", self.http))?;
@@ -63,6 +66,7 @@ impl Console {
             if self.open {
                 open(served.url());
             }
+
             tokio::select! {
                 interrupted = tokio::signal::ctrl_c() => interrupted?,
                 _ = terminate.recv() => {}

@@ -119,23 +119,24 @@ enum Where {
 
 impl Where {
     fn parse(text: &str) -> Result<Where, String> {
-        let moment = |text: &str| datetime::parse(text).filter(|moment| *moment >= 0);
-        let wrong = || {
+        let parse_time = |text: &str| datetime::parse(text).filter(|parse_time| *parse_time >= 0);
+        let invalid = || {
             format!(
                 "-o {text:?}: it must be beginning, end, stored, an offset, -N, or s@ or e@ with milliseconds or \
                  a time like 2013-01-01T05:15:00Z"
             )
         };
+
         Ok(match text {
             "beginning" | "earliest" => Where::From(Start::Beginning),
             "end" | "latest" => Where::From(Start::End),
             "stored" => Where::From(Start::Stored),
             _ => match (text.strip_prefix("s@"), text.strip_prefix("e@"), text.parse::<i64>()) {
-                (Some(since), ..) => Where::From(Start::Since(moment(since).ok_or_else(wrong)?)),
-                (_, Some(until), _) => Where::Until(moment(until).ok_or_else(wrong)?),
+                (Some(since), ..) => Where::From(Start::Since(parse_time(since).ok_or_else(invalid)?)),
+                (_, Some(until), _) => Where::Until(parse_time(until).ok_or_else(invalid)?),
                 (.., Ok(offset)) if text.starts_with('-') => Where::From(Start::Back(offset.saturating_neg())),
                 (.., Ok(offset)) => Where::From(Start::At(offset)),
-                (.., Err(_)) => return Err(wrong()),
+                (.., Err(_)) => return Err(invalid()),
             },
         })
     }
@@ -144,27 +145,30 @@ impl Where {
 impl Consume {
     pub(super) fn run(mut self) -> Result<(), Failure> {
         self.topics.append(&mut self.kcat_topics);
+
         let format = match (&self.format, &self.key_delimiter) {
             _ if self.json => Format::Json,
             (Some(format), _) => Format::parse(format, self.null)?,
             (None, Some(delimiter)) => Format::parse(&format!("%k{}%v\\n", delimiter.replace('%', "%%")), self.null)?,
             (None, None) => Format::parse("%v\\n", self.null)?,
         };
+
         let mut start = self.from_beginning.then_some(Start::Beginning);
         let mut until = None;
         for text in &self.offsets {
             match Where::parse(text)? {
                 Where::From(from) => start = Some(from),
-                Where::Until(moment) => until = Some(moment),
+                Where::Until(timestamp) => until = Some(timestamp),
             }
         }
-        let mut own = vec![];
+
+        let mut overrides = vec![];
         if let Some(group) = &self.group {
-            own.push(("group.id", group.as_str()));
+            overrides.push(("group.id", group.as_str()));
             match start.unwrap_or(Start::Stored) {
                 Start::Stored => {}
-                Start::Beginning => own.push(("auto.offset.reset", "earliest")),
-                Start::End => own.push(("auto.offset.reset", "latest")),
+                Start::Beginning => overrides.push(("auto.offset.reset", "earliest")),
+                Start::End => overrides.push(("auto.offset.reset", "latest")),
                 _ => {
                     let message = "with -G the group's committed offsets apply: -o must be stored, beginning or end \
                                     (for partitions without one); use strandline groups reset to change them";
@@ -174,9 +178,11 @@ impl Consume {
         } else if start == Some(Start::Stored) {
             return Err(Failure::Message("-o stored requires a consumer group: pass -G GROUP".to_owned()));
         }
+
         // Fail on a misspelled topic name instead of creating the topic.
-        own.push(("allow.auto.create.topics", "false"));
-        let values = self.connect.values(ConfigScope::Consumer, &own)?;
+        overrides.push(("allow.auto.create.topics", "false"));
+        let values = self.connect.values(ConfigScope::Consumer, &overrides)?;
+
         connect::run(async |connector: ConnectionFactory| {
             // A write to a blocked stdout cannot be interrupted, so force an exit if shutdown takes too long after a
             // signal.
@@ -188,6 +194,7 @@ impl Consume {
                 eprintln!("strandline: stopped without a final commit because stdout is not accepting output");
                 std::process::exit(1);
             });
+
             let mut consumer = Consumer::new(connector, &values)?;
             let reading = Reading {
                 consumer: &mut consumer,
@@ -202,9 +209,10 @@ impl Consume {
                 is_quiet: self.quiet,
                 expects_no_commits: self.group.is_some() && start.is_some_and(|start| start != Start::Stored),
             };
-            let done = self.read(reading, start.unwrap_or(Start::Beginning)).await;
+
+            let result = self.read(reading, start.unwrap_or(Start::Beginning)).await;
             consumer.close(CLOSE_TIMEOUT).await;
-            done
+            result
         })
     }
 
@@ -234,6 +242,7 @@ impl Consume {
             }
             return Ok(reading.consumer.subscribe_pattern(&self.topics.join("|"))?);
         }
+
         let names: Vec<Arc<str>> = self.topics.iter().map(|topic| topic.as_str().into()).collect();
         let view = network.refresh(MetadataRequestScope::Topics(&names), false).await?;
         let mut partitions = Vec::new();
@@ -242,15 +251,17 @@ impl Consume {
                 return Err(Failure::Message(format!("topic {name}: {code}")));
             }
             let count = view.topics.get(name).map_or(0, |topic| topic.partitions.len()) as i32;
-            if let Some(wrong) = self.partitions.iter().find(|wanted| !(0..count).contains(wanted)) {
-                return Err(Failure::Message(format!("{name} has no partition {wrong}: it has {count}")));
+            if let Some(unknown) = self.partitions.iter().find(|selected| !(0..count).contains(selected)) {
+                return Err(Failure::Message(format!("{name} has no partition {unknown}: it has {count}")));
             }
-            let wanted = (0..count).filter(|index| self.partitions.is_empty() || self.partitions.contains(index));
-            partitions.extend(wanted.map(|index| TopicPartition::new(&**name, index)));
+            let selected = (0..count).filter(|index| self.partitions.is_empty() || self.partitions.contains(index));
+            partitions.extend(selected.map(|index| TopicPartition::new(&**name, index)));
         }
+
         if self.group.is_some() {
             return Ok(reading.consumer.subscribe(&self.topics)?);
         }
+
         let starts = reading.starts(&partitions, start).await?;
         // Nothing is awaited between `assign` and `seek`, so the first fetch starts at the right offset.
         reading.consumer.assign(partitions.iter().cloned())?;
@@ -291,6 +302,7 @@ impl Reading<'_> {
         if self.left == 0 || (self.bounded && self.joined && self.ends.is_empty()) {
             return Ok(false);
         }
+
         let max_records = usize::try_from(self.left).unwrap_or(MAX_POLL_RECORDS).min(MAX_POLL_RECORDS);
         let polled = self.consumer.poll(Some(max_records), POLL).await?;
         for event in polled.events {
@@ -305,6 +317,7 @@ impl Reading<'_> {
                 }
             }
         }
+
         let written = polled.batches.iter().try_for_each(|batch| self.write(batch)).and_then(|()| self.output.flush());
         if written.is_err() {
             // Seek back so that the final commit does not include records that were not written.
@@ -355,15 +368,17 @@ impl Reading<'_> {
             Start::Since(timestamp) => self.list(partitions, timestamp).await?,
             _ => HashMap::new(),
         };
+
         let starts = partitions.iter().map(|partition| {
-            let at = |offsets: &HashMap<_, Offset>| offsets.get(partition).copied().filter(|offset| *offset >= 0);
-            let first = at(&first).unwrap_or(0);
-            let last = at(&last).unwrap_or(0);
+            let offset_in =
+                |offsets: &HashMap<_, Offset>| offsets.get(partition).copied().filter(|offset| *offset >= 0);
+            let first = offset_in(&first).unwrap_or(0);
+            let last = offset_in(&last).unwrap_or(0);
             let offset = match start {
                 Start::Beginning | Start::Stored => first,
                 Start::End => last,
                 Start::Back(count) => last.saturating_sub(count).max(first),
-                Start::Since(_) => at(&since).unwrap_or(last),
+                Start::Since(_) => offset_in(&since).unwrap_or(last),
                 Start::At(offset) => {
                     let nearest = offset.clamp(first, last);
                     if nearest != offset && !self.is_quiet {

@@ -70,7 +70,7 @@ struct Depth {
 #[derive(Debug, Default)]
 struct Findings {
     /// Errors.
-    wrong: Vec<String>,
+    problems: Vec<String>,
     /// Notes about valid but unusual contents.
     notes: Vec<String>,
     /// The summary printed by `--verify`.
@@ -122,6 +122,7 @@ impl DumpLog {
             verify: self.verify,
             max_bytes: self.max_bytes,
         };
+
         let mut output = Output::stdout();
         let mut all_ok = true;
         for path in self.files.iter().chain(&self.listed) {
@@ -130,12 +131,14 @@ impl DumpLog {
                 all_ok &= depth.verify;
                 continue;
             };
+
             let mut findings = Findings::default();
             if self.json {
                 writeln!(output, "{}", serde_json::json!({"kind": "file", "file": path.display().to_string()}))?;
             } else if !depth.verify {
                 writeln!(output, "Dumping {}", path.display())?;
             }
+
             let mut fields = Fields::new(&mut output, self.json, depth.verify);
             let dumped = match kind {
                 Kind::Segment => segment::dump(path, depth, &mut fields, &mut findings),
@@ -150,20 +153,22 @@ impl DumpLog {
             };
             match dumped {
                 Ok(()) => {}
-                Err(Failure::Message(message)) => findings.wrong.push(message),
+                Err(Failure::Message(message)) => findings.problems.push(message),
                 Err(other) => return Err(other),
             }
+
             if depth.verify {
-                let verdict = if findings.wrong.is_empty() { "sound" } else { "DAMAGED" };
+                let verdict = if findings.problems.is_empty() { "sound" } else { "DAMAGED" };
                 writeln!(output, "{}: {verdict}{}", path.display(), findings.summary)?;
             }
             // Flush so that a file's errors appear after its contents when both go to the same terminal.
             output.flush()?;
-            for message in findings.wrong.iter().chain(&findings.notes) {
+            for message in findings.problems.iter().chain(&findings.notes) {
                 eprintln!("strandline: {}: {message}", path.display());
             }
-            all_ok &= findings.wrong.is_empty();
+            all_ok &= findings.problems.is_empty();
         }
+
         if all_ok { Ok(()) } else { Err(Failure::Reported) }
     }
 }

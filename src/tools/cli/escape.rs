@@ -6,20 +6,21 @@
 /// An error message for an unknown escape sequence.
 pub(super) fn unescape(text: &str) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.chars();
-    while let Some(next) = rest.next() {
-        if next != '\\' {
-            bytes.extend_from_slice(next.encode_utf8(&mut [0; 4]).as_bytes());
+    let mut chars = text.chars();
+    while let Some(character) = chars.next() {
+        if character != '\\' {
+            bytes.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
             continue;
         }
-        bytes.push(match rest.next() {
+
+        bytes.push(match chars.next() {
             Some('n') => b'\n',
             Some('t') => b'\t',
             Some('r') => b'\r',
             Some('0') => 0,
             Some('\\') => b'\\',
             Some('x') => {
-                let hex: String = rest.by_ref().take(2).collect();
+                let hex: String = chars.by_ref().take(2).collect();
                 let byte = (hex.len() == 2).then(|| u8::from_str_radix(&hex, 16).ok()).flatten();
                 byte.ok_or_else(|| format!("\\x{hex} in {text:?}: it must be \\x and two hex digits"))?
             }

@@ -88,6 +88,7 @@ impl Find {
             admin.network().any().await?;
             super::topics::known(admin, &self.topics).await
         })?;
+
         let stop = stop_signal(connector)?;
         let mut names: Vec<&str> = topics.iter().map(|topic| &*topic.name).collect();
         names.sort_unstable();
@@ -98,6 +99,7 @@ impl Find {
         });
         let added = finder.add_all(searched_topics.collect());
         let searched = added.and_then(|()| search(&mut finder, &stop));
+
         let found = finder.finish();
         let groups = match found.hits.is_empty() {
             true => None,
@@ -121,6 +123,7 @@ impl Find {
             }
             None => super::open_data_dir(dir)?,
         };
+
         let mut names = self.topics.clone();
         if names.is_empty() {
             names.extend(
@@ -132,6 +135,7 @@ impl Find {
         }
         names.sort_unstable();
         names.dedup();
+
         let catalog = scan::catalog_in(&dir);
         for name in names {
             let missing = || format!("topic {name} not found in {}", dir.root().display());
@@ -140,6 +144,7 @@ impl Find {
             topic.notes().for_each(|note| eprintln!("strandline: {note}"));
             finder.add(topic.source(), &catalog, positions.clone())?;
         }
+
         let stop = stop_signal(connector)?;
         let searched = search(&mut finder, &stop);
         let groups = LocalLogSource::in_dir(&dir, OFFSETS_TOPIC)?

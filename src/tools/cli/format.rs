@@ -87,16 +87,19 @@ impl Format {
             (None, false) => settings.set("log.dirs", "strandline-data"),
             (None, true) => {}
         }
+
         let values = settings.values()?;
         rules::data_dirs(&values).iter().try_for_each(|dir| rules::check_local_dir("log.dirs", Path::new(dir)))?;
         let node_id = rules::node_id(&values);
         let voters = self.voters(&values)?;
+
         let users = self.add_scram.iter().map(|text| scram_user(text.reveal())).collect::<Result<Vec<_>, _>>()?;
         if !users.is_empty() && voters.is_none() {
             let message =
                 "--add-scram needs --standalone or --initial-controllers: the first voters store the passwords";
             return Err(Failure::Message(message.to_owned()));
         }
+
         let fs = RealFs::shared();
         let cluster_id = self.cluster_id.clone().unwrap_or_else(|| Uuid::random().to_string());
         for dir in rules::data_dirs(&values) {
@@ -106,6 +109,7 @@ impl Format {
                 println!("All of the log directories are already formatted.");
                 continue;
             }
+
             if self.cluster_id.is_none() {
                 println!("The cluster id is {cluster_id}: format its other nodes with --cluster-id {cluster_id}.");
             }
@@ -116,6 +120,7 @@ impl Format {
                 (Some(_), Some(_)) => "dynamic metadata voter directory",
             };
             println!("Formatting {kind} {dir} with metadata.version {METADATA_VERSION}.");
+
             make_root(fs.as_ref(), root).map_err(|error| format!("{dir}: {error}"))?;
             if let Some(voters) = &voters {
                 controller::format_dir(fs.as_ref(), root, voters, &users, SystemClock::shared().now())?;
@@ -128,16 +133,17 @@ impl Format {
 
     /// Accepts an already formatted directory only if it belongs to this node and `--ignore-formatted` is set.
     fn check_formatted(&self, dir: &str, meta: &MetaProperties, node_id: NodeId) -> Result<(), Failure> {
-        let refuse = |key: &str, expected: &str, read: &str| {
+        let mismatch = |key: &str, expected: &str, read: &str| {
             Err(Failure::Message(format!(
                 "Invalid {key} in: {dir}/meta.properties. Expected {expected}, but read {read}"
             )))
         };
-        if let Some(wanted) = self.cluster_id.as_ref().filter(|wanted| **wanted != meta.cluster_id) {
-            return refuse("cluster.id", wanted, &meta.cluster_id);
+
+        if let Some(expected_id) = self.cluster_id.as_ref().filter(|expected_id| **expected_id != meta.cluster_id) {
+            return mismatch("cluster.id", expected_id, &meta.cluster_id);
         }
         if meta.node_id != node_id {
-            return refuse("node.id", &node_id.to_string(), &meta.node_id.to_string());
+            return mismatch("node.id", &node_id.to_string(), &meta.node_id.to_string());
         }
         if !self.ignore_formatted {
             let message = format!(
@@ -150,16 +156,17 @@ impl Format {
 
     /// Returns the initial voters to store in the data directory, if any.
     fn voters(&self, values: &ConfigValues) -> Result<Option<Vec<QuorumNode>>, Failure> {
-        let names_voters = !values.get(key::CONTROLLER_QUORUM_VOTERS).is_empty();
-        if names_voters && (self.standalone || self.initial_controllers.is_some()) {
+        let has_static_voters = !values.get(key::CONTROLLER_QUORUM_VOTERS).is_empty();
+        if has_static_voters && (self.standalone || self.initial_controllers.is_some()) {
             let message = "You cannot specify controller.quorum.voters and format the node with --initial-controllers or \
                             --standalone. If you want to use dynamic quorum, please remove controller.quorum.voters and \
                             specify controller.quorum.bootstrap.servers instead.";
             return Err(Failure::Message(message.to_owned()));
         }
-        let controls = listener::has_role(values, "controller");
+
+        let is_controller = listener::has_role(values, "controller");
         if self.standalone {
-            return if controls {
+            return if is_controller {
                 Ok(Some(vec![local_voter(values)?]))
             } else {
                 Err(Failure::Message("You can only use --standalone on a controller.".to_owned()))
@@ -168,9 +175,10 @@ impl Format {
         if let Some(text) = &self.initial_controllers {
             return Ok(Some(initial_controllers(text)?));
         }
+
         // Without bootstrap servers, this node is standalone and creates its own cluster at startup.
         let has_servers = !values.get(key::CONTROLLER_QUORUM_BOOTSTRAP_SERVERS).is_empty();
-        if controls && has_servers && !names_voters && !self.no_initial_controllers {
+        if is_controller && has_servers && !has_static_voters && !self.no_initial_controllers {
             let message = "Because controller.quorum.voters is not set on this controller, you must specify one of the \
                             following: --standalone, --initial-controllers, or --no-initial-controllers.";
             return Err(Failure::Message(message.to_owned()));
@@ -195,36 +203,41 @@ fn local_voter(values: &ConfigValues) -> Result<QuorumNode, Failure> {
 /// Parses `MECHANISM=[name=USER,password=PASSWORD]`. Also accepts Kafka's other options: `salt` and `saltedpassword`
 /// (both base64), and `iterations`.
 pub(super) fn scram_user(text: &str) -> Result<MetadataRecord, Failure> {
-    let fail = |problem: &str| {
+    let invalid = |problem: &str| {
         let example = "SCRAM-SHA-256=[name=alice,password=alice-secret]";
         // Do not echo the argument, because it contains a password.
         Failure::Message(format!("--add-scram: {problem}, as in {example}"))
     };
-    let (mechanism, options) = text.split_once('=').ok_or_else(|| fail("it must be MECHANISM=[name=...]"))?;
+
+    let (mechanism, options) = text.split_once('=').ok_or_else(|| invalid("it must be MECHANISM=[name=...]"))?;
     let (hash, code) = match mechanism {
         "SCRAM-SHA-256" => (ScramHashAlgorithm::Sha256, 1),
         "SCRAM-SHA-512" => (ScramHashAlgorithm::Sha512, 2),
-        _ => return Err(fail("the mechanism must be SCRAM-SHA-256 or SCRAM-SHA-512")),
+        _ => return Err(invalid("the mechanism must be SCRAM-SHA-256 or SCRAM-SHA-512")),
     };
+
     let options = options.strip_prefix('[').and_then(|options| options.strip_suffix(']'));
-    let options = options.ok_or_else(|| fail("the options must be in brackets"))?;
+    let options = options.ok_or_else(|| invalid("the options must be in brackets"))?;
     let option = |wanted: &str| {
         let mut pairs = options.split(',').filter_map(|pair| pair.split_once('='));
         pairs.find(|(name, _)| name.trim() == wanted).map(|(_, value)| value.trim_matches('"').to_owned())
     };
     let bytes = |name: &str| {
-        let decode = |text: String| BASE64.decode(text).map_err(|_| fail("salt and saltedpassword must be in base64"));
+        let decode =
+            |text: String| BASE64.decode(text).map_err(|_| invalid("salt and saltedpassword must be in base64"));
         option(name).map(decode).transpose()
     };
-    let name = option("name").filter(|name| !name.is_empty()).ok_or_else(|| fail("the options must have a name"))?;
+
+    let name = option("name").filter(|name| !name.is_empty()).ok_or_else(|| invalid("the options must have a name"))?;
     let iterations = option("iterations").map_or(Some(MIN_ITERATIONS), |text| text.parse().ok());
     let iterations = iterations.filter(|count| (MIN_ITERATIONS..=16_384).contains(count)).and_then(NonZeroU32::new);
-    let iterations = iterations.ok_or_else(|| fail("iterations must be from 4096 to 16384"))?;
+    let iterations = iterations.ok_or_else(|| invalid("iterations must be from 4096 to 16384"))?;
+
     let salt = bytes("salt")?.unwrap_or_else(|| rand::random::<[u8; 20]>().to_vec());
     let salted = match (option("password"), bytes("saltedpassword")?) {
         (Some(password), None) => hash.salted(&Secret::new(password), &salt, iterations),
         (None, Some(salted)) => salted,
-        _ => return Err(fail("the options must have either password or saltedpassword")),
+        _ => return Err(invalid("the options must have either password or saltedpassword")),
     };
     let credential = StoredScramCredential::of_salted(hash, &salted, salt, iterations.get());
     Ok(credential_record(&name, code, &credential))
@@ -241,16 +254,19 @@ fn initial_controllers(text: &str) -> Result<Vec<QuorumNode>, Failure> {
                 "--initial-controllers {entry}: it must be id@host:port:directory, as in {example}"
             ))
         };
+
         let (id, rest) = entry.split_once('@').ok_or_else(invalid)?;
-        let (place, directory) = rest.rsplit_once(':').ok_or_else(invalid)?;
-        let (host, port) = listener::place(place).ok_or_else(invalid)?;
+        let (address, directory) = rest.rsplit_once(':').ok_or_else(invalid)?;
+        let (host, port) = listener::place(address).ok_or_else(invalid)?;
         let id: NodeId = id.parse().ok().filter(|id| *id >= 0).ok_or_else(invalid)?;
         let directory_id: Uuid = directory.parse().map_err(|_| invalid())?;
+
         if !ids.insert(id) {
             return Err(Failure::Message(format!("Node id {id} was specified more than once.")));
         }
         voters.push(QuorumNode { id, directory_id, host, port });
     }
+
     if voters.is_empty() {
         return Err(Failure::Message(
             "--initial-controllers is empty: it must have at least one \

@@ -118,8 +118,8 @@ impl Reset {
             },
             (None, text) => {
                 let text = text.unwrap_or_default();
-                let moment = datetime::parse(text).filter(|moment| *moment >= 0).map(Target::Time);
-                moment.ok_or_else(|| {
+                let target = datetime::parse(text).filter(|target| *target >= 0).map(Target::Time);
+                target.ok_or_else(|| {
                     format!("--to-datetime {text:?}: it must be a time like 2013-01-01T05:15:00Z, or milliseconds")
                 })
             }
@@ -184,12 +184,14 @@ impl Groups {
         if group.is_share_group() {
             return self.describe_share_group(admin, &group, &offsets, output).await;
         }
+
         let committed = offsets.committed;
         let mut partitions: BTreeMap<&TopicPartition, Option<usize>> =
             committed.keys().map(|partition| (partition, None)).collect();
         for (index, member) in group.members.iter().enumerate() {
             partitions.extend(member.assignment.iter().map(|partition| (partition, Some(index))));
         }
+
         let ends = list(admin, partitions.keys().copied(), LATEST).await?;
         let range = |(name, committed): (&TopicPartition, &CommittedOffset)| {
             Some((name.clone(), committed.offset, *ends.get(name)?))
@@ -197,6 +199,7 @@ impl Groups {
         let ranges: Vec<OffsetRange> = committed.iter().filter_map(range).collect();
         let counts = admin.count_records_without_deadline(&ranges, COUNT_TIMEOUT).await;
         let lags: HashMap<_, i64> = ranges.iter().map(|(name, ..)| name).zip(counts).collect();
+
         let mut table = Table::new(&[
             "group",
             "topic",
@@ -224,6 +227,7 @@ impl Groups {
                 json!(member.map(|member| &member.client_id)),
             ]);
         }
+
         if !self.json {
             let assignor = if group.protocol.is_empty() { String::new() } else { format!(", {}", group.protocol) };
             let count = counted(group.members.len() as u64, "member", "members");
@@ -242,6 +246,7 @@ impl Groups {
         let assigned = group.members.iter().flat_map(|member| &member.assignment);
         let partitions: BTreeSet<&TopicPartition> = offsets.jobs.keys().chain(assigned).collect();
         let ends = list(admin, partitions.iter().copied(), LATEST).await?;
+
         let mut table = Table::new(&[
             "group",
             "topic",
@@ -269,6 +274,7 @@ impl Groups {
                 json!(group.members.iter().filter(|member| member.assignment.contains(partition)).count()),
             ]);
         }
+
         if self.json {
             return table.write(output, true);
         }
@@ -278,6 +284,7 @@ impl Groups {
         if group.members.is_empty() {
             return Ok(());
         }
+
         let mut members = Table::new(&["member", "host", "client_id", "partitions"]);
         for member in &group.members {
             members.row([
@@ -294,10 +301,11 @@ impl Groups {
     async fn reset(&self, admin: &Admin, reset: &Reset, output: &mut Output) -> Result<(), Failure> {
         let target = reset.target()?;
         let partitions = selected_partitions(admin, &reset.topics).await?;
+
         // The group need not exist: committing offsets creates it.
-        let found = admin.describe_groups(std::slice::from_ref(&reset.group)).await?.into_iter().next();
-        let found = found.and_then(|(_, group)| group.ok());
-        if let Some(group) = &found
+        let existing = admin.describe_groups(std::slice::from_ref(&reset.group)).await?.into_iter().next();
+        let existing = existing.and_then(|(_, group)| group.ok());
+        if let Some(group) = &existing
             && !group.members.is_empty()
         {
             let id = &reset.group;
@@ -306,38 +314,43 @@ impl Groups {
                 "group {id} has {count} members: stop them before changing the group's offsets"
             )));
         }
-        let committed = match found.filter(GroupDescription::is_share_group) {
+
+        let committed = match existing.filter(GroupDescription::is_share_group) {
             Some(group) => admin.offsets_of(&group).await?.committed,
             None => admin.group_offsets(&reset.group, Some(&partitions)).await?,
         };
         let first = list(admin, &partitions, EARLIEST).await?;
         let last = list(admin, &partitions, LATEST).await?;
-        let timed = match target {
+        let at_time = match target {
             Target::Time(timestamp) => list(admin, &partitions, timestamp).await?,
             Target::At(_) => HashMap::new(),
         };
+
         let mut table = Table::new(&["group", "topic", "partition", "current_offset", "new_offset"]);
-        let mut moved = HashMap::new();
+        let mut new_offsets = HashMap::new();
         for partition in &partitions {
-            let at = |offsets: &HashMap<_, Offset>| offsets.get(partition).copied().filter(|offset| *offset >= 0);
-            let first = at(&first).unwrap_or(0);
-            let last = at(&last).unwrap_or(0);
-            let new = match target {
-                Target::Time(_) => at(&timed).unwrap_or(last),
+            let offset_in =
+                |offsets: &HashMap<_, Offset>| offsets.get(partition).copied().filter(|offset| *offset >= 0);
+            let first = offset_in(&first).unwrap_or(0);
+            let last = offset_in(&last).unwrap_or(0);
+            let new_offset = match target {
+                Target::Time(_) => offset_in(&at_time).unwrap_or(last),
                 Target::At(offset) => offset.clamp(first, last),
             };
             if let Target::At(offset) = target
-                && offset != new
+                && offset != new_offset
             {
-                eprintln!("strandline: {partition} has offsets {first} to {last}: {offset} becomes {new}");
+                eprintln!("strandline: {partition} has offsets {first} to {last}: {offset} becomes {new_offset}");
             }
+
             let current = committed.get(partition).map(|committed| committed.offset);
             let TopicPartition { topic, partition: index } = partition;
-            table.row([json!(reset.group), json!(topic), json!(index), json!(current), json!(new)]);
-            moved.insert(partition.clone(), CommittedOffset::new(new));
+            table.row([json!(reset.group), json!(topic), json!(index), json!(current), json!(new_offset)]);
+            new_offsets.insert(partition.clone(), CommittedOffset::new(new_offset));
         }
+
         if reset.execute {
-            admin.alter_group_offsets(&reset.group, &moved).await?;
+            admin.alter_group_offsets(&reset.group, &new_offsets).await?;
         }
         table.write(output, self.json)?;
         if !reset.execute && !self.json {
@@ -363,6 +376,7 @@ async fn selected_partitions(admin: &Admin, topics: &[String]) -> Result<Vec<Top
     let parsed: Vec<_> = topics.iter().map(|text| topic_and_partitions(text)).collect::<Result<_, _>>()?;
     let names: Vec<Arc<str>> = parsed.iter().map(|(name, _)| Arc::from(*name)).collect();
     let view = admin.network().refresh(MetadataRequestScope::Topics(&names), false).await?;
+
     let mut partitions = Vec::new();
     for (name, chosen) in parsed {
         if let Some(code) = view.errors.get(name) {
@@ -370,8 +384,8 @@ async fn selected_partitions(admin: &Admin, topics: &[String]) -> Result<Vec<Top
         }
         let count = view.topics.get(name).map_or(0, |topic| topic.partitions.len()) as i32;
         let chosen = chosen.unwrap_or_else(|| (0..count).collect());
-        if let Some(wrong) = chosen.iter().find(|index| **index >= count) {
-            return Err(Failure::Message(format!("{name} has no partition {wrong}: it has {count}")));
+        if let Some(unknown) = chosen.iter().find(|index| **index >= count) {
+            return Err(Failure::Message(format!("{name} has no partition {unknown}: it has {count}")));
         }
         partitions.extend(chosen.into_iter().map(|index| TopicPartition::new(name, index)));
     }

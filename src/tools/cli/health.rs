@@ -61,6 +61,7 @@ pub(super) fn require_current(health: &ClusterHealth, output: &mut Output, as_js
         false => write(health, output)?,
     }
     output.flush()?;
+
     let message = format!(
         "the state of the partitions is unknown, because the newest metadata of a broker that answers is {} s old",
         age.as_secs()

@@ -62,19 +62,20 @@ impl Init {
         let shown = self.folder.display();
         let cluster = WrittenCluster::read(fs.as_ref(), &self.folder)?;
         let validity = (SystemClock::shared().now(), self.days);
-        let (files, next) = if let Some(host) = &self.add {
+
+        let (files, next_steps) = if let Some(host) = &self.add {
             let node = cluster.add(host, self.port, validity)?;
             let id = node.id;
             let properties = format!("{}/server.properties", node.path);
             let dir = self.folder.join(format!("node-{id}"));
-            let made = os::create_private_dir(&dir).and_then(|()| std::fs::create_dir(dir.join("data")));
-            made.map_err(|cause| format!("{}: {cause}", dir.display()))?;
-            let next = format!(
+            let created = os::create_private_dir(&dir).and_then(|()| std::fs::create_dir(dir.join("data")));
+            created.map_err(|cause| format!("{}: {cause}", dir.display()))?;
+            let next_steps = format!(
                 "Copy {shown}/node-{id} to {host}, and start the node. It joins as a non-voter with no \
                  partitions:\n  strandline serve {properties}\nRun `strandline cluster balance` to assign it \
                  partitions, and `strandline cluster add-voter` to make it a voter."
             );
-            (node.files, next)
+            (node.files, next_steps)
         } else if self.renew {
             let (files, until) = cluster.renew(validity)?;
             (
@@ -84,51 +85,56 @@ impl Init {
                 ),
             )
         } else if self.new_ca {
-            let next = "Copy ca.pem to each host, and the properties to each client. Then run with --renew.";
-            (cluster.new_authority(validity)?, next.to_owned())
+            let next_steps = "Copy ca.pem to each host, and the properties to each client. Then run with --renew.";
+            (cluster.new_authority(validity)?, next_steps.to_owned())
         } else {
             (cluster.drop_old_authorities()?, "Copy ca.pem to each host, and the properties to each client.".to_owned())
         };
+
         for file in &files {
             let path = self.folder.join(&file.name);
             replace(&path, file).map_err(|cause| format!("{}: {cause}", path.display()))?;
             println!("Wrote {}", path.display());
         }
-        println!("{next}");
+        println!("{next_steps}");
         Ok(())
     }
 
     fn create(&self) -> Result<(), Failure> {
         let shown = self.folder.display();
-        let fail = |path: &Path, cause: std::io::Error| Failure::Message(format!("{}: {cause}", path.display()));
+        let io_failure = |path: &Path, cause: std::io::Error| Failure::Message(format!("{}: {cause}", path.display()));
         let hosts = match self.hosts.is_empty() {
             true => vec!["localhost".to_owned(); usize::from(self.nodes)],
             false => self.hosts.clone(),
         };
         let now = SystemClock::shared().now();
-        let make = |path: &Path| match os::create_private_dir(path) {
+
+        let create_dir = |path: &Path| match os::create_private_dir(path) {
             Err(cause) if cause.kind() == ErrorKind::AlreadyExists => {
                 Err(Failure::Message(format!("{} already exists: choose a new directory", path.display())))
             }
-            made => made.map_err(|cause| fail(path, cause)),
+            created => created.map_err(|cause| io_failure(path, cause)),
         };
-        let here = std::path::absolute(&self.folder).map_err(|cause| fail(&self.folder, cause))?;
-        let target = self.target.as_ref().unwrap_or(&here);
+
+        let root = std::path::absolute(&self.folder).map_err(|cause| io_failure(&self.folder, cause))?;
+        let target = self.target.as_ref().unwrap_or(&root);
         let cluster = NewCluster::new(&hosts, self.port, &self.users, target, (now, self.days))?;
-        make(&here)?;
+        create_dir(&root)?;
+
         let write = |dir: &Path, files: &[NewFile]| {
             files.iter().try_for_each(|file| {
                 let path = dir.join(&file.name);
-                write(&path, file).map_err(|cause| fail(&path, cause))
+                write(&path, file).map_err(|cause| io_failure(&path, cause))
             })
         };
-        write(&here, &cluster.files)?;
+        write(&root, &cluster.files)?;
         for node in &cluster.nodes {
-            let dir = here.join(&node.dir);
-            make(&dir)?;
+            let dir = root.join(&node.dir);
+            create_dir(&dir)?;
             write(&dir, &node.files)?;
             cluster.format(node, &dir, RealFs::shared().as_ref(), now)?;
         }
+
         let until = &cluster.valid_until;
         println!(
             "{shown} contains a cluster of {} nodes with TLS, users and access control. Start each node:",
@@ -144,6 +150,7 @@ impl Init {
                 }
             }
         }
+
         println!("To create users and grant permissions, run commands with --command-config {shown}/admin.properties.");
         println!("This is sufficient for testing. For production:");
         println!("  {shown}/ca.key signs certificates that every node trusts: do not store it on the nodes.");

@@ -80,6 +80,7 @@ impl Jobs {
     async fn list(&self, admin: &Admin, output: &mut Output) -> Result<(), Failure> {
         let mut listing = admin.list_jobs(None, TIMEOUT.min(admin.timeout())).await?;
         admin.add_job_lags(&mut listing.jobs, TIMEOUT).await;
+
         let mut table = Table::new(&COLUMNS);
         for mut job in listing.jobs {
             if !self.json {
@@ -92,6 +93,7 @@ impl Jobs {
         {
             table.fit(usize::from(width.0), &OPTIONAL_COLUMNS);
         }
+
         table.write(output, self.json)?;
         for (topic, error) in &listing.unreadable {
             eprintln!("strandline: skipped topic {topic}: {error}");
@@ -107,10 +109,12 @@ impl Jobs {
         }
         admin.add_job_lags(&mut listing.jobs, TIMEOUT).await;
         let job = listing.jobs.pop().ok_or_else(|| not_found(name))?;
+
         let report = &job.report;
         let details = [json!(report.waits_for), json!(report.counters), json!(report.details), json!(report.query)];
         let columns = [&COLUMNS[..], &DETAIL_COLUMNS[..]].concat();
         let values = row(&job).into_iter().chain(details);
+
         if self.json {
             let mut table = Table::new(&columns);
             table.row(values);

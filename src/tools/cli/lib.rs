@@ -211,7 +211,8 @@ fn parse_and_run(args: Vec<OsString>, python: Option<PythonCommands>) -> i32 {
             return error.exit_code();
         }
     };
-    let done = match cli.command {
+
+    let result = match cli.command {
         Command::Serve(serve) => serve.run(),
         Command::Init(init) => init.run(),
         Command::Format(format) => format.run(),
@@ -241,7 +242,8 @@ fn parse_and_run(args: Vec<OsString>, python: Option<PythonCommands>) -> i32 {
         Command::DumpLog(dump_log) => dump_log.run(),
         Command::Completions(completions) => completions.run(),
     };
-    match done {
+
+    match result {
         Ok(()) | Err(Failure::Unread) => 0,
         Err(Failure::Reported) => 1,
         Err(Failure::Code(code)) => code,

@@ -120,20 +120,22 @@ type Declaration = Option<Arc<DeclaredSchema>>;
 impl Load {
     pub(super) fn run(self) -> Result<(), Failure> {
         let (name, declared) = (self.file.display().to_string(), self.schema.read()?);
-        let fail = |error: String| Failure::Message(format!("{name}: {error}"));
+        let file_error = |error: String| Failure::Message(format!("{name}: {error}"));
         let status = &StatusLine::start();
-        let handle = open(&self.file).map_err(|error| fail(error.to_string()))?;
-        let mut file = InputFile::new(handle.try_clone()?).map_err(fail)?;
+
+        let handle = open(&self.file).map_err(|error| file_error(error.to_string()))?;
+        let mut file = InputFile::new(handle.try_clone()?).map_err(file_error)?;
         let format = self.format(file.inner_name()).or_else(|error| {
             // If the content is not text, report that instead: it is more informative than an unknown extension.
-            file.check_text().map_err(fail).and(Err(error))
+            file.check_text().map_err(file_error).and(Err(error))
         })?;
         if let Format::Jsonl | Format::Csv = format {
-            file.check_text().map_err(fail)?;
+            file.check_text().map_err(file_error)?;
         }
+
         match format {
             Format::Parquet if file.is_packed() => {
-                Err(fail("it is a compressed Parquet file: decompress it first".to_owned()))
+                Err(file_error("it is a compressed Parquet file: decompress it first".to_owned()))
             }
             Format::Parquet | Format::Arrow => {
                 let file = file.into_file()?;
@@ -145,9 +147,10 @@ impl Load {
                         arrow(file).map_err(|error| error.to_string())
                     }
                 };
-                let rows = count_rows(with_progress(read().map_err(fail)?, status, "checked"));
-                let rows = rows.map_err(|error| fail(error.to_string()))?;
-                let table = || self.table(with_index(read().map_err(fail)?, rows));
+                let rows = count_rows(with_progress(read().map_err(file_error)?, status, "checked"));
+                let rows = rows.map_err(|error| file_error(error.to_string()))?;
+
+                let table = || self.table(with_index(read().map_err(file_error)?, rows));
                 declared.as_ref().map(|_| self.check(table()?, &declared, status)).transpose()?;
                 let oldest = self.oldest_timestamp(table, status)?;
                 self.send(table()?, rows as u64, declared, oldest, status)
@@ -155,7 +158,7 @@ impl Load {
             Format::Jsonl => {
                 let source = ProgressReader { source: self.decode(&mut file)?, file: handle, status };
                 let rows = count_rows(lines::records(Box::new(source), None, false));
-                let rows = rows.map_err(|error| fail(plain(&error)))?;
+                let rows = rows.map_err(|error| file_error(plain(&error)))?;
                 self.send_text(&mut file, None, rows as u64, declared, status)
             }
             Format::Csv => {
@@ -171,7 +174,7 @@ impl Load {
                     declared: declared.as_ref().map(|schema| schema.text_and_number_fields()).unwrap_or_default(),
                 };
                 let source = ProgressReader { source: self.decode(&mut file)?, file: handle, status };
-                let csv = Csv::inspect(Box::new(source), &options).map_err(fail)?;
+                let csv = Csv::inspect(Box::new(source), &options).map_err(file_error)?;
                 status.clear();
                 csv.notices.iter().for_each(|notice| eprintln!("strandline: {name}: {notice}"));
                 self.send_text(&mut file, Some(&csv), csv.record_count(), declared, status)
@@ -225,6 +228,7 @@ impl Load {
         if ["gz", "gzip", "zst", "zstd", "zip"].contains(&&*extension(name)) {
             name = if extension(&unpacked).is_empty() { inner_name.map_or(name, Path::new) } else { &unpacked };
         }
+
         self.format.map_or_else(
             || match &*extension(name) {
                 "csv" | "tsv" | "tab" | "txt" => Ok(Format::Csv),
@@ -260,9 +264,11 @@ impl Load {
             ..ArrowProduceOptions::default()
         };
         let Some(key) = &self.key else { return Ok((reader, options)) };
+
         let index = schema.index_of(key).map_err(|error| format!("{}: {error}", self.file.display()))?;
-        let bytes = flat(schema.field(index).data_type()).is_binary() && !is_uuid(schema.field(index));
-        let kind = if bytes { DataType::LargeBinary } else { DataType::LargeUtf8 };
+        let is_bytes = flat(schema.field(index).data_type()).is_binary() && !is_uuid(schema.field(index));
+        let kind = if is_bytes { DataType::LargeBinary } else { DataType::LargeUtf8 };
+
         // Append a NUL byte so that the name cannot collide with a real column.
         let name = format!("{key}\0");
         let field = Field::new(&name, kind, true);
@@ -278,15 +284,18 @@ impl Load {
         } else {
             KeyOrValueColumnMapping::Null
         };
+
         let mut fields: Vec<Field> = files::schema().fields().iter().map(|field| Field::clone(field)).collect();
         // Use a name that no schema field can have, so that the column is treated as the whole value.
         fields[1].set_name("\0");
         fields[1].metadata_mut().extend(is_json.then(|| ("ARROW:extension:name".to_owned(), JSON.to_owned())));
+
         let mut options = ArrowProduceOptions {
             key,
             value: KeyOrValueColumnMapping::Column("\0".to_owned()),
             ..ArrowProduceOptions::default()
         };
+
         if let Some(field) = self.timestamp.clone() {
             fields.push(Field::new("timestamp", DataType::Int64, true));
             options.timestamp = Some("timestamp".to_owned());
@@ -310,7 +319,8 @@ impl Load {
         status: &StatusLine,
     ) -> Result<Option<Timestamp>, Failure> {
         let Some(column) = &self.timestamp else { return Ok(None) };
-        let fail = |problem: String| Failure::Message(format!("{}: {problem}; nothing was sent", self.file.display()));
+        let not_sent =
+            |problem: String| Failure::Message(format!("{}: {problem}; nothing was sent", self.file.display()));
         let (batches, options) = read()?;
         let options = ArrowProduceOptions { timestamp: options.timestamp, ..ArrowProduceOptions::default() };
         let plan = ArrowProducePlan::new(&batches.schema(), &options)?;
@@ -318,17 +328,17 @@ impl Load {
         let mut oldest: Option<Timestamp> = None;
         let mut has_rows = false;
         for batch in with_progress(batches, status, "checked the timestamps of") {
-            let batch = batch.map_err(|error| fail(plain(&error)))?;
+            let batch = batch.map_err(|error| not_sent(plain(&error)))?;
             let visited = plan.each_record(&batch, &self.topic, |_, record| {
                 has_rows = true;
                 oldest = oldest.into_iter().chain(record.ok().and_then(|record| record.timestamp)).min();
             });
-            visited.map_err(|error| fail(plain(&error)))?;
+            visited.map_err(|error| not_sent(plain(&error)))?;
         }
 
         match oldest {
-            None if has_rows => Err(fail(format!("--timestamp: no row has a value in column {column:?}"))),
-            Some(..0) => Err(fail(format!("--timestamp: column {column:?} contains a time before 1970"))),
+            None if has_rows => Err(not_sent(format!("--timestamp: no row has a value in column {column:?}"))),
+            Some(..0) => Err(not_sent(format!("--timestamp: column {column:?} contains a time before 1970"))),
             _ => Ok(oldest),
         }
     }
@@ -343,17 +353,20 @@ impl Load {
     ) -> Result<(), Failure> {
         status.clear();
         let plan = ArrowProducePlan::declared(&batches.schema(), &options, [None, declared.clone()])?;
-        let own: Vec<_> = self.compression.iter().map(|codec| ("compression.type", codec.as_str())).collect();
-        let values = self.connect.values(ConfigScope::Producer, &own)?;
+        let overrides: Vec<_> = self.compression.iter().map(|codec| ("compression.type", codec.as_str())).collect();
+        let values = self.connect.values(ConfigScope::Producer, &overrides)?;
+
         connect::run_outside(|connector: ConnectionFactory| {
             let runtime = connector.runtime.clone();
             runtime.block_on(self.schema.register(declared.as_deref(), &self.topic, (&self.connect, &connector)))?;
             let producer = Producer::new(connector, &values)?;
             let topic = runtime.block_on(producer.partitions(&self.topic, producer.config().max_block))?;
+
             if let Some(oldest) = oldest {
                 let admin = Admin::with_network(producer.network().clone(), LOOKUP_TIMEOUT);
                 runtime.block_on(warn_if_expired(&admin, &self.topic, oldest));
             }
+
             let mut sender = ArrowTableProducer::new(plan, BulkProducer::new(&producer, &topic.name)?)?;
             while !sender.advance(&mut batches, UPDATE_INTERVAL)? {
                 status.show(|| {
@@ -361,11 +374,13 @@ impl Load {
                     format!("sent {sent} of {} records", grouped(total as i64))
                 });
             }
+
             status.clear();
             sender.warnings().iter().for_each(|warning| eprintln!("strandline: {}: {warning}", self.file.display()));
             let report = sender.into_report();
             report.mark_observed();
             runtime.block_on(producer.close(CLOSE_TIMEOUT));
+
             let sent: u64 = report.written.values().map(|written| written.count).sum();
             let mut output = Output::stdout();
             writeln!(output, "{} sent to {}", counted(sent, "record", "records"), self.topic)?;

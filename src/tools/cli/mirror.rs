@@ -114,6 +114,7 @@ impl Mirror {
                 };
                 Ok(strandline_mirror::Mirror::new(network(&connect, &connector)?, target.clone(), options))
             };
+
             match &self.action {
                 Action::Run { source, start, config, until, metrics } => {
                     let config = config.iter().map(|text| connect::pair("--config", text).map(|(k, v)| (k.into(), v)));

@@ -11,8 +11,10 @@ use serde_json::Value;
 pub(super) fn with_index(batches: Box<dyn RecordBatchReader>, rows: usize) -> Box<dyn RecordBatchReader> {
     let stored = batches.schema();
     let Some((name, mut next, step)) = named_range(&stored, rows) else { return batches };
+
     let index = Arc::new(Field::new(name, DataType::Int64, false));
     let schema = Arc::new(Schema::new([&stored.fields()[..], &[index]].concat()));
+
     let batch_schema = schema.clone();
     let batches = batches.map(move |batch| {
         let (_, mut columns, count) = batch?.into_parts();

@@ -80,6 +80,7 @@ fn loaded_field(field: &FieldRef, leaves: &mut std::slice::Iter<'_, ColumnDescPt
         loaded_field(child, leaves)
     });
     let field = field.as_ref().clone().with_data_type(kind);
+
     let Some(leaf) = is_leaf.then(|| leaves.next()).flatten() else { return Arc::new(field) };
     let extension = "ARROW:extension:name";
     Arc::new(match leaf.self_type().get_basic_info().logical_type_ref() {
@@ -162,8 +163,9 @@ fn converted_batch(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatc
 fn converted(column: &ArrayRef, kind: &DataType) -> Result<ArrayRef, ArrowError> {
     let cells =
         || column.as_fixed_size_binary().iter().map(|cell| cell.and_then(|bytes| bytes.as_chunks().0.first_chunk()));
+
     Ok(match (column.data_type(), kind) {
-        (own, _) if own == kind => column.clone(),
+        (current, _) if current == kind => column.clone(),
         (DataType::Struct(_), DataType::Utf8) => {
             Arc::new((0..column.len()).map(|row| column.is_valid(row).then_some("{}")).collect::<StringArray>())
         }

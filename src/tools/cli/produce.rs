@@ -90,18 +90,21 @@ impl Produce {
         let topic = self.kcat_topic.take().or_else(|| Some(self.topic.take()?.to_string_lossy().into_owned()));
         let topic = topic.unwrap_or_default();
         self.files.splice(..0, self.topic.take());
+
         let delimiter = unescape(self.delimiter.as_deref().unwrap_or("\\n"))?;
-        let lines = self.delimiter.is_none() && !self.whole_file;
+        let splits_lines = self.delimiter.is_none() && !self.whole_file;
         let key_delimiter = self.key_delimiter.as_deref().map(unescape).transpose()?;
         for (option, separator) in [("-D", Some(&delimiter)), ("-K", key_delimiter.as_ref())] {
             if separator.is_some_and(Vec::is_empty) {
                 return Err(Failure::Message(format!("{option} is empty: it must be at least one byte")));
             }
         }
-        let mut own = vec![];
-        own.extend(self.compression.as_deref().map(|codec| ("compression.type", codec)));
-        own.extend(self.acks.as_deref().map(|acks| ("acks", acks)));
-        let values = self.connect.values(ConfigScope::Producer, &own)?;
+
+        let mut overrides = vec![];
+        overrides.extend(self.compression.as_deref().map(|codec| ("compression.type", codec)));
+        overrides.extend(self.acks.as_deref().map(|acks| ("acks", acks)));
+        let values = self.connect.values(ConfigScope::Producer, &overrides)?;
+
         let headers: Vec<(&str, Option<&str>)> = self
             .headers
             .iter()
@@ -112,10 +115,11 @@ impl Produce {
             .map(|(name, value)| Header { key: name.as_bytes(), value: value.map(str::as_bytes) })
             .collect();
         let declared = self.schema.read()?;
+
         connect::run(async |connector: ConnectionFactory| {
             self.schema.register(declared.as_deref(), &topic, (&self.connect, &connector)).await?;
             let producer = Producer::new(connector, &values)?;
-            let mut sending = RecordSender {
+            let mut sender = RecordSender {
                 producer: &producer,
                 template: ProducerRecord {
                     topic: &topic,
@@ -125,7 +129,7 @@ impl Produce {
                     ..ProducerRecord::default()
                 },
                 delimiter: (!self.whole_file).then_some(&delimiter[..]),
-                lines: lines.then(Lines::default),
+                lines: splits_lines.then(Lines::default),
                 key_delimiter: key_delimiter.as_deref(),
                 null: self.null,
                 declared: declared.as_deref(),
@@ -133,9 +137,10 @@ impl Produce {
                 waiting: VecDeque::new(),
                 written: 0,
             };
-            let done = sending.all(&self.files).await;
+
+            let result = sender.all(&self.files).await;
             producer.close(CLOSE_TIMEOUT).await;
-            done
+            result
         })
     }
 }
@@ -149,24 +154,26 @@ enum Input {
 }
 
 /// Reads the files in order and sends their contents to `blocks`. Stops early if the receiver is closed.
-fn read(files: Vec<PathBuf>, text: bool, blocks: &mpsc::Sender<Result<Input, Failure>>) -> Result<(), Failure> {
+fn read(files: Vec<PathBuf>, is_text: bool, blocks: &mpsc::Sender<Result<Input, Failure>>) -> Result<(), Failure> {
     let stdin = [PathBuf::from("-")];
     for path in if files.is_empty() { &stdin[..] } else { &files[..] } {
-        let fail = |error: io::Error| Failure::Message(format!("{}: {error}", path.display()));
+        let file_error = |error: io::Error| Failure::Message(format!("{}: {error}", path.display()));
         let mut file: Box<dyn Read> = match path.to_str() {
             Some("-") => Box::new(io::stdin().lock()),
-            _ => Box::new(File::open(path).map_err(fail)?),
+            _ => Box::new(File::open(path).map_err(file_error)?),
         };
-        if text {
-            file = without_mark(file).map_err(fail)?;
+        if is_text {
+            file = without_mark(file).map_err(file_error)?;
         }
+
         loop {
             let mut block = vec![0; BLOCK_BYTES];
             let len = match file.read(&mut block) {
                 Ok(len) => len,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Err(error) => return Err(fail(error)),
+                Err(error) => return Err(file_error(error)),
             };
+
             block.truncate(len);
             let input = if len == 0 { Input::End } else { Input::Block(block) };
             if blocks.blocking_send(Ok(input)).is_err() {
@@ -204,15 +211,16 @@ impl RecordSender<'_> {
     async fn all(&mut self, files: &[PathBuf]) -> Result<(), Failure> {
         let (sender, mut blocks) = mpsc::channel(MAX_QUEUED_BLOCKS);
         let files = files.to_vec();
-        let text = self.lines.is_some();
+        let is_text = self.lines.is_some();
         std::thread::Builder::new().name("strandline-read".to_owned()).spawn(move || {
-            if let Err(failure) = read(files, text, &sender) {
+            if let Err(failure) = read(files, is_text, &sender) {
                 // The receiver is closed only if the command has ended already.
                 let _ = sender.blocking_send(Err(failure));
             }
         })?;
+
         let mut interrupt = std::pin::pin!(connect::stop_signal()?);
-        let mut rest = Vec::new();
+        let mut partial_record = Vec::new();
         loop {
             let input = tokio::select! {
                 input = blocks.recv() => input,
@@ -220,12 +228,12 @@ impl RecordSender<'_> {
             };
             match input {
                 Some(Ok(Input::Block(block))) => tokio::select! {
-                    done = self.block(&mut rest, block) => done?,
+                    result = self.block(&mut partial_record, block) => result?,
                     () = &mut interrupt => break,
                 },
                 Some(Ok(Input::End)) => {
-                    if !rest.is_empty() {
-                        self.record(&std::mem::take(&mut rest)).await?;
+                    if !partial_record.is_empty() {
+                        self.record(&std::mem::take(&mut partial_record)).await?;
                     }
                     self.lines = self.lines.take().map(|_| Lines::default());
                 }
@@ -236,32 +244,35 @@ impl RecordSender<'_> {
                 None => break,
             }
         }
+
         tokio::select! {
-            done = self.settle() => done,
+            result = self.settle() => result,
             () = connect::stop_signal()? => Err(Failure::Message(format!("stopped with {} records not sent", self.waiting.len()))),
         }
     }
 
-    /// Sends the complete records in `block`. Trailing bytes are saved in `rest` and prepended to the next block.
-    async fn block(&mut self, rest: &mut Vec<u8>, mut block: Vec<u8>) -> Result<(), Failure> {
-        if !rest.is_empty() {
-            rest.append(&mut block);
-            block = std::mem::take(rest);
+    /// Sends the complete records in `block`. Trailing bytes are saved in `partial_record` and prepended to the next block.
+    async fn block(&mut self, partial_record: &mut Vec<u8>, mut block: Vec<u8>) -> Result<(), Failure> {
+        if !partial_record.is_empty() {
+            partial_record.append(&mut block);
+            block = std::mem::take(partial_record);
         }
-        let mut at = 0;
+
+        let mut start = 0;
         while let Some(delimiter) = self.delimiter
-            && let Some(len) = find(&block[at..], delimiter)
+            && let Some(len) = find(&block[start..], delimiter)
         {
-            self.record(&block[at..at + len]).await?;
-            at += len + delimiter.len();
+            self.record(&block[start..start + len]).await?;
+            start += len + delimiter.len();
         }
-        rest.extend_from_slice(&block[at..]);
+        partial_record.extend_from_slice(&block[start..]);
+
         let limit = self.producer.config().max_request_size;
         if rest.len() > limit {
             self.settle().await?;
-            let at = self.written + 1;
+            let number = self.written + 1;
             return Err(Failure::Message(format!(
-                "record {at} is longer than max.request.size, which is {limit} bytes"
+                "record {number} is longer than max.request.size, which is {limit} bytes"
             )));
         }
         self.check_deliveries()
@@ -276,6 +287,7 @@ impl RecordSender<'_> {
                 Err(reason) => return self.refuse(reason.to_owned()).await,
             },
         };
+
         let mut record = ProducerRecord { value: Some(bytes), ..self.template };
         if let Some(delimiter) = self.key_delimiter
             && let Some(len) = find(bytes, delimiter)
@@ -286,6 +298,7 @@ impl RecordSender<'_> {
         if self.null && record.value == Some(&[]) {
             record.value = None;
         }
+
         let mut encoded = Vec::new();
         if let Some((declared, value)) = self.declared.zip(record.value) {
             encoded.extend_from_slice(declared.prefix());
@@ -303,6 +316,7 @@ impl RecordSender<'_> {
             }
             record.value = Some(&encoded);
         }
+
         let sent = match self.producer.try_send(&record) {
             Ok(delivery) => Ok(delivery),
             Err(ProducerTrySendError::WouldBlock) => self.producer.send_async(&record).await,

@@ -126,6 +126,7 @@ impl Quotas {
                         ]);
                     }
                 }
+
                 let mut output = Output::stdout();
                 table.write(&mut output, self.json)?;
                 output.flush()
@@ -145,16 +146,18 @@ impl Quotas {
                     ("controller_mutation_rate", controller_mutation_rate),
                     ("connection_creation_rate", connection_creation_rate),
                 ];
-                let set = limits.into_iter().filter(|(_, value)| value.is_some());
-                let set: Vec<_> = set.map(|(name, value)| (name.to_owned(), *value)).collect();
-                Ok(admin.alter_quotas(&entity.required()?, &set, false).await?)
+
+                let changes = limits.into_iter().filter(|(_, value)| value.is_some());
+                let changes: Vec<_> = changes.map(|(name, value)| (name.to_owned(), *value)).collect();
+                Ok(admin.alter_quotas(&entity.required()?, &changes, false).await?)
             }
             Action::Delete { entity, limits } => {
                 let entity = entity.required()?;
                 let mut removed: Vec<_> = limits.iter().map(|limit| (limit.replace('-', "_"), None)).collect();
                 if removed.is_empty() {
-                    let known = admin.describe_quotas(&entity).await?.into_iter().find(|(known, _)| *known == entity);
-                    let Some((_, limits)) = known else {
+                    let existing =
+                        admin.describe_quotas(&entity).await?.into_iter().find(|(existing, _)| *existing == entity);
+                    let Some((_, limits)) = existing else {
                         return Err(Failure::Message(format!("{entity} has no quotas")));
                     };
                     removed = limits.into_iter().map(|(limit, _)| (limit, None)).collect();

@@ -60,7 +60,8 @@ impl Reassign {
             Some(name) => Some(self.partitions_of(admin, name).await?),
             None => None,
         };
-        let mut done = Ok(());
+
+        let mut result = Ok(());
         if let Some(partitions) = &selected {
             let moves = if self.cancel {
                 // Only moves in progress can be cancelled.
@@ -71,6 +72,7 @@ impl Reassign {
             } else {
                 partitions.iter().map(|partition| (partition.clone(), Some(self.replicas.clone()))).collect()
             };
+
             if let (Some(name), Some(rate)) = (&self.name, self.throttle) {
                 let targets: Vec<_> =
                     partitions.iter().map(|partition| (partition.clone(), self.replicas.clone())).collect();
@@ -82,32 +84,36 @@ impl Reassign {
                     );
                 }
             }
+
             if !moves.is_empty() {
-                done = each(admin.alter_reassignments(&moves).await?, |_, ()| {});
+                result = each(admin.alter_reassignments(&moves).await?, |_, ()| {});
             }
         }
+
         let mut moving = admin.list_reassignments(selected.as_deref()).await?;
         while self.wait && !moving.is_empty() {
             clock.sleep(POLL_INTERVAL).await;
             moving = admin.list_reassignments(selected.as_deref()).await?;
         }
+
         table_of(&moving).write_rows(output, json)?;
         if let Some(name) = &self.name {
             self.lift(admin, name).await?;
         }
-        done
+        result
     }
 
     /// Removes the throttle if the options call for it and no reassignment is in progress.
     async fn lift(&self, admin: &Admin, name: &str) -> Result<(), Failure> {
-        let lifts = match self.cancel {
+        let should_lift = match self.cancel {
             // The cancelled move may have had no throttle.
             true => admin.is_throttled(name).await?,
             false => self.verify || (self.throttle.is_some() && self.wait),
         };
-        if !lifts {
+        if !should_lift {
             return Ok(());
         }
+
         if !admin.list_reassignments(None).await?.is_empty() {
             eprintln!("strandline: partitions are still being moved: their throttle remains in place");
             return Ok(());

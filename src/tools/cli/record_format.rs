@@ -73,12 +73,13 @@ impl Format {
         let mut parts = Vec::new();
         let mut rest = text;
         while !rest.is_empty() {
-            let at = rest.find('%').unwrap_or(rest.len());
-            if at > 0 {
-                parts.push(Part::Text(unescape(&rest[..at])?));
-                rest = &rest[at..];
+            let text_len = rest.find('%').unwrap_or(rest.len());
+            if text_len > 0 {
+                parts.push(Part::Text(unescape(&rest[..text_len])?));
+                rest = &rest[text_len..];
                 continue;
             }
+
             let letter = rest[1..].chars().next();
             parts.push(match letter {
                 Some('v' | 's') => Part::Value,
@@ -157,6 +158,7 @@ fn put_json(out: &mut Vec<u8>, message: &Message<'_>) {
     let record = &message.record;
     out.extend_from_slice(b"{\"topic\":");
     put_json_string(out, Some(message.topic.as_bytes()));
+
     let kind = match message.timestamp_type {
         TimestampType::CreateTime => "create",
         TimestampType::LogAppendTime => "logappend",
@@ -165,6 +167,7 @@ fn put_json(out: &mut Vec<u8>, message: &Message<'_>) {
     let offset = record.offset;
     let timestamp = record.timestamp;
     put!(out, ",\"partition\":{partition},\"offset\":{offset},\"tstype\":\"{kind}\",\"ts\":{timestamp},\"headers\":[");
+
     for (index, header) in record.headers.enumerate() {
         if index > 0 {
             out.push(b',');
@@ -173,6 +176,7 @@ fn put_json(out: &mut Vec<u8>, message: &Message<'_>) {
         out.push(b',');
         put_json_string(out, header.value);
     }
+
     out.extend_from_slice(b"],\"key\":");
     put_json_string(out, record.key);
     out.extend_from_slice(b",\"payload\":");

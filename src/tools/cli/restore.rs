@@ -74,8 +74,10 @@ impl Restore {
                 joined(&self.node_ids)
             )));
         }
+
         let options = RestoreOptions { nodes: self.node_ids.clone(), as_of, users, ..RestoreOptions::default() };
         let restored = BrokerSettings::new().restore(&self.snapshot, &self.data_dir, self.brokers, options)?;
+
         restored.notes.iter().for_each(|note| eprintln!("strandline: {note}"));
         self.next_steps(&restored).iter().for_each(|step| eprintln!("strandline: next: {step}"));
         let partitions = counted(restored.manifest.partitions() as u64, "partition", "partitions");
@@ -98,10 +100,15 @@ impl Restore {
                  --data-dir {dir}/broker-ID"
             ),
         }];
-        let before: BTreeSet<&NodeId> = manifest.replicas.values().flatten().flatten().collect();
-        if self.node_ids.is_empty() && before.iter().any(|id| !nodes.contains(id)) {
-            steps.push(format!("to keep the original node ids, restore with --node-ids {} instead", joined(before)));
+
+        let original_ids: BTreeSet<&NodeId> = manifest.replicas.values().flatten().flatten().collect();
+        if self.node_ids.is_empty() && original_ids.iter().any(|id| !nodes.contains(id)) {
+            steps.push(format!(
+                "to keep the original node ids, restore with --node-ids {} instead",
+                joined(original_ids)
+            ));
         }
+
         if !tables.is_empty() && !manifest.is_masked {
             steps.push(format!(
                 "configure the original object store before the first startup, or these tables will be missing the \
@@ -111,6 +118,7 @@ impl Restore {
                 manifest.cluster_id
             ));
         }
+
         steps.push(
             "restart the clients, which still hold positions, producer ids and schema ids from the original cluster"
                 .to_owned(),
@@ -171,13 +179,14 @@ impl Verify {
 
         let fs = RealFs::shared();
         // The archive's directory may be read-only, so fall back to the temporary directory.
-        let elsewhere = |_| Workspace::beside(&fs, &std::env::temp_dir().join("verify"));
-        let workspace = || Workspace::beside(&fs, &self.snapshot).or_else(elsewhere);
+        let in_temp_dir = |_| Workspace::beside(&fs, &std::env::temp_dir().join("verify"));
+        let workspace = || Workspace::beside(&fs, &self.snapshot).or_else(in_temp_dir);
         let unpacked = (is_archive(&self.snapshot) && self.snapshot.exists()).then(workspace).transpose()?;
         let root = unpacked.as_ref().map_or_else(|| self.snapshot.clone(), Workspace::snapshot_dir);
         if is_archive(&self.snapshot) {
             unpack(fs.as_ref(), &self.snapshot, &root)?;
         }
+
         let manifest = Manifest::verify(fs.as_ref(), &root)?;
         let references = manifest.references(fs.as_ref(), &root)?;
         manifest.notes.iter().for_each(|note| eprintln!("strandline: {note}"));
@@ -186,12 +195,14 @@ impl Verify {
             let files = RemoteSegmentStore::new(Store::open(url, &store_options(&self.options)?)?);
             connect::run_outside(|connector| Ok(connector.runtime.block_on(check_references(&files, &references))?))?;
         }
+
         let state = match (&self.store, references.is_empty()) {
             (None, false) => "is undamaged, but lacks records (--store checks them)",
             _ if !manifest.notes.is_empty() => "is undamaged, but lacks what the notes name",
             (_, true) => "is complete",
             (Some(_), false) => "is complete together with the store",
         };
+
         let (files, bytes) = manifest.size();
         let partitions = manifest.partitions();
         let partitions = counted(partitions as u64, "partition", "partitions");

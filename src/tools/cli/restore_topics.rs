@@ -98,14 +98,15 @@ async fn default_retention(admin: &Admin) -> Option<BTreeMap<&'static str, i64>>
 fn keep_retention(new: &mut NewTopic, topic: &RemoteStorageTopic, defaults: &BTreeMap<&str, i64>) -> Vec<String> {
     let mut notes = Vec::new();
     for name in [key::RETENTION_MS.name(), key::RETENTION_BYTES.name()] {
-        let known = topic.info.retention.get(name).copied();
-        let limit = known.unwrap_or(-1);
+        let stored_limit = topic.info.retention.get(name).copied();
+        let limit = stored_limit.unwrap_or(-1);
         let is_kept = defaults.get(name).is_some_and(|default| *default < 0 || (0..=*default).contains(&limit));
         if is_kept || new.configs.contains_key(name) {
             continue;
         }
+
         new.configs.insert(name.to_owned(), limit.to_string());
-        let cause = match known {
+        let cause = match stored_limit {
             Some(_) => "it inherited this value from the original brokers",
             None => "the store does not record the original broker default",
         };
@@ -145,30 +146,33 @@ impl Restore {
     pub(super) async fn act(&self, admin: &Admin, output: &mut Output, json: bool) -> Result<(), Failure> {
         let stored = self.args.list(&self.store).await?;
         let names = if self.names.is_empty() { stored.topics.keys().cloned().collect() } else { self.names.clone() };
+
         let mut topics = Vec::new();
-        let mut found = BTreeMap::new();
+        let mut stored_topics = BTreeMap::new();
         let defaults = default_retention(admin).await.unwrap_or_default();
         let mut notes = BTreeMap::new();
         for name in names {
             let Some(topic) = stored.topic(&name).await? else {
-                let known = stored.topics.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
-                return Err(Failure::Message(format!("topic {name}: the store has {known}")));
+                let available = stored.topics.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
+                return Err(Failure::Message(format!("topic {name}: the store has {available}")));
             };
             topic.notes.iter().for_each(|note| eprintln!("strandline: {note}"));
+
             let mut new = self.new_topic(&name, &topic);
             let mut messages = keep_retention(&mut new, &topic, &defaults);
             messages.extend(expired(&new, &topic, &defaults));
             notes.insert(name.clone(), messages);
             topics.push(new);
-            found.insert(name, topic);
+            stored_topics.insert(name, topic);
         }
+
         let mut table = Table::new(&["topic", "partition", "start", "end", "newest", "bytes"]);
         let mut restored = HashMap::new();
-        let done = each(admin.create_topics(&topics, false).await?, |name, _| {
+        let result = each(admin.create_topics(&topics, false).await?, |name, _| {
             notes.get(&name).into_iter().flatten().for_each(|note| eprintln!("strandline: {note}"));
-            let indexes = found.get(&name).into_iter().flat_map(|topic| topic.partitions.keys());
+            let indexes = stored_topics.get(&name).into_iter().flat_map(|topic| topic.partitions.keys());
             restored.extend(indexes.map(|index| (TopicPartition::new(name.as_str(), *index), LATEST)));
-            for (partition, state) in found.get(&name).into_iter().flat_map(|topic| &topic.partitions) {
+            for (partition, state) in stored_topics.get(&name).into_iter().flat_map(|topic| &topic.partitions) {
                 let newest = state.segments.iter().map(|segment| segment.max_timestamp).max();
                 let newest = if json { json!(newest) } else { json!(newest.map(datetime::show)) };
                 let start = state.log_start;
@@ -176,6 +180,7 @@ impl Restore {
                 table.row([json!(name), json!(partition), json!(start), json!(end), newest, json!(state.bytes())]);
             }
         });
+
         table.write_rows(output, json)?;
         if !restored.is_empty() {
             eprintln!(
@@ -183,9 +188,10 @@ impl Restore {
                  have schema ids, first restore a snapshot of the _schemas topic, or new schemas will reuse those ids"
             );
         }
+
         // Wait for the leaders: each responds only after recording in the store that it uses the segments.
         admin.list_offsets(&restored).await?;
-        done
+        result
     }
 
     fn new_topic(&self, name: &str, topic: &RemoteStorageTopic) -> NewTopic {

@@ -84,6 +84,7 @@ impl RowWriter {
                 return Ok(());
             }
         }
+
         self.rows += batch.num_rows() as u64;
         output.flush()
     }

@@ -67,11 +67,13 @@ impl Serve {
         if let Some(port) = self.port {
             self.listen = Some(format!("127.0.0.1:{port}"));
         }
+
         let level = self.log_level.as_deref().unwrap_or(if self.command.is_empty() { "info" } else { "warn" });
         log_levels::start(level, colours(std::env::var_os("NO_COLOR").as_deref()))?;
         if let Err(error) = strandline_log::fs::raise_open_files_limit() {
             eprintln!("strandline: could not raise the limit on open files: {error}. Set it with `ulimit -n`");
         }
+
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().thread_name("strandline").build()?;
         let served = self.serve(&runtime);
         // A thread that waits for a hung disk must not keep the process alive.
@@ -87,6 +89,7 @@ impl Serve {
                 Ok(())
             });
         }
+
         let mut settings = match &self.file {
             Some(file) => BrokerSettings::from_properties(file)?,
             None => BrokerSettings::new(),
@@ -95,6 +98,7 @@ impl Serve {
             // For local development: a new group then gets its first record in 0.2 s instead of 3 s.
             settings.set("group.initial.rebalance.delay.ms", "0");
         }
+
         if self.from_env {
             let as_text = |(name, value): (OsString, OsString)| name.into_string().ok().zip(value.into_string().ok());
             settings = settings.with_variables(std::env::vars_os().filter_map(as_text))?;
@@ -103,6 +107,7 @@ impl Serve {
             let (key, value) = super::connect::pair("--override", pair.reveal())?;
             settings.set(key, &value);
         }
+
         let mut settings = settings.resolved(|name| std::env::var(name).ok())?;
         let has_command = !self.command.is_empty();
         let mut temporary = None;
@@ -116,6 +121,7 @@ impl Serve {
             (None, false) => settings.set("log.dirs", "strandline-data"),
             (None, true) => {}
         }
+
         if has_command && !settings.is_set("auto.create.topics.wait") {
             settings.set("auto.create.topics.wait", "false");
         }
@@ -131,6 +137,7 @@ impl Serve {
             settings = settings.with_defaults_of_image();
         }
         check_single(&settings)?;
+
         runtime.block_on(async {
             let mut terminate = os::terminations()?;
             let mut interrupt = os::interrupts()?;
@@ -145,13 +152,16 @@ impl Serve {
                 Err(StartError::Stopped) => return Ok(()),
                 started => started?,
             };
+
             if let [program, arguments @ ..] = self.command.as_slice() {
                 let ran = wrapped::run(program, arguments, &broker).await;
                 let stopped = broker.stop().await;
                 return ran.and(stopped.map_err(Failure::from));
             }
+
             println!("strandline is ready at {}", broker.advertised().join(","));
             std::io::stdout().flush()?;
+
             let died = broker.died();
             tokio::pin!(died);
             tokio::select! {

@@ -107,19 +107,21 @@ impl Table {
         let heads = &self.heads;
         let rows: Vec<Vec<String>> = self.rows.iter().map(|row| row.iter().map(shown).collect()).collect();
         let widths = self.widths();
+
         // Numbers are aligned to the right, so that they are easy to compare.
-        let right: Vec<bool> = (0..heads.len())
-            .map(|at| {
-                let mut cells = self.rows.iter().map(|row| &row[at]).filter(|cell| !cell.is_null()).peekable();
+        let is_numeric: Vec<bool> = (0..heads.len())
+            .map(|column| {
+                let mut cells = self.rows.iter().map(|row| &row[column]).filter(|cell| !cell.is_null()).peekable();
                 cells.peek().is_some() && cells.all(Value::is_number)
             })
             .collect();
+
         for row in std::iter::once(heads).chain(&rows) {
             let mut line = String::new();
-            for (at, cell) in row.iter().enumerate() {
-                let gap = if at == 0 { "" } else { GAP };
-                let width = widths[at];
-                let cell = if right[at] { format!("{cell:>width$}") } else { format!("{cell:<width$}") };
+            for (column, cell) in row.iter().enumerate() {
+                let gap = if column == 0 { "" } else { GAP };
+                let width = widths[column];
+                let cell = if is_numeric[column] { format!("{cell:>width$}") } else { format!("{cell:<width$}") };
                 line.extend([gap, &cell]);
             }
             writeln!(output, "{}", line.trim_end())?;

@@ -119,6 +119,7 @@ impl Tokens {
         let columns = ["token_id", "owner", "requester", "renewers", "issued", "expires", "renewable_until", "hmac"];
         let count = if has_hmac { columns.len() } else { columns.len() - 1 };
         let mut table = Table::new(&columns[..count]);
+
         for token in tokens {
             let renewers: Vec<String> = token.renewers.iter().map(Principal::to_string).collect();
             let row: [Value; 8] = [

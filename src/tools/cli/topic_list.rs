@@ -32,42 +32,58 @@ pub(super) async fn long(
     let topics = admin.list_topics(internal).await?;
     let partitions =
         |name: &str, count: usize| (0..count as i32).map(|index| TopicPartition::new(name, index)).collect::<Vec<_>>();
-    let all: Vec<_> = topics.iter().flat_map(|topic| partitions(&topic.name, topic.partitions.len())).collect();
-    let [earliest, latest] =
-        [EARLIEST, LATEST].map(|which| all.iter().map(|partition| (partition.clone(), which)).collect::<Vec<_>>());
+    let all_partitions: Vec<_> =
+        topics.iter().flat_map(|topic| partitions(&topic.name, topic.partitions.len())).collect();
+
+    let [earliest, latest] = [EARLIEST, LATEST]
+        .map(|timestamp| all_partitions.iter().map(|partition| (partition.clone(), timestamp)).collect::<Vec<_>>());
     let (starts, ends) = tokio::join!(
         admin.offsets_soon(&earliest, true, LOOKUP_TIMEOUT),
         admin.offsets_soon(&latest, true, LOOKUP_TIMEOUT)
     );
+
     let range = |name: &TopicPartition| Some((name.clone(), starts.get(name)?.offset, ends.get(name)?.offset));
-    let ranges: Vec<_> = all.iter().filter_map(range).collect();
+    let ranges: Vec<_> = all_partitions.iter().filter_map(range).collect();
     let counts = admin.estimate_records(&ranges, LOOKUP_TIMEOUT).await;
+
     let estimated = ranges.iter().zip(&counts).filter(|(_, count)| !count.is_exact);
     let mut estimated: Vec<&str> = estimated.map(|((name, ..), _)| name.topic.as_str()).collect();
     estimated.dedup();
     if !is_json && !estimated.is_empty() {
         eprintln!("strandline: the record counts of these topics are estimates: {}", estimated.join(", "));
     }
+
     let counts = counts.iter().map(|count| count.records);
     let counts: HashMap<_, _> = ranges.into_iter().map(|(name, ..)| name).zip(counts).collect();
     let sizes = sizes(admin).await;
+
     let columns =
         ["topic", "partitions", "replication_factor", "records", "size", "key_format", "value_format", "topic_id"];
     let mut table = Table::new(&columns);
     for topic in &topics {
-        let own = partitions(&topic.name, topic.partitions.len());
+        let topic_partitions = partitions(&topic.name, topic.partitions.len());
         let sum = |numbers: &HashMap<TopicPartition, i64>| {
-            own.iter().map(|partition| numbers.get(partition)).sum::<Option<i64>>()
+            topic_partitions.iter().map(|partition| numbers.get(partition)).sum::<Option<i64>>()
         };
         let size = if is_json { json!(sum(&sizes)) } else { json!(sum(&sizes).map(bytes)) };
         let [key, value] = match sum(&counts) {
             Some(1..) => formats(admin, &topic.name, catalog).await,
             _ => [None; 2],
         };
+
         let id = (!topic.id.is_zero()).then(|| topic.id.to_string());
         let name = json!(&*topic.name);
         let replicas = json!(replication(topic));
-        table.row([name, json!(own.len()), replicas, json!(sum(&counts)), size, json!(key), json!(value), json!(id)]);
+        table.row([
+            name,
+            json!(topic_partitions.len()),
+            replicas,
+            json!(sum(&counts)),
+            size,
+            json!(key),
+            json!(value),
+            json!(id),
+        ]);
     }
     Ok(table)
 }

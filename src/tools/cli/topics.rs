@@ -145,6 +145,7 @@ impl Topics {
                     configs: configs.map(|(key, value)| (key.to_owned(), value)).collect(),
                     ..NewTopic::default()
                 };
+
                 let mut table = Table::new(&["topic", "partitions", "replication_factor", "topic_id"]);
                 let mut results = admin.create_topics(&[topic], false).await?;
                 if *if_not_exists
@@ -153,15 +154,16 @@ impl Topics {
                 {
                     results.clear();
                 }
-                let done = each(results, |name, created| {
+
+                let result = each(results, |name, created| {
                     let id = (!created.id.is_zero()).then(|| created.id.to_string());
                     table.row([json!(name), json!(created.partitions), json!(created.replication_factor), json!(id)]);
                 });
-                if done.is_ok() {
+                if result.is_ok() {
                     admin.until_usable(std::slice::from_ref(name)).await;
                 }
                 table.write_rows(output, self.json)?;
-                done
+                result
             }
             Action::Alter { name, partitions, configs, deleted } => {
                 alter(admin, name, *partitions, &pairs("--config", configs)?, deleted).await
@@ -175,11 +177,11 @@ impl Topics {
                 known(admin, std::slice::from_ref(name)).await?;
                 let before = [(TopicPartition::new(name.as_str(), *partition), *before)];
                 let mut table = Table::new(&["topic", "partition", "log_start_offset"]);
-                let done = each(admin.delete_records(&before).await?, |partition, start| {
+                let result = each(admin.delete_records(&before).await?, |partition, start| {
                     table.row([json!(partition.topic), json!(partition.partition), json!(start)]);
                 });
                 table.write_rows(output, self.json)?;
-                done
+                result
             }
         }
     }
@@ -197,19 +199,22 @@ impl Topics {
                 configs => Some(configs?),
             };
             let has_configs = configs.is_some();
+
             // Show only the topic's own overrides, not broker or built-in defaults.
-            let set = configs.into_iter().flatten().filter(|config| config.source == SET_FOR_TOPIC);
-            let set: Vec<_> = set.map(|config| (config.name, config.value.unwrap_or_default())).collect();
+            let overrides = configs.into_iter().flatten().filter(|config| config.source == SET_FOR_TOPIC);
+            let overrides: Vec<_> = overrides.map(|config| (config.name, config.value.unwrap_or_default())).collect();
+
             let columns = &["partition", "leader", "leader_epoch", "replicas", "isr"];
             let rows = topic.partitions.iter().enumerate().map(|(index, partition)| {
                 let leader = partition.leader;
                 let epoch = partition.leader_epoch;
                 [json!(index), json!(leader), json!(epoch), json!(partition.replicas), json!(partition.isr)]
             });
+
             if self.json {
                 let names = columns.map(str::to_owned);
                 let partitions: Vec<Value> = rows.map(|row| names.iter().cloned().zip(row).collect()).collect();
-                let configs: Option<Value> = has_configs.then(|| set.into_iter().collect());
+                let configs: Option<Value> = has_configs.then(|| overrides.into_iter().collect());
                 let topic = json!({
                     "topic": &*topic.name,
                     "topic_id": topic.id.to_string(),
@@ -220,13 +225,15 @@ impl Topics {
                 writeln!(output, "{topic}")?;
                 continue;
             }
+
             let gap = if index == 0 { "" } else { "\n" };
             let count = counted(topic.partitions.len() as u64, "partition", "partitions");
             let replicas = replication(topic);
             writeln!(output, "{gap}Topic {}: {count}, replication {replicas}, id {}", topic.name, topic.id)?;
-            for (key, value) in set {
+            for (key, value) in overrides {
                 writeln!(output, "  {key}={value}")?;
             }
+
             let mut table = Table::new(columns);
             rows.for_each(|row| table.row(row));
             table.write(output, false)?;
@@ -242,26 +249,28 @@ impl Topics {
             "earliest-local" => EARLIEST_LOCAL,
             "latest-tiered" => LATEST_TIERED,
             "earliest-pending-upload" => EARLIEST_PENDING_UPLOAD,
-            _ => datetime::parse(time).filter(|moment| *moment >= 0).ok_or_else(|| {
+            _ => datetime::parse(time).filter(|listed_time| *listed_time >= 0).ok_or_else(|| {
                 format!(
                     "--time {time:?}: it must be latest, earliest, max, milliseconds, or a time like \
                      2013-01-01T05:15:00Z"
                 )
             })?,
         };
+
         let topics = known(admin, &[name.to_owned()]).await?;
         let partitions = topics
             .iter()
             .flat_map(|topic| (0..topic.partitions.len()).map(|index| TopicPartition::new(&*topic.name, index as i32)));
-        let wanted = partitions.map(|partition| (partition, timestamp)).collect();
-        let mut found: Vec<_> = admin.list_offsets(&wanted).await?.into_iter().collect();
-        found.sort_by_key(|(partition, _)| partition.partition);
+        let queries = partitions.map(|partition| (partition, timestamp)).collect();
+        let mut offsets: Vec<_> = admin.list_offsets(&queries).await?.into_iter().collect();
+        offsets.sort_by_key(|(partition, _)| partition.partition);
+
         let mut table = Table::new(&["topic", "partition", "offset", "timestamp"]);
-        for (partition, listed) in found {
+        for (partition, listed) in offsets {
             let offset = (listed.offset >= 0).then_some(listed.offset);
-            let moment = (listed.timestamp >= 0).then_some(listed.timestamp);
-            let moment = if self.json { json!(moment) } else { json!(moment.map(datetime::show)) };
-            table.row([json!(partition.topic), json!(partition.partition), json!(offset), moment]);
+            let listed_time = (listed.timestamp >= 0).then_some(listed.timestamp);
+            let listed_time = if self.json { json!(listed_time) } else { json!(listed_time.map(datetime::show)) };
+            table.row([json!(partition.topic), json!(partition.partition), json!(offset), listed_time]);
         }
         Ok(table)
     }

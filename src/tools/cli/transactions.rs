@@ -90,7 +90,8 @@ impl Transactions {
             "started_ms",
             "partitions",
         ]);
-        let done = each(admin.describe_transactions(ids).await?, |_, transaction| {
+
+        let result = each(admin.describe_transactions(ids).await?, |_, transaction| {
             let partitions: Vec<String> = transaction.partitions.iter().map(ToString::to_string).collect();
             table.row([
                 json!(transaction.id),
@@ -102,8 +103,9 @@ impl Transactions {
                 if self.json { json!(partitions) } else { json!(partitions.join(",")) },
             ]);
         });
+
         table.write_rows(output, self.json)?;
-        done
+        result
     }
 
     async fn find_hanging(
@@ -122,8 +124,9 @@ impl Transactions {
             "first_offset",
             "last_timestamp",
         ]);
-        let found = admin.hanging_transactions(topics).await?;
-        for transaction in &found {
+
+        let hanging = admin.hanging_transactions(topics).await?;
+        for transaction in &hanging {
             table.row([
                 json!(transaction.partition.topic),
                 json!(transaction.partition.partition),
@@ -135,11 +138,12 @@ impl Transactions {
             ]);
         }
         table.write(output, self.json)?;
+
         if abort {
-            for transaction in &found {
+            for transaction in &hanging {
                 admin.abort_hanging_transaction(transaction).await?;
             }
-        } else if !found.is_empty() && !self.json {
+        } else if !hanging.is_empty() && !self.json {
             writeln!(output, "Nothing was changed: pass --abort to abort them.")?;
         }
         Ok(())

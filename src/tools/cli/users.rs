@@ -79,14 +79,15 @@ impl Users {
             Action::List { users } => {
                 let mut table = Table::new(&["user", "mechanisms"]);
                 let described = admin.describe_users(users).await?;
-                let done = each(described, |user, mechanisms| {
+                let result = each(described, |user, mechanisms| {
                     let names: Vec<&str> = mechanisms.iter().map(|(mechanism, _)| mechanism.name()).collect();
                     table.row([json!(user), json!(names)]);
                 });
+
                 let mut output = Output::stdout();
                 table.write_rows(&mut output, self.json)?;
                 output.flush()?;
-                done
+                result
             }
             Action::Set { user, password, mechanisms, iterations } => {
                 let password = password.clone().unwrap_or_default();
@@ -112,8 +113,8 @@ fn end_on_interrupt(original_mode: &os::InputMode) -> std::io::Result<()> {
 /// Reads a password from stdin, with echo disabled if stdin is a terminal.
 fn read_password(user: &str) -> Result<Secret, Failure> {
     let stdin = std::io::stdin();
-    let hidden = stdin.is_terminal().then(os::InputMode::current).transpose()?;
-    if let Some(original_mode) = &hidden {
+    let terminal_mode = stdin.is_terminal().then(os::InputMode::current).transpose()?;
+    if let Some(original_mode) = &terminal_mode {
         eprint!("Password of {user}: ");
         std::io::stderr().flush()?;
         let quiet = original_mode.without_echo();
@@ -121,13 +122,15 @@ fn read_password(user: &str) -> Result<Secret, Failure> {
         std::thread::spawn(move || end_on_interrupt(&original_mode));
         quiet.set()?;
     }
+
     let mut line = String::new();
     let read = stdin.lock().read_line(&mut line);
-    if let Some(original_mode) = &hidden {
+    if let Some(original_mode) = &terminal_mode {
         original_mode.set()?;
         eprintln!();
     }
     read?;
+
     let password = line.trim_end_matches(['\r', '\n']);
     match password.is_empty() {
         true => Err(Failure::Message(format!("no password given for {user}: write it to stdin, or use --password"))),

@@ -96,6 +96,7 @@ pub(super) fn run(dir: ReadOnlyDataDir, options: SalvageOptions) -> Result<(), F
             root.join(&entry.name).display()
         );
     }
+
     // Hold the lock so that no broker can start between the scan and the rewrite.
     let _lock = options.drop_damaged.then(|| fs.lock(&root.join(LOCK))).transpose()?;
     let partitions = counted(logs.len() as u64, "partition", "partitions");
@@ -111,6 +112,7 @@ pub(super) fn run(dir: ReadOnlyDataDir, options: SalvageOptions) -> Result<(), F
                 root.display()
             ));
         }
+
         let damage = log.reader.damage();
         for damage in &damage {
             writeln!(out, "{id}: {damage}")?;

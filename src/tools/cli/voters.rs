@@ -68,6 +68,7 @@ impl AddVoter {
             let (key, value) = super::connect::pair("--override", pair.reveal())?;
             settings.set(key, &value);
         }
+
         if !settings.is_set("node.id") || !settings.is_set("process.roles") {
             return Err("node.id and process.roles must be set: is this a controller's configuration?".into());
         }
@@ -75,16 +76,18 @@ impl AddVoter {
         if !listener::has_role(&values, "controller") {
             return Err("process.roles does not include controller: only a controller can be a voter".into());
         }
+
         let listeners = listener::bound(&values, listener::ListenerRole::Controller)?;
-        let own =
+        let endpoint =
             &listeners.first().ok_or("listeners must include a listener named in controller.listener.names")?.endpoint;
-        let (host, port) = listener::advertised_controller(&values, &own.host, own.port)?;
+        let (host, port) = listener::advertised_controller(&values, &endpoint.host, endpoint.port)?;
         let host = if host.is_empty() { "localhost".to_owned() } else { host };
+
         let dirs = rules::data_dirs(&values);
         let dir = dirs.first().map(Path::new).unwrap_or(Path::new("."));
         let meta = MetaProperties::read(RealFs::shared().as_ref(), dir)?;
         let meta = meta.ok_or_else(|| format!("Unable to read meta.properties from {}", dir.display()))?;
-        let listener = (own.name.clone(), host, port);
+        let listener = (endpoint.name.clone(), host, port);
         Ok(NewVoter { id: rules::node_id(&values), directory_id: meta.directory_id, listener })
     }
 }
@@ -101,11 +104,12 @@ impl RemoveVoter {
                 voter.ok_or_else(|| format!("node {id} is not a voter: the voters are {ids:?}"))?.directory_id
             }
         };
+
         if !dry_run {
             admin.remove_voter(*id, directory).await?;
         }
-        let does = if *dry_run { "DRY RUN of removing" } else { "Removed" };
-        writeln!(output, "{does} KRaft controller {id} with directory id {directory}")?;
+        let action = if *dry_run { "DRY RUN of removing" } else { "Removed" };
+        writeln!(output, "{action} KRaft controller {id} with directory id {directory}")?;
         Ok(())
     }
 }

@@ -19,11 +19,13 @@ pub(super) async fn run(program: &OsStr, arguments: &[OsString], broker: &Runnin
     // Tells the pytest plugin that `KAFKA_BOOTSTRAP_SERVERS` points to a broker started for this run.
     command.env("STRANDLINE_SERVED", broker.bootstrap_servers());
     command.envs(broker.schema_registry_url().map(|url| ("SCHEMA_REGISTRY_URL", url)));
+
     let mut signals = os::Forwarded::listen()?;
     let mut child = command.spawn().map_err(|error| {
         eprintln!("strandline: cannot run {}: {error}", program.display());
         Failure::Code(if error.kind() == ErrorKind::NotFound { 127 } else { 126 })
     })?;
+
     let pid = child.id();
     let mut ended = tokio::task::spawn_blocking(move || child.wait());
     let status = tokio::select! {

@@ -75,22 +75,25 @@ impl ClusterAccess {
             .into_iter()
             .filter(|candidate| *candidate != protocol && protocols.contains(candidate));
         let mut access = ClusterAccess { protocol, further: further.collect(), ..ClusterAccess::open() };
-        let all: Vec<SecurityProtocol> = access.protocols().collect();
-        if all != [SecurityProtocol::Plaintext] {
+
+        let all_protocols: Vec<SecurityProtocol> = access.protocols().collect();
+        if all_protocols != [SecurityProtocol::Plaintext] {
             settings.set("inter.broker.listener.name", protocol.name());
         }
+
         if !users.is_empty() {
-            let own = Secret::new(format!("{:032x}", rand::random::<u128>()));
-            access.users.push((OWN_USER.to_owned(), own));
+            let broker_password = Secret::new(format!("{:032x}", rand::random::<u128>()));
+            access.users.push((OWN_USER.to_owned(), broker_password));
             access.users.extend(users);
         }
-        for listener in all.iter().filter(|protocol| protocol.has_login()) {
+        for listener in all_protocols.iter().filter(|protocol| protocol.has_login()) {
             access.configure_sasl_users(settings, *listener)?;
         }
-        if has_client_certificates && !all.contains(&SecurityProtocol::Ssl) {
+
+        if has_client_certificates && !all_protocols.contains(&SecurityProtocol::Ssl) {
             return Err("client_certificates requires an SSL listener: add protocols=['SSL']".to_owned());
         }
-        if all.iter().any(|protocol| protocol.has_tls()) {
+        if all_protocols.iter().any(|protocol| protocol.has_tls()) {
             let authority = certify(settings, host)?;
             if has_client_certificates {
                 access.require_client_certificates(settings, &authority)?;
@@ -197,10 +200,11 @@ impl ClusterAccess {
         if self.users.is_empty() {
             return Err(format!("protocols contains {protocol}, which requires users: pass users={{'app': 'secret'}}"));
         }
+
         let mut options = String::new();
         for (index, (user, password)) in self.users.iter().enumerate() {
-            let is_word = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.' | '@');
-            if user.is_empty() || !user.chars().all(is_word) {
+            let is_name_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.' | '@');
+            if user.is_empty() || !user.chars().all(is_name_char) {
                 return Err(format!("users contains {user:?}: a name may contain only letters, digits and _ - . @"));
             }
             if index > 0 && user == OWN_USER {
@@ -211,18 +215,20 @@ impl ClusterAccess {
             }
             options.push_str(&format!(" user_{user}={}", quoted(password)));
         }
-        let own =
+
+        let broker_login =
             self.users.first().map(|(user, password)| format!("username=\"{user}\" password={}", quoted(password)));
         let listener = format!("listener.name.{}", protocol.name().to_ascii_lowercase());
         settings.set("sasl.enabled.mechanisms", "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512");
         settings.set("sasl.mechanism.inter.broker.protocol", "PLAIN");
+
         let modules = [
             ("plain", PLAIN),
             ("scram-sha-256", "org.apache.kafka.common.security.scram.ScramLoginModule"),
             ("scram-sha-512", "org.apache.kafka.common.security.scram.ScramLoginModule"),
         ];
         for (mechanism, class) in modules {
-            let text = format!("{class} required {}{options};", own.as_deref().unwrap_or_default());
+            let text = format!("{class} required {}{options};", broker_login.as_deref().unwrap_or_default());
             settings.set(&format!("{listener}.{mechanism}.sasl.jaas.config"), &text);
         }
         Ok(())

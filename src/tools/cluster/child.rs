@@ -210,6 +210,7 @@ fn supervise(
         // Unreachable: all three pipes were requested at spawn.
         return;
     };
+
     let child = Arc::new(Child {
         pid,
         pipe: Mutex::new(Pipe { stdin, paused: false, later: Vec::new() }),
@@ -222,6 +223,7 @@ fn supervise(
     if started.send(Ok(child.clone())).is_err() {
         child.signal(Signal::KILL);
     }
+
     std::thread::scope(|threads| {
         threads.spawn(|| read_log(&child, stderr));
         for line in BufReader::new(stdout).lines().map_while(Result::ok) {
@@ -234,10 +236,12 @@ fn supervise(
             pending.map(|pending| pending.send(message));
         }
     });
+
     // Leave the child a zombie, which reserves its pid, until `alive` is cleared and nothing can signal it.
     let _ = waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT);
     *child.alive.lock() = false;
     let exit = process.wait().unwrap_or_else(|_| ExitStatus::from_raw(0));
+
     child.pending.lock().take();
     child.ended.send_replace(Some(Exit(exit)));
     changed();

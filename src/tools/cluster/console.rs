@@ -33,7 +33,7 @@ impl LocalControl {
 
     async fn apply(&self, change: ClusterChange) -> Result<(), String> {
         let cluster = &self.cluster;
-        let done = match change {
+        let result = match change {
             ClusterChange::Kill(id) => cluster.kill_broker(id).await,
             ClusterChange::Stop(id) => cluster.stop_broker(id).await,
             ClusterChange::Start(id) => cluster.start_broker(id).await,
@@ -51,7 +51,7 @@ impl LocalControl {
             }
             ClusterChange::Advance(duration) => return self.advance(&duration).await,
         };
-        done.map_err(|error| error.to_string())
+        result.map_err(|error| error.to_string())
     }
 
     async fn advance(&self, duration: &str) -> Result<(), String> {

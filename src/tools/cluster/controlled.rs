@@ -41,14 +41,17 @@ pub enum ControlError {
 pub async fn serve_for_parent(terminated: impl Future<Output = ()>) -> Result<(), ControlError> {
     #[cfg(target_os = "linux")]
     rustix::process::set_parent_process_death_signal(Some(super::child::Signal::KILL)).map_err(io::Error::from)?;
+
     let (sender, mut orders) = mpsc::unbounded_channel();
     let target = Arc::new(Mutex::default());
-    let listening = target.clone();
-    Supervisor::default().spawn_thread("strandline-orders", move || listen(&sender, &listening))?;
+    let reader_target = target.clone();
+    Supervisor::default().spawn_thread("strandline-orders", move || listen(&sender, &reader_target))?;
+
     let settings = BrokerSettings::new();
     let network = Network::new(settings.transport.clone(), settings.socket_clock.clone());
     let mut child =
         Controlled { network, settings, disk: DiskFaults::default(), stage: Stage::Begun, died: None, target };
+
     tokio::pin!(terminated);
     let (order, hand_over) = loop {
         tokio::select! {
@@ -62,6 +65,7 @@ pub async fn serve_for_parent(terminated: impl Future<Output = ()>) -> Result<()
             },
         }
     };
+
     let stopped = match child.stage {
         Stage::Runs(running, _) if hand_over => running.stop().await,
         Stage::Runs(running, _) => running.stop_with_all().await,
@@ -80,7 +84,7 @@ type Running = Arc<Mutex<Option<OrderTarget>>>;
 /// Reads the parent's commands, and kills this process when the parent exits.
 fn listen(orders: &mpsc::UnboundedSender<ProcessLine<ToChild>>, running: &Running) {
     let mut lines = io::stdin().lock().lines().map_while(Result::ok);
-    let mut next = || {
+    let mut next_order = || {
         loop {
             let line = lines.next()?;
             match serde_json::from_str::<ProcessLine<ToChild>>(&line) {
@@ -89,14 +93,15 @@ fn listen(orders: &mpsc::UnboundedSender<ProcessLine<ToChild>>, running: &Runnin
             }
         }
     };
-    while let Some(order) = next() {
+
+    while let Some(order) = next_order() {
         match (&order.message, running.lock().clone()) {
             (ToChild::Lock, Some(target)) => {
                 let (cut, unlock) = BrokerSnapshot::capture(target.broker.replicas(), || {
                     // If this fails, the parent has exited, and the next read hits EOF.
                     let _ = reply(order.id, FromChild::Did(Answer::Done));
                     loop {
-                        match next() {
+                        match next_order() {
                             Some(ProcessLine { id, message: ToChild::Unlock }) => break Some(id),
                             Some(other) => drop(orders.send(other)),
                             None => break None,
@@ -112,6 +117,7 @@ fn listen(orders: &mpsc::UnboundedSender<ProcessLine<ToChild>>, running: &Runnin
             _ => drop(orders.send(order)),
         }
     }
+
     super::child::kill_this_process();
 }
 
@@ -154,7 +160,7 @@ struct Controlled {
 
 impl Controlled {
     async fn execute(&mut self, order: ProcessLine<ToChild>) -> Result<(), ControlError> {
-        let done = match order.message {
+        let result = match order.message {
             ToChild::Bind { properties, durable, cluster_id, disk, has_metrics, http } => {
                 self.settings.properties = properties;
                 self.settings.durable = durable;
@@ -166,14 +172,15 @@ impl Controlled {
                 self.bind().await.map(|bound| FromChild::Bound(Box::new(bound)))
             }
             ToChild::Start(birth) => self.start(birth).await.map(FromChild::Started),
-            ToChild::Do(does) => {
-                return Ok(self.answer(order.id, does)?);
+            ToChild::Do(command) => {
+                return Ok(self.answer(order.id, command)?);
             }
             // The stdin reader thread handles `Lock` and `Unlock`, and the main loop handles `Stop`.
             ToChild::Stop | ToChild::Lock | ToChild::Unlock => return Ok(()),
         };
-        reply(order.id, done.as_ref().map_or_else(StartError::report, Clone::clone))?;
-        done?;
+
+        reply(order.id, result.as_ref().map_or_else(StartError::report, Clone::clone))?;
+        result?;
         Ok(())
     }
 

@@ -54,6 +54,7 @@ impl BrokerSettings {
             let secret = Path::new(SECRETS).join(&value);
             let ssl =
                 key.rsplit_once('.').filter(|(store, _)| ["ssl.keystore", "ssl.key", "ssl.truststore"].contains(store));
+
             match (key.as_str(), ssl) {
                 ("cluster.id" | "kraft.cluster.id", _) => self.cluster_id = Some(value),
                 ("opts", _) => {
@@ -78,6 +79,7 @@ impl BrokerSettings {
                 _ => tracing::warn!("the variable {name} has no effect because {key} is not a broker setting"),
             }
         }
+
         if !self.is_set("listeners") {
             let advertised = self.get("advertised.listeners").unwrap_or("PLAINTEXT://localhost:9092").to_owned();
             self.set("listeners", &advertised.split(',').map(on_all_addresses).collect::<Vec<_>>().join(","));
@@ -101,9 +103,11 @@ impl BrokerSettings {
             && listener::names_itself_alone(&values) == Ok(None);
         // A sole voter cannot know whether brokers will join it, but a controller-only node always needs some.
         let has_others = has_voters || has_servers || !listener::has_role(&values, "broker");
+
         if self.cluster_id.is_none() && has_others && !has_started_before(&values, &*self.file_system) {
             self.cluster_id = Some(DEFAULT_CLUSTER_ID.to_owned());
         }
+
         match self.jaas_file.as_deref().map(|file| self.read(file)) {
             Some(Ok(file)) => self.add_logins(&values, &jaas::modules(&String::from_utf8_lossy(&file))),
             Some(Err(error)) => tracing::warn!("the JAAS file in KAFKA_OPTS has no effect: {error}"),
@@ -118,14 +122,20 @@ impl BrokerSettings {
         let bound = [ListenerRole::Client, ListenerRole::Controller]
             .map(|role| listener::bound(values, role).unwrap_or_default());
         let bound = bound.into_iter().flatten().map(|spec| spec.endpoint.name);
+
         // Include the controller listeners: a broker authenticates to the controllers even if it does not bind such a
         // listener.
         for name in bound.chain(values.get(strandline_config::broker::CONTROLLER_LISTENER_NAMES)) {
             if !listener::protocol_of(values, &name).is_ok_and(|protocol| protocol.has_login()) {
                 continue;
             }
-            let own = format!("{}.KafkaServer", name.to_ascii_lowercase());
-            let section = if modules.iter().any(|(section, _)| *section == own) { &own } else { "KafkaServer" };
+            let listener_section = format!("{}.KafkaServer", name.to_ascii_lowercase());
+            let section = if modules.iter().any(|(section, _)| *section == listener_section) {
+                &listener_section
+            } else {
+                "KafkaServer"
+            };
+
             let keys = SecurityConfigReader::of_listener(values, &name);
             let between_nodes = [key::SASL_MECHANISM_CONTROLLER_PROTOCOL, key::SASL_MECHANISM_INTER_BROKER_PROTOCOL];
             for mechanism in keys
@@ -182,6 +192,7 @@ fn topic(text: &str) -> Option<CreateTopic> {
         );
         return None;
     };
+
     let configs = parts.next()?.map(|policy| ("cleanup.policy".to_owned(), policy.to_owned())).into_iter().collect();
     Some(CreateTopic { name, partitions, replication_factor, configs, ..CreateTopic::default() })
 }

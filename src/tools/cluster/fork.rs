@@ -137,14 +137,16 @@ impl LocalCluster {
     /// [`LocalError::Copy`], [`LocalError::Start`].
     pub async fn fork(&self, dir: &Path, options: &ForkOptions) -> Result<LocalCluster, LocalError> {
         // Prevents brokers from being added or removed during the fork.
-        let resizing = self.next_id.lock().await;
+        let next_id_guard = self.next_id.lock().await;
         let is_alone = self.members.len() == 1;
-        let next_id = *resizing;
+        let next_id = *next_id_guard;
+
         let durability = if options.durable { FsyncMode::Synced } else { FsyncMode::Lazy };
         let destination = run_blocking(|| Destination::claim(&self.file_system(), dir, durability))?;
         let staged = if is_alone { dir.to_owned() } else { dir.join("copy") };
         let mut copy =
             self.copy_to(&staged, &Selection { topics: options.topics.as_deref(), ..Selection::default() }).await?;
+
         let fs = self.file_system();
         let now = self.now();
         let values = self.broker_values()?;
@@ -155,12 +157,14 @@ impl LocalCluster {
         if let Some(files) = &files {
             copy.share_remote_segments(files, &cluster_id, true).await?;
         }
+
         let warehouse = self.members.first().settings.warehouse.as_deref();
         if let Some(from) = warehouse {
             let stores =
                 Warehouses { fs: fs.as_ref(), from, to: &dir.join(WAREHOUSE), origin: &origin, fork: &cluster_id };
             stores.fill(files.as_ref(), &copy.image).await?;
         }
+
         let changes = Changes::default();
         let mut members = Vec::new();
         let mut targets = Vec::new();
@@ -177,6 +181,7 @@ impl LocalCluster {
             members.push((member.id, settings));
             targets.push(TargetLogDir { root, meta: identity(&cluster_id, member.id) });
         }
+
         let first = &self.members.first().settings;
         let network = Network::new(first.transport.clone(), first.socket_clock.clone());
         let members: Vec<Member> = members
@@ -186,6 +191,7 @@ impl LocalCluster {
                 Member::new(id, settings, runner)
             })
             .collect();
+
         let finish = |founders: Vec<QuorumNode>| -> Result<Vec<QuorumNode>, LocalError> {
             if let ([target], true) = (targets.as_slice(), is_alone) {
                 copy.finish(fs.as_ref(), target, &founders, durability, now)?;
@@ -193,6 +199,7 @@ impl LocalCluster {
                 // A single broker is its own controller.
                 return Ok(Vec::new());
             }
+
             distribute(fs.as_ref(), &copy, &targets, &founders, durability, now)?;
             if usize::try_from(next_id) != Ok(targets.len()) {
                 Roster { next: next_id, ..Roster::new(self.ids()) }.write(fs.as_ref(), dir, options.durable)?;
@@ -201,6 +208,7 @@ impl LocalCluster {
             destination.complete()?;
             Ok(founders)
         };
+
         let mut fork =
             LocalCluster::from_members(members, changes, |bound| run_blocking(|| finish(founders(bound, &targets))))
                 .await?;
@@ -223,6 +231,7 @@ impl LocalCluster {
                 }
                 continue;
             };
+
             let spec = CopySpec { topics: selection.topics, only: selection.only };
             let fs = self.file_system();
             match run_blocking(|| assemble(&fs, root, &image, &parts, &spec)) {
@@ -244,15 +253,17 @@ impl LocalCluster {
     ) -> Result<Option<(Vec<BrokerCopyParts>, MetadataImage)>, LocalError> {
         let brokers = self.running();
         join_all(brokers.iter().map(|broker| broker.prepare_cut())).await;
+
         let fs = self.file_system();
         let is_alone = self.members.len() == 1;
-        let cutting = || -> Result<_, CopyError> {
+        let write_parts = || -> Result<_, CopyError> {
             let replicas: Vec<_> = brokers.iter().map(|broker| broker.replicas().clone()).collect();
             let cuts = BrokerSnapshot::capture_all(&replicas);
             let newest = brokers.iter().max_by_key(|broker| broker.controller().last_applied());
             let Some(image) = newest.map(|broker| broker.controller().read(MetadataImage::clone)) else {
                 return Ok(None);
             };
+
             let write = |(broker, cut): (&Arc<Broker>, BrokerSnapshot)| -> Result<BrokerCopyParts, CopyError> {
                 let id = broker.node().id;
                 let dir = part_dir(root, is_alone, broker.node().id);
@@ -266,7 +277,7 @@ impl LocalCluster {
             let parts = brokers.iter().zip(cuts).map(write).collect::<Result<_, _>>()?;
             Ok(Some((parts, image)))
         };
-        Ok(run_blocking(cutting)?)
+        Ok(run_blocking(write_parts)?)
     }
 
     /// Like [`LocalCluster::cut_in_process`], but for broker subprocesses.
@@ -279,9 +290,10 @@ impl LocalCluster {
             &self.up().into_iter().filter(|member| member.state() == BrokerState::Running).collect();
         let is_alone = self.members.len() == 1;
         join_all(running.iter().map(|member| member.runner.ask(Order::PrepareCut))).await;
+
         // A broker that is paused or killed concurrently must not keep the others locked.
-        let set_locked = |locking: bool| async move {
-            let all = join_all(running.iter().map(|member| member.runner.lock(locking)));
+        let set_locked = |is_locked: bool| async move {
+            let all = join_all(running.iter().map(|member| member.runner.lock(is_locked)));
             tokio::select! {
                 locked = all => Some(locked),
                 () = self.clock.sleep(LOCK_TIMEOUT) => None,
@@ -290,6 +302,7 @@ impl LocalCluster {
         let locked = set_locked(true).await;
         set_locked(false).await;
         let Some(locked) = locked else { return Ok(None) };
+
         let mut parts = Vec::new();
         let mut newest = None;
         for member in running.iter().zip(locked).filter(|(_, locked)| *locked).map(|(member, _)| member) {
@@ -316,6 +329,7 @@ impl LocalCluster {
                 _ => {}
             }
         }
+
         let Some((_, dir)) = newest else { return Ok(None) };
         let fs = self.file_system();
         let image = read_metadata(fs.as_ref(), &dir).map_err(CopyError::from)?.unwrap_or_default();

@@ -106,6 +106,7 @@ fn problem(image: &MetadataImage, conditions: &Conditions) -> Option<String> {
             return Some(format!("broker {id} is cut off from the others"));
         }
     }
+
     image.topics().find_map(|topic| {
         (0..).zip(&topic.partitions).find_map(|(index, partition): (i32, _)| {
             let name = format!("{}-{index}", topic.name);
@@ -115,6 +116,7 @@ fn problem(image: &MetadataImage, conditions: &Conditions) -> Option<String> {
             if !running.contains(&partition.leader) {
                 return Some(format!("{name} is led by {}, which is not running", partition.leader));
             }
+
             let follows = |id: &NodeId| partition.isr.contains(id) && conditions.are_connected(*id, partition.leader);
             let missing = partition.replicas.iter().find(|id| running.contains(id) && !follows(id));
             missing.map(|id| format!("broker {id} is not in sync with {name}"))

@@ -135,6 +135,7 @@ impl HttpServer {
     ) {
         let shutdown = broker.node().shutdown.clone();
         let clock = settings.socket_clock.clone();
+
         let pages = match open_listener(broker, clients).and_then(|open| admin(settings, open, advertised)) {
             Some(admin) => {
                 let pushed = Arc::new(Pushed(broker.node().id, Arc::downgrade(broker)));
@@ -144,9 +145,11 @@ impl HttpServer {
             }
             None => Router::new().fallback(async || (StatusCode::NOT_FOUND, NEEDS_LOGIN)),
         };
+
         let isolation = middleware::from_fn_with_state(shutdown.supervisor().clone(), isolate_panics);
         let router = router(&Arc::downgrade(broker)).merge(pages).layer(isolation);
         tracing::info!(node = broker.node().id, at = %self.address, "serving metrics and health checks over HTTP");
+
         let ending = shutdown.clone();
         let ended = shutdown.clone();
         let handle = self.runtime.handle.clone();
@@ -154,7 +157,7 @@ impl HttpServer {
         shutdown.spawn(async move {
             let _runtime = self.runtime;
             let serving = http::serve(self.listener, clock.clone(), router, async move { ending.begun().await });
-            let late = async {
+            let drain_timeout = async {
                 ended.begun().await;
                 clock.sleep(DRAIN_TIMEOUT).await;
             };
@@ -164,7 +167,7 @@ impl HttpServer {
                         tracing::error!(%error, "the HTTP server has failed");
                     }
                 }
-                () = late => {}
+                () = drain_timeout => {}
             }
         });
     }
@@ -216,7 +219,7 @@ impl Transport for Direct {
     }
 
     fn connect<'a>(&'a self, host: &'a str, port: u16) -> transport::IoFuture<'a, BoxStream> {
-        match self.advertised.as_ref().is_some_and(|own| *own.host == *host && own.port == port) {
+        match self.advertised.as_ref().is_some_and(|endpoint| *endpoint.host == *host && endpoint.port == port) {
             true => self.inner.connect(&self.local.0, self.local.1),
             false => self.inner.connect(host, port),
         }
@@ -239,6 +242,7 @@ fn admin(settings: &BrokerSettings, open: &Server, advertised: &[BrokerEndpoint]
         advertised: advertised.iter().find(|endpoint| *endpoint.name == *open.spec().endpoint.name).cloned(),
         local: (address.ip().to_string(), address.port()),
     };
+
     let connector = ConnectionFactory {
         transport: Arc::new(direct),
         clock: settings.socket_clock.clone(),
@@ -246,9 +250,10 @@ fn admin(settings: &BrokerSettings, open: &Server, advertised: &[BrokerEndpoint]
         tokens: None,
         security: ClientSecurity::default(),
     };
+
     let servers = address.to_string();
-    let own = [("bootstrap.servers", servers.as_str()), ("default.api.timeout.ms", "10000")];
-    let (values, _) = ConfigValues::client(ConfigScope::Admin, own).ok()?;
+    let configs = [("bootstrap.servers", servers.as_str()), ("default.api.timeout.ms", "10000")];
+    let (values, _) = ConfigValues::client(ConfigScope::Admin, configs).ok()?;
     Admin::new(connector, &values).ok()
 }
 

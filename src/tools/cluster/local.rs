@@ -251,24 +251,32 @@ impl LocalCluster {
         if let Some(url) = data_dir.to_str().filter(|data_dir| bucket::is_url(data_dir)) {
             return Err(LocalError::Members(bucket::only_one_broker(url)));
         }
+
         let roster = Roster::read(settings.file_system.as_ref(), data_dir, count)?;
         let dirs: Vec<_> = roster.brokers.iter().map(|id| (*id, data_dir.join(format!("broker-{id}")))).collect();
         let directories = format(settings.data_file_system().as_ref(), &dirs, None)?;
-        let clients = settings.get("inter.broker.listener.name").unwrap_or("PLAINTEXT").to_owned();
+
+        let client_listener = settings.get("inter.broker.listener.name").unwrap_or("PLAINTEXT").to_owned();
         let mut members = Vec::new();
         for (position, (id, dir)) in (0..).zip(dirs) {
             let mut settings = settings.clone().in_cluster(&directories.cluster_id);
             settings.set("node.id", &id.to_string());
             settings.set_data_dir(&dir);
             settings.set("controller.listener.names", CONTROLLERS);
-            let own = if port == 0 { 0 } else { port.saturating_add(position) };
+
+            let client_port = if port == 0 { 0 } else { port.saturating_add(position) };
             // `host` and `port` replace the first configured listener. The other listeners are kept.
-            let further = settings.get("listeners").unwrap_or_default().split(',').skip(1);
-            let further: String = further.map(|listener| format!(",{listener}")).collect();
-            settings.set("listeners", &format!("{clients}://{host}:{own}{further},{CONTROLLERS}://{host}:0"));
+            let other_listeners = settings.get("listeners").unwrap_or_default().split(',').skip(1);
+            let other_listeners: String = other_listeners.map(|listener| format!(",{listener}")).collect();
+            settings.set(
+                "listeners",
+                &format!("{client_listener}://{host}:{client_port}{other_listeners},{CONTROLLERS}://{host}:0"),
+            );
+
             let runner = Runner::new(&settings, id, &network, &changes);
             members.push(Member::new(id, settings, runner));
         }
+
         let voter = |(broker, directory_id): (&Bound, &Uuid)| {
             let (host, port) = broker.controller.clone().filter(|_| roster.voters.contains(&broker.id))?;
             Some(QuorumNode { id: broker.id, directory_id: *directory_id, host, port })
@@ -290,11 +298,13 @@ impl LocalCluster {
         });
         let bound = all(binding).await;
         let bound = bound.and_then(|bound| voters(&bound).map(|voters| (bound, voters)));
+
         let mut ports = Vec::new();
         for (member, bound) in members.iter_mut().zip(bound.iter().flat_map(|(bound, _)| bound)) {
             member.keep_addresses(bound);
             ports.extend(bound.ports.iter().map(|port| (*port, bound.id)));
         }
+
         let next_id = Roster::new(members.iter().map(|member| member.id).collect()).next;
         let members = Members::new(members)
             .ok_or_else(|| LocalError::Members("a cluster needs at least one broker".to_owned()))?;
@@ -308,6 +318,7 @@ impl LocalCluster {
             changes,
             refusals: AtomicU64::new(0),
         };
+
         let started = match bound {
             Ok(_) => cluster.start_all().await,
             Err(error) => Err(error),
@@ -508,16 +519,18 @@ impl LocalCluster {
     /// [`LocalError::Start`], [`LocalError::State`], [`LocalError::Unknown`].
     pub async fn start_broker(&self, id: NodeId) -> Result<(), LocalError> {
         let member = self.member(id)?;
-        let _turn = member.turn.lock().await;
+        let _guard = member.turn.lock().await;
         if member.state().is_up() {
             return Err(LocalError::State { id, state: "is already running" });
         }
+
         // With no peer to replicate from, the broker would recreate the lost directory empty, or open whatever replaced
         // it.
         if let Some(message) = self.directory_loss() {
             let code = ErrorCode::KAFKA_STORAGE_ERROR;
             return Err(member.failed(StartError::Reported { code, errno: None, message }));
         }
+
         let starting = async {
             let disk = member.disk.lock().await.clone();
             member.runner.bind(&member.settings, disk).await?;
@@ -571,9 +584,10 @@ impl LocalCluster {
             let draining: Vec<_> = brokers.iter().map(|broker| broker.drain()).collect();
             futures_util::future::join_all(draining).await;
         }
+
         let _transition = (self.members.len() > 1).then(ClusterTransition::begin);
         let stopping = self.members.iter().map(|member| async move {
-            let _turn = member.turn.lock().await;
+            let _guard = member.turn.lock().await;
             member.runner.resume();
             let stopped = member.runner.stop(&member.settings, false).await;
             stopped.map_err(|reason| LocalError::Stop { id: member.id, reason })
@@ -637,12 +651,13 @@ pub(super) fn format(
             source: std::io::Error::other(error.to_string()),
         })
     };
-    let known: Vec<Option<MetaProperties>> = dirs.iter().map(read).collect::<Result<_, _>>()?;
-    let cluster_id = cluster_id.or_else(|| Some(known.iter().flatten().next()?.cluster_id.clone()));
+    let existing: Vec<Option<MetaProperties>> = dirs.iter().map(read).collect::<Result<_, _>>()?;
+
+    let cluster_id = cluster_id.or_else(|| Some(existing.iter().flatten().next()?.cluster_id.clone()));
     let cluster_id = cluster_id.unwrap_or_else(|| Uuid::random().to_string());
     let mut ids = Vec::new();
-    for ((node_id, dir), known) in dirs.iter().cloned().zip(known) {
-        let meta = match known {
+    for ((node_id, dir), existing) in dirs.iter().cloned().zip(existing) {
+        let meta = match existing {
             Some(meta) => meta,
             None => {
                 let fail = |source| LocalError::DataDir { path: dir.clone(), source };

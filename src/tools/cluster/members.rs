@@ -158,6 +158,7 @@ fn check_broker_count(fs: &dyn FileSystem, data_dir: &Path, count: NodeId) -> Re
     };
     let mut ids: Vec<NodeId> = entries.iter().filter_map(|entry| id_of(&entry.name)).collect();
     ids.sort_unstable();
+
     if ids.is_empty() {
         if count > 1 && MetaProperties::is_in(fs, data_dir) {
             let dir = data_dir.display();
@@ -167,6 +168,7 @@ fn check_broker_count(fs: &dyn FileSystem, data_dir: &Path, count: NodeId) -> Re
         }
         return Ok(());
     }
+
     if count == 1 || usize::try_from(count).is_ok_and(|count| voters(count) < voters(ids.len())) {
         return Err(wrong_count(data_dir, count, &ids));
     }

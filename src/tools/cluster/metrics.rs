@@ -55,6 +55,7 @@ pub fn metrics_table(metrics: &[(NodeId, Vec<MetricSample>)]) -> Result<RecordBa
     let mut kind = StringBuilder::new();
     let mut value = Float64Builder::new();
     let mut broker = Int32Builder::new();
+
     for (id, sample) in metrics.iter().flat_map(|(id, samples)| samples.iter().map(move |sample| (id, sample))) {
         name.append_value(&sample.name);
         value.append_value(sample.value);
@@ -64,6 +65,7 @@ pub fn metrics_table(metrics: &[(NodeId, Vec<MetricSample>)]) -> Result<RecordBa
             column.append_option(sample.labels.iter().find(|(known, _)| known == label).map(|(_, value)| value));
         }
     }
+
     let mut columns: Vec<(&str, ArrayRef, bool)> = vec![
         ("name", Arc::new(name.finish()), false),
         ("value", Arc::new(value.finish()), false),

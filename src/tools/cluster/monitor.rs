@@ -27,6 +27,7 @@ pub(super) fn kill_on_failure(
     let disk_failed = broker.disk_failed();
     let superseded = broker.controller().superseded();
     let directory_lost = directory_lost(broker, data_dir, clock);
+
     let failed = async move {
         match bucket_failed {
             Some(failed) => failed.await.map(|error| error.to_string()),
@@ -43,6 +44,7 @@ pub(super) fn kill_on_failure(
     let (death, died) = watch::channel(None);
     let supervisor = broker.node().shutdown.supervisor().clone();
     let broker = Arc::downgrade(broker);
+
     let monitor = async move {
         let reason = tokio::select! {
             biased;

@@ -191,15 +191,16 @@ impl Transport for Port {
             let network = &self.network;
             let mut send = vec![network.gate(self.id)];
             let mut receive = send.clone();
-            let other = network.ports.lock().get(&port).copied().filter(|id| *id != self.id);
-            if let Some(other) = other {
-                send.extend([network.link(self.id, other), network.gate(other)]);
-                receive.extend([network.link(other, self.id), network.gate(other)]);
+            let peer = network.ports.lock().get(&port).copied().filter(|id| *id != self.id);
+            if let Some(peer) = peer {
+                send.extend([network.link(self.id, peer), network.gate(peer)]);
+                receive.extend([network.link(peer, self.id), network.gate(peer)]);
             }
+
             // Opening a connection needs both directions.
             std::future::poll_fn(|context| all_open(send.iter().chain(&receive), context)).await;
             let under = network.under.connect(host, port).await?;
-            let faults = other.map(|_| network.faults.clone()).unwrap_or_default();
+            let faults = peer.map(|_| network.faults.clone()).unwrap_or_default();
             let clock = network.clock.clone();
             Ok(Box::new(Gated { _close_on_fork: None, under, send, receive, faults, clock, late: None }) as BoxStream)
         })
@@ -282,18 +283,20 @@ impl AsyncRead for Gated {
         ready!(all_open(this.receive.iter(), context));
         if let Some((sleep, bytes)) = &mut this.late {
             ready!(sleep.as_mut().poll(context));
-            let taken = bytes.len().min(buffer.remaining());
-            buffer.put_slice(&bytes[..taken]);
-            bytes.drain(..taken);
+            let count = bytes.len().min(buffer.remaining());
+            buffer.put_slice(&bytes[..count]);
+            bytes.drain(..count);
             if bytes.is_empty() {
                 this.late = None;
             }
             return Poll::Ready(Ok(()));
         }
+
         let delay = this.faults.delay_ms.load(Ordering::Relaxed);
         if delay == 0 {
             return Pin::new(&mut this.under).poll_read(context, buffer);
         }
+
         let mut bytes = vec![0; DELAYED_READ_BYTES];
         let mut read = ReadBuf::new(&mut bytes);
         ready!(Pin::new(&mut this.under).poll_read(context, &mut read))?;
@@ -301,6 +304,7 @@ impl AsyncRead for Gated {
         if length == 0 {
             return Poll::Ready(Ok(()));
         }
+
         bytes.truncate(length);
         this.late = Some((this.clock.sleep(Duration::from_millis(delay)), bytes));
         // Poll again to register the waker with the delay timer.

@@ -99,17 +99,20 @@ impl NewCluster {
         let target = target.to_str().ok_or("the directory path is not valid UTF-8")?;
         let validity = Validity::days(now, days);
         let authority = CertificateAuthority::new(ca::NAME, Some(validity.for_authority()))?;
+
         let mut addresses: Vec<NodeAddress> = Vec::new();
         for host in hosts {
-            let before = addresses.iter().filter(|address| address.host == *host).count();
-            let next = u16::try_from(2 * before).ok().and_then(|offset| port.checked_add(offset));
-            let port = next.filter(|port| *port < u16::MAX).ok_or("the ports are too high: choose a lower --port")?;
+            let nodes_on_host = addresses.iter().filter(|address| address.host == *host).count();
+            let next_port = u16::try_from(2 * nodes_on_host).ok().and_then(|offset| port.checked_add(offset));
+            let port =
+                next_port.filter(|port| *port < u16::MAX).ok_or("the ports are too high: choose a lower --port")?;
             addresses.push(NodeAddress { host: host.clone(), port });
         }
+
         let mut passwords = Vec::new();
         for user in [BROKER, ADMIN].into_iter().chain(users.iter().map(String::as_str)) {
-            let is_word = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.' | '@');
-            if user.is_empty() || !user.chars().all(is_word) {
+            let is_name_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.' | '@');
+            if user.is_empty() || !user.chars().all(is_name_char) {
                 return Err(format!("user {user:?}: a name may contain only letters, digits and _ - . @"));
             }
             if passwords.iter().any(|(known, _)| known == user) {
@@ -117,6 +120,7 @@ impl NewCluster {
             }
             passwords.push((user.to_owned(), Secret::new(format!("{:032x}", rand::random::<u128>()))));
         }
+
         let join = |port: fn(&NodeAddress) -> u16| {
             addresses
                 .iter()
@@ -126,12 +130,14 @@ impl NewCluster {
         };
         let clients = join(|address| address.port);
         let controllers = join(|address| address.port + 1);
+
         let mut nodes = Vec::new();
         for (index, address) in addresses.iter().enumerate() {
             let id = NodeId::try_from(index + 1).unwrap_or(NodeId::MAX);
             let dir = format!("node-{id}");
             let (certificate, key) =
                 authority.certify(&dir, subject_alt_names(&address.host), Some(validity.for_node(id)))?;
+
             // Backslashes must be escaped in a properties file.
             let path = format!("{target}/{dir}").replace('\\', r"\\");
             let settings = settings(id, addresses.len(), address, &path, &controllers, &passwords[0].1);
@@ -150,11 +156,13 @@ impl NewCluster {
                 },
             });
         }
+
         let mut files = vec![NewFile::open("ca.pem", &authority.certificate), NewFile::secret("ca.key", authority.key)];
         for (user, password) in &passwords[1..] {
             let text = client(&clients, user, password, &authority.certificate);
             files.push(NewFile::secret(format!("{user}.properties"), text));
         }
+
         let cluster_id = Uuid::random().to_string();
         let records = passwords.iter().flat_map(|(user, password)| credentials(user, password)).collect();
         Ok(NewCluster { nodes, files, valid_until: validity.last_day(), cluster_id, records })
@@ -207,6 +215,7 @@ fn settings(
     let copies = count.min(3);
     let in_sync = count.min(3).div_ceil(2);
     let password = password.reveal();
+
     format!(
         "# Node {id} of {count}. All keys are Kafka's.
 process.roles=broker,controller

@@ -160,6 +160,7 @@ impl OrderTarget {
                 let Some(cut) = self.cut.lock().take() else {
                     return Answer::NotWritten("the broker has no cut".to_owned());
                 };
+
                 let broker = self.broker.clone();
                 let writing = move || -> Result<Answer, CopyError> {
                     let fs = files_of(&broker, RealFs::shared());
@@ -167,10 +168,12 @@ impl OrderTarget {
                     if verify {
                         cut.verify(topics.as_deref())?;
                     }
+
                     let image = broker.controller().read(MetadataImage::clone);
                     let applied = broker.controller().last_applied();
                     let now = SystemClock::shared().now();
                     write_metadata(fs.as_ref(), &dir, &image, &[], FsyncMode::Lazy, now)?;
+
                     let followed = cut.followed().iter().map(|id| (id.topic.clone(), id.partition));
                     Ok(Answer::Written(led, followed.collect(), applied))
                 };

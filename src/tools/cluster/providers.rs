@@ -46,13 +46,14 @@ impl BrokerSettings {
     }
 
     fn providers(&self) -> Result<HashMap<String, Provider>, SettingsError> {
-        let wrong =
+        let invalid =
             |key: &str, problem: &str| SettingsError::Provider { key: key.to_owned(), problem: problem.to_owned() };
         if let Some((key, _)) =
             self.properties.iter().find(|(key, _)| key.starts_with(PROVIDERS) && key.contains(".param."))
         {
-            return Err(wrong(key, "config provider parameters are not supported: remove this setting"));
+            return Err(invalid(key, "config provider parameters are not supported: remove this setting"));
         }
+
         let names = self.get(PROVIDERS).unwrap_or_default().split(',').map(str::trim).filter(|name| !name.is_empty());
         let provider = |name: &str| {
             let key = format!("{PROVIDERS}.{name}.class");
@@ -61,7 +62,7 @@ impl BrokerSettings {
                 "env" | "EnvVarConfigProvider" => Provider::Env,
                 "file" | "FileConfigProvider" => Provider::File,
                 "directory" | "DirectoryConfigProvider" => Provider::Directory,
-                _ => return Err(wrong(&key, "it must be Kafka's provider for variables, files or directories")),
+                _ => return Err(invalid(&key, "it must be Kafka's provider for variables, files or directories")),
             };
             Ok((name.to_owned(), provider))
         };

@@ -35,32 +35,38 @@ impl LocalCluster {
             let message = "a single broker has no listener for other brokers: start the cluster with brokers=2 or more";
             return Err(LocalError::Members(message.to_owned()));
         }
-        let mut next = self.next_id.lock().await;
-        let id = *next;
+
+        let mut next_id = self.next_id.lock().await;
+        let id = *next_id;
         let template = self.members.original();
         let cluster_id = self.cluster_id().await?;
         let dir = self.data_dir().join(format!("broker-{id}"));
+
         let mut settings = template.settings.on_free_ports(&dir);
         settings.set("node.id", &id.to_string());
         configs.iter().for_each(|(key, value)| settings.set(key, value));
         let runner = template.runner.sibling(&settings, id);
         let mut member = Member::new(id, settings, runner);
+
         let bound = member.runner.bind(&member.settings, Vec::new()).await.map_err(|source| member.failed(source))?;
         run_blocking(|| format(self.file_system().as_ref(), &[(id, dir)], Some(cluster_id)))?;
         member.keep_addresses(&bound);
-        *next = id.saturating_add(1);
+        *next_id = id.saturating_add(1);
+
         let ports: Vec<(u16, NodeId)> = bound.ports.iter().map(|port| (*port, id)).collect();
         self.ports.lock().extend_from_slice(&ports);
         for other in self.members.iter() {
             other.runner.send(Order::Ports(ports.clone())).await;
         }
+
         self.members.push(member);
         if let Err(error) = self.start_new(id).await {
             self.members.remove(id);
             return Err(error);
         }
+
         let promoted = self.fill_voters(admin, None).await;
-        self.write_roster(*next)?;
+        self.write_roster(*next_id)?;
         self.send_to_all(&Order::UntilActive(id)).await;
         promoted.map(|()| id)
     }
@@ -90,7 +96,7 @@ impl LocalCluster {
         id: NodeId,
         options: &ReassignmentOptions,
     ) -> Result<BalanceReport, LocalError> {
-        let next = self.next_id.lock().await;
+        let next_id = self.next_id.lock().await;
         let member = self.member(id)?;
         if self.members.len() <= 2 {
             return Err(LocalError::Members(format!(
@@ -100,24 +106,28 @@ impl LocalCluster {
         if member.state() == BrokerState::Paused {
             return Err(LocalError::State { id, state: "is paused: resume it, or kill it" });
         }
+
         let report = match admin.drain(&[id], true, options).await {
             Err(error) if error.code() == Some(ErrorCode::BROKER_ID_NOT_REGISTERED) => BalanceReport::default(),
             report => report?,
         };
+
         self.fill_voters(admin, Some(id)).await?;
-        if let [(_, VoterChange::Kept(why))] = admin.retire_voters(&[id]).await?.as_slice() {
-            return Err(LocalError::Members(format!("broker {id} is empty but remains a voter because {why}")));
+        if let [(_, VoterChange::Kept(reason))] = admin.retire_voters(&[id]).await?.as_slice() {
+            return Err(LocalError::Members(format!("broker {id} is empty but remains a voter because {reason}")));
         }
         self.voters.lock().retain(|voter| voter.id != id);
-        self.write_roster(*next)?;
+        self.write_roster(*next_id)?;
+
         if member.state().is_up() {
             self.stop_broker(id).await?;
         }
         self.deprioritize_unresponsive(admin.network());
         admin.forget_node(id).await?;
+
         let dir = self.log_dir(id).unwrap_or_default();
         self.members.remove(id);
-        self.write_roster(*next)?;
+        self.write_roster(*next_id)?;
         run_blocking(|| strandline_log::ownership::remove_data_dir(self.file_system().as_ref(), &dir))
             .map_err(|source| LocalError::DataDir { path: dir, source })?;
         Ok(report)
@@ -125,15 +135,18 @@ impl LocalCluster {
 
     /// Promotes running observers to voters until the cluster, excluding `leaving`, has enough voters for its size.
     async fn fill_voters(&self, admin: &Admin, leaving: Option<NodeId>) -> Result<(), LocalError> {
-        let wanted = voters(self.members.len() - usize::from(leaving.is_some()));
+        let target_count = voters(self.members.len() - usize::from(leaving.is_some()));
         let quorum = admin.describe_quorum().await?;
         let mut count = quorum.voters.iter().filter(|voter| Some(voter.id) != leaving).count();
+
         for observer in quorum.observers.iter().filter(|observer| Some(observer.id) != leaving) {
             let running = self.member(observer.id).ok().filter(|member| member.state() == BrokerState::Running);
-            let Some((host, port)) = running.and_then(|member| member.controller.clone()).filter(|_| count < wanted)
+            let Some((host, port)) =
+                running.and_then(|member| member.controller.clone()).filter(|_| count < target_count)
             else {
                 continue;
             };
+
             let id = observer.id;
             let directory_id = observer.directory_id;
             let voter = NewVoter { id, directory_id, listener: (CONTROLLERS.to_owned(), host.clone(), port) };
@@ -142,9 +155,10 @@ impl LocalCluster {
                 Err(error) if error.code() == Some(ErrorCode::DUPLICATE_VOTER) => {}
                 added => added?,
             }
-            let mut known = self.voters.lock();
-            known.retain(|voter| voter.id != id);
-            known.push(QuorumNode { id, directory_id, host, port });
+
+            let mut known_voters = self.voters.lock();
+            known_voters.retain(|voter| voter.id != id);
+            known_voters.push(QuorumNode { id, directory_id, host, port });
             count += 1;
         }
         Ok(())

@@ -276,11 +276,13 @@ impl InProcess {
         let Stage::Bound(broker) = self.take() else {
             return Err(StartError::Listeners("it has no open port".to_owned()));
         };
+
         let running = broker.start(birth.voters()).await?;
         let bootstrap = running.bootstrap_servers();
         let died = running.died();
         let in_process = Arc::downgrade(self);
         *self.stage.lock() = Stage::Running(running);
+
         let monitor = async move {
             if let (Some(reason), Some(in_process)) = (died.await, in_process.upgrade()) {
                 in_process.mark_died(reason);
@@ -371,6 +373,7 @@ impl Subprocess {
         let command = settings.process.as_deref().unwrap_or_default();
         let child = Child::start(command, move || changes.send_replace(())).await.map_err(StartError::Process)?;
         *self.child.lock() = Some(Process { child: child.clone(), started: false, ended: false });
+
         let order = ToChild::Bind {
             properties: settings.properties.clone(),
             durable: settings.durable,
@@ -418,24 +421,27 @@ impl Subprocess {
 
     async fn stop(&self, settings: &BrokerSettings, hand_over: bool) -> Result<(), String> {
         let Some(child) = self.running_child() else { return Ok(()) };
+
         let ending = async {
-            let answer = if hand_over {
+            let response = if hand_over {
                 child.signal(Signal::TERM);
                 Ok(FromChild::Stopped)
             } else {
                 child.ask(ToChild::Stop).await
             };
-            (answer, child.ended().await)
+            (response, child.ended().await)
         };
         let ended = tokio::select! {
             ended = ending => Ok(ended),
             () = settings.socket_clock.sleep(STOP_TIMEOUT) => Err(format!("its process did not exit within {STOP_TIMEOUT:?}, and was killed")),
         };
+
         if ended.is_err() {
             child.signal(Signal::KILL);
             child.ended().await;
         }
         self.end();
+
         match ended? {
             (Ok(FromChild::Failed { message, .. }), _) => Err(message),
             (_, exit) if exit.code() == 0 => Ok(()),

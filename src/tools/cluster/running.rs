@@ -161,22 +161,25 @@ impl BoundBroker {
         if !settings.foreign.is_empty() {
             tracing::warn!(keys = settings.foreign.join(","), "ignoring unknown keys in the properties file");
         }
+
         let warnings = nodes::review(&properties, settings.socket_clock.now());
         for warning in warnings.map_err(|error| StartError::Listeners(error.0))? {
             tracing::warn!("{warning}");
         }
+
         let properties = Arc::new(properties);
         let listeners = bound(&properties, ListenerRole::Client).map_err(StartError::Listeners)?;
         let mut clients = Vec::new();
         for spec in &listeners {
             clients.push(bind(&settings, &properties, spec.clone()).await?);
         }
-        let others = !listener::voters(&properties).map_err(StartError::Listeners)?.is_empty()
+
+        let has_quorum_config = !listener::voters(&properties).map_err(StartError::Listeners)?.is_empty()
             || !listener::bootstrap_servers(&properties).map_err(StartError::Listeners)?.is_empty();
         let controllers = match bound(&properties, ListenerRole::Controller).map_err(StartError::Listeners)?.as_slice()
         {
             // A broker-only node needs none, because it fetches the metadata.
-            [] if others && listener::has_role(&properties, "controller") => {
+            [] if has_quorum_config && listener::has_role(&properties, "controller") => {
                 Some(bind_implicit_controller_listener(&settings, &properties).await?)
             }
             [] => None,
@@ -190,6 +193,7 @@ impl BoundBroker {
                 return Err(StartError::Listeners(message));
             }
         };
+
         let http = HttpServer::bind(&settings).await?;
         let registry = ServiceServer::bind(Service::SchemaRegistry, &settings, &properties).await?;
         let catalog = ServiceServer::bind(Service::IcebergCatalog, &settings, &properties).await?;
@@ -238,12 +242,14 @@ impl BoundBroker {
         voters: Vec<QuorumNode>,
     ) -> Result<RunningBroker, StartError> {
         let BoundBroker { settings, properties, clients, controllers, http, registry, catalog } = self;
-        let here = controllers.as_ref().map(|server| advertised_controller(&properties, server)).transpose()?;
+        let controller_endpoint =
+            controllers.as_ref().map(|server| advertised_controller(&properties, server)).transpose()?;
         // Checked first, because opening a data directory in an object store stops its current broker.
         let endpoints = match clients.is_empty() {
             true => Vec::new(),
             false => advertised_endpoints(&properties, &clients).map_err(StartError::Listeners)?,
         };
+
         clear_stale_address(&properties);
         // A data directory in an object store is never locked through this file system, so it is not pinned.
         let root = rules::data_dirs(&properties).into_iter().next().unwrap_or_default();
@@ -257,11 +263,12 @@ impl BoundBroker {
             file_system: data_dir.clone(),
             durable: settings.durable,
             cluster_id: settings.cluster_id.clone(),
-            controller_listener: here.clone(),
+            controller_listener: controller_endpoint.clone(),
             voters,
             tables: Some(strandline_iceberg_sink::PROVIDER),
             object_store: None,
         });
+
         let mut stopped = std::pin::pin!(stopped);
         let broker = tokio::select! {
             broker = opening => broker?,
@@ -269,6 +276,7 @@ impl BoundBroker {
             () = &mut stopped, if settings.is_in_bucket() => return Err(StartError::Stopped),
         };
         data_dir.watch_for_overwrite();
+
         let address = address(&clients, &controllers);
         let http_address = http.as_ref().map(HttpServer::address);
         if let Some(http) = http {
@@ -279,9 +287,10 @@ impl BoundBroker {
         } else if !listener::has_role(&properties, "controller") {
             broker.node().shutdown.spawn(open_fallback_listener(broker.clone(), settings.clone(), properties.clone()));
         }
+
         if clients.is_empty() {
             broker.start_clock_checks();
-            let (host, port) = here.unwrap_or_default();
+            let (host, port) = controller_endpoint.unwrap_or_default();
             let advertised = vec![(if host.is_empty() { host_name() } else { host }, port)];
             return Ok(RunningBroker::new(
                 broker,
@@ -291,6 +300,7 @@ impl BoundBroker {
                 advertised,
             ));
         }
+
         let advertised = endpoints.iter().map(|endpoint| (endpoint.host.to_string(), endpoint.port)).collect();
         let plaintext = listener::SecurityProtocol::Plaintext.code();
         let is_plaintext = endpoints.first().is_some_and(|endpoint| endpoint.security_protocol == plaintext);
@@ -302,6 +312,7 @@ impl BoundBroker {
             cause = broker.node().shutdown.supervisor().failed() => Err(BrokerStartError::Panicked(cause).into()),
             () = stopped => Err(StartError::Stopped),
         };
+
         let checked = joined.and_then(|()| {
             // The broker's dynamic configs are known only after it has joined.
             clients.iter().for_each(|server| server.follow(&broker.node().values()));
@@ -312,10 +323,12 @@ impl BoundBroker {
             broker.stop(false).await?;
             return Err(error);
         }
+
         let schema_registry_url = registry.as_ref().map(ServiceServer::url);
         for service in registry.into_iter().chain(catalog) {
             service.start(&broker, &settings);
         }
+
         // Serve clients only after joining, because the earlier metadata may be stale and other brokers may have taken
         // over its partitions. Requests that arrive earlier wait.
         for server in clients {
@@ -335,6 +348,7 @@ impl BoundBroker {
             shared_dir: settings.shared_dir,
             network: Some(super::owner::network_identity()),
         };
+
         owner.publish(&properties);
         Ok(running)
     }
@@ -416,9 +430,11 @@ impl RunningBroker {
             if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
         };
         let advertised = advertised.into_iter().map(joined).collect();
+
         let died = kill_on_failure(&broker, data_dir.clone(), clock);
         let running =
             RunningBroker { broker, data_dir, address, http_address, advertised, schema_registry_url: None, died };
+
         let node = running.broker.node();
         let at = running.bootstrap_servers();
         tracing::info!(node = node.id, at, cluster = %node.cluster_id, version = env!("CARGO_PKG_VERSION"), "node is ready");
@@ -553,9 +569,10 @@ fn advertised_endpoints(properties: &ConfigValues, clients: &[Server]) -> Result
         let Some(endpoint) = advertised.iter().find(|advertised| advertised.name == bound.endpoint.name) else {
             continue;
         };
+
         let port = if endpoint.port == 0 { server.address().port() } else { endpoint.port };
-        let everywhere = endpoint.host.is_empty() || endpoint.host == "0.0.0.0" || endpoint.host == "::";
-        let host = match (everywhere, properties.is_set(key::ADVERTISED_LISTENERS)) {
+        let is_wildcard = endpoint.host.is_empty() || endpoint.host == "0.0.0.0" || endpoint.host == "::";
+        let host = match (is_wildcard, properties.is_set(key::ADVERTISED_LISTENERS)) {
             (true, true) if !endpoint.host.is_empty() => {
                 return Err(format!(
                     "advertised.listeners contains {}: it must be an address that clients can connect to",
@@ -565,6 +582,7 @@ fn advertised_endpoints(properties: &ConfigValues, clients: &[Server]) -> Result
             (true, _) => host_name(),
             (false, _) => endpoint.host.clone(),
         };
+
         endpoints.push(BrokerEndpoint {
             name: Str::from(endpoint.name.as_str()),
             host: Str::from(host),
@@ -572,6 +590,7 @@ fn advertised_endpoints(properties: &ConfigValues, clients: &[Server]) -> Result
             security_protocol: bound.protocol.code(),
         });
     }
+
     if endpoints.is_empty() {
         return Err("advertised.listeners must include at least one of the configured listeners".to_owned());
     }

@@ -159,20 +159,22 @@ impl ServiceServer {
     pub(super) fn start(self, broker: &Arc<Broker>, settings: &BrokerSettings) {
         let shutdown = broker.node().shutdown.clone();
         let clock = settings.socket_clock.clone();
+
         if let Some(issuer) = self.login.sasl().and_then(|logins| logins.issuer.clone()) {
-            let keeping = issuer.keep_current(settings.transport.clone(), clock.clone());
+            let refreshing = issuer.keep_current(settings.transport.clone(), clock.clone());
             let stopping = shutdown.clone();
             shutdown.spawn(async move {
                 tokio::select! {
-                    () = keeping => {}
+                    () = refreshing => {}
                     () = stopping.begun() => {}
                 }
             });
         }
+
         let service = self.service;
         tracing::info!(node = broker.node().id, at = %self.address, "serving the {} over HTTP", service.name());
         let names = self.address.ip().is_loopback().then_some([self.spec.endpoint.host]);
-        let served = ServiceState {
+        let state = ServiceState {
             service,
             broker: Arc::downgrade(broker),
             security: self.security,
@@ -180,12 +182,12 @@ impl ServiceServer {
             names,
             clock,
         };
-        shutdown.spawn(accept(self.listener, Arc::new(served), shutdown.clone()));
+        shutdown.spawn(accept(self.listener, Arc::new(state), shutdown.clone()));
     }
 }
 
 /// Accepts connections and serves them concurrently.
-async fn accept(listener: Box<dyn TransportListener>, served: Arc<ServiceState>, shutdown: Shutdown) {
+async fn accept(listener: Box<dyn TransportListener>, state: Arc<ServiceState>, shutdown: Shutdown) {
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -196,35 +198,38 @@ async fn accept(listener: Box<dyn TransportListener>, served: Arc<ServiceState>,
             Err(error) => {
                 tracing::debug!(%error, "could not accept an HTTP connection");
                 tokio::select! {
-                    () = served.clock.sleep(ACCEPT_BACKOFF) => continue,
+                    () = state.clock.sleep(ACCEPT_BACKOFF) => continue,
                     () = shutdown.begun() => return,
                 }
             }
         };
-        let requests = Box::pin(serve(stream, peer, served.clone(), shutdown.clone()));
+
+        let requests = Box::pin(serve(stream, peer, state.clone(), shutdown.clone()));
         let supervisor = shutdown.supervisor().clone();
         shutdown.spawn(async move { supervisor.isolate(requests).await.unwrap_or_default() });
     }
 }
 
 /// Performs a connection's TLS handshake, if any, and serves its requests.
-async fn serve(stream: BoxStream, peer: SocketAddr, served: Arc<ServiceState>, shutdown: Shutdown) {
-    let secured = match &served.security.tls {
+async fn serve(stream: BoxStream, peer: SocketAddr, state: Arc<ServiceState>, shutdown: Shutdown) {
+    let handshake = match &state.security.tls {
         None => Ok((stream, None)),
         Some(tls) => tokio::select! {
-            secured = tls.accept(stream, served.clock.monotonic()) => secured,
-            () = served.clock.sleep(HANDSHAKE_TIMEOUT) => Err(io::ErrorKind::TimedOut.into()),
+            handshake = tls.accept(stream, state.clock.monotonic()) => handshake,
+            () = state.clock.sleep(HANDSHAKE_TIMEOUT) => Err(io::ErrorKind::TimedOut.into()),
             () = shutdown.begun() => return,
         },
     };
-    let (stream, user) = match secured {
-        Ok(secured) => secured,
+    let (stream, user) = match handshake {
+        Ok(handshake) => handshake,
         Err(error) => return tracing::info!(%peer, %error, "an HTTP client failed its TLS handshake"),
     };
+
     let client = Client { peer, user: user.map(Principal::user), known: Mutex::default() };
     let service =
-        service_fn(|request| answer(&served, &client, request.map(Body::new)).map(Ok::<_, Infallible>).boxed());
+        service_fn(|request| answer(&state, &client, request.map(Body::new)).map(Ok::<_, Infallible>).boxed());
     let mut connection = pin!(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
+
     // Connection errors are ignored, because they affect only that client.
     tokio::select! {
         _ = &mut connection => return,
@@ -232,7 +237,7 @@ async fn serve(stream: BoxStream, peer: SocketAddr, served: Arc<ServiceState>, s
     }
     tokio::select! {
         _ = connection => {}
-        () = served.clock.sleep(DRAIN_TIMEOUT) => {}
+        () = state.clock.sleep(DRAIN_TIMEOUT) => {}
     }
 }
 
@@ -280,26 +285,30 @@ impl ServiceState {
     }
 }
 
-async fn answer(served: &ServiceState, client: &Client, request: Request) -> Response {
+async fn answer(state: &ServiceState, client: &Client, request: Request) -> Response {
     let (Parts { method, uri, headers, .. }, body) = request.into_parts();
-    if let Some(reason) = served.names.as_ref().and_then(|names| http::refusal(&headers, names)) {
+    if let Some(reason) = state.names.as_ref().and_then(|names| http::refusal(&headers, names)) {
         return (StatusCode::FORBIDDEN, reason).into_response();
     }
+
     let body = match read_body(body).await {
         Ok(body) => body,
-        Err(refusal) => return refusal.into_response(),
+        Err(rejection) => return rejection.into_response(),
     };
-    let service = served.service;
+
+    let service = state.service;
     if http::is_from_another_site(&headers) {
         return service.refuse(403, "this request comes from another website", &headers);
     }
-    let Some(broker) = served.broker.upgrade() else { return service.refuse(503, "the broker is stopping", &headers) };
-    let Some(principal) = served.principal(&broker, client, &headers).await else {
+
+    let Some(broker) = state.broker.upgrade() else { return service.refuse(503, "the broker is stopping", &headers) };
+    let Some(principal) = state.principal(&broker, client, &headers).await else {
         let mut response = service.refuse(401, "Unauthorized: log in with a user of the Kafka cluster", &headers);
         let scheme = HeaderValue::try_from(format!("Basic realm=\"{}\"", service.name()));
         response.headers_mut().extend(scheme.ok().map(|scheme| (WWW_AUTHENTICATE, scheme)));
         return response;
     };
+
     let request = HttpRequest { method: &method, uri: &uri, headers: &headers, body };
     service.answer(&broker, request, (&principal, client.peer.ip())).await
 }

@@ -120,19 +120,23 @@ impl BrokerSettings {
         values: &ConfigValues,
     ) -> Result<RestoreResult, CopyError> {
         let to = Path::new(url);
-        let opening = BucketOptions::from_properties(url, values, self.file_system.clone(), self.socket_clock.clone());
-        let opening = opening.map_err(|error| failed(to, error))?;
+        let bucket_options =
+            BucketOptions::from_properties(url, values, self.file_system.clone(), self.socket_clock.clone());
+        let bucket_options = bucket_options.map_err(|error| failed(to, error))?;
+
         // Check the destination read-only first, because opening it for writing would stop a broker that is using it. A
         // reader's changes stay local.
-        if let Some((existing, _)) = ObjectStoreFs::read(opening.clone()).map_err(|error| failed(to, error))? {
+        if let Some((existing, _)) = ObjectStoreFs::read(bucket_options.clone()).map_err(|error| failed(to, error))? {
             Destination::claim(&(existing as SharedFs), to, FsyncMode::Lazy)?;
         }
-        let bucket = ObjectStoreFs::open(opening).map_err(|error| failed(to, error))?;
+
+        let bucket = ObjectStoreFs::open(bucket_options).map_err(|error| failed(to, error))?;
         // Unpack an archive on the local disk, so that its data is uploaded only once.
         let snapshot_dir = if is_archive(from) { bucket.scratch() } else { from.to_owned() };
         if is_archive(from) {
             unpack(self.file_system.as_ref(), from, &snapshot_dir)?;
         }
+
         let restored =
             snapshot::restore(&(bucket.clone() as SharedFs), &snapshot_dir, to, options, values, self.clock.now());
         let closed = bucket.close_blocking().map_err(|error| failed(to, error));

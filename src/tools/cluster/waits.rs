@@ -48,12 +48,14 @@ impl LocalCluster {
                     // The cluster cannot become healthy until a broker changes state.
                     std::future::pending::<()>().await;
                 }
+
                 let order = Order::UntilHealthy(self.conditions(&up).await);
-                let asking = up.iter().map(|member| member.runner.ask(order.clone()));
-                futures_util::future::join_all(asking).await;
+                let requests = up.iter().map(|member| member.runner.ask(order.clone()));
+                futures_util::future::join_all(requests).await;
                 // The brokers responded at different times, so confirm that all of them are healthy now.
                 self.problem().await.is_none()
             };
+
             tokio::select! {
                 healthy = healthy => if healthy { return },
                 // Cannot fail, because `self` owns the sender.
@@ -114,27 +116,30 @@ impl LocalCluster {
     ) -> Result<NodeId, LocalError> {
         let order = Order::UntilLed(topic.to_owned(), partition, not_in.clone());
         let mut changes = self.changes.subscribe();
-        let led = async {
+
+        let leader_elected = async {
             loop {
                 let responsive = self.responsive();
-                let asking = responsive.iter().map(|member| {
-                    let asking = member.runner.ask(order.clone());
+                let requests = responsive.iter().map(|member| {
+                    let response = member.runner.ask(order.clone());
                     Box::pin(async move {
-                        match asking.await {
+                        match response.await {
                             Some(Answer::Leader(leader)) => leader,
                             _ => std::future::pending().await,
                         }
                     })
                 });
-                let first = async {
+
+                let first_response = async {
                     if responsive.is_empty() {
                         std::future::pending::<()>().await;
                     }
-                    futures_util::future::select_all(asking).await.0
+                    futures_util::future::select_all(requests).await.0
                 };
+
                 tokio::select! {
                     // A broker that was cut off may not know yet that the old leader is gone.
-                    leader = first => match self.up().iter().any(|member| member.id == leader) {
+                    leader = first_response => match self.up().iter().any(|member| member.id == leader) {
                         true => return leader,
                         false => drop(changes.changed().await),
                     },
@@ -143,16 +148,18 @@ impl LocalCluster {
                 }
             }
         };
+
         let leader = tokio::select! {
-            leader = led => leader,
+            leader = leader_elected => leader,
             () = self.clock.sleep(within) => {
                 let what = format!("partition {partition} of {topic:?} has no running leader outside {not_in:?}");
                 return Err(LocalError::Late { what, within });
             }
         };
+
         let others = self.ids().into_iter().filter(|id| *id != leader).collect();
-        let itself = self.responsive().into_iter().filter(|member| member.id == leader).collect();
-        self.send_to(itself, &Order::UntilLed(topic.to_owned(), partition, others)).await;
+        let leader_member = self.responsive().into_iter().filter(|member| member.id == leader).collect();
+        self.send_to(leader_member, &Order::UntilLed(topic.to_owned(), partition, others)).await;
         Ok(leader)
     }
 
@@ -166,21 +173,23 @@ impl LocalCluster {
         let synced = async {
             loop {
                 let responsive = self.responsive();
-                let all = async {
+                let all_in_sync = async {
                     if responsive.is_empty() {
                         std::future::pending::<()>().await;
                     }
                     let order = Order::UntilInSync(topic.to_owned(), self.conditions(&responsive).await);
-                    let asking = responsive.iter().map(|member| member.runner.ask(order.clone()));
-                    futures_util::future::join_all(asking).await.iter().all(Option::is_some)
+                    let requests = responsive.iter().map(|member| member.runner.ask(order.clone()));
+                    futures_util::future::join_all(requests).await.iter().all(Option::is_some)
                 };
+
                 tokio::select! {
-                    true = all => return,
+                    true = all_in_sync => return,
                     // Cannot fail, because `self` owns the sender.
                     _ = changes.changed() => {}
                 }
             }
         };
+
         tokio::select! {
             () = synced => Ok(()),
             () = self.clock.sleep(within) => {

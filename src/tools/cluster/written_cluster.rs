@@ -79,12 +79,14 @@ impl<'a> WrittenCluster<'a> {
                 None => {}
             }
         }
+
         if cluster.nodes.is_empty() {
             return Err(format!(
                 "{} contains no node directory such as node-1: specify a directory created by strandline init",
                 dir.display()
             ));
         }
+
         cluster.nodes.sort_by_key(|node| node.id);
         cluster.clients.sort();
         Ok(cluster)
@@ -96,26 +98,28 @@ impl<'a> WrittenCluster<'a> {
     /// # Errors
     /// Returns a message if a file is missing or invalid, or `port` is too high.
     pub fn add(&self, host: &str, port: u16, (now, days): (Timestamp, u32)) -> Result<AddedNode, String> {
-        let first = &self.nodes[0];
+        let template = &self.nodes[0];
         let id = self.nodes.iter().map(|node| node.id).max().unwrap_or(0).saturating_add(1);
         let is_used = |port| self.nodes.iter().any(|node| node.addresses.contains(&(host.to_owned(), port)));
         let port = (port..u16::MAX).step_by(2).find(|port| !is_used(*port) && !is_used(port + 1));
         let port = port.ok_or("the ports are too high: choose a lower --port")?;
-        let old = format!("node-{}/", first.id);
-        let new = format!("node-{id}/");
+
+        let template_dir = format!("node-{}/", template.id);
+        let node_dir = format!("node-{id}/");
         let address = bracketed(host);
         let mut settings = String::new();
-        for line in self.text(&format!("{old}server.properties"))?.lines() {
+        for line in self.text(&format!("{template_dir}server.properties"))?.lines() {
             settings += &match line.split_once('=').map_or(line, |(name, _)| name.trim()) {
                 "node.id" => format!("node.id={id}"),
                 "listeners" => format!("listeners=SASL_SSL://{address}:{port},CONTROLLER://{address}:{}", port + 1),
                 // These settings are specific to the first node's host.
                 "advertised.listeners" | "broker.rack" => continue,
                 _ if line.starts_with("# Node ") => format!("# Node {id}. All keys are Kafka's."),
-                _ => line.replace(&old, &new),
+                _ => line.replace(&template_dir, &node_dir),
             };
             settings.push('\n');
         }
+
         let meta = MetaProperties { cluster_id: self.cluster_id()?, node_id: id, directory_id: Uuid::random() };
         let (authority, _) = self.authority()?;
         let (certificate, key) = authority.certify(
@@ -123,13 +127,18 @@ impl<'a> WrittenCluster<'a> {
             subject_alt_names(host),
             Some(Validity::days(now, days).for_node(id)),
         )?;
+
         let files = vec![
-            NewFile::secret(format!("{new}keystore.pem"), format!("{certificate}{key}")),
-            NewFile::open(format!("{new}ca.pem"), &authority.certificate),
-            NewFile::open(format!("{new}data/{}", meta_properties::FILE), &meta.encode()),
-            NewFile::secret(format!("{new}server.properties"), settings),
+            NewFile::secret(format!("{node_dir}keystore.pem"), format!("{certificate}{key}")),
+            NewFile::open(format!("{node_dir}ca.pem"), &authority.certificate),
+            NewFile::open(format!("{node_dir}data/{}", meta_properties::FILE), &meta.encode()),
+            NewFile::secret(format!("{node_dir}server.properties"), settings),
         ];
-        Ok(AddedNode { id, path: first.data_dir.replace(&old, &new).trim_end_matches("/data").to_owned(), files })
+        Ok(AddedNode {
+            id,
+            path: template.data_dir.replace(&template_dir, &node_dir).trim_end_matches("/data").to_owned(),
+            files,
+        })
     }
 
     /// Returns a new key and certificate for each node, and the earliest expiry date among the certificates and their
@@ -138,15 +147,19 @@ impl<'a> WrittenCluster<'a> {
     /// # Errors
     /// Returns a message if a file is missing or invalid.
     pub fn renew(&self, (now, days): (Timestamp, u32)) -> Result<(Vec<NewFile>, String), String> {
-        let (authority, own) = self.authority()?;
+        let (authority, authority_validity) = self.authority()?;
         let validity = Validity::days(now, days);
+
         let keystore = |WrittenNode { id, hosts, .. }: &WrittenNode| {
             let names = hosts.iter().flat_map(|host| subject_alt_names(host)).collect();
             let (certificate, key) = authority.certify(&format!("node-{id}"), names, Some(validity.for_node(*id)))?;
             Ok(NewFile::secret(format!("node-{id}/keystore.pem"), format!("{certificate}{key}")))
         };
-        let last_day =
-            validity.for_node(self.nodes[0].id).last_day().min(datetime::show(own.until).chars().take(10).collect());
+
+        let last_day = validity
+            .for_node(self.nodes[0].id)
+            .last_day()
+            .min(datetime::show(authority_validity.until).chars().take(10).collect());
         Ok((self.nodes.iter().map(keystore).collect::<Result<_, String>>()?, last_day))
     }
 
@@ -220,10 +233,12 @@ impl WrittenNode {
     fn read(id: NodeId, path: &Path) -> Result<WrittenNode, String> {
         let settings = BrokerSettings::from_properties(path).map_err(|error| error.to_string())?;
         let values = settings.values().map_err(|error| format!("{}: {error}", path.display()))?;
+
         let bound = listener::bound(&values, ListenerRole::Client)?
             .into_iter()
             .chain(listener::bound(&values, ListenerRole::Controller)?);
         let addresses: Vec<(String, u16)> = bound.map(|spec| (spec.endpoint.host, spec.endpoint.port)).collect();
+
         let advertised =
             if values.is_set(key::ADVERTISED_LISTENERS) { listener::advertised(&values)? } else { Vec::new() };
         let hosts =
@@ -231,6 +246,7 @@ impl WrittenNode {
         let mut hosts: Vec<String> = hosts.filter(|host| !["", "0.0.0.0", "::"].contains(&host.as_str())).collect();
         hosts.sort();
         hosts.dedup();
+
         if hosts.is_empty() {
             return Err(format!("{} names no host for a certificate: set advertised.listeners", path.display()));
         }

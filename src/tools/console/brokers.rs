@@ -41,6 +41,7 @@ pub(super) async fn get(State(console): State<Arc<Console>>) -> Result<Json<Vec<
     let admin = console.admin();
     let topics = console.ask(admin.list_topics(true)).await?;
     let view = admin.network().view();
+
     let clock = &admin.network().connector().clock;
     let described = async {
         // Older clusters do not return fenced brokers, and some users lack permission to describe the cluster.
@@ -50,16 +51,19 @@ pub(super) async fn get(State(console): State<Arc<Console>>) -> Result<Json<Vec<
         }
     };
     let (described, sizes) = tokio::join!(described, Sizes::fetch(&console));
+
     let mut brokers: HashMap<NodeId, _> = view.brokers.values().map(|broker| (broker.id, (broker, false))).collect();
     for broker in described.iter().filter(|broker| broker.is_fenced) {
         brokers.insert(broker.broker.id, (&broker.broker, true));
     }
-    let mut leads = HashMap::new();
-    let mut replicas = HashMap::new();
+
+    let mut leader_counts = HashMap::new();
+    let mut replica_counts = HashMap::new();
     for partition in topics.iter().flat_map(|topic| &topic.partitions) {
-        partition.leader.iter().for_each(|id| *leads.entry(*id).or_insert(0) += 1);
-        partition.replicas.iter().for_each(|id| *replicas.entry(*id).or_insert(0) += 1);
+        partition.leader.iter().for_each(|id| *leader_counts.entry(*id).or_insert(0) += 1);
+        partition.replicas.iter().for_each(|id| *replica_counts.entry(*id).or_insert(0) += 1);
     }
+
     let rows = brokers.into_values().map(|(broker, is_fenced)| {
         let dirs = sizes.0.get(&broker.id);
         BrokerRow {
@@ -68,8 +72,8 @@ pub(super) async fn get(State(console): State<Arc<Console>>) -> Result<Json<Vec<
             rack: broker.rack.clone(),
             is_controller: view.controller == Some(broker.id),
             is_fenced,
-            leads: leads.get(&broker.id).copied().unwrap_or(0),
-            replicas: replicas.get(&broker.id).copied().unwrap_or(0),
+            leads: leader_counts.get(&broker.id).copied().unwrap_or(0),
+            replicas: replica_counts.get(&broker.id).copied().unwrap_or(0),
             size: dirs.map(|dirs| dirs.iter().flat_map(|dir| &dir.replicas).map(|replica| replica.size).sum()),
             disks: dirs
                 .into_iter()

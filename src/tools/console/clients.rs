@@ -108,23 +108,25 @@ fn grouped(samples: Vec<(NodeId, Vec<MetricSample>)>) -> BTreeMap<String, (Clien
         if !sample.name.starts_with(prefix) {
             continue;
         }
+
         let mut labels: BTreeMap<_, _> = sample.labels.into_iter().collect();
-        let mut label = |name: &str| labels.remove(name).unwrap_or_default();
-        let instance = label("client_instance_id");
+        let mut take_label = |name: &str| labels.remove(name).unwrap_or_default();
+        let instance = take_label("client_instance_id");
         if instance.is_empty() {
             continue;
         }
+
         let (client, values) = clients.entry(instance.clone()).or_default();
         if sample.name == Metric::ClientInfo.row().name {
-            let client_id = label("client_id");
-            let software = label("software");
-            let attributes = label("attributes");
+            let client_id = take_label("client_id");
+            let software = take_label("software");
+            let attributes = take_label("attributes");
             *client = ClientRow { instance, client_id, software, attributes, broker, values: client.values };
         } else {
             client.values += 1;
             let is_counter = sample.kind == MetricType::Counter;
-            let metric = label("metric");
-            let attributes = label("attributes");
+            let metric = take_label("metric");
+            let attributes = take_label("attributes");
             values.push(ValueRow { metric, attributes, value: sample.value, is_counter });
         }
     }

@@ -58,6 +58,7 @@ pub(super) async fn get(State(console): State<Arc<Console>>) -> Result<Json<Summ
     let topics = console.ask(source.list_topics(true)).await?;
     let jobs = super::jobs::available(&console).await;
     let view = source.network().view();
+
     let problem = |health::HealthProblem { node, cause, is_severe, text }| NodeProblem { node, cause, is_severe, text };
     let mut brokers: Vec<NodeId> = view.brokers.keys().copied().collect();
     brokers.sort_unstable();
@@ -82,6 +83,7 @@ pub(super) async fn get(State(console): State<Arc<Console>>) -> Result<Json<Summ
         jobs_down: jobs.into_iter().filter(|job| job.report.state.is_down()).map(|job| job.name).collect(),
         can_change: console.options.can_change,
     };
+
     topics.iter().for_each(|topic| summary.count(topic));
     Ok(Json(summary))
 }

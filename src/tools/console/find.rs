@@ -46,18 +46,23 @@ pub(super) async fn get(
     Params(search): Params<Search>,
 ) -> Result<Json<Value>, Problem> {
     let finder = TopicSearcher::new(&search.text, MAX_HITS)?;
-    let (first, resume) = search.next.as_deref().map_or(Ok(("", (0, 0))), parse)?;
+    let (first_topic, resume) = search.next.as_deref().map_or(Ok(("", (0, 0))), parse)?;
+
     let topics = console.ask(console.admin().list_topics(false)).await?;
-    let names: Vec<Arc<str>> = topics.iter().map(|topic| topic.name.clone()).filter(|name| **name >= *first).collect();
-    let resume = names.first().filter(|name| ***name == *first).map(|_| resume);
-    let searching = console.clone();
+    let names: Vec<Arc<str>> =
+        topics.iter().map(|topic| topic.name.clone()).filter(|name| **name >= *first_topic).collect();
+    let resume = names.first().filter(|name| ***name == *first_topic).map(|_| resume);
+
+    let task_console = console.clone();
     let start = search.since.map_or(ScanBound::Earliest, ScanBound::Time);
-    let reading = tokio::task::spawn_blocking(move || read(&searching, finder, &names, &start, resume));
+    let reading = tokio::task::spawn_blocking(move || read(&task_console, finder, &names, &start, resume));
     let (found, next) = reading.await.map_err(|_| Problem::failed("the search failed"))??;
+
     let groups = match found.hits.is_empty() {
         true => GroupOffsetsByTopic::default(),
         false => console.ask(GroupOffsetsByTopic::from_cluster(console.admin())).await?,
     };
+
     let truncate = |text: &String| text.chars().take(PREVIEW_CHARS).collect::<String>();
     let hits = found.hits.iter().map(|hit| {
         let [committed_by, waiting_for] = groups.split_by_progress(hit);
@@ -76,13 +81,15 @@ pub(super) async fn get(
             "waiting_for": waiting_for,
         })
     });
-    let done = next.as_ref().map_or(topics.len(), |(next, _)| topics.partition_point(|topic| topic.name < *next));
+
+    let searched_topics =
+        next.as_ref().map_or(topics.len(), |(next, _)| topics.partition_point(|topic| topic.name < *next));
     Ok(Json(json!({
         "hits": hits.collect::<Vec<_>>(),
         "has_more": found.has_more,
         "unreadable": found.unreadable,
         "notes": found.notes.iter().cloned().chain(groups.warning()).collect::<Vec<_>>(),
-        "searched_topics": done,
+        "searched_topics": searched_topics,
         "topics": topics.len(),
         "next": next.map(|(topic, (partition, offset))| format!("{topic}:{partition}:{offset}")),
     })))
@@ -102,11 +109,13 @@ fn read(
     let network = console.admin().network();
     let catalog = console.catalog();
     let clock = &network.connector().clock;
-    let until = clock.monotonic() + SEARCH_BUDGET;
+    let deadline = clock.monotonic() + SEARCH_BUDGET;
+
     for (index, group) in topics.chunks(CONCURRENT_TOPICS).enumerate() {
-        if index > 0 && clock.monotonic() >= until {
+        if index > 0 && clock.monotonic() >= deadline {
             return Ok((finder.finish(), Some((group[0].clone(), (0, 0)))));
         }
+
         let sources = group.iter().map(|topic| Arc::new(KafkaFetchSource::new(network.clone(), topic, PATIENCE)));
         finder.add_all(
             sources.map(|source| (source as _, catalog.clone(), [start.clone(), ScanBound::Latest])).collect(),
@@ -114,8 +123,9 @@ fn read(
         if let Some(position) = resume.take() {
             finder.skip_to(&group[0], position);
         }
+
         while finder.step()? {
-            if let Some((topic, position)) = finder.position().filter(|_| clock.monotonic() >= until) {
+            if let Some((topic, position)) = finder.position().filter(|_| clock.monotonic() >= deadline) {
                 let next = (topic.into(), position);
                 return Ok((finder.finish(), Some(next)));
             }

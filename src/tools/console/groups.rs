@@ -54,22 +54,24 @@ pub(super) struct GroupRow {
 /// Handles `GET /api/groups`.
 pub(super) async fn list(
     State(console): State<Arc<Console>>,
-    Params(wanted): Params<Selection>,
+    Params(selection): Params<Selection>,
     Params(page): Params<Page>,
 ) -> Result<Json<Rows<GroupRow>>, Problem> {
     // Refresh the metadata first, because looking up end offsets requires each partition's leader.
     console.ask(console.admin().list_topics(true)).await?;
     let mut groups = console.ask(console.admin().list_groups()).await?;
-    if let Some(search) = wanted.search.map(|search| search.to_lowercase()) {
+    if let Some(search) = selection.search.map(|search| search.to_lowercase()) {
         groups.retain(|group| group.id.to_lowercase().contains(&search));
     }
     let total = groups.len();
-    let asking = page.slice(groups).into_iter().map(|group| async {
+
+    let requests = page.slice(groups).into_iter().map(|group| async {
         let described = describe(&console, &group.id).await;
         let pipeline = group_state(&console, &group.id).await;
         ((group, pipeline), described.ok())
     });
-    let groups: Vec<_> = stream::iter(asking).buffered(CONCURRENCY).collect().await;
+    let groups: Vec<_> = stream::iter(requests).buffered(CONCURRENCY).collect().await;
+
     let mut partitions: Vec<&TopicPartition> = Vec::new();
     for (_, offsets) in groups.iter().filter_map(|(_, described)| described.as_ref()) {
         partitions.extend(offsets.committed.keys());
@@ -77,15 +79,18 @@ pub(super) async fn list(
     let ends = lag::ends(&console, partitions).await;
     let offsets = groups.iter().filter_map(|(_, described)| described.as_ref()).map(|(_, offsets)| offsets);
     let lags = Lags::count(&console, offsets.collect(), &ends).await;
+
     let rows = groups.into_iter().map(|((group, pipeline), described)| {
         let (members, offsets) = match described {
             Some((described, offsets)) => (Some(described.members.len()), Some(offsets)),
             None => (None, None),
         };
+
         let names = offsets.iter().flat_map(|offsets| offsets.committed.keys());
         let mut topics: Vec<String> = names.map(|name| name.topic.clone()).collect();
         topics.sort_unstable();
         topics.dedup();
+
         GroupRow {
             id: group.id,
             state: group.state,
@@ -179,15 +184,18 @@ pub(super) async fn get(
     if described.state == "Dead" && committed.is_empty() {
         return Err(Problem::missing(format!("there is no group {id:?}")));
     }
-    let mut readers = HashMap::new();
+
+    let mut client_ids = HashMap::new();
     for member in &described.members {
-        readers.extend(member.assignment.iter().map(|partition| (partition, &member.client_id)));
+        client_ids.extend(member.assignment.iter().map(|partition| (partition, &member.client_id)));
     }
-    let mut names: Vec<&TopicPartition> = committed.keys().chain(readers.keys().copied()).collect();
+    let mut names: Vec<&TopicPartition> = committed.keys().chain(client_ids.keys().copied()).collect();
     names.sort_unstable();
     names.dedup();
+
     let ends = lag::ends(&console, names.clone()).await;
     let lags = Lags::count(&console, vec![&offsets], &ends).await;
+
     let mut rows: Vec<LagRow> = Vec::new();
     for name in names {
         let committed = committed.get(name).map(|committed| committed.offset);
@@ -199,22 +207,25 @@ pub(super) async fn get(
             end,
             lag: lags.get(&offsets, name),
             behind: None,
-            client_id: readers.get(name).map(|client_id| (*client_id).clone()),
+            client_id: client_ids.get(name).map(|client_id| (*client_id).clone()),
             jobs: offsets.jobs.get(name).map(|jobs| JobCounts::sum(std::iter::once(jobs))),
         });
     }
+
     if by_lag.unwrap_or(false) {
         rows.sort_by_key(|row| std::cmp::Reverse(row.lag));
     }
     let total = rows.len();
     let mut rows = page.slice(rows);
-    let late = rows.iter().filter(|row| row.lag.is_some_and(|lag| lag > 0));
-    let late = late.map(|row| (TopicPartition::new(&row.topic, row.partition), row.committed.unwrap_or(0)));
-    let behind = lag::behind(&console, late.collect()).await;
+
+    let lagging = rows.iter().filter(|row| row.lag.is_some_and(|lag| lag > 0));
+    let lagging = lagging.map(|row| (TopicPartition::new(&row.topic, row.partition), row.committed.unwrap_or(0)));
+    let behind = lag::behind(&console, lagging.collect()).await;
     for row in &mut rows {
         let is_done = row.lag == Some(0);
         row.behind = if is_done { Some(0) } else { behind.get(&(row.topic.clone(), row.partition)).copied() };
     }
+
     let pipeline = group_state(&console, &id).await;
     let members = described.members.into_iter().map(|member| {
         let mut partitions: BTreeMap<String, Vec<i32>> = BTreeMap::new();
@@ -227,6 +238,7 @@ pub(super) async fn get(
         let host = member.host;
         Member { id, instance_id, client_id, host, partitions }
     });
+
     Ok(Json(Group {
         id,
         state: described.state,

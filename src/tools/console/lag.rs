@@ -61,8 +61,8 @@ pub(super) async fn behind(
     console: &Console,
     positions: Vec<(TopicPartition, Offset)>,
 ) -> HashMap<(String, i32), Timestamp> {
-    let wanted: Vec<_> = positions.iter().map(|(name, _)| (name.clone(), MAX_TIMESTAMP)).collect();
-    let newest = console.admin().offsets_soon(&wanted, false, OPTIONAL_TIMEOUT).await;
+    let queries: Vec<_> = positions.iter().map(|(name, _)| (name.clone(), MAX_TIMESTAMP)).collect();
+    let newest = console.admin().offsets_soon(&queries, false, OPTIONAL_TIMEOUT).await;
     let known = positions.into_iter().filter(|(name, _)| newest.contains_key(name));
     // Compaction may have removed the record at this offset, so bound each range by bytes rather than by offset.
     let first_batch = |(name, offset)| FetchRange { byte_limit: 1, ..FetchRange::new(name, offset, Offset::MAX) };
@@ -72,6 +72,7 @@ pub(super) async fn behind(
     let options =
         FetchOptions { read_committed: false, check_crcs: false, ..FetchOptions::new(FetchMode::Survey, PATIENCE) };
     let mut scheduler = FetchScheduler::new(network.clone(), ranges.clone(), options);
+
     let mut behind = HashMap::new();
     loop {
         let next = tokio::select! {
@@ -79,6 +80,7 @@ pub(super) async fn behind(
             () = network.connector().clock.sleep(OPTIONAL_TIMEOUT) => return behind,
         };
         let Ok(Some((index, chunk))) = next else { return behind };
+
         let FetchRange { partition: name, start, .. } = &ranges[index];
         if let Some(next) = chunk.ok().and_then(|chunk| timestamp(&chunk.batches, *start)) {
             behind.insert((name.topic.clone(), name.partition), (newest[name].timestamp - next).max(0));

@@ -148,6 +148,7 @@ fn pages(console: Arc<Console>) -> Router {
         .fallback(async || Problem::missing("the console has no such address"))
         .layer(middleware::map_response(add_privacy_headers))
         .with_state(console);
+
     Router::new().nest("/api", api).merge(page::router())
 }
 

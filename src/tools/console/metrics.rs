@@ -56,6 +56,7 @@ async fn add_topics(
             let replicas = partition.replicas.len();
             let in_sync = partition.isr.len();
             let is_preferred = partition.leader.is_some() && partition.leader.as_ref() == partition.replicas.first();
+
             samples.add(Metric::Leader, &labels, partition.leader.unwrap_or(-1));
             samples.add(Metric::IsPreferred, &labels, is_preferred);
             samples.add(Metric::Replicas, &labels, replicas);
@@ -64,15 +65,17 @@ async fn add_topics(
             names.push(TopicPartition::new(&*topic.name, index));
         }
     }
-    let at = |timestamp| names.iter().map(|name| (name.clone(), timestamp)).collect::<Vec<_>>();
-    let earliest = at(EARLIEST);
-    let latest = at(LATEST);
+
+    let queries_at = |timestamp| names.iter().map(|name| (name.clone(), timestamp)).collect::<Vec<_>>();
+    let earliest = queries_at(EARLIEST);
+    let latest = queries_at(LATEST);
     let admin = console.admin();
     let (starts, ends) = futures_util::future::join(
         admin.offsets_soon(&earliest, false, OPTIONAL_TIMEOUT),
         admin.offsets_soon(&latest, false, OPTIONAL_TIMEOUT),
     )
     .await;
+
     for name in &names {
         let labels: [&str; 2] = [&name.topic, &name.partition.to_string()];
         if let Some(start) = starts.get(name) {
@@ -82,6 +85,7 @@ async fn add_topics(
             samples.add(Metric::EndOffset, &labels, end.offset);
         }
     }
+
     ends.into_iter().map(|(name, listed)| (name, listed.offset)).collect()
 }
 
@@ -100,6 +104,7 @@ async fn add_groups(
             share_groups.extend(described.is_share_group().then_some((id, described)));
         }
     }
+
     let share_groups = &share_groups;
     let requests = ids.iter().map(|id| async move {
         let offsets = match share_groups.get(id) {
@@ -110,9 +115,10 @@ async fn add_groups(
         };
         (id, offsets)
     });
+
     let deadline = admin.network().connector().clock.sleep(PATIENCE);
-    let mut answers = stream::iter(requests).buffer_unordered(CONCURRENCY).take_until(deadline).boxed();
-    while let Some((id, offsets)) = answers.next().await {
+    let mut responses = stream::iter(requests).buffer_unordered(CONCURRENCY).take_until(deadline).boxed();
+    while let Some((id, offsets)) = responses.next().await {
         if let Ok(offsets) = offsets {
             let progress = offsets.committed.iter().map(|(name, committed)| {
                 let lag = offsets.share_lag(name).or_else(|| Some((ends.get(name)? - committed.offset).max(0)));

@@ -37,12 +37,14 @@ pub(super) async fn get(
     let topic = topics::find(&console, &name).await?;
     let total = topic.partitions.len();
     let shown = page.slice((0..).zip(&topic.partitions).collect());
-    let offsets = async |which| {
-        let wanted = shown.iter().map(|(index, _)| (TopicPartition::new(&*name, *index), which));
-        console.admin().offsets_soon(&wanted.collect::<Vec<_>>(), false, OPTIONAL_TIMEOUT).await
+
+    let offsets = async |timestamp| {
+        let queries = shown.iter().map(|(index, _)| (TopicPartition::new(&*name, *index), timestamp));
+        console.admin().offsets_soon(&queries.collect::<Vec<_>>(), false, OPTIONAL_TIMEOUT).await
     };
     let (starts, ends, sizes) = tokio::join!(offsets(EARLIEST), offsets(LATEST), Sizes::fetch(&console));
     let sizes = sizes.partitions();
+
     let rows = shown.iter().map(|(index, partition)| {
         let id = TopicPartition::new(&*name, *index);
         PartitionRow {
@@ -51,8 +53,8 @@ pub(super) async fn get(
             leader_epoch: partition.leader_epoch,
             replicas: partition.replicas.clone(),
             isr: partition.isr.clone(),
-            start: starts.get(&id).map(|found| found.offset),
-            end: ends.get(&id).map(|found| found.offset),
+            start: starts.get(&id).map(|listed| listed.offset),
+            end: ends.get(&id).map(|listed| listed.offset),
             size: sizes.get(&id).copied(),
         }
     });

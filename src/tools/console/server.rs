@@ -34,13 +34,15 @@ pub async fn serve(admin: Admin, options: Options, (host, port): (&str, u16)) ->
     let connector = admin.network().connector().clone();
     let listener = connector.transport.bind(host, port).await?;
     let url = format!("http://{}/", shown(host, listener.local_addr()?));
+
     let console = Arc::new(Console { admin, options });
     // `/metrics` skips the `Host` check, because Prometheus may use another name for this machine.
     let router = metrics::router(console.clone()).merge(http::only_from_here(pages(console), vec![host.to_owned()]));
-    let (end, ending) = oneshot::channel();
+
+    let (end, stop_signal) = oneshot::channel();
     let serving = http::serve(listener, connector.clock.clone(), router, async move {
         // Dropping the sender also stops the server.
-        let _ = ending.await;
+        let _ = stop_signal.await;
     });
     let task = connector.runtime.spawn(serving);
     Ok(ConsoleServer { url, clock: connector.clock, end: Some(end), task })

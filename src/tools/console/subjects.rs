@@ -47,7 +47,7 @@ impl Console {
     /// Awaits a request to the registry, with a timeout of [`PATIENCE`].
     async fn ask_registry<T>(&self, request: impl Future<Output = Result<T, RegistryError>>) -> Result<T, Problem> {
         tokio::select! {
-            answer = request => answer.map_err(|error| match error.is_missing() {
+            response = request => response.map_err(|error| match error.is_missing() {
                 true => Problem::missing(error.to_string()),
                 false => Problem::failed(error.to_string()),
             }),
@@ -76,24 +76,28 @@ pub(super) async fn list(
 /// Handles `GET /api/subject`.
 pub(super) async fn get(
     State(console): State<Arc<Console>>,
-    Params(wanted): Params<Selection>,
+    Params(selection): Params<Selection>,
 ) -> Result<Json<Version>, Problem> {
     let registry =
         console.options.registry.as_ref().ok_or_else(|| Problem::missing("the console has no schema registry"))?;
-    let name = wanted.name.ok_or_else(|| Problem::invalid("name is missing: specify a subject name"))?;
+    let name = selection.name.ok_or_else(|| Problem::invalid("name is missing: specify a subject name"))?;
+
     let versions = console.ask_registry(registry.version_numbers(&name)).await?;
-    let version = wanted.version.or(versions.last().copied());
+    let version = selection.version.or(versions.last().copied());
     let version = version.ok_or_else(|| Problem::missing(format!("there is no subject {name}")))?;
     let (id, schema) = console.ask_registry(registry.version(&name, version)).await?;
+
     let before = versions.iter().copied().rfind(|number| *number < version);
     let new = pretty_print(&schema);
     let old = match before {
         Some(before) => pretty_print(&console.ask_registry(registry.version(&name, before)).await?.1),
         None => new.clone(),
     };
+
     let mut lines = differences(&old.lines().collect::<Vec<_>>(), &new.lines().collect::<Vec<_>>());
     let is_cut = lines.len() > MAX_LINES;
     lines.truncate(MAX_LINES);
+
     let references = schema.references.iter().map(|reference| reference.to_json()).collect();
     Ok(Json(Version { versions, version, before, id, format: schema.kind.to_string(), references, lines, is_cut }))
 }
@@ -106,35 +110,46 @@ fn pretty_print(schema: &Definition) -> String {
 
 /// Returns a minimal line diff between two texts.
 fn differences(old: &[&str], new: &[&str]) -> Vec<(char, String)> {
-    let start = old.iter().zip(new).take_while(|(one, other)| one == other).count();
-    let end = old[start..].iter().rev().zip(new[start..].iter().rev()).take_while(|(one, other)| one == other).count();
-    let removed = &old[start..old.len() - end];
-    let added = &new[start..new.len() - end];
+    let prefix_len = old.iter().zip(new).take_while(|(old_line, new_line)| old_line == new_line).count();
+    let suffix_len = old[prefix_len..]
+        .iter()
+        .rev()
+        .zip(new[prefix_len..].iter().rev())
+        .take_while(|(old_line, new_line)| old_line == new_line)
+        .count();
+    let removed = &old[prefix_len..old.len() - suffix_len];
+    let added = &new[prefix_len..new.len() - suffix_len];
+
     // `shared[row * width + column]` is the length of the longest common subsequence of the lines from `row` and
     // `column` onward.
     let width = added.len() + 1;
-    let mut shared = vec![0u16; if removed.len() * width <= MAX_PAIRS { (removed.len() + 1) * width } else { 0 }];
-    for (row, one) in removed.iter().enumerate().rev().filter(|_| removed.len() * width <= MAX_PAIRS) {
-        for (column, other) in added.iter().enumerate().rev() {
-            let at = row * width + column;
-            shared[at] = if one == other { shared[at + width + 1] + 1 } else { shared[at + width].max(shared[at + 1]) };
+    let mut lcs = vec![0u16; if removed.len() * width <= MAX_PAIRS { (removed.len() + 1) * width } else { 0 }];
+    for (row, old_line) in removed.iter().enumerate().rev().filter(|_| removed.len() * width <= MAX_PAIRS) {
+        for (column, new_line) in added.iter().enumerate().rev() {
+            let cell = row * width + column;
+            lcs[cell] =
+                if old_line == new_line { lcs[cell + width + 1] + 1 } else { lcs[cell + width].max(lcs[cell + 1]) };
         }
     }
-    let mut lines: Vec<(char, &str)> = old[..start].iter().map(|line| (' ', *line)).collect();
+
+    let mut lines: Vec<(char, &str)> = old[..prefix_len].iter().map(|line| (' ', *line)).collect();
     let mut row = 0;
     let mut column = 0;
     loop {
-        let at = row * width + column;
+        let cell = row * width + column;
         let line = match (removed.get(row), added.get(column)) {
-            (Some(one), Some(other)) if one == other => (' ', *one),
-            (Some(one), other) if other.is_none() || shared.get(at + width) >= shared.get(at + 1) => ('-', *one),
-            (_, Some(other)) => ('+', *other),
+            (Some(old_line), Some(new_line)) if old_line == new_line => (' ', *old_line),
+            (Some(old_line), new_line) if new_line.is_none() || lcs.get(cell + width) >= lcs.get(cell + 1) => {
+                ('-', *old_line)
+            }
+            (_, Some(new_line)) => ('+', *new_line),
             _ => break,
         };
         (row, column) = (row + usize::from(line.0 != '+'), column + usize::from(line.0 != '-'));
         lines.push(line);
     }
-    lines.extend(new[new.len() - end..].iter().map(|line| (' ', *line)));
+
+    lines.extend(new[new.len() - suffix_len..].iter().map(|line| (' ', *line)));
     lines.into_iter().map(|(mark, line)| (mark, line.to_owned())).collect()
 }
 

@@ -79,6 +79,7 @@ pub(super) async fn list(
 ) -> Result<Json<Rows<TopicRow>>, Problem> {
     let with_internal = query.internal.unwrap_or(false);
     let mut topics = console.ask(console.admin().list_topics(with_internal)).await?;
+
     let jobs = super::jobs::available(&console).await;
     let job_topics: HashSet<String> = jobs.iter().flat_map(StreamingJobDescription::internal_topics).collect();
     topics.retain(|topic| with_internal || !job_topics.contains(&*topic.name));
@@ -86,11 +87,13 @@ pub(super) async fn list(
         topics.retain(|topic| topic.name.to_lowercase().contains(&search));
     }
     let total = topics.len();
+
     let sizes = Sizes::fetch(&console).await;
     if query.by_size.unwrap_or(false) {
         let sizes = sizes.topics();
         topics.sort_by_key(|topic| std::cmp::Reverse(sizes.get(&*topic.name).copied()));
     }
+
     let mut rows = rows(&console, &page.slice(topics), &sizes).await;
     for row in &mut rows {
         row.is_internal |= job_topics.contains(&row.name);
@@ -122,22 +125,25 @@ pub(super) async fn find(console: &Console, name: &str) -> Result<Arc<CachedTopi
 }
 
 async fn rows(console: &Console, topics: &[Arc<CachedTopicMetadata>], sizes: &Sizes) -> Vec<TopicRow> {
-    let mut wanted = Vec::new();
+    let mut partitions = Vec::new();
     for topic in topics {
-        if wanted.len() + topic.partitions.len() > MAX_PARTITIONS {
+        if partitions.len() + topic.partitions.len() > MAX_PARTITIONS {
             break;
         }
-        wanted.extend((0..).zip(&topic.partitions).map(|(index, _)| TopicPartition::new(&*topic.name, index)));
+        partitions.extend((0..).zip(&topic.partitions).map(|(index, _)| TopicPartition::new(&*topic.name, index)));
     }
-    let offsets = |which| {
-        let wanted: Vec<_> = wanted.iter().map(|partition| (partition.clone(), which)).collect();
-        async move { console.admin().offsets_soon(&wanted, false, OPTIONAL_TIMEOUT).await }
+
+    let offsets = |timestamp| {
+        let partitions: Vec<_> = partitions.iter().map(|partition| (partition.clone(), timestamp)).collect();
+        async move { console.admin().offsets_soon(&partitions, false, OPTIONAL_TIMEOUT).await }
     };
     let (starts, ends) = tokio::join!(offsets(EARLIEST), offsets(LATEST));
+
     let range =
         |(name, end): (&TopicPartition, &ListedOffset)| Some((name.clone(), starts.get(name)?.offset, end.offset));
     let ranges: Vec<OffsetRange> = ends.iter().filter_map(range).collect();
     let counts = console.admin().estimate_records(&ranges, OPTIONAL_TIMEOUT).await;
+
     let mut estimated = Vec::new();
     let mut sums: HashMap<&str, (i64, Offset)> = HashMap::new();
     for ((partition, _, end), count) in ranges.iter().zip(counts) {
@@ -147,12 +153,13 @@ async fn rows(console: &Console, topics: &[Arc<CachedTopicMetadata>], sizes: &Si
             estimated.push(partition.topic.as_str());
         }
     }
+
     let remote = sizes.remote();
     let lags = sizes.table_lags();
     let sizes = sizes.topics();
     let row = |topic: &Arc<CachedTopicMetadata>| {
         let (records, written) = sums.get(&*topic.name).copied().unzip();
-        let has_problem = |with_leader: bool| {
+        let count_unhealthy = |with_leader: bool| {
             let partitions = topic.partitions.iter().filter(|partition| partition.leader.is_some() == with_leader);
             partitions.filter(|partition| !with_leader || partition.isr.len() < partition.replicas.len()).count()
         };
@@ -161,8 +168,8 @@ async fn rows(console: &Console, topics: &[Arc<CachedTopicMetadata>], sizes: &Si
             is_internal: topic.internal,
             partitions: topic.partitions.len(),
             replicas: topic.partitions.iter().map(|partition| partition.replicas.len()).max().unwrap_or(0),
-            leaderless: has_problem(false),
-            out_of_sync: has_problem(true),
+            leaderless: count_unhealthy(false),
+            out_of_sync: count_unhealthy(true),
             records,
             is_estimate: estimated.contains(&&*topic.name),
             written,

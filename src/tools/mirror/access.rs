@@ -56,23 +56,25 @@ impl Access {
         Ok(Access { acls: acls_of(cluster).await?, quotas })
     }
 
-    /// Writes these entries to the target, and deletes the entries that exist only in `before`.
-    async fn write(&self, target: &Admin, before: &Access) -> ClientResult<()> {
+    /// Writes these entries to the target, and deletes the entries that exist only in `previous`.
+    async fn write(&self, target: &Admin, previous: &Access) -> ClientResult<()> {
         let existing = Access::read(target).await?;
+
         for quota in self.quotas.iter().filter(|quota| !existing.quotas.contains(quota)) {
             target.alter_quotas(&quota.entity, &[(quota.name.clone(), Some(quota.limit))], false).await?;
         }
-        for quota in before.quotas.iter().filter(|quota| existing.quotas.contains(quota)) {
+        for quota in previous.quotas.iter().filter(|quota| existing.quotas.contains(quota)) {
             if !self.quotas.iter().any(|kept| kept.entity == quota.entity && kept.name == quota.name) {
                 target.alter_quotas(&quota.entity, &[(quota.name.clone(), None)], false).await?;
             }
         }
+
         let missing: Vec<Acl> = self.acls.difference(&existing.acls).cloned().collect();
         // A controller limits the number of changes in one request.
         for acls in missing.chunks(1000) {
             target.create_acls(acls).await?.into_iter().try_for_each(|(_, created)| created)?;
         }
-        for acl in before.acls.difference(&self.acls) {
+        for acl in previous.acls.difference(&self.acls) {
             target.delete_acls(&only(acl)).await?;
         }
         Ok(())
@@ -93,9 +95,9 @@ fn only(acl: &Acl) -> AclFilter {
 }
 
 impl Mirror {
-    /// Copies ACLs and quotas if enabled. `before` holds the source's entries from the previous round, and is updated
+    /// Copies ACLs and quotas if enabled. `previous` holds the source's entries from the previous round, and is updated
     /// to the current entries.
-    pub(super) async fn copy_access(&self, before: &mut Access) -> Result<(), MirrorError> {
+    pub(super) async fn copy_access(&self, previous: &mut Access) -> Result<(), MirrorError> {
         if !self.options.has_acls {
             return Ok(());
         }
@@ -112,13 +114,15 @@ impl Mirror {
             };
             Some(MirrorError::Clusters(format!("ACLs and quotas cannot be copied, because {problem}")))
         };
+
         let current = Access::read(&self.source).await.map_err(|error| {
             explained("source", "Describe and DescribeConfigs", &error).unwrap_or(MirrorError::Source(error))
         })?;
-        current.write(&self.target, before).await.map_err(|error| {
+        current.write(&self.target, previous).await.map_err(|error| {
             explained("target", "Alter and AlterConfigs", &error).unwrap_or(MirrorError::Target(error))
         })?;
-        *before = current;
+
+        *previous = current;
         Ok(())
     }
 }

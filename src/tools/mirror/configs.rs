@@ -97,12 +97,14 @@ impl Plan {
             copy.own(key::MIRROR_CONFIGS.name()).unwrap_or("").split_terminator(',').collect();
         let mut plan = Plan::default();
         let mut copied = Vec::new();
+
         for (name, value) in &original.effective {
             let is_followed = FOLLOWED.contains(&name.as_str());
-            let is_own = mirror::is_own_key(name) || name == key::REMOTE_LOG_RESTORE_FROM.name();
-            if is_own || overrides.contains_key(name) || !(is_followed || original.set.contains(name)) {
+            let is_mirror_key = mirror::is_own_key(name) || name == key::REMOTE_LOG_RESTORE_FROM.name();
+            if is_mirror_key || overrides.contains_key(name) || !(is_followed || original.set.contains(name)) {
                 continue;
             }
+
             let value = match for_copy(topic, name, value) {
                 Ok(value) => value,
                 Err(_) if is_followed => value.clone(),
@@ -112,6 +114,7 @@ impl Plan {
                     continue;
                 }
             };
+
             let may_be_override = keeps_overrides && !previously_copied.contains(name.as_str());
             if let Some(target_value) = copy.own(name).filter(|_| may_be_override) {
                 if target_value != value {
@@ -120,17 +123,20 @@ impl Plan {
                 }
                 continue;
             }
+
             plan.set(copy, name, &value);
             if !is_followed {
                 copied.push(name.as_str());
             }
         }
+
         for name in previously_copied.iter().filter(|name| !copied.contains(name)) {
             plan.edits.insert((*name).to_owned(), None);
         }
         if copied.iter().ne(&previously_copied) {
             plan.edits.insert(key::MIRROR_CONFIGS.name().to_owned(), (!copied.is_empty()).then(|| copied.join(",")));
         }
+
         for (name, value) in overrides {
             plan.edits.remove(name);
             plan.set(copy, name, value);
@@ -148,6 +154,7 @@ impl Plan {
             let topic_id = copy.source().map_or(topic_id, mirror::topic_of);
             self.set(copy, name, &mirror::extended(earlier, topic_id));
         }
+
         if let Some(failovers) = original.failovers() {
             self.set(copy, key::MIRROR_FAILOVERS.name(), failovers);
         }
@@ -189,6 +196,7 @@ pub(super) async fn describe(
     };
     let request = DescribeConfigsRequest { resources: topics.iter().map(resource).collect(), ..Default::default() };
     let response = offsets::retrying(cluster.network(), CALL_TIMEOUT, || cluster.network().call_any(&request)).await?;
+
     let mut described = BTreeMap::new();
     for result in response.results {
         let mut configs = Configs::default();
@@ -199,6 +207,7 @@ pub(super) async fn describe(
                 configs.set.insert(config.name.to_string());
             }
         }
+
         let checked = outcome(result.error_code, &result.resource_name, result.error_message.as_deref());
         described.insert(result.resource_name.to_string(), checked.map(|()| configs));
     }
@@ -218,6 +227,7 @@ pub(super) async fn alter(
     if edits.is_empty() {
         return Ok(BTreeMap::new());
     }
+
     let operation = |(name, value): (&String, &Option<String>)| AlterableConfig {
         name: name.into(),
         // Kafka's operation codes: 0 is SET, and 1 is DELETE.
@@ -231,10 +241,11 @@ pub(super) async fn alter(
     };
     let request =
         IncrementalAlterConfigsRequest { resources: edits.iter().map(resource).collect(), validate_only: false };
+
     let response = offsets::retrying(target.network(), CALL_TIMEOUT, || target.network().call_any(&request)).await;
-    let errors = response.map_err(MirrorError::Target)?.responses.into_iter().filter_map(|answer| {
-        let error = outcome(answer.error_code, &answer.resource_name, answer.error_message.as_deref()).err()?;
-        Some((answer.resource_name.to_string(), error))
+    let errors = response.map_err(MirrorError::Target)?.responses.into_iter().filter_map(|result| {
+        let error = outcome(result.error_code, &result.resource_name, result.error_message.as_deref()).err()?;
+        Some((result.resource_name.to_string(), error))
     });
     Ok(errors.collect())
 }

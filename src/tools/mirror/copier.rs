@@ -58,9 +58,9 @@ struct Due {
     epochs: BTreeMap<NodeId, (Vec<Ticket>, Vec<LeaderEpoch>)>,
     fetches: BTreeMap<NodeId, Vec<Ticket>>,
     /// Leaders whose fetch uses the short wait, because one of their partitions is only briefly excluded from it.
-    hurried: HashSet<NodeId>,
+    short_wait_leaders: HashSet<NodeId>,
     /// The clusters whose metadata may be outdated.
-    doubted: HashSet<Side>,
+    stale_metadata: HashSet<Side>,
 }
 
 impl Run {
@@ -70,7 +70,8 @@ impl Run {
         Box::pin(async move {
             let mut in_flight: FuturesUnordered<BoxFuture<'_, Slot>> = FuturesUnordered::new();
             let mut busy = HashSet::new();
-            let mut turn = 0usize;
+            let mut rotation = 0usize;
+
             loop {
                 let due = self.due(&busy, is_dry);
                 let sent = &mut in_flight;
@@ -80,6 +81,7 @@ impl Run {
                         sent.push(finish(slot, request));
                     }
                 };
+
                 for (leader, (tickets, appends)) in due.appends {
                     send(Slot::Append(leader), Box::pin(self.append(leader, tickets, appends)));
                 }
@@ -88,19 +90,21 @@ impl Run {
                 }
                 for (leader, mut tickets) in due.fetches {
                     // A broker fills its response in request order, so rotate the partitions to avoid starving any.
-                    turn = turn.wrapping_add(1);
-                    let first = turn % tickets.len();
+                    rotation = rotation.wrapping_add(1);
+                    let first = rotation % tickets.len();
                     tickets.rotate_left(first);
+
                     let is_new = |ticket: &Ticket| {
                         self.progress.lock().copy_for(ticket).is_some_and(|state| state.source.is_none())
                     };
-                    let is_hurried = due.hurried.contains(&leader) || tickets.iter().any(is_new);
-                    let max_wait = if is_hurried { SHORT_WAIT } else { MAX_WAIT };
+                    let is_short_wait = due.short_wait_leaders.contains(&leader) || tickets.iter().any(is_new);
+                    let max_wait = if is_short_wait { SHORT_WAIT } else { MAX_WAIT };
                     send(Slot::Fetch(leader), Box::pin(self.fetch(leader, tickets, max_wait)));
                 }
-                for side in due.doubted {
+                for side in due.stale_metadata {
                     send(Slot::Metadata(side), Box::pin(self.refresh(side)));
                 }
+
                 tokio::select! {
                     Some(slot) = in_flight.next() => drop(busy.remove(&slot)),
                     () = self.mirror.clock().sleep(TICK) => {}
@@ -114,19 +118,25 @@ impl Run {
         let target = self.mirror.target.network().view();
         let now = self.mirror.clock().monotonic();
         let progress = &mut *self.progress.lock();
+
         let mut due = Due::default();
-        due.doubted.extend(std::mem::take(&mut progress.is_source_metadata_stale).then_some(Side::Source));
-        due.doubted.extend(std::mem::take(&mut progress.is_target_metadata_stale).then_some(Side::Target));
+        due.stale_metadata.extend(std::mem::take(&mut progress.is_source_metadata_stale).then_some(Side::Source));
+        due.stale_metadata.extend(std::mem::take(&mut progress.is_target_metadata_stale).then_some(Side::Target));
+
         let is_full =
             progress.partition_copies.values().map(PartitionCopy::buffered).sum::<usize>() >= MAX_BUFFERED_BYTES;
+
         // Copy the schemas that existed at the start of the run before any other record.
         let schemas =
             progress.partition_copies.get(&TopicPartition::new(SCHEMAS, 0)).filter(|copy| copy.failure.is_none());
         progress.has_schemas |=
             is_dry || schemas.is_none_or(|state| state.source.is_some_and(|ends| state.has_reached(ends.stable)));
-        let failed: BTreeSet<String> = progress.failures().map(|(topic, _)| topic.to_owned()).collect();
-        for (id, copy) in
-            progress.partition_copies.iter_mut().filter(|(id, copy)| copy.is_ready(now) && !failed.contains(&id.topic))
+
+        let failed_topics: BTreeSet<String> = progress.failures().map(|(topic, _)| topic.to_owned()).collect();
+        for (id, copy) in progress
+            .partition_copies
+            .iter_mut()
+            .filter(|(id, copy)| copy.is_ready(now) && !failed_topics.contains(&id.topic))
         {
             let ticket = |copy: &PartitionCopy, topic_id, (_, leader_epoch): Leader| Ticket {
                 id: id.clone(),
@@ -135,38 +145,45 @@ impl Run {
                 leader_epoch,
                 offset: copy.next().unwrap_or(-1),
             };
-            let Some(to) = target.leader(&id.topic, id.partition) else {
-                due.doubted.insert(Side::Target);
+
+            let Some(target_leader) = target.leader(&id.topic, id.partition) else {
+                due.stale_metadata.insert(Side::Target);
                 continue;
             };
-            copy.note_target(to);
-            if !busy.contains(&Slot::Append(to.0))
-                && let Some(append) = copy.take_append(to, is_dry)
+            copy.note_target(target_leader);
+            if !busy.contains(&Slot::Append(target_leader.0))
+                && let Some(append) = copy.take_append(target_leader, is_dry)
             {
-                let (tickets, appends) = due.appends.entry(to.0).or_default();
-                tickets.push(ticket(copy, copy.spec.target_id, to));
+                let (tickets, appends) = due.appends.entry(target_leader.0).or_default();
+                tickets.push(ticket(copy, copy.spec.target_id, target_leader));
                 appends.push(append);
             }
-            let Some(from) = source.leader(&id.topic, id.partition) else {
-                due.doubted.insert(Side::Source);
+
+            let Some(source_leader) = source.leader(&id.topic, id.partition) else {
+                due.stale_metadata.insert(Side::Source);
                 continue;
             };
             // Skip a topic that was recreated on the source. The topic survey reports it.
             if source.topic_id(&id.topic) != copy.spec.source_id || is_dry && copy.source.is_some() {
                 continue;
             }
-            let has_room = !is_full && copy.buffered() < PARTITION_BYTES as usize;
-            let may_fetch = copy.next().is_some() && has_room && (progress.has_schemas || id.topic == SCHEMAS);
-            match copy.epoch_to_verify(from) {
+
+            let has_buffer_space = !is_full && copy.buffered() < PARTITION_BYTES as usize;
+            let may_fetch = copy.next().is_some() && has_buffer_space && (progress.has_schemas || id.topic == SCHEMAS);
+            match copy.epoch_to_verify(source_leader) {
                 Some(epoch) => {
-                    let (tickets, epochs) = due.epochs.entry(from.0).or_default();
-                    tickets.push(ticket(copy, copy.spec.source_id, from));
+                    let (tickets, epochs) = due.epochs.entry(source_leader.0).or_default();
+                    tickets.push(ticket(copy, copy.spec.source_id, source_leader));
                     epochs.push(epoch);
-                    due.hurried.insert(from.0);
+                    due.short_wait_leaders.insert(source_leader.0);
                 }
-                None if !may_fetch => drop(due.hurried.insert(from.0)),
-                None if busy.contains(&Slot::Fetch(from.0)) => {}
-                None => due.fetches.entry(from.0).or_default().push(ticket(copy, copy.spec.source_id, from)),
+                None if !may_fetch => drop(due.short_wait_leaders.insert(source_leader.0)),
+                None if busy.contains(&Slot::Fetch(source_leader.0)) => {}
+                None => due.fetches.entry(source_leader.0).or_default().push(ticket(
+                    copy,
+                    copy.spec.source_id,
+                    source_leader,
+                )),
             }
         }
         due
@@ -186,30 +203,33 @@ impl Run {
         self.mirror.clock().sleep(2 * TICK).await;
     }
 
-    /// Calls `take` with each partition's response, skipping stale responses. If `take` fails or the response is
+    /// Calls `handle` with each partition's response, skipping stale responses. If `handle` fails or the response is
     /// missing, the partition backs off. An authorization error fails the partition instead.
-    fn answer<T>(
+    fn handle_responses<T>(
         &self,
         (side, tickets): (Side, &[Ticket]),
-        answers: Answers<T>,
-        mut take: impl FnMut(&mut PartitionCopy, &Ticket, T) -> Result<(), ErrorCode>,
+        responses: Answers<T>,
+        mut handle: impl FnMut(&mut PartitionCopy, &Ticket, T) -> Result<(), ErrorCode>,
     ) {
         let now = self.mirror.clock().monotonic();
         let progress = &mut *self.progress.lock();
-        let failed =
-            answers.as_ref().err().map(|error: &ClientError| error.code().unwrap_or(ErrorCode::NETWORK_EXCEPTION));
-        let mut answers = answers.unwrap_or_default().into_iter();
+        let request_error =
+            responses.as_ref().err().map(|error: &ClientError| error.code().unwrap_or(ErrorCode::NETWORK_EXCEPTION));
+        let mut responses = responses.unwrap_or_default().into_iter();
+
         let mut has_errors = false;
         for ticket in tickets {
-            let answer = answers.next().flatten();
+            let response = responses.next().flatten();
             let Some(copy) =
                 progress.copy_for(ticket).filter(|copy| side == Side::Target || copy.next() == Some(ticket.offset))
             else {
                 continue;
             };
+
             // A broker omits partitions from its response while the client is over its quota.
-            let code = failed.unwrap_or(ErrorCode::REQUEST_TIMED_OUT);
-            let Err(code) = answer.map_or(Err(code), |answer| take(copy, ticket, answer)) else { continue };
+            let code = request_error.unwrap_or(ErrorCode::REQUEST_TIMED_OUT);
+            let Err(code) = response.map_or(Err(code), |response| handle(copy, ticket, response)) else { continue };
+
             if code == ErrorCode::TOPIC_AUTHORIZATION_FAILED {
                 let (user, operation) = if side == Side::Source { ("source", "Read") } else { ("target", "Write") };
                 copy.failure = Some(format!("the {user}'s user needs {operation} on topic {:?}", ticket.id.topic));
@@ -217,9 +237,11 @@ impl Run {
             if side == Side::Target {
                 copy.restart();
             }
+
             copy.back_off(now);
             has_errors = true;
         }
+
         *(if side == Side::Source {
             &mut progress.is_source_metadata_stale
         } else {
@@ -228,17 +250,19 @@ impl Run {
     }
 
     /// Awaits a request, and records that its bytes are moving. On a slow link, one request can take minutes.
-    async fn watched<T>(&self, network: &NetworkClient, request: impl Future<Output = T>) -> T {
+    async fn track_transfer<T>(&self, network: &NetworkClient, request: impl Future<Output = T>) -> T {
         // Each cluster's monotonic clock has its own origin.
         let clock = &network.connector().clock;
         let transfer = TransferProgress::default();
         let mut request = Box::pin(transfer.track(request));
+
         loop {
             tokio::select! {
                 biased;
-                answer = &mut request => return answer,
+                response = &mut request => return response,
                 () = clock.sleep(TRANSFER_CHECK) => {}
             }
+
             let advanced_at = transfer.latest();
             // An append that was uploaded quickly and then waits for replicas is not a slow transfer.
             if clock.monotonic().saturating_sub(advanced_at) < TRANSFER_CHECK / 2 {
@@ -251,69 +275,79 @@ impl Run {
         let counts: BTreeMap<_, _> =
             tickets.iter().zip(&appends).map(|(ticket, append)| (&ticket.id, append.records)).collect();
         let target = self.mirror.target.network();
-        let answers = self.watched(target, requests::append(target, leader, &tickets, appends)).await;
+        let responses = self.track_transfer(target, requests::append(target, leader, &tickets, appends)).await;
+
         let now = self.mirror.clock().now();
         let mut copied = 0;
-        let mut refusal = None;
-        self.answer((Side::Target, &tickets), answers, |copy, ticket, answer: PartitionProduceResponse| {
-            let range = (answer.log_start_offset, answer.mirror_end);
-            let problem = || {
-                let reason = answer.error_message.as_deref().unwrap_or(answer.error_code.message());
-                format!("the target rejected the records of {}: {reason}", ticket.id)
-            };
-            match answer.error_code {
-                ErrorCode::NONE => {
-                    copy.appended(range.0, range.1);
-                    copied += counts.get(&ticket.id).copied().unwrap_or(0);
+        let mut rejection = None;
+        self.handle_responses(
+            (Side::Target, &tickets),
+            responses,
+            |copy, ticket, response: PartitionProduceResponse| {
+                let range = (response.log_start_offset, response.mirror_end);
+                let describe_rejection = || {
+                    let reason = response.error_message.as_deref().unwrap_or(response.error_code.message());
+                    format!("the target rejected the records of {}: {reason}", ticket.id)
+                };
+                match response.error_code {
+                    ErrorCode::NONE => {
+                        copy.appended(range.0, range.1);
+                        copied += counts.get(&ticket.id).copied().unwrap_or(0);
+                    }
+                    ErrorCode::OFFSET_OUT_OF_RANGE => copy.continue_at(range, response.mirror_epoch, now),
+                    // A policy violation means that the mirror topic was stopped, which the topic survey detects.
+                    code @ (ErrorCode::POLICY_VIOLATION | ErrorCode::TOPIC_AUTHORIZATION_FAILED) => return Err(code),
+                    code @ (ErrorCode::NOT_ENOUGH_REPLICAS | ErrorCode::KAFKA_STORAGE_ERROR) => {
+                        rejection = Some(describe_rejection());
+                        return Err(code);
+                    }
+                    code if code.retriable() && code != ErrorCode::CORRUPT_MESSAGE => return Err(code),
+                    _ => copy.failure = Some(describe_rejection()),
                 }
-                ErrorCode::OFFSET_OUT_OF_RANGE => copy.continue_at(range, answer.mirror_epoch, now),
-                // A policy violation means that the mirror topic was stopped, which the topic survey detects.
-                code @ (ErrorCode::POLICY_VIOLATION | ErrorCode::TOPIC_AUTHORIZATION_FAILED) => return Err(code),
-                code @ (ErrorCode::NOT_ENOUGH_REPLICAS | ErrorCode::KAFKA_STORAGE_ERROR) => {
-                    refusal = Some(problem());
-                    return Err(code);
-                }
-                code if code.retriable() && code != ErrorCode::CORRUPT_MESSAGE => return Err(code),
-                _ => copy.failure = Some(problem()),
-            }
-            Ok(())
-        });
+                Ok(())
+            },
+        );
+
         self.progress.lock().copied += copied;
-        if let Some(refusal) = refusal {
-            self.warn_once(format!("{refusal}; trying again"));
+        if let Some(rejection) = rejection {
+            self.warn_once(format!("{rejection}; trying again"));
         }
     }
 
     async fn verify(&self, leader: NodeId, tickets: Vec<Ticket>, epochs: Vec<LeaderEpoch>) {
-        let answers = requests::epoch_ends(self.mirror.source.network(), leader, &tickets, epochs).await;
-        self.answer((Side::Source, &tickets), answers, |copy, ticket, answer| match answer.error_code {
-            ErrorCode::NONE => {
-                copy.verified(&ticket.id, ticket.leader_epoch, (answer.leader_epoch, answer.end_offset));
-                Ok(())
+        let responses = requests::epoch_ends(self.mirror.source.network(), leader, &tickets, epochs).await;
+        self.handle_responses((Side::Source, &tickets), responses, |copy, ticket, response| {
+            match response.error_code {
+                ErrorCode::NONE => {
+                    copy.verified(&ticket.id, ticket.leader_epoch, (response.leader_epoch, response.end_offset));
+                    Ok(())
+                }
+                code => Err(code),
             }
-            code => Err(code),
         });
     }
 
     async fn fetch(&self, leader: NodeId, tickets: Vec<Ticket>, max_wait: Duration) {
         let source = self.mirror.source.network();
         let clock = self.mirror.clock();
-        let sent = clock.now();
-        let answers = self.watched(source, requests::fetch(source, leader, &tickets, max_wait)).await;
+        let sent_at = clock.now();
+        let responses = self.track_transfer(source, requests::fetch(source, leader, &tickets, max_wait)).await;
+
         let is_empty = |data: &PartitionData| data.records.as_ref().is_none_or(|records| records.is_empty());
         // If the whole response is empty, an empty partition cannot have been crowded out by the others.
-        let is_response_empty = answers.iter().flatten().flatten().all(is_empty);
+        let is_response_empty = responses.iter().flatten().flatten().all(is_empty);
+
         let mut out_of_range = Vec::new();
         let mut at_gap = Vec::new();
         let mut storage_errors = Vec::new();
-        self.answer((Side::Source, &tickets), answers, |copy, ticket, data| {
+        self.handle_responses((Side::Source, &tickets), responses, |copy, ticket, data| {
             match data.error_code {
                 ErrorCode::NONE => {
                     if is_response_empty && copy.spec.tombstones_ms.is_some() && ticket.offset < data.last_stable_offset
                     {
                         at_gap.push(ticket.clone());
                     }
-                    copy.fetched(&ticket.id, data, sent);
+                    copy.fetched(&ticket.id, data, sent_at);
                 }
                 ErrorCode::OFFSET_OUT_OF_RANGE => out_of_range.push(ticket.clone()),
                 // Copy the buffered intact batches before reporting the corruption.
@@ -330,20 +364,23 @@ impl Run {
             }
             Ok(())
         });
+
         for error in storage_errors {
             self.warn_once(format!("could not read from the source: {error}; trying again"));
         }
+
         if !out_of_range.is_empty() {
             let ranges = requests::ranges(source, &out_of_range).await;
-            self.answer((Side::Source, &out_of_range), ranges, |copy, ticket, range| {
+            self.handle_responses((Side::Source, &out_of_range), ranges, |copy, ticket, range| {
                 copy.out_of_range(&ticket.id, range, clock.now());
                 if copy.next() == Some(ticket.offset) { Err(ErrorCode::OFFSET_OUT_OF_RANGE) } else { Ok(()) }
             });
         }
+
         for ticket in at_gap {
             let end = requests::end_of_gap(source, &ticket).await.map(|end| vec![end]);
-            self.answer((Side::Source, &[ticket]), end, |copy, ticket, end| {
-                copy.skip_to(&ticket.id, end, sent);
+            self.handle_responses((Side::Source, &[ticket]), end, |copy, ticket, end| {
+                copy.skip_to(&ticket.id, end, sent_at);
                 Ok(())
             });
         }

@@ -113,24 +113,27 @@ async fn freeze(
     let errors = writable::set_state(target, &mirroring, STOPPING).await?;
     let is_stopping = |name: &&String| copies.state(name) != Some(STOPPED) && !errors.contains_key(*name);
     let stopping = chosen.iter().filter(is_stopping).cloned().collect();
-    let mut refused = BTreeMap::new();
+
+    let mut rejected = BTreeMap::new();
     let mut failures = BTreeMap::new();
     for (name, error) in errors {
         if error.code() == Some(ErrorCode::INVALID_CONFIG) {
-            refused.insert(name, error);
+            rejected.insert(name, error);
         } else {
             failures.insert(name, format!("the target: {error}"));
         }
     }
-    if !refused.is_empty() {
+
+    if !rejected.is_empty() {
         // Either another call stopped these topics concurrently, or the target has brokers from an earlier release.
-        let now = Copies::read(target, |name| refused.contains_key(name)).await?;
-        refused.retain(|name, _| now.state(name) == Some(MIRRORING));
-        for (name, error) in &refused {
+        let current = Copies::read(target, |name| rejected.contains_key(name)).await?;
+        rejected.retain(|name, _| current.state(name) == Some(MIRRORING));
+        for (name, error) in &rejected {
             tracing::warn!("could not record the failover offsets of topic {name:?}: {error}");
         }
-        writable::stop(target, &Vec::from_iter(refused.into_keys())).await?;
+        writable::stop(target, &Vec::from_iter(rejected.into_keys())).await?;
     }
+
     Ok((stopping, failures))
 }
 
@@ -140,15 +143,17 @@ async fn record_ends(target: &Admin, mut remaining: Vec<String>) -> Result<BTree
     let network = target.network();
     let clock = &network.connector().clock;
     let deadline = clock.monotonic() + END_OFFSETS_TIMEOUT;
+
     let mut failures = BTreeMap::new();
     while !remaining.is_empty() {
         let responses =
             offsets::retrying(network, 2 * CALL_TIMEOUT, || writable::probe_leaders(network, &remaining)).await;
+
         let mut ends = BTreeMap::new();
         let mut waiting = BTreeMap::new();
         for (name, responses) in responses.map_err(MirrorError::Target)? {
             match Report::from_responses(&responses) {
-                Report::Ends(found) => drop(ends.insert(name, found)),
+                Report::Ends(end_offsets) => drop(ends.insert(name, end_offsets)),
                 Report::Stopped => {}
                 Report::Waiting(index) => {
                     waiting.insert(name, format!("partition {index} has no leader with fully caught-up replicas"));
@@ -157,6 +162,7 @@ async fn record_ends(target: &Admin, mut remaining: Vec<String>) -> Result<BTree
             }
         }
         waiting.extend(stop_at(target, &ends).await?);
+
         if clock.monotonic() >= deadline {
             failures.extend(waiting);
             break;
@@ -166,6 +172,7 @@ async fn record_ends(target: &Admin, mut remaining: Vec<String>) -> Result<BTree
             clock.sleep(POLL).await;
         }
     }
+
     for (name, problem) in &mut failures {
         *problem = format!("topic {name:?} stays read-only, because {problem}: run the failover again");
     }
@@ -181,6 +188,7 @@ async fn stop_at(
     if ends.is_empty() {
         return Ok(problems);
     }
+
     // Reread the topics: a mirror may have added partitions or inherited failovers before they entered `stopping`.
     let copies = Copies::read(target, |name| ends.contains_key(name)).await?;
     let mut edits = BTreeMap::new();
@@ -194,6 +202,7 @@ async fn stop_at(
             _ => drop(problems.insert(name.clone(), "a broker has outdated metadata for it".to_owned())),
         }
     }
+
     for (name, error) in configs::alter(target, &edits).await? {
         problems.insert(name, format!("the target rejected the change ({error})"));
     }

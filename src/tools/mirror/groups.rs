@@ -42,15 +42,16 @@ pub(super) struct Group {
 pub(super) type Groups = BTreeMap<String, Group>;
 
 async fn offsets_of(cluster: &strandline_admin::Admin, id: &str, is_share_group: bool) -> ClientResult<Offsets> {
-    let found = match is_share_group {
+    let offsets = match is_share_group {
         true => cluster.share_start_offsets(id).await.map(|starts| {
             starts.into_iter().map(|(partition, start)| (partition, CommittedOffset::new(start))).collect()
         }),
         false => cluster.group_offsets(id, None).await,
     };
-    match found {
+
+    match offsets {
         Err(error) if error.code() == Some(ErrorCode::GROUP_ID_NOT_FOUND) => Ok(Offsets::new()),
-        found => found,
+        offsets => offsets,
     }
 }
 
@@ -115,16 +116,18 @@ impl Mirror {
 }
 
 impl Run {
-    /// Runs one round. `before` holds the previous round's groups, and is updated to this round's.
-    pub(super) async fn round(&self, before: &mut Groups) -> Result<(), MirrorError> {
-        let began = self.mirror.clock().now();
+    /// Runs one round. `previous` holds the previous round's groups, and is updated to this round's.
+    pub(super) async fn round(&self, previous: &mut Groups) -> Result<(), MirrorError> {
+        let started_at = self.mirror.clock().now();
         self.mirror.copy_access(&mut *self.access.lock().await).await?;
         self.progress.lock().refused_groups.clear();
         let mut groups = if self.mirror.options.has_groups { self.read_groups().await? } else { Groups::new() };
+
         // Survey after reading the groups, because a newly created topic or partition may contain their output.
         self.survey().await?;
         let marks = self.mirror.source_offsets(&self.partitions(), LATEST, false).await?;
         self.wait_until_copied(&marks).await;
+
         // The wait may have ended only because a failover stopped the topics, so check their state again.
         self.survey().await?;
         let states = self.status().topics;
@@ -132,30 +135,33 @@ impl Run {
         if marks.keys().any(|id| has_state(id, State::Stopping) || has_state(id, State::Stopped)) {
             return Ok(());
         }
-        self.save_synced(&marks, began).await?;
+        self.save_synced(&marks, started_at).await?;
+
         for group in groups.values_mut() {
             group.offsets.retain(|id, _| has_state(id, State::Mirroring) && marks.contains_key(id));
             for (id, committed) in &mut group.offsets {
                 committed.offset = committed.offset.min(marks.get(id).copied().unwrap_or(0));
             }
         }
-        let commits = groups.iter().map(|(id, group)| self.commit(id, group, before.get(id))).collect();
+
+        let commits = groups.iter().map(|(id, group)| self.commit(id, group, previous.get(id))).collect();
         for (id, committed) in groups.keys().zip(concurrently(commits).await) {
             match committed {
                 Err(error) if error.retriable() => return Err(MirrorError::Target(error)),
                 // The group has members on the target, which commit their own offsets.
                 Err(error)
                     if matches!(error.code(), Some(ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::NON_EMPTY_GROUP)) => {}
-                Err(error) => self.left_out(id, ("target", "Read"), &error),
+                Err(error) => self.skip_group(id, ("target", "Read"), &error),
                 Ok(()) => {}
             }
         }
+
         groups.retain(|_, group| !group.offsets.is_empty());
-        *before = groups;
+        *previous = groups;
         Ok(())
     }
 
-    fn left_out(&self, group: &str, (side, operation): (&str, &str), error: &ClientError) {
+    fn skip_group(&self, group: &str, (side, operation): (&str, &str), error: &ClientError) {
         let reason = match error.code() {
             Some(ErrorCode::GROUP_AUTHORIZATION_FAILED) => format!("the {side}'s user needs {operation} on it"),
             _ => format!("the {side} rejected it: {error}"),
@@ -176,7 +182,7 @@ impl Run {
             match offsets {
                 Ok(offsets) => drop(groups.insert(listed.id, Group { is_share_group, is_active, offsets })),
                 Err(error) if error.retriable() => return Err(MirrorError::Source(error)),
-                Err(error) => self.left_out(&listed.id, ("source", "Describe"), &error),
+                Err(error) => self.skip_group(&listed.id, ("source", "Describe"), &error),
             }
         }
         Ok(groups)
@@ -217,6 +223,7 @@ impl Run {
     ) -> Option<(&'a TopicPartition, Option<Offset>)> {
         let (states, progress) = (self.status().topics, self.progress.lock());
         let is_copied = |id: &TopicPartition| states.get(&id.topic).is_some_and(|(state, _)| state.is_copied());
+
         let behind = marks.iter().filter(|(id, _)| is_copied(id)).filter_map(|(id, mark)| {
             match progress.partition_copies.get(id) {
                 None => Some((id, None)),
@@ -226,6 +233,7 @@ impl Run {
                 }
             }
         });
+
         behind.max_by_key(|(id, stable)| (stable.is_some(), *id))
     }
 
@@ -235,12 +243,14 @@ impl Run {
         let due: BTreeMap<String, Edits> = {
             let (states, progress) = (self.status().topics, self.progress.lock());
             let partition_copies = progress.partition_copies.iter().filter(|(id, copy)| {
-                let is_old = copy.spec.tombstones_ms.is_some_and(|kept| time - copy.spec.synced > kept / 10);
+                let is_old =
+                    copy.spec.tombstones_ms.is_some_and(|retention_ms| time - copy.spec.synced > retention_ms / 10);
                 is_old && marks.contains_key(&***id) && matches!(states.get(&id.topic), Some((State::Mirroring, _)))
             });
             let synced = configs::setting([(key::MIRROR_SYNCED_MS.name(), &time.to_string())]);
             partition_copies.map(|(id, _)| (id.topic.clone(), synced.clone())).collect()
         };
+
         for (topic, error) in configs::alter(&self.mirror.target, &due).await? {
             self.warn_once(format!("could not save the last sync time of topic {topic:?}: {error}"));
         }

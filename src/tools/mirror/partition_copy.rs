@@ -173,6 +173,7 @@ impl PartitionCopy {
                 Append { expected_end: position.end, log_start, batches: batches.into(), records }
             }
         };
+
         (self.target, self.is_appending) = (Some(leader), true);
         Some(append)
     }
@@ -200,6 +201,7 @@ impl PartitionCopy {
         let is_replicated = false;
         self.position =
             Some(Position { end, next, last_epoch, verified_in, batches, records, jump, start, is_replicated });
+
         if self.wanted_start > end {
             self.jump_to(self.wanted_start);
         }
@@ -251,6 +253,7 @@ impl PartitionCopy {
         let Some(position) = &self.position else { return };
         let next = position.next;
         let has_records = position.start < position.next && position.jump.is_none();
+
         if end < next && next > position.end {
             // Either the user-requested start offset does not exist, or the source lost records that were only fetched.
             self.wanted_start = self.wanted_start.min(end);
@@ -294,7 +297,9 @@ impl PartitionCopy {
     fn add(&mut self, id: &TopicPartition, plain: Plain, sent: Timestamp) {
         let Some(position) = &mut self.position else { return };
         let synced = self.synced.max(self.spec.synced);
-        if plain.has_holes && self.spec.tombstones_ms.is_some_and(|kept| sent.saturating_sub(synced) > kept) {
+        if plain.has_holes
+            && self.spec.tombstones_ms.is_some_and(|retention_ms| sent.saturating_sub(synced) > retention_ms)
+        {
             let topic = &id.topic;
             let when = datetime::show(synced);
             self.failure = Some(format!(
@@ -303,6 +308,7 @@ impl PartitionCopy {
             ));
             return;
         }
+
         if position.batches.is_empty() {
             position.batches = plain.batches;
         } else {
@@ -310,6 +316,7 @@ impl PartitionCopy {
         }
         position.records += plain.records;
         (position.next, position.last_epoch) = (plain.next, plain.epoch.unwrap_or(position.last_epoch));
+
         // Use `end`, not `next`: fetched records may never be appended.
         let has_all = self.source.is_some_and(|source| position.end >= source.stable);
         if has_all || position.start == position.end {

@@ -36,7 +36,8 @@ pub(super) fn convert(
 ) -> Result<Plain, BatchError> {
     aborted.sort_by_key(|(_, first)| *first);
     let mut aborted = aborted.into_iter().peekable();
-    let mut aborting = HashSet::new();
+    let mut aborted_producers = HashSet::new();
+
     let mut plain = Plain { batches: Vec::with_capacity(fetched.len()), next: from, ..Plain::default() };
     let mut written_to = from;
     for batch in batches(fetched) {
@@ -47,29 +48,35 @@ pub(super) fn convert(
         if batch.next_offset() > stable {
             break;
         }
+
         // Verify first, because recomputing the checksum for the target would hide corruption.
         batch.verify_crc()?;
+
         while let Some((producer, _)) = aborted.next_if(|(_, first)| *first <= batch.last_offset()) {
-            aborting.insert(producer);
+            aborted_producers.insert(producer);
         }
         if EndTxnMarker::read(&batch)?.is_some_and(|marker| !marker.committed) {
-            aborting.remove(&batch.producer_id());
+            aborted_producers.remove(&batch.producer_id());
         }
+
         if batch.next_offset() <= plain.next {
             continue;
         }
         plain.has_holes |= batch.base_offset() > plain.next || batch.record_count() <= batch.last_offset_delta();
-        let is_aborted = batch.is_transactional() && aborting.contains(&batch.producer_id());
+
+        let is_aborted = batch.is_transactional() && aborted_producers.contains(&batch.producer_id());
         if !batch.is_control() && !is_aborted && batch.record_count() > 0 {
-            let cut =
+            let trimmed =
                 (batch.base_offset() < from).then(|| batch.starting_at(from, MAX_DECOMPRESSED_BYTES)).transpose()?;
-            let kept = cut.as_deref().map_or(Ok(batch), Batch::parse)?;
+            let kept = trimmed.as_deref().map_or(Ok(batch), Batch::parse)?;
             kept.write_without_producer(&mut plain.batches);
             plain.records += u64::from(kept.record_count().unsigned_abs());
             written_to = batch.next_offset();
         }
+
         (plain.next, plain.epoch) = (batch.next_offset(), Some(batch.partition_leader_epoch()));
     }
+
     if let Some(epoch) = plain.epoch.filter(|_| written_to < plain.next) {
         write_gap(plain.next, epoch, &mut plain.batches)?;
     }

@@ -43,6 +43,7 @@ impl Mirror {
         Box::pin(async move {
             let deadline = self.clock().monotonic() + timeout;
             let run = self.begin_with(Changes::KeepingOverrides).await?;
+
             let mut groups = Groups::new();
             let problems = Mutex::new(Ok(()));
             let ends = tokio::select! {
@@ -50,12 +51,13 @@ impl Mirror {
                 never = run.keep_surveying() => match never {},
                 ends = run.settle(&mut groups, &problems) => ends?,
                 () = self.clock().sleep(deadline.saturating_sub(self.clock().monotonic())) => {
-                    let late = format!("nothing was promoted because the timeout of {timeout:?} was too short: the \
+                    let message = format!("nothing was promoted because the timeout of {timeout:?} was too short: the \
                                         source's end offsets must be stable for {QUIET_PERIOD:?} before the groups are \
                                         copied");
-                    return Err(problems.lock().clone().err().unwrap_or(MirrorError::Clusters(late)));
+                    return Err(problems.lock().clone().err().unwrap_or(MirrorError::Clusters(message)));
                 }
             };
+
             self.warn_of_clients(&groups).await;
             let topics: BTreeSet<String> = ends.keys().map(|id| id.topic.clone()).collect();
             let names_schemas = self.options.topics.iter().flatten().any(|name| name == SCHEMAS);
@@ -63,25 +65,27 @@ impl Mirror {
             let promoted = writable::with_schemas(&copies, topics, names_schemas, &run.failed_by(Cause::Deleted));
             writable::stop(&self.target, &promoted).await?;
             writable::until_writable(&self.target, &promoted).await?;
+
             let ids: Vec<_> = ends.keys().filter(|id| promoted.contains(&id.topic)).cloned().collect();
-            let later = self.source_offsets(&ids, LATEST, false).await.map_err(|error| {
+            let current_ends = self.source_offsets(&ids, LATEST, false).await.map_err(|error| {
                 MirrorError::Clusters(format!(
                     "the topics are promoted, but could not be checked for late records: {error}"
                 ))
             })?;
-            let mut late: BTreeMap<String, String> = BTreeMap::new();
-            for (id, end) in BTreeMap::from_iter(later) {
+            let mut late_records: BTreeMap<String, String> = BTreeMap::new();
+            for (id, end) in BTreeMap::from_iter(current_ends) {
                 let Some(copied) = ends.get(&id).filter(|copied| **copied < end) else { continue };
-                let first = || {
+                let heading = || {
                     format!(
                         "topic {:?} is promoted, but the source received late records that may not have been copied:",
                         id.topic
                     )
                 };
                 let offsets = format!(" offsets {copied} to {} of partition {}.", end - 1, id.partition);
-                late.entry(id.topic.clone()).or_insert_with(first).push_str(&offsets);
+                late_records.entry(id.topic.clone()).or_insert_with(heading).push_str(&offsets);
             }
-            fail_with(late)?;
+            fail_with(late_records)?;
+
             // Build the summary last, so that clients need not wait for its requests. No survey has run since the
             // topics were stopped.
             let mut summary = run.summary().await;
@@ -120,27 +124,32 @@ impl Run {
         problems: &Mutex<Result<(), MirrorError>>,
     ) -> Result<Ends, MirrorError> {
         let clock = self.mirror.clock();
+
         // `moved` records when each topic's end offsets were last seen to change.
-        let mut known = Ends::new();
+        let mut known_ends = Ends::new();
         let mut moved = BTreeMap::new();
-        let began = clock.monotonic();
+        let started_at = clock.monotonic();
         let mut has_round = false;
+
         loop {
             self.check_failures()?;
             let ends = self.mirror.source_offsets(&self.partitions(), LATEST, false).await;
             let now = clock.monotonic();
-            let found = ends.and_then(|ends| {
-                let changed = ends.iter().filter(|(id, end)| !known.is_empty() && known.get(*id) != Some(*end));
+            let readiness = ends.and_then(|ends| {
+                let changed =
+                    ends.iter().filter(|(id, end)| !known_ends.is_empty() && known_ends.get(*id) != Some(*end));
                 moved.extend(changed.map(|(id, _)| (id.topic.clone(), now)));
                 moved.retain(|_, at| now < *at + QUIET_PERIOD);
-                known = ends;
-                fail_with(self.promotion_blockers(&known, &moved))
+                known_ends = ends;
+                fail_with(self.promotion_blockers(&known_ends, &moved))
             });
-            let is_quiet = found.is_ok() && now >= began + QUIET_PERIOD;
-            *problems.lock() = found;
+
+            let is_quiet = readiness.is_ok() && now >= started_at + QUIET_PERIOD;
+            *problems.lock() = readiness;
             if is_quiet && has_round {
-                return Ok(known);
+                return Ok(known_ends);
             }
+
             has_round = false;
             match is_quiet {
                 true => {
@@ -169,21 +178,23 @@ impl Run {
     /// changed recently.
     fn promotion_blockers(&self, ends: &Ends, moved: &BTreeMap<String, Duration>) -> BTreeMap<String, String> {
         let (states, progress) = (self.status().topics, self.progress.lock());
+
         let mut problems = BTreeMap::new();
         for (name, (state, _)) in &states {
-            let mut behind = None;
-            let mut open = None;
+            let mut lag = None;
+            let mut open_transaction = None;
             for (id, copy) in progress.partition_copies.range(Arc::new(TopicPartition::new(name.as_str(), 0))..) {
                 let Some(end) = ends.get(&**id).filter(|_| id.topic == *name) else { break };
                 if !copy.has_reached(*end) {
-                    *behind.get_or_insert(0) += (end - copy.copied_to.unwrap_or(0)).max(0);
-                    let held = copy
+                    *lag.get_or_insert(0) += (end - copy.copied_to.unwrap_or(0)).max(0);
+                    let blocked = copy
                         .source
                         .filter(|source| source.stable < source.high_watermark && copy.has_reached(source.stable));
-                    open = open.or(held.map(|source| (source.stable, id.partition)));
+                    open_transaction = open_transaction.or(blocked.map(|source| (source.stable, id.partition)));
                 }
             }
-            let problem = match (open, behind) {
+
+            let problem = match (open_transaction, lag) {
                 _ if moved.contains_key(name) => "is still receiving writes on the source".to_owned(),
                 (Some((offset, index)), _) => {
                     format!("has an open transaction at offset {offset} of partition {index}")

@@ -62,7 +62,7 @@ pub(super) async fn append(
     tickets: &[Ticket],
     appends: Vec<Append>,
 ) -> Answers<PartitionProduceResponse> {
-    let data = |(ticket, append): (&Ticket, Append)| {
+    let partition = |(ticket, append): (&Ticket, Append)| {
         let mirror = MirrorAppend { is_set: true, expected_end: append.expected_end, log_start: append.log_start };
         (
             ticket.clone(),
@@ -74,16 +74,20 @@ pub(super) async fn append(
         topic_id: first.topic_id,
         partition_data,
     };
-    let topic_data = by_topic(tickets.iter().zip(appends).map(data)).into_iter().map(topic).collect();
+    let topic_data = by_topic(tickets.iter().zip(appends).map(partition)).into_iter().map(topic).collect();
     let request =
         ProduceRequest { transactional_id: None, acks: -1, timeout_ms: CALL_TIMEOUT.as_millis() as i32, topic_data };
+
     // Use the connection for long-running requests, because this one waits for replication.
     let response = target.connection_for(leader, BrokerConnectionPurpose::Fetch).await?.call(&request).await?;
-    let mut found = HashMap::new();
+
+    let mut responses = HashMap::new();
     for topic in response.responses {
-        found.extend(topic.partition_responses.into_iter().map(|answer| ((topic.topic_id, answer.index), answer)));
+        responses.extend(
+            topic.partition_responses.into_iter().map(|partition| ((topic.topic_id, partition.index), partition)),
+        );
     }
-    Ok(tickets.iter().map(|ticket| found.remove(&(ticket.topic_id, ticket.id.partition))).collect())
+    Ok(tickets.iter().map(|ticket| responses.remove(&(ticket.topic_id, ticket.id.partition))).collect())
 }
 
 /// Queries the end offset of a leader epoch in each partition.
@@ -122,6 +126,7 @@ pub(super) async fn fetch(
     if tickets.iter().any(|ticket| ticket.topic_id.is_zero()) {
         version = version.min(TOPIC_IDS - 1);
     }
+
     let partition = |ticket: &Ticket| {
         let partition = FetchPartition {
             partition: ticket.id.partition,
@@ -145,20 +150,22 @@ pub(super) async fn fetch(
         topics: by_topic(tickets.iter().map(partition)).into_iter().map(topic).collect(),
         ..FetchRequest::default()
     };
+
     let response = connection.call_at(&request, version, source.config().request_timeout + max_wait).await?;
     if response.error_code != ErrorCode::NONE {
         return Err(ClientError::kafka(response.error_code, "Fetch"));
     }
+
     // Depending on the version, a response identifies topics by id or by name.
     let names: HashMap<Uuid, &str> = tickets.iter().map(|ticket| (ticket.topic_id, ticket.id.topic.as_str())).collect();
     let (keys, partitions): (Vec<_>, Vec<_>) =
         response.responses.into_iter().map(|topic| ((topic.topic, topic.topic_id), topic.partitions)).unzip();
-    let mut found = HashMap::with_capacity(tickets.len());
+    let mut responses = HashMap::with_capacity(tickets.len());
     for ((name, id), partitions) in keys.iter().zip(partitions) {
         let name = if version >= TOPIC_IDS { names.get(id).copied().unwrap_or_default() } else { &**name };
-        found.extend(partitions.into_iter().map(|answer| ((name, answer.partition_index), answer)));
+        responses.extend(partitions.into_iter().map(|data| ((name, data.partition_index), data)));
     }
-    Ok(tickets.iter().map(|ticket| found.remove(&(ticket.id.topic.as_str(), ticket.id.partition))).collect())
+    Ok(tickets.iter().map(|ticket| responses.remove(&(ticket.id.topic.as_str(), ticket.id.partition))).collect())
 }
 
 /// Returns the log start and the high watermark of each partition.

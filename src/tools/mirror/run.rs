@@ -68,6 +68,7 @@ impl Progress {
             }
             topic => topic.is_some_and(|topic| topic.state == State::Pending),
         });
+
         for (name, topic) in &topics {
             let Some(spec) = topic.spec else { continue };
             for id in partitions_of(name, topic.partitions) {
@@ -78,6 +79,7 @@ impl Progress {
                     .or_insert_with(|| PartitionCopy::new(spec, start, self.surveys << 32));
             }
         }
+
         self.topics = topics;
     }
 }
@@ -104,6 +106,7 @@ impl Mirror {
         Box::pin(async move {
             let run = self.begin_with(Changes::All).await?;
             run.check_name_conflicts()?;
+
             if run.lacks_history() {
                 run.warn_once(
                     "the target rejected mirror.origin, which jobs need after repeated migrations: upgrade it"
@@ -115,6 +118,7 @@ impl Mirror {
             {
                 run.warn_once(format!("not copied: {message}"));
             }
+
             Ok(run)
         })
     }
@@ -122,11 +126,13 @@ impl Mirror {
     pub(super) async fn begin_with(self: &Arc<Self>, changes: Changes) -> Result<Run, MirrorError> {
         self.target.network().any().await.map_err(MirrorError::Target)?;
         self.source.network().any().await.map_err(MirrorError::Source)?;
+
         let mut access = Access::default();
         if changes > Changes::None {
             // Copy the ACLs first, so that no record reaches the target unprotected.
             self.copy_access(&mut access).await?;
         }
+
         let access = tokio::sync::Mutex::new(access);
         let run =
             Run { mirror: self.clone(), changes, progress: Mutex::default(), surveying: Default::default(), access };
@@ -134,6 +140,7 @@ impl Mirror {
         let starts = self.starts(&created).await?;
         run.progress.lock().starts = starts;
         run.progress.lock().apply_survey(topics);
+
         if changes > Changes::None {
             run.survey().await?;
         }
@@ -147,6 +154,7 @@ impl Mirror {
     pub fn status(self: &Arc<Self>) -> BoxFuture<'_, Result<Status, MirrorError>> {
         Box::pin(async move {
             let run = self.begin_with(Changes::None).await?;
+
             let unknown = || {
                 let (states, progress) = (run.status().topics, run.progress.lock());
                 let is_mirroring = |id: &TopicPartition| matches!(states.get(&id.topic), Some((State::Mirroring, _)));
@@ -172,6 +180,7 @@ impl Mirror {
                 never = run.copy(true) => match never {},
                 waited = waiting => waited?,
             }
+
             let mut status = run.status();
             let is_pending = |id: &TopicPartition| matches!(status.topics.get(&id.topic), Some((State::Pending, _)));
             let pending: Vec<_> = run.partitions().into_iter().filter(is_pending).collect();
@@ -182,6 +191,7 @@ impl Mirror {
                     .entry(id.topic.clone())
                     .and_modify(|(_, lag)| *lag += end - starts.get(&id).unwrap_or(&0));
             }
+
             for (name, topic) in &run.progress.lock().topics {
                 status.failovers.extend(topic.failover.clone().map(|ends| (name.clone(), ends)));
             }
@@ -263,6 +273,7 @@ impl Run {
                     }
                 }
             };
+
             tokio::select! {
                 never = self.copy(false) => match never {},
                 ended = self.survey_until_stopped() => ended.and_then(|()| if is_once { self.status().check() } else { Ok(()) }),
@@ -282,11 +293,13 @@ impl Run {
                 return Ok(());
             }
             self.check_name_conflicts()?;
+
             let topics = self.status().topics;
             topics
                 .values()
                 .filter_map(|(state, _)| state.failure())
                 .for_each(|failure| self.warn_once(failure.to_owned()));
+
             let is_pending = topics.values().any(|(state, _)| *state == State::Pending);
             self.mirror.clock().sleep(if is_pending { SURVEY_INTERVAL / 10 } else { SURVEY_INTERVAL }).await;
             if let Err(error) = self.survey().await {
@@ -304,7 +317,7 @@ impl Run {
 
     /// Surveys the topics, repeating until a survey creates no new topic.
     pub(super) async fn survey(&self) -> Result<(), MirrorError> {
-        let _turn = self.surveying.lock().await;
+        let _survey_guard = self.surveying.lock().await;
         loop {
             let copies = self.mirror.copies().await?;
             {
@@ -318,6 +331,7 @@ impl Run {
                 }
                 progress.apply_survey(topics);
             }
+
             let (topics, created) = self.mirror.survey(&copies, self.changes).await?;
             self.progress.lock().apply_survey(topics);
             if created.is_empty() {

@@ -71,6 +71,7 @@ impl Mirror {
         let acls = async |cluster| acls_of(cluster).await.map(Vec::from_iter);
         let acls = lacking("ACLs", acls(source).await, acls(target).await).map(|acls| acls.len());
         let quotas = lacking("quotas", quotas_of(source).await, quotas_of(target).await).map(|quotas| quotas.len());
+
         let mut messages = Vec::new();
         match users {
             Ok(users) if users.is_empty() => {}
@@ -83,6 +84,7 @@ impl Mirror {
             }
             Err(message) => messages.push(message),
         }
+
         for (noun, count) in [("ACL", acls), ("quota", quotas)] {
             match count {
                 Ok(0) => {}

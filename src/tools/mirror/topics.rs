@@ -107,7 +107,7 @@ async fn view_of(cluster: &Admin) -> ClientResult<Arc<MetadataSnapshot>> {
 }
 
 /// Maps a failed request for a topic to the topic's state. `operation` is the permission that the request requires.
-fn refused(side: &str, operation: &str, topic: &str, error: &ClientError) -> State {
+fn rejected_state(side: &str, operation: &str, topic: &str, error: &ClientError) -> State {
     match error.code() {
         Some(ErrorCode::TOPIC_AUTHORIZATION_FAILED) => {
             State::Failed(format!("the {side}'s user needs {operation} on topic {topic:?}"))
@@ -184,28 +184,32 @@ impl Mirror {
         if view.cluster_id == copies.view.cluster_id {
             return Err(MirrorError::Clusters(format!("the source and the target are both cluster {cluster_id}")));
         }
+
         let is_ours =
             |configs: &Configs| configs.source().is_some_and(|source| mirror::cluster_of(source) == cluster_id);
         let source_topics = view.topics.values().filter(|topic| !topic.internal && self.options.selects(&topic.name));
         let mirror_topics = copies.configs.iter().filter(|(_, configs)| configs.as_ref().is_ok_and(is_ours));
         let mut names: BTreeSet<String> = source_topics.map(|topic| topic.name.to_string()).collect();
         names.extend(mirror_topics.map(|(name, _)| name).chain(self.options.topics.iter().flatten()).cloned());
+
         // Describing topics by name also reveals those that the source's user is not authorized to see.
-        let asked = names.iter().filter(|name| copies.ended(name).is_none()).cloned().collect();
-        let mut originals = configs::describe(&self.source, asked).await.map_err(MirrorError::Source)?;
-        let mut found = BTreeMap::new();
+        let to_describe = names.iter().filter(|name| copies.ended(name).is_none()).cloned().collect();
+        let mut originals = configs::describe(&self.source, to_describe).await.map_err(MirrorError::Source)?;
+
+        let mut surveys = BTreeMap::new();
         let mut missing = MissingOnTarget::default();
         for name in names {
             if let Some((state, copy)) = copies.ended(&name).zip(copies.configs_for(&name)) {
                 let surveyed = ended(&name, state, copy, &view);
-                found.insert(name, surveyed);
+                surveys.insert(name, surveyed);
                 continue;
             }
+
             let topic = view.topics.get(name.as_str());
             let surveyed = match (originals.remove(&name), copies.configs.get(&name)) {
-                (_, Some(Err(error))) => refused("target", "DescribeConfigs", &name, error).into(),
+                (_, Some(Err(error))) => rejected_state("target", "DescribeConfigs", &name, error).into(),
                 (Some(Err(error)), _) if topic.is_some() || !error.is_missing_topic() => {
-                    refused("source", "Read and DescribeConfigs", &name, &error).into()
+                    rejected_state("source", "Read and DescribeConfigs", &name, &error).into()
                 }
                 (original, copy) => {
                     let original = original.and_then(Result::ok);
@@ -217,8 +221,9 @@ impl Mirror {
                     }
                 }
             };
-            found.insert(name, surveyed);
+            surveys.insert(name, surveyed);
         }
+
         // Once both registries assign ids, a schema id from the source may refer to a different schema on the target.
         if self.options.has_schemas && copies.ended(SCHEMAS).is_some() {
             for topic in std::mem::take(&mut missing.topics) {
@@ -228,12 +233,13 @@ impl Mirror {
                      --no-schemas",
                     topic.name
                 );
-                found.insert(topic.name, State::Failed(message).into());
+                surveys.insert(topic.name, State::Failed(message).into());
             }
         }
+
         let created =
-            if changes > Changes::None { self.create_missing(missing, &mut found).await? } else { Vec::new() };
-        Ok((found, created))
+            if changes > Changes::None { self.create_missing(missing, &mut surveys).await? } else { Vec::new() };
+        Ok((surveys, created))
     }
 
     fn compare(
@@ -252,6 +258,7 @@ impl Mirror {
         let Some((topic, configs)) = original else {
             return State::Failed(format!("topic {name:?} does not exist on the source")).into();
         };
+
         let no_configs = Configs::default();
         let no_overrides = BTreeMap::new();
         let both = (&configs, copy.map_or(&no_configs, |(_, target_configs)| target_configs));
@@ -259,6 +266,7 @@ impl Mirror {
         let mut plan = Plan::new(name, both, overrides, changes < Changes::All);
         plan.inherit(both, &topic.id.to_string());
         let Plan { mut edits, left_out } = plan;
+
         let partitions = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
         let pending = Surveyed { partitions, left_out, ..State::Pending.into() };
         let Some((copy, target_configs)) = copy else {
@@ -271,6 +279,7 @@ impl Mirror {
             missing.topics.push(NewTopic { configs, ..NewTopic::new(name, partitions) });
             return pending;
         };
+
         if !edits.is_empty() {
             missing.configs.insert(name.to_owned(), edits);
         }
@@ -278,6 +287,7 @@ impl Mirror {
             missing.partitions.push((name.to_owned(), partitions));
             return pending;
         }
+
         let is_compacted = configs.get(key::CLEANUP_POLICY.name()).is_some_and(|policy| policy.contains("compact"));
         let tombstones_ms = configs.number(key::DELETE_RETENTION_MS.name()).filter(|_| is_compacted);
         let synced = target_configs.number(key::MIRROR_SYNCED_MS.name()).unwrap_or(0);
@@ -290,38 +300,42 @@ impl Mirror {
     async fn create_missing(
         &self,
         missing: MissingOnTarget,
-        found: &mut BTreeMap<String, Surveyed>,
+        surveys: &mut BTreeMap<String, Surveyed>,
     ) -> Result<Vec<String>, MirrorError> {
-        let mut refusals = Vec::new();
+        let mut rejections = Vec::new();
         let mut created = Vec::new();
+
         // One request may create only 10,000 partitions.
         for topics in missing.topics.chunks(20) {
             for (name, mut result) in self.create(topics).await? {
-                let is_refused = result.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::INVALID_CONFIG));
-                if let Some(topic) = topics.iter().find(|topic| is_refused && topic.name == name) {
+                let is_rejected = result.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::INVALID_CONFIG));
+                if let Some(topic) = topics.iter().find(|topic| is_rejected && topic.name == name) {
                     self.check_support(&name).await?;
                     // An earlier release supports mirror topics but not the history configs, so retry without them. The
                     // next survey reports the omission.
-                    let mut plain = topic.clone();
-                    plain.configs.retain(|name, _| !configs::is_history(name));
-                    result = self.create(&[plain]).await?.pop().map_or(result, |(_, result)| result);
+                    let mut without_history = topic.clone();
+                    without_history.configs.retain(|name, _| !configs::is_history(name));
+                    result = self.create(&[without_history]).await?.pop().map_or(result, |(_, result)| result);
                 }
                 match result {
                     Ok(()) => created.push(name),
-                    Err(error) => refusals.push((name, "Create", error)),
+                    Err(error) => rejections.push((name, "Create", error)),
                 }
             }
         }
+
         if !missing.partitions.is_empty() {
             let results =
                 self.target.create_partitions(&missing.partitions, false).await.map_err(MirrorError::Target)?;
-            refusals.extend(results.into_iter().filter_map(|(name, result)| Some((name, "Alter", result.err()?))));
+            rejections.extend(results.into_iter().filter_map(|(name, result)| Some((name, "Alter", result.err()?))));
         }
-        let errors = self.configure(missing.configs, found).await?;
-        refusals.extend(errors.into_iter().map(|(name, error)| (name, "AlterConfigs", error)));
-        for (name, operation, error) in refusals {
-            if let state @ State::Failed(_) = refused("target", operation, &name, &error) {
-                found.insert(name, state.into());
+
+        let errors = self.configure(missing.configs, surveys).await?;
+        rejections.extend(errors.into_iter().map(|(name, error)| (name, "AlterConfigs", error)));
+
+        for (name, operation, error) in rejections {
+            if let state @ State::Failed(_) = rejected_state("target", operation, &name, &error) {
+                surveys.insert(name, state.into());
             }
         }
         Ok(created)
@@ -338,21 +352,23 @@ impl Mirror {
     async fn configure(
         &self,
         mut edits: BTreeMap<String, Edits>,
-        found: &mut BTreeMap<String, Surveyed>,
+        surveys: &mut BTreeMap<String, Surveyed>,
     ) -> Result<BTreeMap<String, ClientError>, MirrorError> {
         let mut errors = configs::alter(&self.target, &edits).await?;
         edits.retain(|name, edits| {
-            let is_refused = errors.get(name).is_some_and(|error| error.code() == Some(ErrorCode::INVALID_CONFIG));
-            is_refused && edits.keys().any(|name| configs::is_history(name))
+            let is_rejected = errors.get(name).is_some_and(|error| error.code() == Some(ErrorCode::INVALID_CONFIG));
+            is_rejected && edits.keys().any(|name| configs::is_history(name))
         });
+
         for (name, edits) in &mut edits {
             edits.retain(|name, _| !configs::is_history(name));
             errors.remove(name);
-            if let Some(topic) = found.get_mut(name) {
+            if let Some(topic) = surveys.get_mut(name) {
                 let reason = "the target rejected it, as earlier releases do".to_owned();
                 topic.left_out.push(LeftOut { config: key::MIRROR_ORIGIN.name().to_owned(), reason });
             }
         }
+
         edits.retain(|_, edits| !edits.is_empty());
         errors.extend(configs::alter(&self.target, &edits).await?);
         Ok(errors)

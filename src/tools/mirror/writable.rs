@@ -99,6 +99,7 @@ pub(super) async fn probe_leaders(target: &NetworkClient, topics: &[String]) -> 
     let names: Vec<Arc<str>> = topics.iter().map(|name| name.as_str().into()).collect();
     let view = target.refresh(MetadataRequestScope::Topics(&names), false).await?;
     let topics: Vec<_> = names.iter().filter_map(|name| view.topics.get(name)).collect();
+
     let mut by_leader: BTreeMap<NodeId, Vec<Ticket>> = BTreeMap::new();
     for topic in &topics {
         for id in partitions_of(&topic.name, topic.partitions.len() as i32) {
@@ -107,12 +108,14 @@ pub(super) async fn probe_leaders(target: &NetworkClient, topics: &[String]) -> 
             by_leader.entry(leader).or_default().push(ticket);
         }
     }
-    let answers = join_all(by_leader.iter().map(|(leader, tickets)| probe_leader(target, *leader, tickets))).await;
+
+    let probes = join_all(by_leader.iter().map(|(leader, tickets)| probe_leader(target, *leader, tickets))).await;
     let ids = by_leader
         .values()
-        .zip(answers)
-        .flat_map(|(tickets, answers)| tickets.iter().map(|ticket| &*ticket.id).zip(answers));
+        .zip(probes)
+        .flat_map(|(tickets, probes)| tickets.iter().map(|ticket| &*ticket.id).zip(probes));
     let mut by_partition: HashMap<&TopicPartition, _> = ids.collect();
+
     let mut responses = Responses::new();
     for topic in topics {
         let ids = partitions_of(&topic.name, topic.partitions.len() as i32);

@@ -72,6 +72,7 @@ impl Access {
         if response.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::SECURITY_DISABLED)) {
             return Ok(());
         }
+
         // Brokers silently omit resources that the client may not describe, and only the ACLs reveal that.
         let Some(acls) = self.unless_refused("ACLs", response)? else {
             let hidden = if is_whole { "topics and groups" } else { "groups" };
@@ -81,11 +82,13 @@ impl Access {
             ));
             return Ok(());
         };
+
         if is_whole && let Some(hidden) = hidden_topics(admin, &acls).await? {
             self.notes.push(format!(
                 "the snapshot may be missing topics, because this client is not authorized to describe {hidden}"
             ));
         }
+
         self.records.extend(plan::create_acls(image, &acls));
         Ok(())
     }
@@ -117,6 +120,7 @@ impl Access {
                 listed(users.iter().map(|(user, _)| user))
             ));
         }
+
         for (user, mechanisms) in users {
             let changes = mechanisms?.into_iter().filter_map(|(mechanism, iterations)| {
                 let mechanism = match mechanism {
@@ -144,10 +148,11 @@ impl Access {
         let brokers = admin.describe_cluster().await?.brokers.into_iter().map(|broker| Some(broker.id));
         let resources: Vec<ConfigResource> = [None].into_iter().chain(brokers).map(ConfigResource::Broker).collect();
         let response = admin.describe_configs(&resources, false).await;
-        let response = response.and_then(|each| each.into_iter().map(|(_, configs)| configs).collect());
-        let each: Vec<Vec<_>> = self.unless_refused("dynamic broker configs", response)?.unwrap_or_default();
+        let response = response.and_then(|per_resource| per_resource.into_iter().map(|(_, configs)| configs).collect());
+        let per_resource: Vec<Vec<_>> = self.unless_refused("dynamic broker configs", response)?.unwrap_or_default();
+
         let mut left_out = BTreeSet::new();
-        for (resource, configs) in resources.iter().zip(each) {
+        for (resource, configs) in resources.iter().zip(per_resource) {
             if *resource != ConfigResource::Broker(None) {
                 left_out.extend(configs.into_iter().filter(is_lost).map(|config| config.name));
                 continue;
@@ -161,6 +166,7 @@ impl Access {
                 }));
             }
         }
+
         if !left_out.is_empty() {
             self.notes
                 .push(format!("the snapshot does not include these dynamic broker configs: {}", listed(left_out)));

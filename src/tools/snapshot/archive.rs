@@ -60,6 +60,7 @@ pub(super) fn pack(fs: &dyn FileSystem, root: &Path, to: &Path) -> Result<(), Co
         let mut zstd = zstd::stream::write::Encoder::new(out, LEVEL)?;
         zstd.include_checksum(true)?;
         let mut tar = tar::Builder::new(zstd);
+
         for name in names.iter().map(String::as_str).chain([MANIFEST]) {
             let file = fs.open(&root.join(name), OpenMode::Read)?;
             let mut header = tar::Header::new_gnu();
@@ -67,6 +68,7 @@ pub(super) fn pack(fs: &dyn FileSystem, root: &Path, to: &Path) -> Result<(), Co
             header.set_mode(0o644);
             tar.append_data(&mut header, name, io::BufReader::with_capacity(BUFFER, Stream { file, at: 0 }))?;
         }
+
         tar.into_inner()?.finish()?.into_inner().map_err(io::IntoInnerError::into_error)?;
         file.sync()
     };
@@ -85,6 +87,7 @@ pub(super) fn check_free(fs: &dyn FileSystem, path: &Path) -> Result<(), CopyErr
     if fs.stat(path).map_err(CopyError::file(path))?.is_none_or(|stat| stat.len == 0) {
         return Ok(());
     }
+
     let is_snapshot = || -> io::Result<bool> {
         let zstd = zstd::stream::read::Decoder::new(Stream { file: fs.open(path, OpenMode::Read)?, at: 0 })?;
         for entry in tar::Archive::new(zstd).entries()? {
@@ -112,35 +115,40 @@ pub(super) fn check_free(fs: &dyn FileSystem, path: &Path) -> Result<(), CopyErr
 /// Fails if the archive is corrupt or truncated.
 pub fn unpack(fs: &dyn FileSystem, from: &Path, to: &Path) -> Result<(), CopyError> {
     let file = fs.open(from, OpenMode::Read).map_err(CopyError::file(from))?;
-    let mut last = String::new();
+    let mut last_name = String::new();
     let mut unpacking = || -> io::Result<()> {
         let zstd = zstd::stream::read::Decoder::new(Stream { file: file.clone(), at: 0 })?;
         let mut tar = tar::Archive::new(zstd);
         let mut current_dir = to.to_owned();
         fs.create_dir_all(to)?;
+
         for entry in tar.entries()? {
             let mut entry = entry?;
-            let given = entry.path()?.into_owned();
+            let entry_path = entry.path()?.into_owned();
             let kind = entry.header().entry_type();
             if kind.is_dir() || kind.is_pax_global_extensions() {
                 continue;
             }
+
             // The archive is untrusted, so reject links and any path that escapes the directory.
-            let Some(name) = name_inside(&given).filter(|_| kind.is_file() || kind.is_gnu_sparse()) else {
-                let text = format!("{} is not a snapshot file", given.display());
+            let Some(name) = name_inside(&entry_path).filter(|_| kind.is_file() || kind.is_gnu_sparse()) else {
+                let text = format!("{} is not a snapshot file", entry_path.display());
                 return Err(io::Error::new(io::ErrorKind::InvalidData, text));
             };
-            last = name.display().to_string();
+            last_name = name.display().to_string();
+
             let path = to.join(&name);
             if let Some(dir) = path.parent().filter(|dir| *dir != to && *dir != current_dir) {
                 create_partition_dir(fs, dir)?;
                 current_dir = dir.to_owned();
             }
+
             let mut out =
                 io::BufWriter::with_capacity(BUFFER, Stream { file: fs.open(&path, OpenMode::Fresh)?, at: 0 });
             io::copy(&mut entry, &mut out)?;
             out.flush()?;
         }
+
         // Read to the end of the stream, where zstd verifies the checksum.
         io::copy(&mut tar.into_inner(), &mut io::sink()).map(drop)
     };
@@ -148,10 +156,10 @@ pub fn unpack(fs: &dyn FileSystem, from: &Path, to: &Path) -> Result<(), CopyErr
         if error.kind() == io::ErrorKind::InvalidFilename {
             return CopyError::file(from)(error);
         }
-        let place = if last.is_empty() { String::new() } else { format!(" after {last}") };
+        let position = if last_name.is_empty() { String::new() } else { format!(" after {last_name}") };
         CopyError::file(from)(io::Error::new(
             error.kind(),
-            format!("the archive is damaged or truncated{place}: {error}"),
+            format!("the archive is damaged or truncated{position}: {error}"),
         ))
     })
 }

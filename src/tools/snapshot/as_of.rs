@@ -76,15 +76,15 @@ fn after_last_record(reader: &LogReader, end: Offset) -> Result<Offset, Truncate
         from = end.saturating_sub(step).max(reader.log_start_offset());
         step = step.saturating_mul(16);
 
-        let mut found = None;
+        let mut after_last = None;
         let mut batches = reader.batches(from..end);
         while let Some(batch) = batches.next_batch()? {
             for record in batch.body(MAX_DECOMPRESSED_BYTES)?.iter() {
-                found = Some(record?.offset + 1).filter(|after| *after <= end).or(found);
+                after_last = Some(record?.offset + 1).filter(|after| *after <= end).or(after_last);
             }
         }
-        if let Some(found) = found {
-            return Ok(found);
+        if let Some(after_last) = after_last {
+            return Ok(after_last);
         }
     }
     Ok(0)
@@ -102,6 +102,7 @@ impl AssembledLogDir {
         let mut as_of = PointInTimeRestore { moment, ..PointInTimeRestore::default() };
         let remote = self.remote_ranges(fs.as_ref())?;
         let mut lost: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
+
         // Process the internal topics first, because truncating the other logs requires the groups' offsets.
         let (internal, others): (Vec<_>, Vec<_>) =
             self.unchecked.iter().cloned().partition(|id| id.topic.starts_with("__"));
@@ -109,26 +110,30 @@ impl AssembledLogDir {
             let dir = self.root.join(id.to_string());
             let fail = |error: TruncateToTimeError| CopyError::file(&dir)(std::io::Error::other(error.to_string()));
             let mut log = open_log(fs, &self.root, &id, true, now)?;
+
             let reader = log.reader();
             let start = self.starts.get(&id).copied().unwrap_or(0);
             let cut = reader.end_at(moment).map_err(fail)?;
-            let first = reader.log_start_offset();
-            if remote.contains_key(&id) && (cut == Some(first) || first == reader.log_end_offset()) {
-                return Err(CopyError::RemoteMoment { partition: id, offset: first });
+            let log_start = reader.log_start_offset();
+            if remote.contains_key(&id) && (cut == Some(log_start) || log_start == reader.log_end_offset()) {
+                return Err(CopyError::RemoteMoment { partition: id, offset: log_start });
             }
+
             as_of.cuts.extend(cut.map(|cut| (id.clone(), cut)));
             let is_internal = id.topic.starts_with("__");
             let cut_offset = cut.unwrap_or(reader.log_end_offset());
-            let known = after_last_record(&reader, cut_offset).map_err(fail)?;
-            if known < cut_offset {
-                as_of.unknown.insert(id.clone(), known);
+            let last_record_end = after_last_record(&reader, cut_offset).map_err(fail)?;
+            if last_record_end < cut_offset {
+                as_of.unknown.insert(id.clone(), last_record_end);
             }
+
             if let Some(cause) = self.loss(&id, &reader, start, cut_offset).map_err(fail)? {
                 match is_internal {
                     true => _ = as_of.lossy.insert(id.clone()),
                     false => _ = lost.entry(cause).or_default().insert(id.topic.clone()),
                 }
             }
+
             as_of.add_offsets(&id, &reader, cut_offset)?;
             if let Some(cut) = cut.filter(|_| PointInTimeRestore::is_truncated(&id.topic)) {
                 let mut schemas = Vec::new();
@@ -139,10 +144,12 @@ impl AssembledLogDir {
                     let note_older = |record: &RecordView<'_>| has_older |= record.timestamp < moment;
                     walk_records(&reader, cut.max(start), note_older).map_err(fail)?;
                 }
+
                 if has_older {
                     let cause = "a partition is cut at its first newer record, which was followed by older records";
                     lost.entry(cause).or_default().insert(id.topic.clone());
                 }
+
                 let read_to = self.read_by_pipelines(&as_of, &id).min(reader.log_end_offset());
                 let note_outcome = |batch: &Batch<'_>| {
                     if let Some(committed) = outcome(batch) {
@@ -151,6 +158,7 @@ impl AssembledLogDir {
                     }
                 };
                 walk(&reader, cut, note_outcome).map_err(fail)?;
+
                 // Deleted records stay deleted, and their offsets are never reused.
                 match cut <= start {
                     true => log.truncate_fully_and_start_at(start, now)?,
@@ -173,11 +181,13 @@ impl AssembledLogDir {
             if let Some(since) = since.map_err(|error| fail(error.into()))? {
                 walk(&reader, since.offset, note_commit).map_err(fail)?;
             }
+
             log.close_unsynced(now)?;
             let end = log.log_end_offset();
             self.cleaned.entry(id.clone()).and_modify(|to| *to = end.min(*to));
             self.ends.insert(id, end);
         }
+
         for (cause, topics) in lost {
             self.notes.extend(
                 topics.into_iter().map(|topic| format!("topic {topic} may be missing records from that time: {cause}")),

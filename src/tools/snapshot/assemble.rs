@@ -163,14 +163,16 @@ fn choose<'a>(
     let mut chosen = Chosen::new();
     for part in parts {
         for copied in &part.led {
-            let known = chosen.get(&copied.id());
-            if known.is_none_or(|(_, known)| known.leader_epoch < copied.leader_epoch) {
+            let current = chosen.get(&copied.id());
+            if current.is_none_or(|(_, current)| current.leader_epoch < copied.leader_epoch) {
                 chosen.insert(copied.id(), (part, copied));
             }
         }
     }
+
     // Skip the partitions of topics that were deleted after the cut.
     chosen.retain(|id, _| image.partition(&id.topic, id.partition).is_some());
+
     let followed: BTreeSet<&TopicPartition> = parts.iter().flat_map(|part| &part.followed).collect();
     for topic in image.topics().filter(|topic| is_copied(&topic.name, topics)) {
         for (index, partition) in (0..).zip(&topic.partitions) {
@@ -213,10 +215,12 @@ pub fn assemble(
     if let Some(topic) = unknown {
         return Err(CopyError::UnknownTopic(topic.clone()));
     }
+
     let chosen = choose(image, parts, spec.topics)?;
     fs.create_dir_all(root).map_err(CopyError::file(root))?;
     let topics = image.topics().map(|topic| topic.name.as_str()).filter(|topic| is_copied(topic, spec.topics));
     check_topics(fs.as_ref(), root, topics).map_err(CopyError::file(root))?;
+
     for (id, (part, _)) in &chosen {
         let name = id.to_string();
         let from = part.dir.join(&name);
@@ -225,17 +229,20 @@ pub fn assemble(
             fs.rename(&from, &to).map_err(CopyError::file(&from))?;
         }
     }
+
     // The per-broker directories now contain only metadata and partitions whose leader has changed.
     for part in parts.iter().filter(|part| part.dir != root) {
         if fs.stat(&part.dir).map_err(CopyError::file(&part.dir))?.is_some() {
             fs.remove_dir_all(&part.dir).map_err(CopyError::file(&part.dir))?;
         }
     }
-    let latest =
+
+    let latest_epoch =
         |topic: &str, index: i32| chosen.get(&TopicPartition::new(topic, index)).map(|(_, copied)| copied.leader_epoch);
-    let on_one = |_: &str, _: i32| spec.only.into_iter().collect();
-    let replicas = spec.only.map(|_| &on_one as &dyn Fn(&str, i32) -> Vec<NodeId>);
-    let copy = image.copy(|topic| is_copied(topic, spec.topics), replicas, latest)?;
+    let single_replica = |_: &str, _: i32| spec.only.into_iter().collect();
+    let replicas = spec.only.map(|_| &single_replica as &dyn Fn(&str, i32) -> Vec<NodeId>);
+    let copy = image.copy(|topic| is_copied(topic, spec.topics), replicas, latest_epoch)?;
+
     let unchecked: Vec<TopicPartition> =
         chosen.iter().filter(|(_, (_, copied))| copied.has_open_transaction).map(|(id, _)| id.clone()).collect();
     let offsets = |offset: fn(&BrokerSnapshotPartition) -> i64| -> CheckpointOffsets {
@@ -244,6 +251,7 @@ pub fn assemble(
     let ends = offsets(|copied| copied.log_end);
     let starts = offsets(|copied| copied.log_start);
     let cleaned = offsets(|copied| copied.cleaned_to);
+
     let replicas = image.topics().filter(|topic| copy.topic(&topic.name).is_some()).map(|topic| {
         (topic.name.clone(), topic.partitions.iter().map(|partition| partition.replicas.clone()).collect())
     });
@@ -287,13 +295,15 @@ impl AssembledLogDir {
             (checkpoint::LOG_START, &self.starts),
             (checkpoint::CLEANER, &self.cleaned),
         ];
+
         for (name, offsets) in checkpoints {
-            let own = offsets.iter().filter(|(id, _)| self.has_replica(id, target.meta.node_id));
-            let own: CheckpointOffsets = own.map(|(id, offset)| (id.clone(), *offset)).collect();
-            if !own.is_empty() {
-                write(name, &checkpoint::encode(&own))?;
+            let hosted = offsets.iter().filter(|(id, _)| self.has_replica(id, target.meta.node_id));
+            let hosted: CheckpointOffsets = hosted.map(|(id, offset)| (id.clone(), *offset)).collect();
+            if !hosted.is_empty() {
+                write(name, &checkpoint::encode(&hosted))?;
             }
         }
+
         write_metadata(fs, &target.root, &self.image, voters, durability, now)?;
         write(meta_properties::FILE, &target.meta.encode())?;
         write(CLEAN_SHUTDOWN, "{\"version\":0,\"brokerEpoch\":-1}")
@@ -353,9 +363,11 @@ pub fn distribute(
             Some(TopicPartition::new(topic, index.parse().ok()?))
         })
         .collect();
+
     for target in targets {
         fs.create_dir_all(&target.root).map_err(CopyError::file(&target.root))?;
     }
+
     for id in &ids {
         let name = id.to_string();
         let from = copy.root.join(&name);
@@ -369,6 +381,7 @@ pub fn distribute(
             fs.rename(&from, &target.root.join(&name)).map_err(CopyError::file(&from))?;
         }
     }
+
     targets.iter().try_for_each(|target| copy.finish(fs, target, voters, durability, now))
 }
 

@@ -70,24 +70,27 @@ impl Destination {
     /// # Errors
     /// [`CopyError::NotEmpty`] if `dir` contains other files or another command is writing to it; file system errors.
     pub fn claim(fs: &SharedFs, dir: &Path, durability: FsyncMode) -> Result<Destination, CopyError> {
-        let mark = dir.join(INCOMPLETE);
-        let failed = || CopyError::file(dir);
-        fs.create_dir_all(dir).map_err(failed())?;
-        let was_interrupted = fs.stat(&mark).map_err(failed())?.is_some();
+        let marker = dir.join(INCOMPLETE);
+        let file_error = || CopyError::file(dir);
+        fs.create_dir_all(dir).map_err(file_error())?;
+
+        let was_interrupted = fs.stat(&marker).map_err(file_error())?.is_some();
         let not_empty = |path: PathBuf| CopyError::NotEmpty { dir: dir.to_owned(), example: path };
         let is_leftover = |parent: &Path, entry: &DirEntry| {
             was_interrupted && (entry.name == INCOMPLETE || is_written(dir, parent, entry))
         };
-        if let Some(foreign) = ownership::first_foreign(fs.as_ref(), dir, &is_leftover).map_err(failed())? {
+        if let Some(foreign) = ownership::first_foreign(fs.as_ref(), dir, &is_leftover).map_err(file_error())? {
             return Err(not_empty(foreign));
         }
-        let lock = fs.lock(&mark).map_err(|error| match error.kind() {
-            io::ErrorKind::WouldBlock => not_empty(mark.clone()),
-            _ => failed()(error),
+
+        let lock = fs.lock(&marker).map_err(|error| match error.kind() {
+            io::ErrorKind::WouldBlock => not_empty(marker.clone()),
+            _ => file_error()(error),
         })?;
         let destination =
             Destination { fs: fs.clone(), dir: dir.to_owned(), durability, is_complete: false, _lock: lock };
         destination.sync_names()?;
+
         if was_interrupted {
             clear(fs.as_ref(), dir)?;
         }

@@ -118,13 +118,14 @@ pub fn diff(
     let limit = options.limit;
     let ours = contents(here, topics)?;
     let theirs = contents(there, topics)?;
-    let mut found = Vec::new();
+
+    let mut differences = Vec::new();
     for (name, pair) in pairs(&ours.topics, &theirs.topics) {
-        let before = found.len();
+        let count_before = differences.len();
         if let (Some(our), Some(their)) = pair {
-            found.extend(settings(our, their));
+            differences.extend(settings(our, their));
             if options.by_key {
-                records::compare_by_key((here, there), name, options, &mut found)?;
+                records::compare_by_key((here, there), name, options, &mut differences)?;
             }
             for (partition, leaders) in (0..).zip(our.leaders.iter().zip(&their.leaders)).filter(|_| !options.by_key) {
                 let shared = match leaders {
@@ -133,25 +134,27 @@ pub fn diff(
                     }
                     _ => Vec::new(),
                 };
-                records::compare((here, there), (name, partition), &shared, options, &mut found)?;
+                records::compare((here, there), (name, partition), &shared, options, &mut differences)?;
             }
         } else {
             let exists = |topic: Option<&Topic>| topic.map(|_| "exists".to_owned());
-            found.push(Difference {
+            differences.push(Difference {
                 what: "topic",
                 here: exists(pair.0),
                 there: exists(pair.1),
                 ..Difference::default()
             });
         }
-        found[before..].iter_mut().for_each(|difference| difference.topic.clone_from(name));
-        if found.len() >= limit {
+
+        differences[count_before..].iter_mut().for_each(|difference| difference.topic.clone_from(name));
+        if differences.len() >= limit {
             break;
         }
     }
+
     let has_offsets = !options.by_key && !options.ignores("offset");
     let offsets = pairs(&ours.offsets, &theirs.offsets).filter(|(_, (our, their))| has_offsets && our != their);
-    found.extend(offsets.map(|((group, id), (our, their))| Difference {
+    differences.extend(offsets.map(|((group, id), (our, their))| Difference {
         what: "offset",
         topic: id.topic.clone(),
         partition: Some(id.partition),
@@ -160,29 +163,31 @@ pub fn diff(
         there: their.map(ToString::to_string),
         ..Difference::default()
     }));
-    found.truncate(limit);
-    Ok(found)
+
+    differences.truncate(limit);
+    Ok(differences)
 }
 
 /// Returns the differences in partition count and configs between two topics.
 fn settings(ours: &Topic, theirs: &Topic) -> Vec<Difference> {
-    let mut found = Vec::new();
+    let mut differences = Vec::new();
     let counts = [ours, theirs].map(|topic| topic.leaders.len());
     if counts[0] != counts[1] {
         let [here, there] = counts.map(|count| Some(count.to_string()));
-        found.push(Difference { what: "partitions", here, there, ..Difference::default() });
+        differences.push(Difference { what: "partitions", here, there, ..Difference::default() });
     }
+
     let is_mirror = ours.is_mirror || theirs.is_mirror;
     let [ours, theirs] = [ours, theirs].map(|topic| if is_mirror { &topic.followed } else { &topic.configs });
     let configs = pairs(ours, theirs).filter(|(_, (our, their))| our != their);
-    found.extend(configs.map(|(name, (our, their))| Difference {
+    differences.extend(configs.map(|(name, (our, their))| Difference {
         what: "config",
         name: Some(name.clone()),
         here: our.cloned(),
         there: their.cloned(),
         ..Difference::default()
     }));
-    found
+    differences
 }
 
 /// Returns each key of either map, with its value in each map.
@@ -197,26 +202,29 @@ fn pairs<'a, K: Ord, V>(
 fn contents(admin: &Admin, wanted: Option<&[String]>) -> Result<ClusterContents, DiffError> {
     admin.network().connector().runtime.clone().block_on(async {
         let is_wanted = |name: &str| wanted.is_none_or(|wanted| wanted.iter().any(|other| other == name));
-        let found = admin.list_topics(false).await?;
-        let found: Vec<_> = found.into_iter().filter(|topic| is_wanted(&topic.name)).collect();
+        let listed = admin.list_topics(false).await?;
+        let listed: Vec<_> = listed.into_iter().filter(|topic| is_wanted(&topic.name)).collect();
         let resources: Vec<ConfigResource> =
-            found.iter().map(|topic| ConfigResource::Topic(topic.name.to_string())).collect();
+            listed.iter().map(|topic| ConfigResource::Topic(topic.name.to_string())).collect();
         let configs = admin.describe_configs(&resources, false).await?;
+
         let mut topics = BTreeMap::new();
-        for (topic, (_, configs)) in found.iter().zip(configs) {
+        for (topic, (_, configs)) in listed.iter().zip(configs) {
             let configs = configs?;
             let followed = configs.iter().filter(|config| mirror::FOLLOWED.contains(&config.name.as_str()));
             let followed =
                 followed.map(|entry| (entry.name.clone(), entry.value.clone().unwrap_or_default())).collect();
             let is_mirror = mirror_state(&configs).is_some();
-            let own = configs.into_iter().filter(|config| config.source == TOPIC_CONFIG_SOURCE);
+
+            let overrides = configs.into_iter().filter(|config| config.source == TOPIC_CONFIG_SOURCE);
             // This config always differs between forks.
-            let own = own.filter(|config| config.name != key::REMOTE_LOG_RESTORE_FROM.name());
-            let own = own.filter(|config| !mirror::is_own_key(&config.name));
-            let configs = own.map(|config| (config.name, config.value.unwrap_or_default())).collect();
+            let overrides = overrides.filter(|config| config.name != key::REMOTE_LOG_RESTORE_FROM.name());
+            let overrides = overrides.filter(|config| !mirror::is_own_key(&config.name));
+            let configs = overrides.map(|config| (config.name, config.value.unwrap_or_default())).collect();
             let leaders = topic.partitions.iter().map(|partition| partition.leader).collect();
             topics.insert(topic.name.to_string(), Topic { leaders, is_mirror, configs, followed });
         }
+
         let mut offsets = BTreeMap::new();
         for group in admin.list_groups().await? {
             let positions = match group.is_share_group() {
@@ -230,8 +238,8 @@ fn contents(admin: &Admin, wanted: Option<&[String]>) -> Result<ClusterContents,
                 Err(error) if error.code() == Some(ErrorCode::GROUP_ID_NOT_FOUND) => continue,
                 positions => positions?,
             };
-            let own = positions.into_iter().filter(|(id, _)| is_wanted(&id.topic));
-            offsets.extend(own.map(|(id, offset)| ((group.id.clone(), id), offset)));
+            let selected = positions.into_iter().filter(|(id, _)| is_wanted(&id.topic));
+            offsets.extend(selected.map(|(id, offset)| ((group.id.clone(), id), offset)));
         }
         Ok(ClusterContents { topics, offsets })
     })
@@ -245,6 +253,7 @@ pub fn diff_table(differences: &[Difference]) -> Result<RecordBatch, ArrowError>
     let mut texts: [StringBuilder; 5] = std::array::from_fn(|_| StringBuilder::new());
     let mut partitions = Int32Builder::new();
     let mut offsets = Int64Builder::new();
+
     for difference in differences {
         let [what, topic, name, here, there] = &mut texts;
         what.append_value(difference.what);
@@ -255,6 +264,7 @@ pub fn diff_table(differences: &[Difference]) -> Result<RecordBatch, ArrowError>
         partitions.append_option(difference.partition);
         offsets.append_option(difference.offset);
     }
+
     let [what, topic, name, here, there] = texts.map(|mut text| Arc::new(text.finish()) as ArrayRef);
     RecordBatch::try_from_iter_with_nullable([
         ("what", what, false),

@@ -155,10 +155,12 @@ fn seal(fs: &dyn FileSystem, root: &Path, manifest: Manifest) -> Result<Manifest
         };
         listed.insert(name, info);
     }
+
     for entry in fs.list(root).map_err(CopyError::file(root))?.into_iter().filter(|entry| entry.is_dir) {
         let dir = root.join(entry.name);
         fs.sync_dir(&dir).map_err(CopyError::file(&dir))?;
     }
+
     let mut manifest = Manifest { format: FORMAT, files: listed, ..manifest };
     manifest.crc = Some(manifest.checksum());
     let path = root.join(MANIFEST);
@@ -188,6 +190,7 @@ impl Manifest {
         let Some(text) = read_file(fs, &path, MAX_LEN).map_err(CopyError::file(&path))? else {
             return Err(damaged(root, format!("path does not exist or is not a complete snapshot (no {MANIFEST})")));
         };
+
         let manifest: Manifest = serde_json::from_slice(&text).map_err(|error| damaged(&path, error.to_string()))?;
         if manifest.format != FORMAT {
             return Err(damaged(&path, format!("its format is {}: this version reads {FORMAT}", manifest.format)));
@@ -195,11 +198,13 @@ impl Manifest {
         if manifest.crc.is_some_and(|crc| crc != manifest.checksum()) {
             return Err(damaged(&path, "its content has changed since the snapshot was taken".to_owned()));
         }
+
         if let Some(name) =
             files(fs, root)?.into_iter().find(|name| is_read(name) && !manifest.files.contains_key(name))
         {
             return Err(damaged(&root.join(name), "the file was added since the snapshot was taken".to_owned()));
         }
+
         for (name, info) in &manifest.files {
             let path = root.join(name);
             let Some(stat) = fs.stat(&path).map_err(CopyError::file(&path))? else {
@@ -276,6 +281,7 @@ impl AssembledLogDir {
         let cluster_id = self.begin_incarnation(fs, &lineage, values, now)?;
         let target = TargetLogDir { root: self.root.clone(), meta: identity(&cluster_id, node) };
         self.finish(fs.as_ref(), &target, &target.voters(), FsyncMode::Lazy, now)?;
+
         let is_private = contains_secrets(&self.image);
         let AssembledLogDir { replicas, notes, defaults, root, .. } = self;
         let manifest = Manifest {
@@ -315,6 +321,7 @@ fn publish(workspace: &Workspace, is_private: bool) -> Result<(), CopyError> {
         }
         return workspace.move_out(&workspace.file());
     }
+
     if check_free(fs, path)? {
         workspace.keep_access(&workspace.snapshot_dir())?;
         workspace.set_aside()?;
@@ -331,10 +338,12 @@ fn check_free(fs: &dyn FileSystem, path: &Path) -> Result<bool, CopyError> {
     if fs.stat(path).map_err(CopyError::file(path))?.is_none() {
         return Ok(false);
     }
+
     let text = read_file(fs, &path.join(MANIFEST), MAX_LEN).map_err(CopyError::file(path))?;
     let older = text.and_then(|text| serde_json::from_slice::<Manifest>(&text).ok());
     let (files, subdirs) = older.as_ref().map(|older| (&older.files, older.subdirs())).unzip();
     let is_listed = |name: &str| files.is_some_and(|files| name == MANIFEST || files.contains_key(name));
+
     let mut others = Vec::new();
     for entry in list(fs, path)? {
         if subdirs.as_ref().is_some_and(|subdirs| subdirs.contains(entry.name.as_str())) {
@@ -344,6 +353,7 @@ fn check_free(fs: &dyn FileSystem, path: &Path) -> Result<bool, CopyError> {
             others.push(entry.name);
         }
     }
+
     let Some(other) = others.into_iter().filter(|name| !is_listed(name)).min() else { return Ok(true) };
     let text = format!(
         "the directory contains other files, such as {other}: specify a new path, or the path of an existing \

@@ -35,10 +35,11 @@ impl AssembledLogDir {
         for id in &self.unchecked {
             let (topic, _) = plan::topic_values(&self.image, &values, &id.topic);
             let limit = topic.get(key::RETENTION_MS);
-            let deletes = topic.get(key::CLEANUP_POLICY).iter().any(|policy| policy == "delete");
-            if limit < 0 || !deletes || expired.contains_key(&id.topic) {
+            let has_delete_policy = topic.get(key::CLEANUP_POLICY).iter().any(|policy| policy == "delete");
+            if limit < 0 || !has_delete_policy || expired.contains_key(&id.topic) {
                 continue;
             }
+
             let mut log = open_log(fs, &self.root, id, true, now)?;
             let start = self.starts.get(id).copied().unwrap_or(0);
             let oldest = log.segment_infos(now)?.into_iter().find(|segment| segment.end > start);
@@ -48,6 +49,7 @@ impl AssembledLogDir {
             }
         }
         self.notes.extend(expired.into_iter().map(|(topic, limit)| expired_records(topic, limit)));
+
         let groups = expiring_groups(fs, &self.root, &self.image, &values, now)?;
         if !groups.is_empty() {
             self.notes.push(format!(

@@ -191,7 +191,8 @@ impl SnapshotWriter<'_> {
         values: &ConfigValues,
     ) -> Result<(), FetchedError> {
         let clock = self.admin.network().connector().clock.clone();
-        let began = clock.monotonic();
+        let started_at = clock.monotonic();
+
         let mut round = 0;
         let mut is_first = true;
         let groups = loop {
@@ -203,16 +204,19 @@ impl SnapshotWriter<'_> {
                 Err(_) if self.wait(watch.has_deletions()) => continue,
                 ended => ended?,
             };
+
             round += 1;
             if overtaken.is_empty() || round == MAX_ROUNDS {
                 self.copy.notes.extend(note.into_iter().chain(overtaken));
                 break groups;
             }
         };
+
         self.add_schemas(topics.is_none(), mask)?;
         if let Some(mask) = mask {
             mask.check().map_err(FetchedError::Mask)?;
         }
+
         let access = self.wait(Access::read(self.admin, &self.copy.image, topics.is_none()))?;
         let copy = &mut self.copy;
         access.records.iter().try_for_each(|record| copy.image.apply(record))?;
@@ -222,7 +226,8 @@ impl SnapshotWriter<'_> {
             write_positions(self.fs, &copy.root, &mut copy.image, self.node, &groups.positions, values, self.now);
         copy.ends.extend(written.map_err(CopyError::from)?);
         copy.notes.extend(groups.notes.into_iter().chain(access.notes));
-        let elapsed_ms = clock.monotonic().saturating_sub(began).as_millis();
+
+        let elapsed_ms = clock.monotonic().saturating_sub(started_at).as_millis();
         let tombstones_at_risk =
             self.topics.iter().filter(|(_, topic)| topic.has_gaps && topic.tombstone_ms <= elapsed_ms);
         copy.notes.extend(tombstones_at_risk.map(|(name, _)| {
@@ -264,16 +269,18 @@ impl SnapshotWriter<'_> {
                     self.fs.remove_dir_all(&dir).map_err(CopyError::file(&dir))?;
                 }
             }
+
             copy.image.apply(&MetadataRecord::RemoveTopic(RemoveTopicRecord { topic_id: topic.ids.1 }))?;
             copy.ends.retain(|id, _| id.topic != name);
             copy.starts.retain(|id, _| id.topic != name);
             copy.replicas.remove(&name);
-            let has_new = if current.contains_key(name.as_str()) {
+
+            let suffix = if current.contains_key(name.as_str()) {
                 ", and includes the new topic with the same name"
             } else {
                 ""
             };
-            copy.notes.push(format!("topic {name} was deleted during the snapshot: the snapshot omits it{has_new}"));
+            copy.notes.push(format!("topic {name} was deleted during the snapshot: the snapshot omits it{suffix}"));
         }
         Ok(())
     }
@@ -301,6 +308,7 @@ impl SnapshotWriter<'_> {
             Some(known) => known.ids.1,
             None => self.add_configs(topic)?,
         };
+
         let image = &mut self.copy.image;
         let known = image.topic(&topic.name).map_or(0, |known| known.partitions.len());
         for (index, partition) in (0..).zip(&topic.partitions).skip(known) {
@@ -315,6 +323,7 @@ impl SnapshotWriter<'_> {
                 ..Default::default()
             }))?;
         }
+
         let replicas = topic.partitions.iter().map(|partition| partition.replicas.clone()).collect();
         self.copy.replicas.insert(topic.name.to_string(), replicas);
         Ok(())
@@ -328,6 +337,7 @@ impl SnapshotWriter<'_> {
         self.copy.image.apply(&MetadataRecord::Topic(TopicRecord { name: Str::from(&*topic.name), topic_id: id }))?;
         let added = FetchedTopic { ids: (topic.id, id), tombstone_ms: u128::MAX, has_gaps: false };
         let added = self.topics.entry(topic.name.to_string()).or_insert(added);
+
         for (_, configs) in described {
             if let Err(error) = &configs
                 && error.is_unavailable()
@@ -341,6 +351,7 @@ impl SnapshotWriter<'_> {
                 self.copy.image.set_config((ResourceType::Topic, &topic.name), key::RETENTION_MS.name(), Some("-1"))?;
                 continue;
             }
+
             for config in configs? {
                 let name = &config.name;
                 let value = config.value.as_deref();
@@ -388,16 +399,18 @@ impl SnapshotWriter<'_> {
     /// Returns a message for each kind of inconsistency that concurrent changes may have caused in a round.
     fn inconsistencies(
         &self,
-        found: &BTreeMap<TopicPartition, PartitionObservations>,
+        observations: &BTreeMap<TopicPartition, PartitionObservations>,
     ) -> Result<Vec<String>, ClientError> {
-        let compacted = found.iter().filter(|(_, found)| found.has_gaps).map(|(id, _)| id.clone());
+        let compacted = observations.iter().filter(|(_, observations)| observations.has_gaps).map(|(id, _)| id.clone());
         let ends = self.wait(offsets(self.admin, compacted.collect(), LATEST))?;
         let grown = ends.iter().filter(|(id, end)| self.copy.ends.get(*id) < Some(*end)).map(|(id, _)| id);
-        let ended: BTreeSet<&ProducerId> = found.values().flat_map(|found| &found.ended).collect();
-        let is_torn = |found: &PartitionObservations| {
-            found.open.difference(&found.ended).any(|producer| ended.contains(producer))
+
+        let ended: BTreeSet<&ProducerId> = observations.values().flat_map(|observations| &observations.ended).collect();
+        let is_torn = |observations: &PartitionObservations| {
+            observations.open.difference(&observations.ended).any(|producer| ended.contains(producer))
         };
-        let torn = found.iter().filter(|(_, found)| is_torn(found)).map(|(id, _)| id);
+        let torn = observations.iter().filter(|(_, observations)| is_torn(observations)).map(|(id, _)| id);
+
         let causes: [(Vec<_>, _); 2] = [
             (grown.collect(), "keys that were overwritten and compacted while it was taken"),
             (torn.collect(), "records of a transaction that ended while it was taken"),
@@ -439,20 +452,24 @@ impl SnapshotWriter<'_> {
         let start = copied.unwrap_or(first);
         let mut log_start = first;
         let mut range = PartitionOffsetRange { partition: id.partition, start, end: offsets.end.max(start) };
-        let found = loop {
+
+        let observations = loop {
             match self.add_records(part, range, mask) {
-                Err(FetchedError::Scan(ScanError::Gone { log_start: now, .. })) if now.min(range.end) > range.start => {
+                Err(FetchedError::Scan(ScanError::Gone { log_start: new_start, .. }))
+                    if new_start.min(range.end) > range.start =>
+                {
                     self.fs.remove_dir_all(&dir).map_err(CopyError::file(&dir))?;
                     self.copy.ends.remove(id);
-                    range.start = now.min(range.end);
+                    range.start = new_start.min(range.end);
                     log_start = range.start;
                 }
                 added => break added?,
             }
         };
+
         self.copy.notes.extend((log_start > first).then(|| deleted_meanwhile(id, first..log_start)));
         self.copy.starts.extend((log_start > 0).then(|| (id.clone(), log_start)));
-        Ok(found)
+        Ok(observations)
     }
 
     /// Copies the records in `range` of a partition.
@@ -464,8 +481,9 @@ impl SnapshotWriter<'_> {
     ) -> Result<PartitionObservations, FetchedError> {
         let mut log = open_log(self.fs, &self.copy.root, partition, self.copy.ends.contains_key(partition), self.now)?;
         let mut last_producer = -1;
-        let mut found = PartitionObservations { next: range.start, ..PartitionObservations::default() };
+        let mut observations = PartitionObservations { next: range.start, ..PartitionObservations::default() };
         log.set_topic_id(*topic_id)?;
+
         let mut cursor = (range.start < range.end).then(|| source.open(range, false)).transpose()?;
         while let Some(chunk) = cursor.as_mut().map_or(Ok(None), |cursor| cursor.next())? {
             for batch in batches(&chunk.batches) {
@@ -479,12 +497,14 @@ impl SnapshotWriter<'_> {
                 if offset >= range.end {
                     break;
                 }
+
                 // The first batch may start before or after the log start offset, because compaction does not move that
                 // offset.
                 if log.log_end_offset() == 0 && offset.min(range.start) > 0 {
                     log.truncate_fully_and_start_at(offset.min(range.start), self.now)?;
                 }
-                found.add(&batch, *recent);
+
+                observations.add(&batch, *recent);
                 last_producer = batch.producer_id().max(last_producer);
                 let bytes = match mask {
                     Some(mask) if !batch.is_control() => {
@@ -496,23 +516,26 @@ impl SnapshotWriter<'_> {
                 appended.map_err(|error: AppendError| fail(offset, error.to_string()))?;
             }
         }
+
         if log.log_end_offset() == 0 && range.end > 0 {
             // All records were deleted. Start the log at the source's offset, so that their offsets are not reused.
             log.truncate_fully_and_start_at(range.start, self.now)?;
         }
         log.close_unsynced(self.now)?;
+
         if log.log_end_offset() < range.end {
             // Compaction removed the last records, so create an empty segment whose name preserves the log end offset.
             let path = log.dir().join(format!("{:020}.log", range.end));
             self.fs.open(&path, OpenMode::Create).map_err(CopyError::file(&path))?;
         }
+
         self.copy.image.set_next_producer_id(last_producer.saturating_add(1))?;
         self.copy.ends.insert(partition.clone(), log.log_end_offset().max(range.end));
         let open = log.producers().describe().into_iter().filter(|(_, entry)| entry.current_txn_first_offset.is_some());
         Ok(PartitionObservations {
             open: open.map(|(id, _)| id).collect(),
-            has_gaps: found.has_gaps || found.next < range.end,
-            ..found
+            has_gaps: observations.has_gaps || observations.next < range.end,
+            ..observations
         })
     }
 }
@@ -536,8 +559,9 @@ async fn wait_for_commits(admin: &Admin) -> Result<Option<String>, ClientError> 
             )));
         }
         clock.sleep(POLL_INTERVAL).await;
-        let still = committing().await?;
-        waiting.retain(|transaction| still.contains(transaction));
+
+        let still_committing = committing().await?;
+        waiting.retain(|transaction| still_committing.contains(transaction));
     }
     Ok(None)
 }

@@ -54,6 +54,7 @@ impl Groups {
                 Ok(has_positions) => configured.extend((has_positions || is_whole).then_some(group.id)),
             }
         }
+
         for id in configured {
             groups.add_configs(admin, &id).await?;
         }

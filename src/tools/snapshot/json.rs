@@ -74,6 +74,7 @@ impl<'a, 'p> Walk<'a, 'p> {
             b'{' => b"{}",
             _ => return self.scalar(is_named),
         };
+
         self.token(&brackets[..1], is_named);
         let mut has_more = self.json.open(brackets[1])?;
         while has_more {
@@ -107,6 +108,7 @@ impl<'a, 'p> Walk<'a, 'p> {
     fn field(&mut self, fields: &[Field<'_>], mut is_named: bool, depth: usize) -> Option<()> {
         self.json.before_name()?;
         let quoted = self.json.skip()?;
+
         let mut inner = Vec::new();
         let name = raw::string(quoted)?;
         for (index, field) in fields {
@@ -118,6 +120,7 @@ impl<'a, 'p> Walk<'a, 'p> {
                 rest => inner.extend(rest.and_then(|rest| rest.strip_prefix('.')).map(|rest| (*index, rest))),
             }
         }
+
         self.token(quoted, is_named);
         self.json.after_name()?;
         self.value(&inner, is_named, depth)

@@ -22,6 +22,7 @@ pub(super) fn read(reader: &LogReader, cut: Offset) -> Result<Vec<Record>, Trunc
         // Skip undecodable records, as the registry does.
         let decoded = Record::decode(record.key.unwrap_or_default(), record.value);
         let Ok(Some(Record::Schema { subject, mut version, schema })) = decoded else { return };
+
         match (schema, record.offset < cut) {
             (Some(schema), true) => _ = ids.insert((subject, version), schema.id),
             (None, true) => _ = ids.remove(&(subject, version)),

@@ -64,6 +64,7 @@ pub(super) fn remote_ranges(
             if fs.stat(&dir).map_err(CopyError::file(&dir))?.is_none() {
                 continue;
             }
+
             let names = fs.list(&dir).map_err(CopyError::file(&dir))?;
             let first = names.iter().filter_map(|entry| strandline_log::ownership::segment_base(&entry.name)).min();
             let range = starts.get(&id).copied().unwrap_or(0)..first.unwrap_or(0);
@@ -118,6 +119,7 @@ impl AssembledLogDir {
         // Save the end offsets before recovery appends markers that the origin does not have.
         let mut continued = self.ends.clone();
         continued.extend(lineage.as_of.into_iter().flat_map(|as_of| as_of.cuts.clone()));
+
         let copy = SnapshotRecoveryInput {
             root: &self.root,
             image: &self.image,
@@ -128,13 +130,15 @@ impl AssembledLogDir {
         let settled = settle(fs.clone(), &copy, values, now)?;
         self.ends.extend(settled.ends);
         self.notes.extend(settled.notes);
+
         let next_epoch = |topic: &str, index: i32| {
-            let known = self.image.partition(topic, index)?.leader_epoch;
+            let in_metadata = self.image.partition(topic, index)?.leader_epoch;
             let in_log = settled.epochs.get(&TopicPartition::new(topic, index));
-            Some(in_log.map_or(known, |in_log| known.max(*in_log)).saturating_add(1))
+            Some(in_log.map_or(in_metadata, |in_log| in_metadata.max(*in_log)).saturating_add(1))
         };
         self.image = self.image.copy(|_| true, None, next_epoch)?;
         self.image.set_next_producer_id(settled.next_producer_id)?;
+
         self.end_mirrors()?;
         self.record_origins(fs.as_ref(), lineage, &continued, &settled.aborted)?;
         Ok(Uuid::random().to_string())
@@ -179,19 +183,21 @@ impl AssembledLogDir {
                 changes.extend(earlier.map(|_| (name.to_owned(), None)));
                 continue;
             };
+
             let prefix = store_prefix(cluster_id, name, topic.id);
             let ids = || (0..).zip(&topic.partitions).map(|(index, _)| TopicPartition::new(name, index));
-            let shares = lineage.shares_segments && is_tiered(image, name);
+            let shares_segments = lineage.shares_segments && is_tiered(image, name);
             let lacks_records = ids().any(|id| remote.contains_key(&id));
-            let before = earlier
+            let ancestors = earlier
                 .iter()
                 .flat_map(TopicOrigin::incarnations)
                 .filter(|incarnation| is_table && incarnation.folder != prefix);
-            let before: Vec<TopicOrigin> =
-                before.map(|incarnation| TopicOrigin { earlier: None, ..incarnation.clone() }).collect();
+            let ancestors: Vec<TopicOrigin> =
+                ancestors.map(|incarnation| TopicOrigin { earlier: None, ..incarnation.clone() }).collect();
+
             // A snapshot already has this config, with the end offsets from before its own markers.
             let earlier = earlier.filter(|earlier| earlier.folder == prefix);
-            let end = |id: TopicPartition| match lacks_records && !shares {
+            let end = |id: TopicPartition| match lacks_records && !shares_segments {
                 true => remote.get(&id).map_or(0, |range| range.end),
                 false => {
                     let end = continued.get(&id).copied().unwrap_or(0);
@@ -201,27 +207,30 @@ impl AssembledLogDir {
                         .map_or(end, |known| known.min(end))
                 }
             };
-            let own = |offsets: &CheckpointOffsets| -> BTreeMap<i32, Offset> {
+
+            let by_partition = |offsets: &CheckpointOffsets| -> BTreeMap<i32, Offset> {
                 ids().filter_map(|id| Some((id.partition, *offsets.get(&id)?))).collect()
             };
-            let unknown = lineage.as_of.map(|as_of| own(&as_of.unknown)).unwrap_or_default();
+            let unknown = lineage.as_of.map(|as_of| by_partition(&as_of.unknown)).unwrap_or_default();
             let as_of = lineage.as_of.filter(|_| !unknown.is_empty()).map(|as_of| as_of.moment);
-            let mut undone = RolledBackRecords { aborted: own(aborted), as_of, unknown };
+            let mut undone = RolledBackRecords { aborted: by_partition(aborted), as_of, unknown };
             for (index, first) in earlier.iter().flat_map(|earlier| &earlier.undone.aborted) {
                 undone.aborted.entry(*index).and_modify(|known| *known = *first.min(known)).or_insert(*first);
             }
+
             let origin = TopicOrigin {
                 undone,
                 epoch: topic.partitions.iter().map(|partition| partition.leader_epoch).min().unwrap_or(0),
                 ends: Some(ids().map(end).collect()),
                 is_fork: lineage.is_fork,
-                is_complete: !shares && !lacks_records,
+                is_complete: !shares_segments && !lacks_records,
                 folder: prefix,
                 earlier: None,
             };
-            let origin = TopicOrigin::from_incarnations([origin].into_iter().chain(before).collect());
+            let origin = TopicOrigin::from_incarnations([origin].into_iter().chain(ancestors).collect());
             changes.push((name.to_owned(), origin.map(|origin| origin.to_string())));
         }
+
         for (topic, value) in changes {
             self.image.set_config(
                 (ResourceType::Topic, &topic),

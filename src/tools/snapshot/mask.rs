@@ -71,18 +71,22 @@ impl Mask {
         if topic == SCHEMAS_TOPIC && matches!(self.0, Kind::Names(_)) {
             return Ok(Bytes::copy_from_slice(batch.as_bytes()));
         }
-        let mut masked = 0;
+
+        let mut masked_count = 0;
         let replaced = batch.replacing(MAX_DECOMPRESSED_BYTES, |content| {
             let replaced = match &mut self.0 {
                 Kind::Function(function) => function(topic, content),
                 Kind::Names(names) => names.replace(topic, content),
             };
-            replaced.inspect(|_| masked += 1).map_err(Problem)
+            replaced.inspect(|_| masked_count += 1).map_err(Problem)
         });
+
         replaced.map_err(|Problem(problem)| {
             // Read the record's actual offset, because compaction leaves gaps.
-            let offset =
-                batch.body(MAX_DECOMPRESSED_BYTES).ok().and_then(|body| Some(body.iter().nth(masked)?.ok()?.offset));
+            let offset = batch
+                .body(MAX_DECOMPRESSED_BYTES)
+                .ok()
+                .and_then(|body| Some(body.iter().nth(masked_count)?.ok()?.offset));
             (offset.unwrap_or(batch.base_offset()), problem)
         })
     }
@@ -126,6 +130,7 @@ impl Names {
         let Some(seen) = self.topics.get_mut(topic) else { return Ok(content) };
         seen.records += 1;
         seen.values += usize::from(content.value.is_some());
+
         let names = self.names.iter().map(String::as_str).enumerate();
         let fields: Vec<_> = names.filter(|(_, name)| *name != KEY && !name.starts_with(HEADER)).collect();
         let value = content.value.as_deref().filter(|_| !fields.is_empty());
@@ -138,6 +143,7 @@ impl Names {
                 &mut seen.present,
             );
         }
+
         if let Some(value) = value {
             let masked = json::replace(value, &fields, &|text| pseudonym(&self.secret, text), &mut seen.found);
             content.value = Some(masked.map_err(|error| {
@@ -147,6 +153,7 @@ impl Names {
                 )
             })?);
         }
+
         for (index, name) in self.names.iter().enumerate() {
             let is_found = if name == KEY {
                 content.key = content.key.map(|key| pseudonym(&self.secret, &key).into_bytes());
@@ -176,6 +183,7 @@ impl Names {
             if lacking.is_empty() {
                 continue;
             }
+
             if having.is_empty() {
                 let present = lacking.iter().flat_map(|(_, seen)| &seen.present).map(String::as_str);
                 let alike = present.filter(|other| other.starts_with(HEADER) == name.starts_with(HEADER));
@@ -185,6 +193,7 @@ impl Names {
                 };
                 return Err(format!("mask names {name:?}, which no record has: they have {known}"));
             }
+
             let topics: Vec<&str> = lacking.iter().map(|(topic, _)| topic.as_str()).collect();
             tracing::warn!("mask names {name:?}, which no record of {} has", topics.join(", "));
         }

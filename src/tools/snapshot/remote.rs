@@ -75,6 +75,7 @@ impl AssembledLogDir {
                 if lacking.is_empty() { Ok(()) } else { Err(missing(&files, &name, lacking)) }
             })
         });
+
         futures_util::stream::iter(checks.collect::<Vec<_>>()).buffer_unordered(CONCURRENCY).try_collect().await
     }
 
@@ -107,6 +108,7 @@ impl AssembledLogDir {
                 });
             }
         }
+
         futures_util::stream::iter(adoptions).buffer_unordered(CONCURRENCY).try_collect().await.map_err(failed(files))
     }
 
@@ -130,6 +132,7 @@ impl AssembledLogDir {
             let earlier = earlier.map(|earlier| earlier.join(id.to_string()));
             let earlier =
                 earlier.filter(|dir| matches!(partition_metadata::read(fs, dir), Ok(Some(id)) if id == topic_id));
+
             let download = Download { fs, files, dir: self.root.join(id.to_string()), earlier, name };
             let start = download.all(offsets.clone()).await?;
             if start > offsets.start {
@@ -162,10 +165,11 @@ impl Download<'_> {
     /// because retention may concurrently delete the oldest segments.
     async fn all(&self, offsets: Range<Offset>) -> Result<Offset, CopyError> {
         let state = self.state().await?;
-        let stored = state.end().unwrap_or(state.log_start);
-        if stored < offsets.end {
-            return Err(missing(self.files, &self.name, stored.max(offsets.start)..offsets.end));
+        let stored_end = state.end().unwrap_or(state.log_start);
+        if stored_end < offsets.end {
+            return Err(missing(self.files, &self.name, stored_end.max(offsets.start)..offsets.end));
         }
+
         let mut first = offsets.end;
         let needed = state.segments.iter().filter(|segment| segment.start < offsets.end && segment.end > offsets.start);
         for segment in needed.rev() {
@@ -192,6 +196,7 @@ impl Download<'_> {
             Some(same) => share_or_copy(self.fs, &same, &path, None).map(drop).map_err(CopyError::file(&path))?,
             None => self.batches(segment, &path).await?,
         }
+
         // If earlier records were deleted, the segment starts partway through its first batch. The file must be named
         // after that batch's base offset.
         let written = super::verify::mapped(self.fs, &path).ok();
@@ -200,11 +205,13 @@ impl Download<'_> {
         if base < segment.start {
             self.fs.rename(&path, &segment_path(&self.dir, base, "log")).map_err(CopyError::file(&path))?;
         }
+
         let ended = tail.aborted.iter().filter(|txn| (segment.start..segment.end).contains(&txn.last_offset));
         let bytes: Vec<u8> = ended.flat_map(AbortedTxn::encode).collect();
         if bytes.is_empty() {
             return Ok(());
         }
+
         let path = segment_path(&self.dir, base, "txnindex");
         let written =
             self.fs.open(&path, OpenMode::Fresh).and_then(|file| file.write_at(0, &mut [IoSlice::new(&bytes)]));
@@ -223,6 +230,7 @@ impl Download<'_> {
         let file = self.fs.open(path, OpenMode::Fresh).map_err(CopyError::file(path))?;
         let state = RemoteLogState { segments: vec![segment.clone()], ..RemoteLogState::default() };
         let log = RemoteLog { state: &state, reader: self.files };
+
         let mut offset = segment.start;
         let mut position = 0;
         while let Some(bytes) = log.read(offset, DOWNLOAD_CHUNK_BYTES, true).await.map_err(failed(self.files))? {
@@ -231,6 +239,7 @@ impl Download<'_> {
             file.write_at(position, &mut [IoSlice::new(&bytes)]).map_err(CopyError::file(path))?;
             position += bytes.len() as u64;
         }
+
         // A segment that ends in an offset gap can be complete before its end offset is reached.
         match offset < segment.end && position < segment.bytes {
             true => Err(missing(self.files, &self.name, offset..segment.end)),
@@ -246,8 +255,9 @@ impl Download<'_> {
 pub async fn check_references(files: &RemoteSegmentStore, references: &[Reference]) -> Result<(), CopyError> {
     for Reference { partition: TopicPartition { partition, .. }, offsets, prefix } in references {
         let Some(name) = RemotePartitionDir::from_topic_prefix(prefix, *partition) else { continue };
-        let own = files.partitions(&name).await.map_err(failed(files))?;
-        let state = files.with_inherited(&own).await.map_err(failed(files))?.remove(partition).unwrap_or_default();
+        let states = files.partitions(&name).await.map_err(failed(files))?;
+        let state = files.with_inherited(&states).await.map_err(failed(files))?.remove(partition).unwrap_or_default();
+
         let first = state.segments.first().map_or(offsets.end, |first| first.start);
         let end = state.end().unwrap_or(0);
         if first.max(state.log_start) > offsets.start {
@@ -256,6 +266,7 @@ pub async fn check_references(files: &RemoteSegmentStore, references: &[Referenc
         if end < offsets.end {
             return Err(missing(files, &name, end..offsets.end));
         }
+
         for segment in
             state.segments.iter().filter(|segment| segment.start < offsets.end && segment.end > offsets.start)
         {

@@ -78,12 +78,14 @@ pub fn restore(
     now: Timestamp,
 ) -> Result<RestoreResult, CopyError> {
     let destination = Destination::claim(fs, to, options.durability())?;
+
     // Unpack an archive inside the destination, which may be a separate volume, so that its files can be hard-linked.
     let unpacked = archive::is_archive(from).then(|| Workspace::beside(fs, &to.join("unpacked"))).transpose()?;
     let root = unpacked.as_ref().map_or_else(|| from.to_owned(), Workspace::snapshot_dir);
     if unpacked.is_some() {
         archive::unpack(fs.as_ref(), from, &root)?;
     }
+
     let manifest = match options.durable {
         true => Manifest::verify(fs.as_ref(), &root)?,
         false => Manifest::open(fs.as_ref(), &root)?,
@@ -108,6 +110,7 @@ impl Restoring<'_> {
         let is_alone = self.options.nodes.len() == 1;
         let staged = if is_alone { to.to_owned() } else { to.join("copy") };
         let mut copy = self.copy(&manifest, &staged)?;
+
         let references = manifest.references(fs, self.root)?;
         copy.notes.extend(references.iter().map(|reference| format!("{reference}: the new cluster needs that store")));
         copy.set_defaults(&manifest.defaults, self.values)?;
@@ -115,9 +118,11 @@ impl Restoring<'_> {
             disable_tiering(fs, &mut copy)?;
         }
         self.options.users.iter().try_for_each(|record| copy.image.apply(record))?;
+
         let as_of = self.options.as_of.map(|moment| copy.cut_at(self.fs, moment, self.now)).transpose()?;
         let origin_values = shorter_retention(&manifest.defaults).filter(|_| !self.options.has_properties);
         copy.note_expired(self.fs, origin_values.as_ref().unwrap_or(self.values), self.now)?;
+
         let lineage = Lineage {
             origin: Some(manifest.cluster_id.as_str()).filter(|_| !manifest.is_masked),
             is_fork: !self.options.durable,
@@ -125,6 +130,7 @@ impl Restoring<'_> {
             as_of: as_of.as_ref(),
         };
         let cluster_id = copy.begin_incarnation(self.fs, &lineage, self.values, self.now)?;
+
         let durability = self.options.durability();
         let target = |id: &NodeId| {
             let root: PathBuf = if is_alone { to.to_owned() } else { to.join(format!("broker-{id}")) };
@@ -138,11 +144,13 @@ impl Restoring<'_> {
             distribute(fs, &copy, &targets, &voters, durability, self.now)?;
             fs.remove_dir_all(&staged).map_err(CopyError::file(&staged))?;
         }
+
         for target in &targets {
             // The lock file distinguishes an unused data directory from an incomplete snapshot.
             let lock = target.root.join(LOCK);
             fs.open(&lock, OpenMode::Create).map_err(CopyError::file(&lock))?;
         }
+
         for target in targets.iter().filter(|_| contains_secrets(&copy.image)) {
             let metadata = strandline_controller::metadata_dir(&target.root);
             match fs.set_access(&metadata, None) {
@@ -152,6 +160,7 @@ impl Restoring<'_> {
                 _ => {}
             }
         }
+
         let is_table = |topic: &String| {
             copy.image.topic_config(topic, key::ICEBERG_MODE.name()).is_some_and(|mode| mode != "disabled")
         };
@@ -165,8 +174,10 @@ impl Restoring<'_> {
         fs.create_dir_all(staged).map_err(CopyError::file(staged))?;
         let image = read_metadata(fs, self.root)?.unwrap_or_default();
         check_topics(fs, staged, image.topics().map(|topic| topic.name.as_str())).map_err(CopyError::file(staged))?;
-        let place = |topic: &str, index: i32| self.replicas(manifest, topic, index);
-        let mut copy = AssembledLogDir::new(image.copy(|_| true, Some(&place), |_, _| None)?, staged);
+
+        let assign_replicas = |topic: &str, index: i32| self.replicas(manifest, topic, index);
+        let mut copy = AssembledLogDir::new(image.copy(|_| true, Some(&assign_replicas), |_, _| None)?, staged);
+
         for dir_name in manifest.subdirs() {
             let Some(partition) = partition_of(dir_name) else { continue };
             copy_log(fs, &self.root.join(dir_name), &staged.join(dir_name))?;
@@ -174,6 +185,7 @@ impl Restoring<'_> {
             // metadata.
             copy.unchecked.push(partition);
         }
+
         let read = |name| checkpoint::read(fs, self.root, name);
         (copy.ends, copy.starts) = (read(checkpoint::HIGH_WATERMARK)?, read(checkpoint::LOG_START)?);
         copy.cleaned = read(checkpoint::CLEANER)?;

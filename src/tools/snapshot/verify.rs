@@ -62,24 +62,27 @@ impl Manifest {
     pub fn verify(fs: &dyn FileSystem, root: &Path) -> Result<Manifest, CopyError> {
         let manifest = Manifest::open(fs, root)?;
         let ends = checkpoint::read(fs, root, checkpoint::HIGH_WATERMARK)?;
+
         // Segments are visited newest first, so this holds the base offset of the following segment in each directory.
-        let mut next: BTreeMap<&str, Offset> = BTreeMap::new();
+        let mut next_bases: BTreeMap<&str, Offset> = BTreeMap::new();
         for (name, info) in manifest.files.iter().rev().filter(|(name, _)| name.ends_with(".log")) {
             let path = root.join(name);
             if let Some(damage) = damage_in(fs, &path).map_err(CopyError::file(&path))? {
                 return Err(damaged(&path, damage));
             }
+
             let headers = Headers::read(fs, &path)?;
             let (dir_name, file) = name.split_once('/').unwrap_or_default();
             let base = file.trim_end_matches(".log").parse().unwrap_or(0);
             let partition = partition_of(dir_name);
-            let later = next.insert(dir_name, base);
+            let later = next_bases.insert(dir_name, base);
             let limit = later.or_else(|| ends.get(partition.as_ref()?).copied());
             if let (Some(end), Some(limit)) = (headers.end, limit)
                 && end > limit
             {
                 return Err(damaged(&path, format!("its last offset is {}: it must be below {limit}", end - 1)));
             }
+
             if info.headers.is_some_and(|crc| crc != headers.crc) {
                 let text = "the offset or the leader epoch of a batch has changed since the snapshot was taken";
                 return Err(damaged(&path, text.to_owned()));

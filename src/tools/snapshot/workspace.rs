@@ -129,6 +129,7 @@ impl Workspace {
         let parent = parent(path);
         let name = path.file_name().unwrap_or_default();
         let prefix = format!(".strandline-{:08x}-", crc32c::crc32c(name.as_encoded_bytes()));
+
         fs.create_dir_all(parent).map_err(CopyError::file(parent))?;
         for entry in fs.list(parent).map_err(CopyError::file(parent))? {
             let is_workspace = entry.is_dir && entry.name.starts_with(&prefix) && is_workspace_name(&entry.name);
@@ -137,6 +138,7 @@ impl Workspace {
                 clean_up(fs.as_ref(), &dir, path).map_err(CopyError::file(&dir))?;
             }
         }
+
         let dir = parent.join(format!("{prefix}{}", Uuid::random()));
         let lock = fs.create_dir_all(&dir).and_then(|()| fs.lock(&dir.join(LOCK))).map_err(CopyError::file(parent))?;
         // Restrict access, because a snapshot may contain passwords. Some volumes do not support permissions.

@@ -63,6 +63,7 @@ impl TopicTables {
             tracing::warn!(table, "the store has no table of the origin: this one begins with the topic's records");
             return Ok(());
         };
+
         let modes = Modes::load(&earlier.metadata);
         let mode = self.full_mode(mode);
         let undone = &origin.undone;
@@ -72,27 +73,32 @@ impl TopicTables {
             let only_in_table = complete_from.get(&index).map_or(end, |start| end.min(*start));
             (index, modes.end_in(&mode, index, end).max(only_in_table))
         };
+
         let older = undone.unknown.iter().filter_map(|(index, from)| Some((*index, (*from, undone.as_of?))));
         let mut limits =
             RowLimits { ends: earlier.metadata.offsets().into_iter().map(limited).collect(), older: older.collect() };
         if limits.ends.values().all(|end| *end == 0) {
             return Ok(());
         }
-        if let Some((own_dir, own)) = &mut self.bad {
-            let known = own.as_ref().map(|table| table.metadata.offsets()).filter(|known| !known.is_empty());
-            if let Some(known) = known {
+
+        if let Some((dead_letter_dir, dead_letters)) = &mut self.bad {
+            let committed =
+                dead_letters.as_ref().map(|table| table.metadata.offsets()).filter(|committed| !committed.is_empty());
+            if let Some(committed) = committed {
                 limits
                     .ends
                     .iter_mut()
-                    .for_each(|(index, end)| *end = known.get(index).map_or(0, |known| *known.min(end)));
+                    .for_each(|(index, end)| *end = committed.get(index).map_or(0, |committed| *committed.min(end)));
             } else if let Some(earlier) = Table::open_if_exists(origin_table_dir(store, &from, BAD_DIR_SUFFIX)).await? {
-                let table = own.insert(Table::open(own_dir.clone(), |location| new_bad_table(location, now)).await?);
+                let table = dead_letters
+                    .insert(Table::open(dead_letter_dir.clone(), |location| new_bad_table(location, now)).await?);
                 if !table.metadata.offsets().is_empty() {
                     return Err(TableError::Conflict);
                 }
                 table.copy_rows(&earlier, &limits, shutdown, now).await?;
             }
         }
+
         modes.before(&limits.ends).store(&mut self.table.metadata);
         self.table.copy_rows(&earlier, &limits, shutdown, now).await
     }

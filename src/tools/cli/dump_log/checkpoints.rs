@@ -45,6 +45,7 @@ pub(super) fn dump_producers(path: &Path, fields: &mut Fields<'_>, findings: &mu
         }
         fields.end()?;
     }
+
     findings.summary = format!(", {}", counted(producers.len() as u64, "producer", "producers"));
     Ok(())
 }

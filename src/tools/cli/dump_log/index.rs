@@ -22,7 +22,7 @@ fn read(path: &Path, entry_len: usize, findings: &mut Findings) -> Result<(Offse
     let mut bytes = fs::read(path)?;
     let extra = bytes.len() % entry_len;
     if extra != 0 {
-        findings.wrong.push(format!("found {extra} bytes after the last complete entry"));
+        findings.problems.push(format!("found {extra} bytes after the last complete entry"));
     }
     let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     bytes.truncate(used.next_multiple_of(entry_len).min(bytes.len() - extra));
@@ -50,6 +50,7 @@ fn io_failure(path: &Path, error: &io::Error) -> Failure {
 pub(super) fn dump_offsets(path: &Path, fields: &mut Fields<'_>, findings: &mut Findings) -> Result<(), Failure> {
     let (base, bytes) = read(path, offset_index::ENTRY_LEN, findings)?;
     let mut segment = segment_beside(path, base, findings)?;
+
     let mut count = 0;
     let mut previous = None::<offset_index::OffsetIndexEntry>;
     for entry in OffsetIndex::new(base, &bytes).entries() {
@@ -58,25 +59,28 @@ pub(super) fn dump_offsets(path: &Path, fields: &mut Fields<'_>, findings: &mut 
         fields.add("offset", Value::Int(entry.offset))?;
         fields.add("position", Value::Int(entry.position.into()))?;
         fields.end()?;
+
         if previous.is_some_and(|previous| entry.offset <= previous.offset || entry.position <= previous.position) {
-            findings.wrong.push(format!("offset {} at position {} does not ascend", entry.offset, entry.position));
+            findings.problems.push(format!("offset {} at position {} does not ascend", entry.offset, entry.position));
         }
         previous = Some(entry);
+
         let Some(segment) = &mut segment else { continue };
         match segment.find(|position, _| position >= u64::from(entry.position))? {
             Some((position, batch)) if position == u64::from(entry.position) => {
                 let first = batch.base_offset();
                 let last = batch.last_offset();
                 if !(first..=last).contains(&entry.offset) {
-                    findings.wrong.push(format!(
+                    findings.problems.push(format!(
                         "the entry of offset {} has position {position}, where offsets {first} to {last} are",
                         entry.offset
                     ));
                 }
             }
-            _ => findings.wrong.push(format!("no batch begins at position {}", entry.position)),
+            _ => findings.problems.push(format!("no batch begins at position {}", entry.position)),
         }
     }
+
     findings.summary = format!(", {}", counted(count, "entry", "entries"));
     Ok(())
 }
@@ -85,6 +89,7 @@ pub(super) fn dump_offsets(path: &Path, fields: &mut Fields<'_>, findings: &mut 
 pub(super) fn dump_times(path: &Path, fields: &mut Fields<'_>, findings: &mut Findings) -> Result<(), Failure> {
     let (base, bytes) = read(path, time_index::ENTRY_LEN, findings)?;
     let mut segment = segment_beside(path, base, findings)?;
+
     let mut count = 0;
     let mut previous = None::<time_index::TimeIndexEntry>;
     for entry in TimeIndex::new(base, &bytes).entries() {
@@ -93,15 +98,17 @@ pub(super) fn dump_times(path: &Path, fields: &mut Fields<'_>, findings: &mut Fi
         fields.add("timestamp", Value::Int(entry.timestamp))?;
         fields.add("offset", Value::Int(entry.offset))?;
         fields.end()?;
+
         if previous.is_some_and(|previous| entry.timestamp <= previous.timestamp || entry.offset <= previous.offset) {
-            findings.wrong.push(format!("timestamp {} of offset {} does not ascend", entry.timestamp, entry.offset));
+            findings.problems.push(format!("timestamp {} of offset {} does not ascend", entry.timestamp, entry.offset));
         }
         previous = Some(entry);
+
         let Some(segment) = &mut segment else { continue };
         match segment.find(|_, batch| batch.last_offset() >= entry.offset)? {
             Some((_, batch)) if batch.base_offset() <= entry.offset => {
                 if batch.max_timestamp() != entry.timestamp {
-                    findings.wrong.push(format!(
+                    findings.problems.push(format!(
                         "the entry of offset {} has timestamp {}, but its batch has {}",
                         entry.offset,
                         entry.timestamp,
@@ -109,9 +116,10 @@ pub(super) fn dump_times(path: &Path, fields: &mut Fields<'_>, findings: &mut Fi
                     ));
                 }
             }
-            _ => findings.wrong.push(format!("offset {} is not in the segment", entry.offset)),
+            _ => findings.problems.push(format!("offset {} is not in the segment", entry.offset)),
         }
     }
+
     findings.summary = format!(", {}", counted(count, "entry", "entries"));
     Ok(())
 }

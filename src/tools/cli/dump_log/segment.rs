@@ -51,16 +51,18 @@ impl Segment {
         if !self.read()? {
             return Ok(None);
         }
+
         let position = self.position;
-        let left = self.len - self.position;
+        let remaining = self.len - self.position;
         let batch = match Batch::parse(&self.buffer) {
             // Only a prefix of a truncated batch was read, so report the bytes left in the file instead of the buffer's
             // size.
             Err(BatchError::Incomplete { needed, .. }) => {
-                Err(BatchError::Incomplete { needed, available: usize::try_from(left).unwrap_or(usize::MAX) })
+                Err(BatchError::Incomplete { needed, available: usize::try_from(remaining).unwrap_or(usize::MAX) })
             }
             batch => batch,
         };
+
         match &batch {
             Ok(batch) => {
                 self.current = Some(position);
@@ -92,20 +94,22 @@ impl Segment {
     /// Reads the next batch into the buffer, or only its header if the batch is truncated. Returns `false` at the end
     /// of the file.
     fn read(&mut self) -> Result<bool, Failure> {
-        let left = self.len - self.position;
-        if left == 0 {
+        let remaining = self.len - self.position;
+        if remaining == 0 {
             self.buffer.clear();
             return Ok(false);
         }
-        self.buffer.resize(LOG_OVERHEAD.min(left as usize), 0);
+
+        self.buffer.resize(LOG_OVERHEAD.min(remaining as usize), 0);
         self.reader.read_exact(&mut self.buffer)?;
+
         // Never allocate for a declared length that exceeds the rest of the file.
         let length = self.buffer.get(LOG_OVERHEAD - 4..).and_then(|bytes| bytes.first_chunk());
         let length = length.map_or(0, |bytes| i32::from_be_bytes(*bytes));
         let size = LOG_OVERHEAD as u64 + u64::from(length.max(0).unsigned_abs());
-        let wanted = if size <= left { size } else { left.min(HEADER_LEN as u64) } as usize;
-        if wanted > self.buffer.len() {
-            self.buffer.resize(wanted, 0);
+        let read_len = if size <= remaining { size } else { remaining.min(HEADER_LEN as u64) } as usize;
+        if read_len > self.buffer.len() {
+            self.buffer.resize(read_len, 0);
             self.reader.read_exact(&mut self.buffer[LOG_OVERHEAD..])?;
         }
         Ok(true)
@@ -116,12 +120,13 @@ impl Segment {
 pub(super) fn dump(path: &Path, depth: Depth, fields: &mut Fields<'_>, findings: &mut Findings) -> Result<(), Failure> {
     let base = offset_in_name(path);
     if let Some(offset) = base {
-        let snapshot = path.extension().is_some_and(|end| end == "checkpoint");
-        let label = if snapshot { "Snapshot end offset" } else { "Log starting offset" };
+        let is_snapshot = path.extension().is_some_and(|end| end == "checkpoint");
+        let label = if is_snapshot { "Snapshot end offset" } else { "Log starting offset" };
         fields.begin("segment", "")?;
         fields.add(if fields.is_json() { "startOffset" } else { label }, Value::Int(offset))?;
         fields.end()?;
     }
+
     let mut check = OffsetOrderCheck::new(base);
     let mut batches = 0u64;
     let mut records = 0u64;
@@ -131,28 +136,31 @@ pub(super) fn dump(path: &Path, depth: Depth, fields: &mut Fields<'_>, findings:
             Ok(batch) => batch,
             Err(_) if depth.max_bytes.is_some() => break,
             Err(error) => {
-                let left = std::fs::metadata(path)?.len().saturating_sub(position);
+                let remaining = std::fs::metadata(path)?.len().saturating_sub(position);
                 findings
-                    .wrong
-                    .push(format!("found {left} invalid bytes at the end, from position {position}: {error}"));
+                    .problems
+                    .push(format!("found {remaining} invalid bytes at the end, from position {position}: {error}"));
                 break;
             }
         };
+
         batches += 1;
         let crc = batch.verify_crc();
         show_batch(&batch, position, crc.is_ok(), fields)?;
         check.batch(&batch, depth.records, position, findings);
+
         if let Err(error) = crc {
-            findings.wrong.push(format!("at position {position}: {error}"));
+            findings.problems.push(format!("at position {position}: {error}"));
         } else if !depth.records {
             records += u64::from(batch.record_count().max(0).unsigned_abs());
         } else {
             match batch.body(MAX_BODY) {
                 Ok(body) => records += dump_records(&body, position, depth, &mut check, fields, findings)?,
-                Err(error) => findings.wrong.push(format!("at position {position}: {error}")),
+                Err(error) => findings.problems.push(format!("at position {position}: {error}")),
             }
         }
     }
+
     if depth.records {
         check.finish(findings);
     }
@@ -187,11 +195,12 @@ fn dump_records(
                 check.record(record.offset, position, findings);
                 show_record(&batch, &record, depth, fields)?;
             }
-            Err(error) => findings.wrong.push(format!("at position {position}: {error}")),
+            Err(error) => findings.problems.push(format!("at position {position}: {error}")),
         }
     }
+
     if max_timestamp > batch.max_timestamp() {
-        findings.wrong.push(format!(
+        findings.problems.push(format!(
             "at position {position}: the batch has max timestamp {}, but a record has {max_timestamp}",
             batch.max_timestamp()
         ));
@@ -199,7 +208,7 @@ fn dump_records(
     Ok(count)
 }
 
-fn show_batch(batch: &Batch<'_>, position: u64, valid: bool, fields: &mut Fields<'_>) -> Result<(), Failure> {
+fn show_batch(batch: &Batch<'_>, position: u64, is_valid: bool, fields: &mut Fields<'_>) -> Result<(), Failure> {
     let codec = batch.codec().map_or("unknown", |codec| codec.name());
     fields.begin("batch", "")?;
     for (name, value) in [
@@ -220,7 +229,7 @@ fn show_batch(batch: &Batch<'_>, position: u64, valid: bool, fields: &mut Fields
         ("magic", Value::Int(batch.magic().into())),
         ("compresscodec", Value::Word(codec)),
         ("crc", Value::Int(batch.crc().into())),
-        ("isvalid", Value::Bool(valid)),
+        ("isvalid", Value::Bool(is_valid)),
     ] {
         fields.add(name, value)?;
     }
@@ -251,6 +260,7 @@ fn show_record(
             show_control(batch, record, fields)?;
         }
     }
+
     if depth.data && !batch.is_control() {
         if let Some(key) = record.key {
             fields.add("key", Value::Bytes(key))?;
@@ -268,6 +278,7 @@ fn show_control(batch: &Batch<'_>, record: &RecordView<'_>, fields: &mut Fields<
         fields.add("endTxnMarker", Value::Word(word))?;
         return fields.add("coordinatorEpoch", Value::Int(marker.coordinator_epoch.into()));
     }
+
     let word = match record.key.and_then(ControlRecordType::from_key) {
         Some(ControlRecordType::Abort) => "ABORT(0)".to_owned(),
         Some(ControlRecordType::Commit) => "COMMIT(1)".to_owned(),
@@ -310,7 +321,7 @@ impl OffsetOrderCheck {
         let base = batch.base_offset();
         let last = batch.last_offset();
         if base <= self.end {
-            findings.wrong.push(format!(
+            findings.problems.push(format!(
                 "at position {position}: the batch begins at offset {base}: it must begin after {}",
                 self.end
             ));
@@ -325,7 +336,7 @@ impl OffsetOrderCheck {
 
     fn record(&mut self, offset: Offset, position: u64, findings: &mut Findings) {
         if self.last.is_some_and(|last| offset <= last) {
-            findings.wrong.push(format!("at position {position}: offset {offset} does not ascend"));
+            findings.problems.push(format!("at position {position}: offset {offset} does not ascend"));
         }
         self.follow(offset);
         self.last = Some(offset);

@@ -79,20 +79,23 @@ pub(crate) async fn get(
     // An empty search string matches everything, but makes the plan read all partitions group by group, as for a
     // filter.
     search.text.get_or_insert_default();
+
     let (reader, rest) = Export::reader(&console, &topic, &search).await?;
     let export = Export { console, topic, search, format, is_decoded, reader, rest };
-    let (kind, extension, headings) = match format {
+
+    let (content_type, extension, headings) = match format {
         Format::Csv => ("text/csv; charset=utf-8", "csv", HEADINGS),
         Format::Jsonl => ("application/x-ndjson", "jsonl", ""),
     };
-    let file = content_disposition(&format!("{name}.{extension}"));
+    let disposition = content_disposition(&format!("{name}.{extension}"));
+
     let lines = stream::try_unfold(export, |mut export| async move {
         let next = export.next().await.map_err(|problem| std::io::Error::other(format!("{problem:?}")))?;
         Ok::<_, std::io::Error>(next.map(|lines| (lines, export)))
     });
     let headings = stream::iter([Ok(Bytes::from_static(headings.as_bytes()))]);
     let body = Body::from_stream(futures_util::StreamExt::chain(headings, lines));
-    Ok(([(CONTENT_TYPE, kind.to_owned()), (CONTENT_DISPOSITION, file)], body).into_response())
+    Ok(([(CONTENT_TYPE, content_type.to_owned()), (CONTENT_DISPOSITION, disposition)], body).into_response())
 }
 
 impl Export {

@@ -106,7 +106,8 @@ pub(super) async fn get(
 ) -> Result<Json<Found>, Problem> {
     let topic = topics::find(&console, &name).await?;
     let clock = &console.admin().network().connector().clock;
-    let until = clock.monotonic() + SEARCH_BUDGET;
+    let deadline = clock.monotonic() + SEARCH_BUDGET;
+
     let Plan { scans, order, rest, key_partition, unavailable } = Plan::new(&console, &topic, &search).await?;
     let partitions = scans.len();
     let mut reader = reader::Reader::new(
@@ -117,8 +118,9 @@ pub(super) async fn get(
         PREVIEW,
         scans,
     );
+
     let rows = search.rows.unwrap_or(ROWS).clamp(1, MAX_ROWS) as usize;
-    let mut records = reader.read(rows, until).await?;
+    let mut records = reader.read(rows, deadline).await?;
     if let Some(registry) = &console.options.registry {
         // If the registry does not respond in time, return the records undecoded.
         tokio::select! {
@@ -126,6 +128,7 @@ pub(super) async fn get(
             () = clock.sleep(OPTIONAL_TIMEOUT) => {}
         }
     }
+
     Ok(Json(Found {
         records,
         next: cursor::Cursor::after(&reader, rest).map(|cursor| cursor.to_string()),

@@ -46,6 +46,7 @@ pub(crate) async fn get(
     if usize::try_from(partition).map_or(true, |index| index >= topic.partitions.len()) || offset < 0 {
         return Err(missing());
     }
+
     let fetch = FetchBatchesRequest {
         partition: TopicPartition::new(&*name, partition),
         offset,
@@ -54,13 +55,16 @@ pub(crate) async fn get(
         check_crcs: true,
     };
     let fetched = console.ask(fetch.fetch(console.admin().network(), PATIENCE)).await?;
+
     let batch_error = |error: strandline_record::BatchError| Problem::failed(format!("{name}-{partition}: {error}"));
     let Some(batch) = batches(&fetched.batches).next().transpose().map_err(batch_error)? else { return Err(missing()) };
     if batch.is_control() {
         return Err(missing());
     }
+
     let body = batch.body(MAX_DECOMPRESSED_BYTES).map_err(batch_error)?;
     let Some(record) = body.iter().flatten().find(|record| record.offset == offset) else { return Err(missing()) };
+
     let Some(part) = part else {
         let mut shown = [Record::new(partition, &record, DETAIL_LIMITS)];
         if let Some(registry) = &console.options.registry {
@@ -72,11 +76,12 @@ pub(crate) async fn get(
         let [shown] = shown;
         return Ok(Json(shown).into_response());
     };
-    let (bytes, what) = match part {
+
+    let (bytes, extension) = match part {
         Part::Key => (record.key, "key"),
         Part::Value => (record.value, "value"),
     };
-    let file = content_disposition(&format!("{name}-{partition}-{offset}.{what}"));
-    let headers = [(CONTENT_TYPE, "application/octet-stream".to_owned()), (CONTENT_DISPOSITION, file)];
+    let disposition = content_disposition(&format!("{name}-{partition}-{offset}.{extension}"));
+    let headers = [(CONTENT_TYPE, "application/octet-stream".to_owned()), (CONTENT_DISPOSITION, disposition)];
     Ok((headers, bytes.unwrap_or_default().to_vec()).into_response())
 }

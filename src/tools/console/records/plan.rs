@@ -45,6 +45,7 @@ impl Plan {
             search.next.as_ref().map(|next| next.parse()).transpose().map_err(Problem::invalid)?;
         let partitioner = console.admin().network().config().partitioner;
         let (partitions, key_partition) = partitions(search, cursor.as_ref(), topic, partitioner)?;
+
         let at = match (search.start, search.at) {
             (Start::Offset | Start::Time, None) => {
                 return Err(Problem::invalid("at is missing: specify the start position"));
@@ -54,42 +55,47 @@ impl Plan {
             }
             (_, at) => at.unwrap_or(0),
         };
+
         let is_filtered = search.key.is_some() || search.text.is_some();
-        let look_up = async |partitions: &[i32], which: Timestamp| -> HashMap<i32, ListedOffset> {
-            let wanted = partitions.iter().map(|index| (TopicPartition::new(&*topic.name, *index), which));
-            let found = console.admin().offsets_soon(&wanted.collect::<Vec<_>>(), true, OPTIONAL_TIMEOUT).await;
+        let look_up = async |partitions: &[i32], timestamp: Timestamp| -> HashMap<i32, ListedOffset> {
+            let queries = partitions.iter().map(|index| (TopicPartition::new(&*topic.name, *index), timestamp));
+            let found = console.admin().offsets_soon(&queries.collect::<Vec<_>>(), true, OPTIONAL_TIMEOUT).await;
             found.into_iter().map(|(partition, listed)| (partition.partition, listed)).collect()
         };
+
         let (partitions, rest) = if is_filtered || partitions.len() <= MAX_PARTITIONS {
             group(partitions, cursor.as_ref())
         } else {
-            let which = match search.start {
+            let timestamp = match search.start {
                 Start::Newest | Start::End => MAX_TIMESTAMP,
                 Start::Time => at,
                 Start::Beginning | Start::Offset => 0,
             };
-            let nearest = nearest(look_up(&partitions, which).await, which == MAX_TIMESTAMP);
+            let nearest = nearest(look_up(&partitions, timestamp).await, timestamp == MAX_TIMESTAMP);
             // No candidates: all partitions are empty, or the brokers are too old to support `MAX_TIMESTAMP`.
             (if nearest.is_empty() { partitions[..MAX_PARTITIONS].to_vec() } else { nearest }, None)
         };
-        let known: HashMap<i32, Offset> = cursor.into_iter().flat_map(|cursor| cursor.positions).collect();
+
+        let cursor_positions: HashMap<i32, Offset> = cursor.into_iter().flat_map(|cursor| cursor.positions).collect();
         let since = async {
             match search.start {
-                Start::Time if known.is_empty() => look_up(&partitions, at).await,
+                Start::Time if cursor_positions.is_empty() => look_up(&partitions, at).await,
                 _ => HashMap::new(),
             }
         };
         let (starts, ends, since) = tokio::join!(look_up(&partitions, EARLIEST), look_up(&partitions, LATEST), since);
+
         let order = if search.start == Start::Newest { Order::Falling } else { Order::Rising };
         let mut plan = Plan { scans: Vec::new(), order, rest, key_partition, unavailable: Vec::new() };
         for index in partitions {
-            let position = known.get(&index).copied();
+            let position = cursor_positions.get(&index).copied();
             let (Some(start), Some(end)) = (starts.get(&index), ends.get(&index)) else {
                 plan.unavailable.push(index);
                 // Keep the partition's position in the cursor, so that it resumes once its leader is back.
                 plan.scans.extend(position.map(|position| PartitionScan::new(index, position, position)));
                 continue;
             };
+
             let start = start.offset.min(end.offset);
             let end = end.offset;
             let first = match search.start {
@@ -99,6 +105,7 @@ impl Plan {
                 Start::Time => since.get(&index).map_or(end, |found| if found.offset < 0 { end } else { found.offset }),
                 Start::End => end,
             };
+
             let position = position.map(|position| position.clamp(start, end));
             plan.scans.push(match order {
                 Order::Rising => PartitionScan::new(index, position.unwrap_or(first.clamp(start, end)), end),
@@ -123,10 +130,12 @@ fn partitions(
         }
         _ => None,
     };
+
     let chosen = search.partition.or(key_partition);
-    if let Some(wrong) = chosen.filter(|index| !(0..count).contains(index)) {
-        return Err(Problem::missing(format!("{} has no partition {wrong}: it has {count}", topic.name)));
+    if let Some(unknown) = chosen.filter(|index| !(0..count).contains(index)) {
+        return Err(Problem::missing(format!("{} has no partition {unknown}: it has {count}", topic.name)));
     }
+
     let partitions = match (cursor, chosen) {
         (Some(Cursor { positions, .. }), _) if !positions.is_empty() => {
             let known = positions.iter().map(|(index, _)| *index).filter(|index| (0..count).contains(index));

@@ -138,30 +138,31 @@ impl Reader {
     ///
     /// # Errors
     /// Fails if a fetch fails.
-    pub(super) async fn read(&mut self, max_records: usize, until: Duration) -> Result<Vec<Record>> {
-        let mut found = Vec::new();
-        let mut is_late = false;
-        while found.len() < max_records {
+    pub(super) async fn read(&mut self, max_records: usize, deadline: Duration) -> Result<Vec<Record>> {
+        let mut records = Vec::new();
+        let mut is_past_deadline = false;
+        while records.len() < max_records {
             if self.scans.iter().any(PartitionScan::is_empty) {
-                if is_late {
+                if is_past_deadline {
                     break;
                 }
                 let empty = self.scans.iter_mut().filter(|scan| scan.is_empty());
                 self.context.load(empty.collect(), self.order).await?;
-                is_late = self.context.network.connector().clock.monotonic() >= until;
+                is_past_deadline = self.context.network.connector().clock.monotonic() >= deadline;
                 continue;
             }
+
             let fronts = self.scans.iter_mut().filter(|scan| !scan.loaded.is_empty());
-            let time = |scan: &&mut PartitionScan| scan.loaded.front().map(|item| item.timestamp);
+            let front_timestamp = |scan: &&mut PartitionScan| scan.loaded.front().map(|item| item.timestamp);
             let scan = match self.order {
-                Order::Rising => fronts.min_by_key(time),
-                Order::Falling => fronts.max_by_key(time),
+                Order::Rising => fronts.min_by_key(front_timestamp),
+                Order::Falling => fronts.max_by_key(front_timestamp),
             };
             let Some(item) = scan.and_then(|scan| scan.loaded.pop_front()) else { break };
             self.searched += 1;
-            found.extend(item.record);
+            records.extend(item.record);
         }
-        Ok(found)
+        Ok(records)
     }
 
     /// Returns the order in which records are returned.
@@ -200,10 +201,10 @@ impl FetchContext {
     async fn load(&mut self, scans: Vec<&mut PartitionScan>, order: Order) -> Result<()> {
         let mut ranges = Vec::new();
         for scan in &scans {
-            let rest = FetchRange::new(TopicPartition::new(&*self.topic, scan.partition), scan.start, scan.end);
+            let remaining = FetchRange::new(TopicPartition::new(&*self.topic, scan.partition), scan.start, scan.end);
             ranges.push(match order {
-                Order::Rising => FetchRange { byte_limit: self.chunk, ..rest },
-                Order::Falling => FetchRange { start: (scan.end - scan.step).max(scan.start), ..rest },
+                Order::Rising => FetchRange { byte_limit: self.chunk, ..remaining },
+                Order::Falling => FetchRange { start: (scan.end - scan.step).max(scan.start), ..remaining },
             });
         }
 
@@ -214,6 +215,7 @@ impl FetchContext {
                 scan.start = chunk.next;
                 continue;
             }
+
             scan.loaded.extend(chunk.items.into_iter().rev());
             scan.end = range.start;
             // Adapt the step to the record size. It grows quickly, because every request restarts at `FIRST_STEP`, and
@@ -229,6 +231,7 @@ impl FetchContext {
         let mut scheduler = FetchScheduler::new(self.network.clone(), ranges.to_vec(), options);
         let mut loaded: Vec<_> =
             ranges.iter().map(|range| Chunk { items: Vec::new(), next: range.start, bytes: 0 }).collect();
+
         while let Some((index, fetched)) = scheduler.next().await? {
             let FetchRange { partition, start, end, .. } = ranges[index].clone();
             let filter = self.filter.clone();
@@ -259,6 +262,7 @@ impl Chunk {
     ) -> Result<Chunk> {
         let Range { start, end } = offsets;
         let batch_error = |cause: BatchError| ClientError::Batch { partition: name.clone(), cause };
+
         let mut aborted = AbortedProducers::new(fetched.aborted);
         let mut chunk = Chunk { items: Vec::new(), next: fetched.next_offset.min(end), bytes: fetched.batches.len() };
         for batch in batches(&fetched.batches) {
@@ -266,12 +270,14 @@ impl Chunk {
             if aborted.drops(&batch).map_err(batch_error)? || batch.is_control() {
                 continue;
             }
+
             let body = batch.body(MAX_DECOMPRESSED_BYTES).map_err(batch_error)?;
             for record in body.iter() {
                 let record = record.map_err(batch_error)?;
                 if record.offset < start || record.offset >= end {
                     continue;
                 }
+
                 let offset = record.offset;
                 let timestamp = record.timestamp;
                 let shown = filter.matches(&record).then(|| Record::new(name.partition, &record, limits));

@@ -104,6 +104,7 @@ impl Record {
             let header = header.map(<[u8]>::to_vec);
             (bytes.len() <= MAX_DECODED).then(|| Encoded { bytes: bytes.to_vec(), header })
         };
+
         let headers = record.headers.take(limits.headers);
         Record {
             schema: None,
@@ -159,6 +160,7 @@ pub(super) async fn decode(records: &mut [Record], topic: &str, registry: &Regis
         {
             (record.key, record.key_schema) = (Some(data), Some(schema));
         }
+
         let Some(encoded) = record.encoded.take() else { continue };
         match encoded.decode(registry, &value_subject, limits).await {
             Ok(Some((data, schema))) => (record.value, record.schema) = (Some(data), Some(schema)),

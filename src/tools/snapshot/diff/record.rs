@@ -98,23 +98,26 @@ impl DiffOptions {
         if ours.key != theirs.key {
             parts.push(("key".to_owned(), pair.map(|record| Some(text(record.key.as_ref())))));
         }
+
         let [our_names, their_names] = pair.map(|record| {
             let names = record.headers.iter().map(|(name, _)| name.as_str());
             names.filter(|name| !self.ignores(&format!("{HEADER}{name}"))).collect::<Vec<_>>()
         });
-        let before = parts.len();
+        let count_before = parts.len();
         for name in our_names.iter().chain(&their_names).collect::<std::collections::BTreeSet<_>>() {
             if ours.header(name) != theirs.header(name) {
                 let joined = |values: Vec<_>| values.into_iter().map(text).collect::<Vec<_>>().join(", ");
                 parts.push((format!("{HEADER}{name}"), pair.map(|record| record.header(name).map(joined))));
             }
         }
-        if parts.len() == before && our_names != their_names {
+        if parts.len() == count_before && our_names != their_names {
             parts.push(("header order".to_owned(), [our_names, their_names].map(|names| Some(names.join(", ")))));
         }
+
         if ours.timestamp != theirs.timestamp {
             parts.push(("timestamp".to_owned(), pair.map(|record| record.timestamp.map(|time| time.to_string()))));
         }
+
         parts.retain(|(name, _)| !self.ignores(name));
         parts
     }

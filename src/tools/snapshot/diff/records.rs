@@ -18,21 +18,21 @@ use strandline_scan::{Binary, KafkaFetchSource, ScanError, ScanOptions, ScanRead
 use super::record::{OFFSET, Record};
 use super::{DiffError, DiffOptions, Difference};
 
-/// Adds the differing records of a partition to `found`, up to the limit. `shared` are the offset ranges that both
+/// Adds the differing records of a partition to `differences`, up to the limit. `shared` are the offset ranges that both
 /// clusters store in the same files.
 pub(super) fn compare(
     (here, there): (&Admin, &Admin),
     (topic, partition): (&str, i32),
     shared: &[Range<Offset>],
     options: &DiffOptions,
-    found: &mut Vec<Difference>,
+    differences: &mut Vec<Difference>,
 ) -> Result<(), DiffError> {
     let is_by_offset = !options.ignores("offset");
     let scans = || Ok([scan(here, topic, Some(partition))?, scan(there, topic, Some(partition))?]);
-    retry_on_deletion(scans, is_by_offset, found, |[ours, theirs], found| {
+    retry_on_deletion(scans, is_by_offset, differences, |[ours, theirs], differences| {
         for offsets in unshared(bounds(ours), bounds(theirs), shared) {
             let range = [PartitionOffsetRange { partition, start: offsets.start, end: offsets.end }];
-            compare_rows(Rows::new(&ours.within(&range))?, Rows::new(&theirs.within(&range))?, options, found)?;
+            compare_rows(Rows::new(&ours.within(&range))?, Rows::new(&theirs.within(&range))?, options, differences)?;
         }
         Ok(())
     })
@@ -44,16 +44,17 @@ pub(super) fn compare(
 fn retry_on_deletion(
     new_scans: impl Fn() -> Result<[TopicScan; 2], DiffError>,
     is_by_offset: bool,
-    found: &mut Vec<Difference>,
+    differences: &mut Vec<Difference>,
     compare: impl Fn(&[TopicScan; 2], &mut Vec<Difference>) -> Result<(), DiffError>,
 ) -> Result<(), DiffError> {
-    let known = found.len();
+    let count_before = differences.len();
     let mut scans = new_scans()?;
     loop {
-        match compare(&scans, found) {
-            Err(DiffError::Scan(ScanError::Gone { .. })) => found.truncate(known),
+        match compare(&scans, differences) {
+            Err(DiffError::Scan(ScanError::Gone { .. })) => differences.truncate(count_before),
             compared => return compared,
         }
+
         let remaining = new_scans()?;
         let later_start = remaining.iter().map(|scan| bounds(scan).start).max().unwrap_or(0);
         for (scan, remaining) in scans.iter_mut().zip(&remaining) {
@@ -69,17 +70,17 @@ fn retry_on_deletion(
     }
 }
 
-/// Adds the differing records of a topic to `found`, up to the limit, matching each key's records in order. The second
+/// Adds the differing records of a topic to `differences`, up to the limit, matching each key's records in order. The second
 /// cluster's records are held in memory.
 pub(super) fn compare_by_key(
     (here, there): (&Admin, &Admin),
     topic: &str,
     options: &DiffOptions,
-    found: &mut Vec<Difference>,
+    differences: &mut Vec<Difference>,
 ) -> Result<(), DiffError> {
     let scans = || Ok([scan(here, topic, None)?, scan(there, topic, None)?]);
-    retry_on_deletion(scans, false, found, |[ours, theirs], found| {
-        compare_keys(Rows::new(ours)?, Rows::new(theirs)?, options, found)
+    retry_on_deletion(scans, false, differences, |[ours, theirs], differences| {
+        compare_keys(Rows::new(ours)?, Rows::new(theirs)?, options, differences)
     })
 }
 
@@ -141,9 +142,9 @@ fn compare_rows(
     mut ours: Rows,
     mut theirs: Rows,
     options: &DiffOptions,
-    found: &mut Vec<Difference>,
+    differences: &mut Vec<Difference>,
 ) -> Result<(), DiffError> {
-    while found.len() < options.limit {
+    while differences.len() < options.limit {
         // If any part is ignored, most rows probably differ in that part, so skip the bulk comparison.
         let mut step = if options.ignore.is_empty() { ours.left().min(theirs.left()) } else { 0 };
         while step > 0 && ours.slice(step) != theirs.slice(step) {
@@ -154,6 +155,7 @@ fn compare_rows(
             theirs.take(step)?;
             continue;
         }
+
         let our = ours.offset();
         let their = theirs.offset();
         // Compaction and transactions leave gaps, so the offset may be missing on one side.
@@ -162,9 +164,10 @@ fn compare_rows(
             (Some(our), Some(their)) if !options.ignores("offset") => (our <= their, their <= our),
             (our, their) => (our.is_some(), their.is_some()),
         };
+
         let our = if is_ours { ours.next()? } else { None };
         let their = if is_theirs { theirs.next()? } else { None };
-        found.extend(options.compare(our.as_ref(), their.as_ref()));
+        differences.extend(options.compare(our.as_ref(), their.as_ref()));
     }
     Ok(())
 }
