@@ -20,7 +20,8 @@ static RECENT: Mutex<Names> = Mutex::new([const { None }; NAME_CACHE_SLOTS]);
 pub fn read<'py>(py: Python<'py>, text: &[u8]) -> Option<Bound<'py, PyAny>> {
     // Blocking on the lock could deadlock: the garbage collector may run code that also parses JSON, or that yields to
     // another thread.
-    let (mut json, mut names) = (Reader::with(text, Strictness::Python), RECENT.try_lock());
+    let mut json = Reader::with(text, Strictness::Python);
+    let mut names = RECENT.try_lock();
     value(py, &mut json, &mut names.as_deref_mut(), 0).filter(|_| json.end().is_some())
 }
 

@@ -256,9 +256,10 @@ impl Writer {
             let utc = UTC.get_or_try_init(py, || {
                 py.import("datetime")?.getattr("timezone")?.getattr("utc").map(Bound::unbind)
             })?;
-            match value.getattr(intern!(py, "tzinfo"))?.is_none() {
-                true => isoformat(value),
-                false => Ok(isoformat(&value.call_method1(intern!(py, "astimezone"), (utc,))?)?.replace("+00:00", "Z")),
+            if value.getattr(intern!(py, "tzinfo"))?.is_none() {
+                isoformat(value)
+            } else {
+                Ok(isoformat(&value.call_method1(intern!(py, "astimezone"), (utc,))?)?.replace("+00:00", "Z"))
             }
         };
 

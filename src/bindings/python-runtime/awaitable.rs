@@ -66,10 +66,10 @@ impl PendingFutures {
             let mut loops: Vec<Vec<Arc<dyn SettleFuture>>> = Vec::new();
             for future in ready {
                 future.handed_over();
-                match loops
+                let same_loop = loops
                     .iter_mut()
-                    .find(|futures| futures.iter().any(|other| other.event_loop().is(future.event_loop())))
-                {
+                    .find(|futures| futures.iter().any(|other| other.event_loop().is(future.event_loop())));
+                match same_loop {
                     Some(futures) => futures.push(future),
                     None => loops.push(vec![future]),
                 }

@@ -144,10 +144,10 @@ fn other_bytes(value: &Bound<'_, PyAny>, what: &str, expected: &str) -> PyResult
     let Ok(view) = PyMemoryView::from(value) else {
         static UUID: PyOnceLock<Py<PyType>> = PyOnceLock::new();
         // The canonical text form, as Kafka's `UUIDSerializer` writes it.
-        return match value.is_instance(UUID.import(value.py(), "uuid", "UUID")?)? {
-            true => Ok(value.str()?.to_str()?.as_bytes().to_vec()),
-            false => Err(type_error()),
-        };
+        if value.is_instance(UUID.import(value.py(), "uuid", "UUID")?)? {
+            return Ok(value.str()?.to_str()?.as_bytes().to_vec());
+        }
+        return Err(type_error());
     };
 
     // Format code `O` means Python objects. Skip struct field names, which are enclosed in colons.
@@ -316,33 +316,11 @@ pub fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
     };
 
     let moment = if let Ok(text) = value.cast::<PyString>() {
-        let digits = text.to_str()?;
-        if let Ok(number) = digits.parse() {
-            if digits.len() == 8 && (19_000_101..21_000_101).contains(&number) {
-                warn(
-                    py,
-                    c"an 8-digit timestamp is read as milliseconds and falls in 1970: write dates as '2023-11-14'",
-                )?;
-            }
-            return millis(py, number);
+        match parse_timestamp_text(py, text.to_str()?, type_error)? {
+            Some(timestamp) => return Ok(timestamp),
+            // Python accepts additional ISO 8601 forms, such as week dates.
+            None => class.call_method1("fromisoformat", (text,)).map_err(|_| type_error())?,
         }
-        if let Some(moment) = datetime::parse(digits) {
-            return Ok(moment);
-        }
-
-        // Python would misread a UTC offset that directly follows a date as a time of day.
-        if matches!(digits.as_bytes(), [_, _, _, _, b'-', _, _, b'-', _, _, b'+' | b'-', ..]) {
-            return Err(type_error());
-        }
-        // Python would also misread a fractional hour or minute as a fractional second.
-        let whole = digits.split_once(['.', ',']).map_or("", |(whole, _)| whole);
-        if !whole.contains('W') && matches!(whole.bytes().filter(u8::is_ascii_digit).count(), 10 | 12) {
-            return Err(PyValueError::new_err(format!(
-                "the timestamp is {digits:?}: only its seconds may have a fraction"
-            )));
-        }
-        // Python accepts additional ISO 8601 forms, such as week dates.
-        class.call_method1("fromisoformat", (text,)).map_err(|_| type_error())?
     } else if value.is_instance(&class)? {
         value.clone()
     } else if value.is_instance(&module.getattr("date")?)? {
@@ -360,15 +338,37 @@ pub fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
     let utc = module.getattr("timezone")?.getattr("utc")?;
     let zone = PyDict::new(py);
     zone.set_item("tzinfo", &utc)?;
-    let moment = match moment.getattr("tzinfo")?.is_none() {
-        true => moment.call_method("replace", (), Some(&zone))?,
-        false => moment,
-    };
+    let moment =
+        if moment.getattr("tzinfo")?.is_none() { moment.call_method("replace", (), Some(&zone))? } else { moment };
 
     // Use integer arithmetic, because a float would lose precision.
     let since = moment.sub(class.call1((1970, 1, 1, 0, 0, 0, 0, utc))?)?;
     let millisecond = module.getattr("timedelta")?.call1((0, 0, 1000))?;
     since.floor_div(millisecond)?.extract().map_err(|_| type_error())
+}
+
+/// Parses a timestamp given as text. Returns `None` for a form that only Python's `fromisoformat` may accept.
+fn parse_timestamp_text(py: Python<'_>, text: &str, type_error: impl Fn() -> PyErr) -> PyResult<Option<Timestamp>> {
+    if let Ok(number) = text.parse() {
+        if text.len() == 8 && (19_000_101..21_000_101).contains(&number) {
+            warn(py, c"an 8-digit timestamp is read as milliseconds and falls in 1970: write dates as '2023-11-14'")?;
+        }
+        return millis(py, number).map(Some);
+    }
+    if let Some(moment) = datetime::parse(text) {
+        return Ok(Some(moment));
+    }
+
+    // Python would misread a UTC offset that directly follows a date as a time of day.
+    if matches!(text.as_bytes(), [_, _, _, _, b'-', _, _, b'-', _, _, b'+' | b'-', ..]) {
+        return Err(type_error());
+    }
+    // Python would also misread a fractional hour or minute as a fractional second.
+    let whole = text.split_once(['.', ',']).map_or("", |(whole, _)| whole);
+    if !whole.contains('W') && matches!(whole.bytes().filter(u8::is_ascii_digit).count(), 10 | 12) {
+        return Err(PyValueError::new_err(format!("the timestamp is {text:?}: only its seconds may have a fraction")));
+    }
+    Ok(None)
 }
 
 /// Returns `number` unchanged, but warns if it looks like a timestamp in a unit other than milliseconds.

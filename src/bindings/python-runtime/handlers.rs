@@ -34,9 +34,8 @@ pub(crate) fn forget_interrupted_waits() {
 
 /// Blocks on a future like [`wait`](crate::wait). Returns `None` if a signal handler caused the future to be dropped,
 /// in which case the caller should retry.
-pub fn wait_or_yield<T: Send + 'static>(py: Python<'_>, future: BoxFuture<'static, T>) -> PyResult<Option<T>> {
+pub fn wait_or_yield<T: Send + 'static>(py: Python<'_>, mut future: BoxFuture<'static, T>) -> PyResult<Option<T>> {
     let handle = handle()?;
-    let mut future = future;
     end_interrupted_waits(py);
 
     loop {

@@ -29,7 +29,6 @@ pub fn object<'py>(py: Python<'py>, array: &ArrayRef, row: usize) -> PyResult<Bo
         return Ok(py.None().into_bound(py));
     }
 
-    let datetime = || py.import("datetime");
     match array.data_type() {
         DataType::Null => Ok(py.None().into_bound(py)),
         DataType::Boolean => array.as_boolean().value(row).into_bound_py_any(py),
@@ -53,60 +52,12 @@ pub fn object<'py>(py: Python<'py>, array: &ArrayRef, row: usize) -> PyResult<Bo
             let day = array.as_primitive::<Date32Type>().value(row);
             match distant_time(array.data_type(), day.into()) {
                 Some(text) => text.into_bound_py_any(py),
-                None => datetime()?.getattr("date")?.call_method1("fromordinal", (day + EPOCH,)),
+                None => py.import("datetime")?.getattr("date")?.call_method1("fromordinal", (day + EPOCH,)),
             }
         }
-        DataType::Time32(_) | DataType::Time64(_) => {
-            let micros = match array.data_type() {
-                DataType::Time32(_) => i64::from(array.as_primitive::<Time32MillisecondType>().value(row)) * 1000,
-                DataType::Time64(TimeUnit::Nanosecond) => {
-                    let nanos = array.as_primitive::<Time64NanosecondType>().value(row);
-                    if nanos % 1000 != 0 {
-                        warn(py, "decode() drops the nanoseconds from a time of day: use a scan to keep them")?;
-                    }
-                    nanos / 1000
-                }
-                _ => array.as_primitive::<Time64MicrosecondType>().value(row),
-            };
-            let seconds = micros / 1_000_000;
-            let micros = micros % 1_000_000;
-            datetime()?.call_method1("time", (seconds / 3600, seconds / 60 % 60, seconds % 60, micros))
-        }
-        DataType::Duration(unit) => {
-            let micros = match unit {
-                TimeUnit::Microsecond => array.as_primitive::<DurationMicrosecondType>().value(row),
-                _ => {
-                    let nanos = array.as_primitive::<DurationNanosecondType>().value(row);
-                    if let Some(pandas) = pandas_for(py, nanos)? {
-                        return pandas.call_method1("Timedelta", (nanos,));
-                    }
-                    nanos / 1000
-                }
-            };
-            datetime()?.call_method1("timedelta", (0, 0, micros))
-        }
-        DataType::Timestamp(unit, zone) => {
-            let per_second = per_second(*unit);
-            let number = array.to_data().buffers()[0].typed_data::<i64>()[array.offset() + row];
-            if let Some(text) = distant_time(array.data_type(), number) {
-                return text.into_bound_py_any(py);
-            }
-            if *unit == TimeUnit::Nanosecond
-                && let Some(pandas) = pandas_for(py, number)?
-            {
-                return pandas
-                    .call_method1("Timestamp", (number,))?
-                    .call_method1("tz_localize", (zone.as_ref().map(|_| "UTC"),));
-            }
-
-            let seconds = number.div_euclid(per_second);
-            let fraction = number.rem_euclid(per_second);
-            let micros = fraction * 1_000_000 / per_second;
-            let datetime = datetime()?;
-            let zone = if zone.is_some() { Some(datetime.getattr("timezone")?.getattr("utc")?) } else { None };
-            let epoch = datetime.call_method1("datetime", (1970, 1, 1, 0, 0, 0, 0, zone))?;
-            epoch.add(datetime.call_method1("timedelta", (0, seconds, micros))?)
-        }
+        DataType::Time32(_) | DataType::Time64(_) => time_of_day(py, array, row),
+        DataType::Duration(unit) => duration(py, array, row, *unit),
+        DataType::Timestamp(unit, zone) => timestamp(py, array, row, *unit, zone.is_some()),
         DataType::Dictionary(..) => {
             let dictionary = array.as_any_dictionary();
             object(py, dictionary.values(), dictionary.normalized_keys()[row])
@@ -129,6 +80,69 @@ pub fn object<'py>(py: Python<'py>, array: &ArrayRef, row: usize) -> PyResult<Bo
         }
         other => Err(PyValueError::new_err(format!("{other} cannot be converted to a Python object"))),
     }
+}
+
+/// Converts a time of day to a `datetime.time`.
+fn time_of_day<'py>(py: Python<'py>, array: &ArrayRef, row: usize) -> PyResult<Bound<'py, PyAny>> {
+    let micros = match array.data_type() {
+        DataType::Time32(_) => i64::from(array.as_primitive::<Time32MillisecondType>().value(row)) * 1000,
+        DataType::Time64(TimeUnit::Nanosecond) => {
+            let nanos = array.as_primitive::<Time64NanosecondType>().value(row);
+            if nanos % 1000 != 0 {
+                warn(py, "decode() drops the nanoseconds from a time of day: use a scan to keep them")?;
+            }
+            nanos / 1000
+        }
+        _ => array.as_primitive::<Time64MicrosecondType>().value(row),
+    };
+
+    let seconds = micros / 1_000_000;
+    let micros = micros % 1_000_000;
+    py.import("datetime")?.call_method1("time", (seconds / 3600, seconds / 60 % 60, seconds % 60, micros))
+}
+
+/// Converts a duration to a `timedelta`.
+fn duration<'py>(py: Python<'py>, array: &ArrayRef, row: usize, unit: TimeUnit) -> PyResult<Bound<'py, PyAny>> {
+    let micros = match unit {
+        TimeUnit::Microsecond => array.as_primitive::<DurationMicrosecondType>().value(row),
+        _ => {
+            let nanos = array.as_primitive::<DurationNanosecondType>().value(row);
+            if let Some(pandas) = pandas_for(py, nanos)? {
+                return pandas.call_method1("Timedelta", (nanos,));
+            }
+            nanos / 1000
+        }
+    };
+    py.import("datetime")?.call_method1("timedelta", (0, 0, micros))
+}
+
+/// Converts a timestamp to a `datetime`, which is in UTC if the column has a time zone.
+fn timestamp<'py>(
+    py: Python<'py>,
+    array: &ArrayRef,
+    row: usize,
+    unit: TimeUnit,
+    has_zone: bool,
+) -> PyResult<Bound<'py, PyAny>> {
+    let per_second = per_second(unit);
+    let number = array.to_data().buffers()[0].typed_data::<i64>()[array.offset() + row];
+    if let Some(text) = distant_time(array.data_type(), number) {
+        return text.into_bound_py_any(py);
+    }
+    if unit == TimeUnit::Nanosecond
+        && let Some(pandas) = pandas_for(py, number)?
+    {
+        let timestamp = pandas.call_method1("Timestamp", (number,))?;
+        return timestamp.call_method1("tz_localize", (has_zone.then_some("UTC"),));
+    }
+
+    let seconds = number.div_euclid(per_second);
+    let fraction = number.rem_euclid(per_second);
+    let micros = fraction * 1_000_000 / per_second;
+    let datetime = py.import("datetime")?;
+    let zone = if has_zone { Some(datetime.getattr("timezone")?.getattr("utc")?) } else { None };
+    let epoch = datetime.call_method1("datetime", (1970, 1, 1, 0, 0, 0, 0, zone))?;
+    epoch.add(datetime.call_method1("timedelta", (0, seconds, micros))?)
 }
 
 /// Parses JSON whose schema has the Arrow type `kind`. A number with a decimal point or an exponent becomes a `Decimal`

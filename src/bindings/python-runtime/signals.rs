@@ -67,8 +67,8 @@ struct Watch<'py> {
 impl Watch<'_> {
     fn begin(&mut self, raised: &SignalException) -> PyResult<()> {
         let py = self.module.py();
-        let signals: Vec<i32> =
-            self.module.call_method0("valid_signals")?.try_iter()?.map(|s| s?.extract()).collect::<PyResult<_>>()?;
+        let valid_signals = self.module.call_method0("valid_signals")?;
+        let signals: Vec<i32> = valid_signals.try_iter()?.map(|signal| signal?.extract()).collect::<PyResult<_>>()?;
 
         for number in signals {
             let handler = self.module.call_method1("getsignal", (number,))?;

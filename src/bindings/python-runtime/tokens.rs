@@ -75,10 +75,7 @@ impl OAuthTokenSource for PyTokenProvider {
 /// Calls the provider, which returns either a token or a tuple that starts with a token and its expiry.
 fn call_provider(provider: &Bound<'_, PyAny>) -> PyResult<OAuthToken> {
     let py = provider.py();
-    let mut returned = match provider.hasattr("token")? {
-        true => provider.call_method0("token")?,
-        false => provider.call0()?,
-    };
+    let mut returned = if provider.hasattr("token")? { provider.call_method0("token")? } else { provider.call0()? };
 
     if py.import("inspect")?.call_method1("iscoroutine", (&returned,))?.is_truthy()? {
         returned = py.import("asyncio")?.call_method1("run", (returned,))?;

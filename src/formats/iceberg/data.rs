@@ -73,10 +73,16 @@ impl DataWriter {
         }
 
         let options = ArrowWriterOptions::new().with_properties(properties.build()).with_skip_arrow_metadata(true);
-        let open = Vec::new();
-        let done = Vec::new();
-        let sources = BTreeMap::new();
-        DataWriter { arrow: schema.to_arrow(), schema, by, full, options, open, done, sources }
+        DataWriter {
+            arrow: schema.to_arrow(),
+            schema,
+            by,
+            full,
+            options,
+            open: Vec::new(),
+            done: Vec::new(),
+            sources: BTreeMap::new(),
+        }
     }
 
     /// Sets the names that input arrays use for nested fields, by field ID.
@@ -344,11 +350,12 @@ fn summaries(metadata: &ParquetMetaData) -> BTreeMap<i32, ColumnSummary> {
 
             // Parquet encodes numeric bounds the same way as Iceberg, except for decimals.
             let kind = column.column_descr().physical_type();
+            let converted_type = column.column_descr().converted_type();
             let is_plain = match kind {
                 Physical::INT32 | Physical::INT64 | Physical::FLOAT | Physical::DOUBLE | Physical::BOOLEAN => {
-                    column.column_descr().converted_type() != ConvertedType::DECIMAL
+                    converted_type != ConvertedType::DECIMAL
                 }
-                Physical::BYTE_ARRAY => column.column_descr().converted_type() == ConvertedType::UTF8,
+                Physical::BYTE_ARRAY => converted_type == ConvertedType::UTF8,
                 _ => false,
             };
             let bounds = statistics

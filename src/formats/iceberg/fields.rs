@@ -101,9 +101,10 @@ impl ColumnAnnotations {
         };
         let mut keeps_name = |field: &Field| {
             let lower = field.name.to_lowercase();
-            let is_valid = match field.id >= first_new {
-                true => !lower.is_empty() && clean(&field.name) == field.name,
-                false => !lower.match_indices('.').any(|(at, _)| parents.contains(&lower[..at])),
+            let is_valid = if field.id >= first_new {
+                !lower.is_empty() && clean(&field.name) == field.name
+            } else {
+                !lower.match_indices('.').any(|(at, _)| parents.contains(&lower[..at]))
             };
             is_valid && taken.insert(lower)
         };

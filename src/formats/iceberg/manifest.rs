@@ -335,38 +335,35 @@ pub fn write_list(
 /// # Errors
 /// Returns [`IcebergError::File`] if the list is corrupt.
 pub fn read_list(bytes: &[u8]) -> Result<Vec<Manifest>> {
-    let read_bound = |input: &mut Decoder<'_>| {
-        let bytes = input.optional(Decoder::bytes)?;
-        Ok::<_, IcebergError>(bytes.and_then(|bytes| Some(i32::from_le_bytes(bytes.try_into().ok()?))))
-    };
-
     ContainerFile::new(bytes)?.records(|input| {
         let path = input.text()?;
         let length = input.long()?;
         let spec = input.int()?;
         input.long()?;
-        Ok(Manifest {
-            path,
-            length,
-            spec,
-            sequence: input.long()?,
-            min_sequence: input.long()?,
-            snapshot: input.long()?,
-            files: [input.int()?, input.int()?, input.int()?],
-            rows: [input.long()?, input.long()?, input.long()?],
-            partitions: input
-                .optional(|input| {
-                    input.list(|input| {
-                        let has_null = input.boolean()?;
-                        input.optional(Decoder::boolean)?;
-                        let low = read_bound(input)?;
-                        let high = read_bound(input)?;
-                        Ok((has_null, low.zip(high)))
-                    })
-                })?
-                .and_then(|summaries| summaries.into_iter().next()),
-        })
+        let sequence = input.long()?;
+        let min_sequence = input.long()?;
+        let snapshot = input.long()?;
+        let files = [input.int()?, input.int()?, input.int()?];
+        let rows = [input.long()?, input.long()?, input.long()?];
+
+        let summaries = input.optional(|input| input.list(read_partition_summary))?;
+        let partitions = summaries.and_then(|summaries| summaries.into_iter().next());
+        Ok(Manifest { path, length, spec, sequence, min_sequence, snapshot, files, rows, partitions })
     })
+}
+
+/// Decodes a partition field's summary: whether it contains nulls, and its lower and upper bounds.
+fn read_partition_summary(input: &mut Decoder<'_>) -> Result<(bool, Option<(i32, i32)>)> {
+    let has_null = input.boolean()?;
+    input.optional(Decoder::boolean)?;
+    let low = read_partition_bound(input)?;
+    let high = read_partition_bound(input)?;
+    Ok((has_null, low.zip(high)))
+}
+
+fn read_partition_bound(input: &mut Decoder<'_>) -> Result<Option<i32>> {
+    let bytes = input.optional(Decoder::bytes)?;
+    Ok(bytes.and_then(|bytes| Some(i32::from_le_bytes(bytes.try_into().ok()?))))
 }
 
 #[cfg(test)]

@@ -256,9 +256,10 @@ impl TableMetadata {
 
         let has_schema = metadata.schemas.iter().any(|schema| schema.id == metadata.current_schema_id);
         let has_spec = metadata.partition_specs.iter().any(|spec| spec.spec_id == metadata.default_spec_id);
-        match has_schema && has_spec {
-            true => Ok(metadata),
-            false => Err(IcebergError::Metadata("it lacks its current schema or partition spec".to_owned())),
+        if has_schema && has_spec {
+            Ok(metadata)
+        } else {
+            Err(IcebergError::Metadata("it lacks its current schema or partition spec".to_owned()))
         }
     }
 
@@ -363,15 +364,15 @@ impl TableMetadata {
 
     /// Adds a snapshot and makes it current.
     pub fn add_snapshot(&mut self, new: &NewSnapshot) {
-        let previous_summary =
-            self.snapshot().map(|previous_summary| previous_summary.summary.clone()).unwrap_or_default();
+        let previous_summary = self.snapshot().map(|snapshot| snapshot.summary.clone()).unwrap_or_default();
         let mut summary = BTreeMap::from([("operation".to_owned(), new.operation.to_owned())]);
         for (index, [added, removed, total]) in TOTALS.into_iter().enumerate() {
             let previous_total: i64 =
                 previous_summary.get(total).and_then(|text| text.parse().ok()).unwrap_or_default();
             let changes = [(added, new.added[index]), (removed, new.removed[index])];
-            summary
-                .extend(changes.into_iter().filter(|(_, n)| *n > 0).map(|(name, n)| (name.to_owned(), n.to_string())));
+            for (name, count) in changes.into_iter().filter(|(_, count)| *count > 0) {
+                summary.insert(name.to_owned(), count.to_string());
+            }
             summary.insert(total.to_owned(), (previous_total + new.added[index] - new.removed[index]).to_string());
         }
 

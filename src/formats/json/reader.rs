@@ -85,9 +85,10 @@ impl<'a> Reader<'a> {
 
     /// Returns the reason the last method returned `None`.
     pub fn error(&self) -> Error {
-        match self.at < self.text.len() {
-            true => Error { at: Some(self.at), problem: self.problem },
-            false => Error { at: None, problem: "it is incomplete" },
+        if self.at < self.text.len() {
+            Error { at: Some(self.at), problem: self.problem }
+        } else {
+            Error { at: None, problem: "it is incomplete" }
         }
     }
 
@@ -392,7 +393,8 @@ impl<'a> Reader<'a> {
                     if depth > 0 && depth.is_multiple_of(64) {
                         outer.push(open);
                     }
-                    (open, depth) = (open << 1 | u64::from(first == b'{'), depth + 1);
+                    open = open << 1 | u64::from(first == b'{');
+                    depth += 1;
                     self.open(closing_bracket(open))?
                 }
                 first => self.skip_single(first).and_then(|()| self.more(closing_bracket(open)))?,

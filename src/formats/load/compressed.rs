@@ -79,9 +79,9 @@ impl InputFile {
             [b'P', b'K', 3 | 5, 4 | 6, ..] => {
                 let mut archive = ZipArchive::new(file.try_clone().map_err(to_message)?).map_err(unreadable)?;
                 let (index, name) = only_entry(&mut archive)?;
-                if archive.offset() > 0
-                    || count_zip_entries(&file, archive.central_directory_start()).map_err(to_message)? > archive.len()
-                {
+                let has_extra_entries = archive.offset() > 0
+                    || count_zip_entries(&file, archive.central_directory_start()).map_err(to_message)? > archive.len();
+                if has_extra_entries {
                     return Err("it contains multiple zip archives or duplicate file names: unpack it first".to_owned());
                 }
                 (Packing::Zip(archive, index), Some(name))

@@ -106,8 +106,7 @@ struct Rows<R> {
 }
 
 impl<R: Read> Rows<R> {
-    fn new(source: R, separator: Option<u8>) -> Result<Rows<R>, String> {
-        let mut source = source;
+    fn new(mut source: R, separator: Option<u8>) -> Result<Rows<R>, String> {
         let mut beginning = Vec::new();
         source.by_ref().take(SAMPLE_BYTES).read_to_end(&mut beginning).map_err(|error| error.to_string())?;
 
@@ -288,173 +287,22 @@ impl Csv {
         if let Some(unknown) = options.text.iter().find(|name| !names.contains(name)) {
             return Err(format!("it has no column {unknown:?}: its columns are {}", names.join(", ")));
         }
-        let mut seen = vec![Seen::default(); names.len()];
-        let mut odd = OddRows::default();
-        let mut count = 0;
-        rows.columns = names.len();
 
-        // Delay each row until it is known to be above the footer, because footer rows may contain anything.
-        let footer = options.skip_footer.unwrap_or(0);
-        let mut delayed = VecDeque::new();
-        let mut closing_fence = None;
-        while rows.next()? {
-            if footer > 0 {
-                delayed.push_back((rows.record.clone(), rows.line));
-                let Some(row) = (delayed.len() as u64 > footer).then(|| delayed.pop_front()).flatten() else {
-                    continue;
-                };
-                (rows.record, rows.line) = row;
-            }
+        let Survey { mut seen, odd, count } = survey(&mut rows, &names, options, &mut notices)?;
+        add_row_notices(&rows, &mut notices);
+        let skipped = skip_non_data_rows(odd, count, &names, &mut seen, options, &mut notices);
 
-            if let Some(fence_line) = closing_fence {
-                return Err(format!(
-                    "line {} follows the end of the Markdown code block in line {fence_line}: remove the text after \
-                     the table",
-                    rows.line
-                ));
-            }
-            if rows.fence.is_some_and(|fence| fence.is_closed_by(&rows.record)) {
-                notices.push(format!("line {} closes a Markdown code block: it is not sent", rows.line));
-                closing_fence = Some(rows.line);
-                continue;
-            }
-
-            rows.check(names.len())?;
-            let mut is_odd = false;
-            for (index, cell) in rows.cells().enumerate().filter(|(_, cell)| !cell.is_empty()) {
-                if names[index].is_empty() {
-                    let number = index + 1;
-                    let line = rows.line;
-                    return Err(format!(
-                        "column {number} has a value ({cell:?} in line {line}) but no name: name it, or set --header \
-                         to the header line"
-                    ));
-                }
-                is_odd |= seen[index].see(cell, count, rows.line);
-                odd.sums.add(index, cell, 1.0);
-            }
-
-            if is_odd || (count == 0 && rows.cells().all(|cell| cell.is_empty() || is_missing(cell))) {
-                odd.add(count, rows.line, rows.cells().take(names.len()));
-            }
-            count += 1;
-        }
-        if let Some(line) = rows.reader.get_ref().stray_mark.map(|line| line + rows.taken) {
-            notices.push(format!(
-                "line {line} has text after a closing quotation mark. Both marks are dropped, and all lines between \
-                 them become one cell: quote the entire cell, and double the marks within it"
-            ));
-        }
-        if let Some((line, count)) = rows.empty {
-            let others = if count == 1 { String::new() } else { format!(" (and {} more)", count - 1) };
-            notices.push(format!("line {line}{others} is not sent: it has no values"));
-        }
-        let is_text = |index: usize| options.text.contains(&names[index]);
-        let is_odd = |index: usize, cell: &str| !is_text(index) && seen[index].is_odd(cell);
-        // With `skip_footer`, pass an impossibly large row count, so that no row is detected as a trailing total.
-        let [mut skipped, sent] = odd.skipped(if options.skip_footer.is_some() { u64::MAX } else { count }, is_odd);
-
-        // If the column contains other words too, then words are normal there, and the row is kept.
-        let count_words = |rows: &[(OddRow, usize)], column: usize| {
-            rows.iter().filter(|(row, _)| row.cells.get(column).is_some_and(|cell| is_odd(column, cell))).count() as u64
-        };
-        while let Some(position) = skipped.iter().position(|(_, column)| {
-            count_words(&skipped, *column) + count_words(&sent, *column) < seen[*column].words()
-        }) {
-            skipped.remove(position);
+        let file_decimal = file_decimal(&seen);
+        let mut columns = Vec::new();
+        for (name, seen) in names.into_iter().zip(&seen) {
+            columns.push(typed_column(name, seen, file_decimal, options, &mut notices));
         }
 
-        if let Some((row, column)) = sent
-            .first()
-            .filter(|(_, column)| count_words(&skipped, *column) + count_words(&sent, *column) == seen[*column].words())
-        {
-            let line = row.line;
-            let cell = &row.cells[*column];
-            let name = &names[*column];
-            let first = skipped
-                .iter()
-                .map(|(odd_row, _)| odd_row.row)
-                .filter(|index| *index >= 2)
-                .chain([row.row])
-                .min()
-                .unwrap_or_default();
-            notices.push(format!(
-                "line {line} is sent, although it has {cell:?} in column {name:?}, whose other cells begin with \
-                 digits; use --skip-footer {} to skip trailing rows",
-                count - first
-            ));
-        }
-
-        for (row, column) in &skipped {
-            let line = row.line;
-            let cell = &row.cells[*column];
-            let name = &names[*column];
-            notices.push(format!(
-                "line {line} is not sent: it has {cell:?} in column {name:?}, whose other cells begin with digits; \
-                 use --text {name:?} to send it"
-            ));
-            row.cells.iter().enumerate().for_each(|(index, cell)| seen[index].remove(cell, row.row));
-        }
-        let reveals = |sign| seen.iter().any(|seen| seen.decimal() == Some(sign));
-        let file_decimal = match (reveals(DecimalSeparator::Point), reveals(DecimalSeparator::Comma)) {
-            (true, false) => Some(DecimalSeparator::Point),
-            (false, true) => Some(DecimalSeparator::Comma),
-            _ => None,
-        };
-        let columns = names.into_iter().zip(&seen).map(|(name, seen)| {
-            if options.text.contains(&name) || options.declared[0].contains(&name) {
-                return Some((name, Type::Text));
-            }
-            let unclear = || {
-                let cell = seen.unclear.as_deref().unwrap_or_default();
-                let read = |decimal: DecimalSeparator| decimal.number(cell).unwrap_or_default();
-                let point = read(DecimalSeparator::Point);
-                let comma = read(DecimalSeparator::Comma);
-                notices.push(format!(
-                    "column {name:?} is sent as text: {cell} may be {point} or {comma}; use --decimal to parse it as \
-                     a number"
-                ));
-                Type::Text
-            };
-
-            let kind = match seen.kind(options.decimal, file_decimal) {
-                // Parse the column as numbers anyway, so that the schema rejects only the non-numeric cells.
-                Some(Type::Text) if options.declared[1].contains(&name) => {
-                    Type::Number(options.decimal.or(file_decimal).unwrap_or(DecimalSeparator::Point))
-                }
-                kind => kind.unwrap_or_else(unclear),
-            };
-
-            if let (Type::Text, Some(Odd { line, cell, .. })) = (kind, seen.exception()) {
-                notices.push(format!("column {name:?} is sent as text: {cell:?} in line {line} is not a number"));
-            }
-            if let (Type::Number(_) | Type::Boolean, Some((Odd { line, cell, .. }, others))) = (kind, seen.missing()) {
-                let others = if others == 0 { String::new() } else { format!(" (and {others} more)") };
-                notices.push(format!(
-                    "column {name:?}: {cell:?} in line {line}{others} is sent as null; use --text {name:?} to keep \
-                     the text"
-                ));
-            }
-            (!name.is_empty()).then_some((name, kind))
-        });
-        let columns: Vec<Option<(String, Type)>> = columns.collect();
-        let key = options.key.as_ref().map(|key| {
-            let names = || columns.iter().flatten().map(|(name, _)| name.as_str());
-            let found = columns.iter().position(|column| column.as_ref().is_some_and(|(name, _)| name == key));
-            found.ok_or_else(|| {
-                format!(
-                    "it has no column {key:?}: its columns are \
-                                         {}",
-                    names().collect::<Vec<_>>().join(", ")
-                )
-            })
-        });
-        let skipped = skipped.into_iter().map(|(row, _)| row.row).collect();
-        let key = key.transpose()?;
-        let mut columns = columns;
+        let key = options.key.as_ref().map(|key| key_index(&columns, key)).transpose()?;
         if let Some(key) = key.filter(|_| options.drops_key) {
             columns[key] = None;
         }
+
         Ok(Csv { separator: rows.separator, above, key, columns, skipped, count, notices })
     }
 
@@ -598,6 +446,214 @@ fn header<R: Read>(
         return Ok((names, above));
     }
     Err("it has no header line".to_owned())
+}
+
+/// What one pass over the rows below the header found.
+struct Survey {
+    /// The kinds of cells in each column.
+    seen: Vec<Seen>,
+    /// The rows that may be units or totals.
+    odd: OddRows,
+    /// The number of rows between the header and the footer.
+    count: u64,
+}
+
+/// Reads and validates all rows below the header.
+fn survey<R: Read>(
+    rows: &mut Rows<R>,
+    names: &[String],
+    options: &CsvOptions,
+    notices: &mut Vec<String>,
+) -> Result<Survey, String> {
+    let mut seen = vec![Seen::default(); names.len()];
+    let mut odd = OddRows::default();
+    let mut count = 0;
+    rows.columns = names.len();
+
+    // Delay each row until it is known to be above the footer, because footer rows may contain anything.
+    let footer = options.skip_footer.unwrap_or(0);
+    let mut delayed = VecDeque::new();
+    let mut closing_fence = None;
+    while rows.next()? {
+        if footer > 0 {
+            delayed.push_back((rows.record.clone(), rows.line));
+            if delayed.len() as u64 <= footer {
+                continue;
+            }
+            let Some((record, line)) = delayed.pop_front() else { continue };
+            rows.record = record;
+            rows.line = line;
+        }
+
+        if let Some(fence_line) = closing_fence {
+            return Err(format!(
+                "line {} follows the end of the Markdown code block in line {fence_line}: remove the text after \
+                     the table",
+                rows.line
+            ));
+        }
+        if rows.fence.is_some_and(|fence| fence.is_closed_by(&rows.record)) {
+            notices.push(format!("line {} closes a Markdown code block: it is not sent", rows.line));
+            closing_fence = Some(rows.line);
+            continue;
+        }
+
+        rows.check(names.len())?;
+        let mut is_odd = false;
+        for (index, cell) in rows.cells().enumerate().filter(|(_, cell)| !cell.is_empty()) {
+            if names[index].is_empty() {
+                let number = index + 1;
+                let line = rows.line;
+                return Err(format!(
+                    "column {number} has a value ({cell:?} in line {line}) but no name: name it, or set --header \
+                         to the header line"
+                ));
+            }
+            is_odd |= seen[index].see(cell, count, rows.line);
+            odd.sums.add(index, cell, 1.0);
+        }
+
+        if is_odd || (count == 0 && rows.cells().all(|cell| cell.is_empty() || is_missing(cell))) {
+            odd.add(count, rows.line, rows.cells().take(names.len()));
+        }
+        count += 1;
+    }
+
+    Ok(Survey { seen, odd, count })
+}
+
+/// Reports the stray quotation marks and empty rows that the reader passed.
+fn add_row_notices<R: Read>(rows: &Rows<R>, notices: &mut Vec<String>) {
+    if let Some(line) = rows.reader.get_ref().stray_mark.map(|line| line + rows.taken) {
+        notices.push(format!(
+            "line {line} has text after a closing quotation mark. Both marks are dropped, and all lines between \
+                 them become one cell: quote the entire cell, and double the marks within it"
+        ));
+    }
+    if let Some((line, count)) = rows.empty {
+        let others = if count == 1 { String::new() } else { format!(" (and {} more)", count - 1) };
+        notices.push(format!("line {line}{others} is not sent: it has no values"));
+    }
+}
+
+/// Returns the indexes of the unit and total rows, and removes their cells from `seen`.
+fn skip_non_data_rows(
+    odd: OddRows,
+    count: u64,
+    names: &[String],
+    seen: &mut [Seen],
+    options: &CsvOptions,
+    notices: &mut Vec<String>,
+) -> BTreeSet<u64> {
+    let is_text = |index: usize| options.text.contains(&names[index]);
+    let is_odd = |index: usize, cell: &str| !is_text(index) && seen[index].is_odd(cell);
+    // With `skip_footer`, pass an impossibly large row count, so that no row is detected as a trailing total.
+    let [mut skipped, sent] = odd.skipped(if options.skip_footer.is_some() { u64::MAX } else { count }, is_odd);
+
+    // If the column contains other words too, then words are normal there, and the row is kept.
+    let count_words = |rows: &[(OddRow, usize)], column: usize| {
+        rows.iter().filter(|(row, _)| row.cells.get(column).is_some_and(|cell| is_odd(column, cell))).count() as u64
+    };
+    while let Some(position) = skipped
+        .iter()
+        .position(|(_, column)| count_words(&skipped, *column) + count_words(&sent, *column) < seen[*column].words())
+    {
+        skipped.remove(position);
+    }
+
+    if let Some((row, column)) = sent
+        .first()
+        .filter(|(_, column)| count_words(&skipped, *column) + count_words(&sent, *column) == seen[*column].words())
+    {
+        let line = row.line;
+        let cell = &row.cells[*column];
+        let name = &names[*column];
+        let skipped_rows = skipped.iter().map(|(odd_row, _)| odd_row.row).filter(|index| *index >= 2);
+        let first = skipped_rows.chain([row.row]).min().unwrap_or_default();
+        notices.push(format!(
+            "line {line} is sent, although it has {cell:?} in column {name:?}, whose other cells begin with \
+                 digits; use --skip-footer {} to skip trailing rows",
+            count - first
+        ));
+    }
+
+    for (row, column) in &skipped {
+        let line = row.line;
+        let cell = &row.cells[*column];
+        let name = &names[*column];
+        notices.push(format!(
+            "line {line} is not sent: it has {cell:?} in column {name:?}, whose other cells begin with digits; \
+                 use --text {name:?} to send it"
+        ));
+        row.cells.iter().enumerate().for_each(|(index, cell)| seen[index].remove(cell, row.row));
+    }
+
+    skipped.into_iter().map(|(row, _)| row.row).collect()
+}
+
+/// Returns the file's decimal separator, if some column reveals it and no other column contradicts it.
+fn file_decimal(seen: &[Seen]) -> Option<DecimalSeparator> {
+    let reveals = |sign| seen.iter().any(|seen| seen.decimal() == Some(sign));
+    match (reveals(DecimalSeparator::Point), reveals(DecimalSeparator::Comma)) {
+        (true, false) => Some(DecimalSeparator::Point),
+        (false, true) => Some(DecimalSeparator::Comma),
+        _ => None,
+    }
+}
+
+/// Returns a column's name and inferred type, or `None` if the column is omitted from the values.
+fn typed_column(
+    name: String,
+    seen: &Seen,
+    file_decimal: Option<DecimalSeparator>,
+    options: &CsvOptions,
+    notices: &mut Vec<String>,
+) -> Option<(String, Type)> {
+    if options.text.contains(&name) || options.declared[0].contains(&name) {
+        return Some((name, Type::Text));
+    }
+
+    let unclear = || {
+        let cell = seen.unclear.as_deref().unwrap_or_default();
+        let read = |decimal: DecimalSeparator| decimal.number(cell).unwrap_or_default();
+        let point = read(DecimalSeparator::Point);
+        let comma = read(DecimalSeparator::Comma);
+        notices.push(format!(
+            "column {name:?} is sent as text: {cell} may be {point} or {comma}; use --decimal to parse it as \
+                     a number"
+        ));
+        Type::Text
+    };
+
+    let kind = match seen.kind(options.decimal, file_decimal) {
+        // Parse the column as numbers anyway, so that the schema rejects only the non-numeric cells.
+        Some(Type::Text) if options.declared[1].contains(&name) => {
+            Type::Number(options.decimal.or(file_decimal).unwrap_or(DecimalSeparator::Point))
+        }
+        kind => kind.unwrap_or_else(unclear),
+    };
+
+    if let (Type::Text, Some(Odd { line, cell, .. })) = (kind, seen.exception()) {
+        notices.push(format!("column {name:?} is sent as text: {cell:?} in line {line} is not a number"));
+    }
+    if let (Type::Number(_) | Type::Boolean, Some((Odd { line, cell, .. }, others))) = (kind, seen.missing()) {
+        let others = if others == 0 { String::new() } else { format!(" (and {others} more)") };
+        notices.push(format!(
+            "column {name:?}: {cell:?} in line {line}{others} is sent as null; use --text {name:?} to keep \
+                     the text"
+        ));
+    }
+
+    (!name.is_empty()).then_some((name, kind))
+}
+
+/// Returns the index of the column named `key`.
+fn key_index(columns: &[Option<(String, Type)>], key: &str) -> Result<usize, String> {
+    let index = columns.iter().position(|column| column.as_ref().is_some_and(|(name, _)| name == key));
+    index.ok_or_else(|| {
+        let names: Vec<&str> = columns.iter().flatten().map(|(name, _)| name.as_str()).collect();
+        format!("it has no column {key:?}: its columns are {}", names.join(", "))
+    })
 }
 
 #[cfg(test)]

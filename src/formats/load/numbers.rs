@@ -57,7 +57,8 @@ impl DecimalSeparator {
         let cell = if has_spaces { &unspaced } else { cell };
 
         let (sign, digits) = cell.strip_prefix('-').map_or(("", cell), |digits| ("-", digits));
-        let (whole, fraction) = digits.split_once(decimal).map_or((digits, None), |(w, f)| (w, Some(f)));
+        let (whole, fraction) =
+            digits.split_once(decimal).map_or((digits, None), |(whole, fraction)| (whole, Some(fraction)));
         let whole = match whole.split_once(thousands) {
             None if whole.is_empty() && fraction.is_some() => "0".to_owned(),
             None => whole.to_owned(),

@@ -146,7 +146,8 @@ impl OddRows {
             let Some(column) = label_column(&row).filter(|_| row.row + rows_after + 1 == count) else { break };
             let mut words = row.cells[column].split(|letter: char| !letter.is_alphabetic());
             let is_total = sums.end_with(&row.cells) || words.any(|word| TOTALS.contains(&&*word.to_lowercase()));
-            if is_total { &mut totals } else { &mut sent }.insert(0, (row, column));
+            let rows = if is_total { &mut totals } else { &mut sent };
+            rows.insert(0, (row, column));
         }
 
         skipped.extend(totals);

@@ -63,8 +63,5 @@ pub fn cell_text(value: &Value) -> String {
 
 /// Returns a CSV cell, with quotes if it needs them.
 pub fn csv_quoted(text: &str) -> String {
-    match text.contains([',', '"', '\n', '\r']) {
-        true => format!("\"{}\"", text.replace('"', "\"\"")),
-        false => text.to_owned(),
-    }
+    if text.contains([',', '"', '\n', '\r']) { format!("\"{}\"", text.replace('"', "\"\"")) } else { text.to_owned() }
 }

@@ -91,12 +91,11 @@ impl<'a> Utf8Reader<'a> {
                 DecoderResult::Malformed(..) => {
                     let line = self.line;
                     let name = decoder.encoding().name();
-                    let hint = match decoder.encoding() == UTF_8 {
-                        true => {
-                            ": the file uses a different encoding; for files from older Windows programs, try \
+                    let hint = if decoder.encoding() == UTF_8 {
+                        ": the file uses a different encoding; for files from older Windows programs, try \
                              --encoding windows-1252"
-                        }
-                        false => "",
+                    } else {
+                        ""
                     };
                     return Err(Error::new(ErrorKind::InvalidData, format!("line {line} is not {name}{hint}")));
                 }

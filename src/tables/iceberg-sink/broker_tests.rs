@@ -68,15 +68,15 @@ async fn broker_shuts_down_while_a_table_upload_hangs() {
         let store = FaultyStore::over(Arc::new(InMemory::new()));
         let broker = with_a_table(&clock, &store).await;
         let (requested, mut requests) = mpsc::unbounded_channel();
-        store.set(move |_, path| match path.as_ref().ends_with(file) {
-            true => requested.send(()).map_or(InjectedStoreFault::Refused, |()| InjectedStoreFault::Hangs),
-            false => InjectedStoreFault::Works,
+        store.set(move |_, path| {
+            if path.as_ref().ends_with(file) {
+                requested.send(()).map_or(InjectedStoreFault::Refused, |()| InjectedStoreFault::Hangs)
+            } else {
+                InjectedStoreFault::Works
+            }
         });
         clock.advance(Duration::from_secs(61));
         within_timeout(requests.recv()).await;
-        match is_killed {
-            true => within_timeout(broker.kill()).await,
-            false => within_timeout(broker.stop(false)).await.unwrap(),
-        }
+        if is_killed { within_timeout(broker.kill()).await } else { within_timeout(broker.stop(false)).await.unwrap() }
     }
 }

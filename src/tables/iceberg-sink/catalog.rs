@@ -146,7 +146,7 @@ impl IcebergTables {
 
         let dir = TableDir::new(store, &self.node.cluster_id, &dir_name_for_table(name, *id));
         let mut newest = self.newest(*id, &dir).await;
-        if let (Ok(None), true) = (&newest, name == topic) {
+        if matches!(newest, Ok(None)) && name == topic {
             // The topic is new and has no table yet. Create the table here; the topic's leader will open the same one.
             let by = Partitioning::parse(&values.get(key::ICEBERG_PARTITION_SPEC));
             let mode = values.get(key::ICEBERG_MODE);

@@ -245,7 +245,8 @@ impl ExternalCatalog {
     }
 
     /// Returns the body of a 2xx response, or an error message for any other status.
-    fn require_success(&self, (status, body): (u16, Value)) -> Result<Value, String> {
+    fn require_success(&self, response: (u16, Value)) -> Result<Value, String> {
+        let (status, body) = response;
         if (200..300).contains(&status) {
             return Ok(body);
         }
@@ -320,7 +321,8 @@ impl IcebergTables {
     /// Returns the external catalog client, rebuilding it if its options have changed (for example, to replace an
     /// expired token).
     fn external(&self) -> Result<Option<Arc<ExternalCatalog>>, String> {
-        let (values, mut external) = (self.node.values(), self.external.lock());
+        let values = self.node.values();
+        let mut external = self.external.lock();
         if let Some(known) = &*external
             && known.options != options(&values)?
         {

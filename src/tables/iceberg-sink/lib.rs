@@ -252,7 +252,7 @@ impl IcebergTables {
                 break;
             }
 
-            let next = self.node.clock.turn(next);
+            let next = self.node.clock.turn(delay);
             drop(turn);
             turn = tokio::select! {
                 () = self.draining.begun() => self.node.clock.busy(),

@@ -313,9 +313,10 @@ impl Object {
                         known.notes.sources.extend((!is_top).then(|| (old.id, slot.name.clone())));
                     }
 
-                    match is_top {
-                        true => known.top.entry(slot.name.clone()).or_default().push(*id),
-                        false => known.notes.sources.extend((name != slot.name).then(|| (*id, slot.name.clone()))),
+                    if is_top {
+                        known.top.entry(slot.name.clone()).or_default().push(*id);
+                    } else {
+                        known.notes.sources.extend((name != slot.name).then(|| (*id, slot.name.clone())));
                     }
                     positions.insert(*id, fields.len());
                     fields.push(Field { id: *id, name, required: false, kind });

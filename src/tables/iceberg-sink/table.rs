@@ -158,14 +158,11 @@ impl Table {
         let mut next = self.next_metadata(now);
         let id = rand::random_range(1..i64::MAX);
         let uploaded = added.iter().map(|file| file.path.clone()).collect();
-        let changes = (totals(added.iter()), totals(removed.iter().map(|entry| &entry.file)));
+        let added_totals = totals(added.iter());
+        let removed_totals = totals(removed.iter().map(|entry| &entry.file));
 
-        kept.extend(added.into_iter().map(|file| Entry {
-            status: Status::Added,
-            snapshot: Some(id),
-            sequence: None,
-            file,
-        }));
+        let mark_added = |file| Entry { status: Status::Added, snapshot: Some(id), sequence: None, file };
+        kept.extend(added.into_iter().map(mark_added));
 
         let mut manifests = closed;
         manifests.push(self.write_files(&format!("{name}-files"), &kept, &next, id).await?);
@@ -175,8 +172,13 @@ impl Table {
             manifests.push(self.write_files(&format!("{name}-removed"), &removed, &next, id).await?);
         }
 
-        let (added, removed) = changes;
-        let new = NewSnapshot { id, manifest_list: String::new(), operation: "replace", added, removed };
+        let new = NewSnapshot {
+            id,
+            manifest_list: String::new(),
+            operation: "replace",
+            added: added_totals,
+            removed: removed_totals,
+        };
         self.write_list(name, &manifests, &mut next, new).await?;
         self.finish(next, manifests, uploaded).await
     }
@@ -230,9 +232,10 @@ impl Table {
     /// Commits `next` as the table's metadata. If another broker committed first, deletes the data files in `uploaded`.
     async fn finish(&mut self, mut next: TableMetadata, manifests: Vec<Manifest>, uploaded: Vec<String>) -> Result<()> {
         let version = self.next_version();
-        let expired = match next.snapshots.len() > RETAINED_SNAPSHOTS + EXPIRY_SLACK {
-            true => next.expire_snapshots(RETAINED_SNAPSHOTS),
-            false => Vec::new(),
+        let expired = if next.snapshots.len() > RETAINED_SNAPSHOTS + EXPIRY_SLACK {
+            next.expire_snapshots(RETAINED_SNAPSHOTS)
+        } else {
+            Vec::new()
         };
 
         if let Err(error) = self.dir.commit(version, &next).await {
@@ -242,12 +245,15 @@ impl Table {
             return Err(error);
         }
 
-        (self.version, self.metadata, self.manifests) = (version, next, manifests);
+        self.version = version;
+        self.metadata = next;
+        self.manifests = manifests;
         if let Some(old) = version.checked_sub(KEPT_VERSIONS as u64 + 1).filter(|old| *old > 0) {
             self.dir.delete(vec![metadata_name(old)]).await;
         }
 
-        if let (false, Some(oldest)) = (expired.is_empty(), self.metadata.snapshots.first().cloned())
+        if !expired.is_empty()
+            && let Some(oldest) = self.metadata.snapshots.first().cloned()
             && let Err(error) = self.delete_expired(&expired, &oldest).await
         {
             tracing::warn!(table = self.dir.url(), %error, "could not delete the files of old snapshots");

@@ -45,7 +45,8 @@ impl Columns {
                     *notes = changed;
                 }
                 if wider != *column {
-                    (*column, self.ids) = (wider, ids.last);
+                    *column = wider;
+                    self.ids = ids.last;
                     notes.settle_names(schema, first_new);
                 }
                 return Some(id);
@@ -136,9 +137,9 @@ fn widen(
         (_, DataType::Null) => {}
         (Type::Plain(PrimitiveType::String), _) if is_untyped(kind) => {}
         (Type::Struct(fields), DataType::Struct(kinds)) => {
-            for (name, kind) in
-                kinds.iter().map(|field| (field.name(), field.data_type())).filter(|(_, kind)| !kind.is_null())
-            {
+            let typed_fields =
+                kinds.iter().map(|field| (field.name(), field.data_type())).filter(|(_, kind)| !kind.is_null());
+            for (name, kind) in typed_fields {
                 if let Some(field) =
                     fields.iter_mut().find(|field| notes.source(field) == name && takes_values(field, notes))
                 {

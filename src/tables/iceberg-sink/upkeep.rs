@@ -65,11 +65,10 @@ impl Table {
         }
         self.metadata.location = url;
 
-        match entries.is_empty() {
-            true => self.renew(now).await,
-            false => {
-                self.replace(Vec::new(), entries, Vec::new(), Vec::new(), &commit_name(self.next_version()), now).await
-            }
+        if entries.is_empty() {
+            self.renew(now).await
+        } else {
+            self.replace(Vec::new(), entries, Vec::new(), Vec::new(), &commit_name(self.next_version()), now).await
         }
     }
 
@@ -89,9 +88,9 @@ impl Table {
         let mut added = Vec::new();
         let mut removed = Vec::new();
         for group in plan(entries.iter().map(|entry| &entry.file), FULL as i64) {
-            added.extend(
-                self.merged(group.iter().map(|index| &entries[*index].file), shutdown, (&name, added.len())).await?,
-            );
+            let files = group.iter().map(|index| &entries[*index].file);
+            let merged = self.merged(files, shutdown, &name, added.len()).await?;
+            added.extend(merged);
             removed.extend(group);
         }
 
@@ -105,7 +104,8 @@ impl Table {
         &self,
         files: impl Iterator<Item = &DataFile>,
         shutdown: &Shutdown,
-        (name, number): (&str, usize),
+        name: &str,
+        number: usize,
     ) -> Result<Vec<DataFile>> {
         let mut contents = Vec::new();
         for file in files {
@@ -131,8 +131,7 @@ impl Table {
         let mut later = self.list(next).await?;
         for snapshot in expired.iter().rev() {
             let manifests = self.list(snapshot).await?;
-            for manifest in manifests.iter().filter(|manifests| later.iter().all(|later| later.path != manifests.path))
-            {
+            for manifest in manifests.iter().filter(|manifest| later.iter().all(|later| later.path != manifest.path)) {
                 if manifest.files[2] > 0 {
                     // This snapshot replaced these files, so only earlier snapshots referenced them.
                     let entries = read_manifest(&self.dir().get(&manifest.path).await?)?;

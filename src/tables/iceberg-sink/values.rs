@@ -54,9 +54,9 @@ impl BatchWriter<'_> {
             }
             ValueColumns::WithSchemas(schemas) => {
                 let lists = list_depth_limit(&self.files.columns.schema.fields);
-                for group in
-                    by_schema(schemas, (bytes, headers.as_list()), MAX_DEPTH, lists).map_err(ScanError::from)?
-                {
+                let groups =
+                    by_schema(schemas, (bytes, headers.as_list()), MAX_DEPTH, lists).map_err(ScanError::from)?;
+                for group in groups {
                     match group {
                         Group::Bad(row, reason) => bad.push((row, reason)),
                         Group::Typed(rows, fields, columns) => self.typed(&rows, &fields, columns)?,
@@ -105,13 +105,8 @@ impl BatchWriter<'_> {
 
         let mut written = write_all(&mut router, false);
         if written.contains(&Err(RouteError::NoColumn)) {
-            router.grow(
-                objects
-                    .iter()
-                    .zip(&written)
-                    .filter(|(_, result)| **result == Err(RouteError::NoColumn))
-                    .map(|(object, _)| object.1),
-            );
+            let unrouted = objects.iter().zip(&written).filter(|(_, result)| **result == Err(RouteError::NoColumn));
+            router.grow(unrouted.map(|(object, _)| object.1));
             written = write_all(&mut router, true);
         }
 
@@ -210,10 +205,8 @@ fn with_nanos(array: &StructArray) -> std::result::Result<StructArray, ArrowErro
 
         let nanos = cast(column, &DataType::Int64)?;
         let nanos = nanos.as_primitive::<Int64Type>();
-        named.push((
-            field.name().clone(),
-            cast(&nanos.unary::<_, Int64Type>(|value| value.div_euclid(1000)), &coarser)?,
-        ));
+        let micros = nanos.unary::<_, Int64Type>(|value| value.div_euclid(1000));
+        named.push((field.name().clone(), cast(&micros, &coarser)?));
         if nanos.iter().flatten().any(|value| value % 1000 != 0) {
             let extra_nanos = nanos.unary::<_, Int32Type>(|value| value.rem_euclid(1000) as i32);
             named.push((format!("{}.nanos", field.name()), Arc::new(extra_nanos)));

@@ -139,19 +139,22 @@ impl Create {
 
         let allowed = self.allow.iter().map(|principal| (principal, Permission::Allow));
         let grants = allowed.chain(self.deny.iter().map(|principal| (principal, Permission::Deny)));
-        let acl = |(principal, permission): (&Principal, Permission), operation: Operation| Acl {
-            kind,
-            name: name.clone(),
-            pattern: self.resource.pattern(),
-            principal: principal.clone(),
-            host: self.host.clone(),
-            operation,
-            permission,
-        };
-        Ok(grants
-            .flat_map(|who| self.operations.iter().map(move |operation| (who, *operation)))
-            .map(|(who, operation)| acl(who, operation))
-            .collect())
+
+        let mut acls = Vec::new();
+        for (principal, permission) in grants {
+            for operation in &self.operations {
+                acls.push(Acl {
+                    kind,
+                    name: name.clone(),
+                    pattern: self.resource.pattern(),
+                    principal: principal.clone(),
+                    host: self.host.clone(),
+                    operation: *operation,
+                    permission,
+                });
+            }
+        }
+        Ok(acls)
     }
 }
 

@@ -54,9 +54,8 @@ fn with_ls(command: Command) -> Command {
 
 /// Turns the positional arguments with these ids into `--option`, in a command and its subcommands.
 fn with_option(command: Command, option: &'static str, ids: &[&str]) -> Command {
-    let command = command.mut_args(|arg| match arg.is_positional() && ids.contains(&arg.get_id().as_str()) {
-        true => arg.long(option).num_args(1),
-        false => arg,
+    let command = command.mut_args(|arg| {
+        if arg.is_positional() && ids.contains(&arg.get_id().as_str()) { arg.long(option).num_args(1) } else { arg }
     });
     command.mut_subcommands(|subcommand| with_option(subcommand, option, ids))
 }

@@ -116,7 +116,7 @@ impl Cluster {
                 Action::Drain(drain) => drain.act(&admin, &mut output, self.json).await?,
                 Action::Uncordon { id } => {
                     admin.cordon(*id, false).await?;
-                    writeln!(output, "Broker {id} gets replicas again.")?;
+                    writeln!(output, "Broker {id} is uncordoned: new replicas can be assigned to it.")?;
                 }
                 Action::Unregister { id } => {
                     admin.unregister(*id).await?;
@@ -322,10 +322,8 @@ impl Status {
         let quorum_columns = ["node", "part", "directory", "log_end_offset", "lag"];
         let partition_columns = ["topic", "partition", "leader", "replicas", "isr", "min_isr", "trouble"];
         if as_json {
-            let counts = self
-                .counts()
-                .into_iter()
-                .map(|(word, count)| (word.to_lowercase().replace([' ', '-'], "_"), json!(count)));
+            let json_key = |word: &str| word.to_lowercase().replace([' ', '-'], "_");
+            let counts = self.counts().into_iter().map(|(word, count)| (json_key(word), json!(count)));
             let status = json!({
                 "cluster": self.id,
                 "controller": self.controller,
@@ -417,9 +415,10 @@ impl Status {
         let mut rows = Vec::new();
         let mut internal: BTreeMap<(&str, Vec<&str>), Vec<&Partition>> = BTreeMap::new();
         for partition in &self.partitions {
-            match is_internal(&partition.id.topic) {
-                true => internal.entry((&partition.id.topic, partition.troubles())).or_default().push(partition),
-                false => rows.extend(trouble_row(partition)),
+            if is_internal(&partition.id.topic) {
+                internal.entry((&partition.id.topic, partition.troubles())).or_default().push(partition);
+            } else {
+                rows.extend(trouble_row(partition));
             }
         }
 
@@ -429,13 +428,12 @@ impl Status {
                 _ => {
                     let count = format!("{} of them", partitions.len());
                     let min_isr = partitions[0].min_isr;
-                    let none = || Value::Null;
                     rows.push(vec![
                         json!(topic),
                         json!(count),
-                        none(),
-                        none(),
-                        none(),
+                        Value::Null,
+                        Value::Null,
+                        Value::Null,
                         json!(min_isr),
                         json!(troubles),
                     ]);

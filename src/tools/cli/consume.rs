@@ -251,7 +251,7 @@ impl Consume {
                 return Err(Failure::Message(format!("topic {name}: {code}")));
             }
             let count = view.topics.get(name).map_or(0, |topic| topic.partitions.len()) as i32;
-            if let Some(unknown) = self.partitions.iter().find(|selected| !(0..count).contains(selected)) {
+            if let Some(unknown) = self.partitions.iter().find(|index| !(0..count).contains(index)) {
                 return Err(Failure::Message(format!("{name} has no partition {unknown}: it has {count}")));
             }
             let selected = (0..count).filter(|index| self.partitions.is_empty() || self.partitions.contains(index));

@@ -101,11 +101,10 @@ impl Find {
         let searched = added.and_then(|()| search(&mut finder, &stop));
 
         let found = finder.finish();
-        let groups = match found.hits.is_empty() {
-            true => None,
-            false => {
-                connector.runtime.block_on(stop.unless_begun(GroupOffsetsByTopic::from_cluster(admin))).transpose()?
-            }
+        let groups = if found.hits.is_empty() {
+            None
+        } else {
+            connector.runtime.block_on(stop.unless_begun(GroupOffsetsByTopic::from_cluster(admin))).transpose()?
         };
         self.print(&found, groups, searched, &stop)
     }
@@ -126,12 +125,8 @@ impl Find {
 
         let mut names = self.topics.clone();
         if names.is_empty() {
-            names.extend(
-                dir.partitions()?
-                    .into_iter()
-                    .map(|entry| entry.topic.to_string())
-                    .filter(|entry| !entry.starts_with("__")),
-            );
+            let topics = dir.partitions()?.into_iter().map(|entry| entry.topic.to_string());
+            names.extend(topics.filter(|topic| !topic.starts_with("__")));
         }
         names.sort_unstable();
         names.dedup();

@@ -166,11 +166,10 @@ impl Format {
 
         let is_controller = listener::has_role(values, "controller");
         if self.standalone {
-            return if is_controller {
-                Ok(Some(vec![local_voter(values)?]))
-            } else {
-                Err(Failure::Message("You can only use --standalone on a controller.".to_owned()))
-            };
+            if !is_controller {
+                return Err(Failure::Message("You can only use --standalone on a controller.".to_owned()));
+            }
+            return Ok(Some(vec![local_voter(values)?]));
         }
         if let Some(text) = &self.initial_controllers {
             return Ok(Some(initial_controllers(text)?));
@@ -268,11 +267,8 @@ fn initial_controllers(text: &str) -> Result<Vec<QuorumNode>, Failure> {
     }
 
     if voters.is_empty() {
-        return Err(Failure::Message(
-            "--initial-controllers is empty: it must have at least one \
-                                      controller"
-                .to_owned(),
-        ));
+        let message = "--initial-controllers is empty: it must have at least one controller";
+        return Err(Failure::Message(message.to_owned()));
     }
     Ok(voters)
 }

@@ -56,9 +56,10 @@ pub(super) fn write(health: &ClusterHealth, output: &mut Output) -> Result<(), F
 /// If every responding broker has stale metadata, writes only the health section and fails.
 pub(super) fn require_current(health: &ClusterHealth, output: &mut Output, as_json: bool) -> Result<(), Failure> {
     let Some(age) = health.outdated_for() else { return Ok(()) };
-    match as_json {
-        true => writeln!(output, "{}", json!({"health": named(&COLUMNS, rows(health)), "problems": problems(health)}))?,
-        false => write(health, output)?,
+    if as_json {
+        writeln!(output, "{}", json!({"health": named(&COLUMNS, rows(health)), "problems": problems(health)}))?;
+    } else {
+        write(health, output)?;
     }
     output.flush()?;
 

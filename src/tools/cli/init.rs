@@ -61,10 +61,10 @@ impl Init {
         let fs = RealFs::shared();
         let shown = self.folder.display();
         let cluster = WrittenCluster::read(fs.as_ref(), &self.folder)?;
-        let validity = (SystemClock::shared().now(), self.days);
+        let now = SystemClock::shared().now();
 
         let (files, next_steps) = if let Some(host) = &self.add {
-            let node = cluster.add(host, self.port, validity)?;
+            let node = cluster.add(host, self.port, now, self.days)?;
             let id = node.id;
             let properties = format!("{}/server.properties", node.path);
             let dir = self.folder.join(format!("node-{id}"));
@@ -77,16 +77,14 @@ impl Init {
             );
             (node.files, next_steps)
         } else if self.renew {
-            let (files, until) = cluster.renew(validity)?;
-            (
-                files,
-                format!(
-                    "They are valid until {until}. Copy each to its host: running nodes reload them automatically."
-                ),
-            )
+            let (files, until) = cluster.renew(now, self.days)?;
+            let next_steps = format!(
+                "They are valid until {until}. Copy each to its host: running nodes reload them automatically."
+            );
+            (files, next_steps)
         } else if self.new_ca {
             let next_steps = "Copy ca.pem to each host, and the properties to each client. Then run with --renew.";
-            (cluster.new_authority(validity)?, next_steps.to_owned())
+            (cluster.new_authority(now, self.days)?, next_steps.to_owned())
         } else {
             (cluster.drop_old_authorities()?, "Copy ca.pem to each host, and the properties to each client.".to_owned())
         };
@@ -101,11 +99,11 @@ impl Init {
     }
 
     fn create(&self) -> Result<(), Failure> {
-        let shown = self.folder.display();
         let io_failure = |path: &Path, cause: std::io::Error| Failure::Message(format!("{}: {cause}", path.display()));
-        let hosts = match self.hosts.is_empty() {
-            true => vec!["localhost".to_owned(); usize::from(self.nodes)],
-            false => self.hosts.clone(),
+        let hosts = if self.hosts.is_empty() {
+            vec!["localhost".to_owned(); usize::from(self.nodes)]
+        } else {
+            self.hosts.clone()
         };
         let now = SystemClock::shared().now();
 
@@ -118,7 +116,7 @@ impl Init {
 
         let root = std::path::absolute(&self.folder).map_err(|cause| io_failure(&self.folder, cause))?;
         let target = self.target.as_ref().unwrap_or(&root);
-        let cluster = NewCluster::new(&hosts, self.port, &self.users, target, (now, self.days))?;
+        let cluster = NewCluster::new(&hosts, self.port, &self.users, target, now, self.days)?;
         create_dir(&root)?;
 
         let write = |dir: &Path, files: &[NewFile]| {
@@ -135,12 +133,19 @@ impl Init {
             cluster.format(node, &dir, RealFs::shared().as_ref(), now)?;
         }
 
+        self.print_next_steps(&cluster, &hosts);
+        Ok(())
+    }
+
+    /// Explains how to start and secure the cluster that was just created.
+    fn print_next_steps(&self, cluster: &NewCluster, hosts: &[String]) {
+        let shown = self.folder.display();
         let until = &cluster.valid_until;
         println!(
             "{shown} contains a cluster of {} nodes with TLS, users and access control. Start each node:",
             hosts.len()
         );
-        for (node, host) in cluster.nodes.iter().zip(&hosts) {
+        for (node, host) in cluster.nodes.iter().zip(hosts) {
             match &self.target {
                 None => println!("  strandline serve {shown}/{}/server.properties", node.dir),
                 Some(target) => {
@@ -162,7 +167,6 @@ impl Init {
             println!("  The keys and passwords are not protected: every user who can read {shown} can read them.");
             println!("  Keep that directory in your user profile, or restrict it with icacls.");
         }
-        Ok(())
     }
 }
 

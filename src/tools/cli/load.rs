@@ -119,7 +119,8 @@ type Declaration = Option<Arc<DeclaredSchema>>;
 
 impl Load {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let (name, declared) = (self.file.display().to_string(), self.schema.read()?);
+        let name = self.file.display().to_string();
+        let declared = self.schema.read()?;
         let file_error = |error: String| Failure::Message(format!("{name}: {error}"));
         let status = &StatusLine::start();
 
@@ -162,17 +163,7 @@ impl Load {
                 self.send_text(&mut file, None, rows as u64, declared, status)
             }
             Format::Csv => {
-                let options = CsvOptions {
-                    separator: self.separator()?,
-                    decimal: self.decimal,
-                    header: self.header,
-                    key: self.key.clone(),
-                    drops_key: self.no_keep_key,
-                    text: self.text.clone(),
-                    skip_footer: self.skip_footer,
-                    fields: declared.as_ref().and_then(|schema| schema.fields()).unwrap_or_default(),
-                    declared: declared.as_ref().map(|schema| schema.text_and_number_fields()).unwrap_or_default(),
-                };
+                let options = self.csv_options(&declared)?;
                 let source = ProgressReader { source: self.decode(&mut file)?, file: handle, status };
                 let csv = Csv::inspect(Box::new(source), &options).map_err(file_error)?;
                 status.clear();
@@ -180,6 +171,20 @@ impl Load {
                 self.send_text(&mut file, Some(&csv), csv.record_count(), declared, status)
             }
         }
+    }
+
+    fn csv_options(&self, declared: &Declaration) -> Result<CsvOptions, Failure> {
+        Ok(CsvOptions {
+            separator: self.separator()?,
+            decimal: self.decimal,
+            header: self.header,
+            key: self.key.clone(),
+            drops_key: self.no_keep_key,
+            text: self.text.clone(),
+            skip_footer: self.skip_footer,
+            fields: declared.as_ref().and_then(|schema| schema.fields()).unwrap_or_default(),
+            declared: declared.as_ref().map(|schema| schema.text_and_number_fields()).unwrap_or_default(),
+        })
     }
 
     /// Reads the file from its start, as UTF-8.
@@ -229,19 +234,19 @@ impl Load {
             name = if extension(&unpacked).is_empty() { inner_name.map_or(name, Path::new) } else { &unpacked };
         }
 
-        self.format.map_or_else(
-            || match &*extension(name) {
-                "csv" | "tsv" | "tab" | "txt" => Ok(Format::Csv),
-                "jsonl" | "ndjson" | "json" => Ok(Format::Jsonl),
-                "arrow" | "arrows" | "feather" => Ok(Format::Arrow),
-                "parquet" | "pq" => Ok(Format::Parquet),
-                _ => Err(Failure::Message(format!(
-                    "{}: cannot infer the format from the file name: set --format to csv, jsonl, arrow or parquet",
-                    self.file.display()
-                ))),
-            },
-            Ok,
-        )
+        if let Some(format) = self.format {
+            return Ok(format);
+        }
+        match &*extension(name) {
+            "csv" | "tsv" | "tab" | "txt" => Ok(Format::Csv),
+            "jsonl" | "ndjson" | "json" => Ok(Format::Jsonl),
+            "arrow" | "arrows" | "feather" => Ok(Format::Arrow),
+            "parquet" | "pq" => Ok(Format::Parquet),
+            _ => Err(Failure::Message(format!(
+                "{}: cannot infer the format from the file name: set --format to csv, jsonl, arrow or parquet",
+                self.file.display()
+            ))),
+        }
     }
 
     fn separator(&self) -> Result<Option<u8>, Failure> {
@@ -305,7 +310,8 @@ impl Load {
     }
 
     /// Checks that all rows match the schema.
-    fn check(&self, (batches, options): Rows<'_>, declared: &Declaration, status: &StatusLine) -> Result<(), Failure> {
+    fn check(&self, rows: Rows<'_>, declared: &Declaration, status: &StatusLine) -> Result<(), Failure> {
+        let (batches, options) = rows;
         let plan = ArrowProducePlan::declared(&batches.schema(), &options, [None, declared.clone()])?;
         let mut batches = with_progress(batches, status, "checked the schema of");
         let Some((row, problem)) = plan.first_misfit(&mut batches)? else { return Ok(()) };
@@ -345,13 +351,14 @@ impl Load {
 
     fn send(
         &self,
-        (mut batches, options): Rows<'_>,
+        rows: Rows<'_>,
         total: u64,
         declared: Declaration,
         oldest: Option<Timestamp>,
         status: &StatusLine,
     ) -> Result<(), Failure> {
         status.clear();
+        let (mut batches, options) = rows;
         let plan = ArrowProducePlan::declared(&batches.schema(), &options, [None, declared.clone()])?;
         let overrides: Vec<_> = self.compression.iter().map(|codec| ("compression.type", codec.as_str())).collect();
         let values = self.connect.values(ConfigScope::Producer, &overrides)?;

@@ -117,7 +117,9 @@ impl Mirror {
 
             match &self.action {
                 Action::Run { source, start, config, until, metrics } => {
-                    let config = config.iter().map(|text| connect::pair("--config", text).map(|(k, v)| (k.into(), v)));
+                    let config = config
+                        .iter()
+                        .map(|text| connect::pair("--config", text).map(|(key, value)| (key.into(), value)));
                     let mirror = mirror(source, start_of(start, &connector)?, config.collect::<Result<_, _>>()?)?;
                     let stopped = connect::stop_signal()?;
                     tokio::select! {

@@ -105,15 +105,7 @@ impl Produce {
         overrides.extend(self.acks.as_deref().map(|acks| ("acks", acks)));
         let values = self.connect.values(ConfigScope::Producer, &overrides)?;
 
-        let headers: Vec<(&str, Option<&str>)> = self
-            .headers
-            .iter()
-            .map(|header| header.split_once('=').map_or((header.as_str(), None), |(name, value)| (name, Some(value))))
-            .collect();
-        let headers: Vec<Header<'_>> = headers
-            .iter()
-            .map(|(name, value)| Header { key: name.as_bytes(), value: value.map(str::as_bytes) })
-            .collect();
+        let headers: Vec<Header<'_>> = self.headers.iter().map(|header| parse_header(header)).collect();
         let declared = self.schema.read()?;
 
         connect::run(async |connector: ConnectionFactory| {
@@ -185,6 +177,14 @@ fn read(files: Vec<PathBuf>, is_text: bool, blocks: &mpsc::Sender<Result<Input, 
         }
     }
     Ok(())
+}
+
+/// Parses `NAME=VALUE`, or `NAME` for a header with a null value.
+fn parse_header(text: &str) -> Header<'_> {
+    match text.split_once('=') {
+        Some((name, value)) => Header { key: name.as_bytes(), value: Some(value.as_bytes()) },
+        None => Header { key: text.as_bytes(), value: None },
+    }
 }
 
 /// Splits the input into records, sends them, and tracks their delivery.

@@ -156,7 +156,7 @@ impl Quotas {
                 let mut removed: Vec<_> = limits.iter().map(|limit| (limit.replace('-', "_"), None)).collect();
                 if removed.is_empty() {
                     let existing =
-                        admin.describe_quotas(&entity).await?.into_iter().find(|(existing, _)| *existing == entity);
+                        admin.describe_quotas(&entity).await?.into_iter().find(|(other, _)| *other == entity);
                     let Some((_, limits)) = existing else {
                         return Err(Failure::Message(format!("{entity} has no quotas")));
                     };

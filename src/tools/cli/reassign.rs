@@ -105,10 +105,11 @@ impl Reassign {
 
     /// Removes the throttle if the options call for it and no reassignment is in progress.
     async fn lift(&self, admin: &Admin, name: &str) -> Result<(), Failure> {
-        let should_lift = match self.cancel {
+        let should_lift = if self.cancel {
             // The cancelled move may have had no throttle.
-            true => admin.is_throttled(name).await?,
-            false => self.verify || (self.throttle.is_some() && self.wait),
+            admin.is_throttled(name).await?
+        } else {
+            self.verify || (self.throttle.is_some() && self.wait)
         };
         if !should_lift {
             return Ok(());

@@ -119,10 +119,9 @@ impl Restore {
             ));
         }
 
-        steps.push(
-            "restart the clients, which still hold positions, producer ids and schema ids from the original cluster"
-                .to_owned(),
-        );
+        let restart =
+            "restart the clients, which still hold positions, producer ids and schema ids from the original cluster";
+        steps.push(restart.to_owned());
         steps
     }
 }
@@ -157,9 +156,8 @@ impl Verify {
         let salvage = SalvageOptions { drop_damaged: self.drop_damaged, force: self.force };
         if let Some(url) = self.snapshot.to_str().filter(|path| strandline_config::bucket::is_url(path)) {
             if self.drop_damaged {
-                return Err("--drop-damaged cannot rewrite a data directory in an object store: restore a backup"
-                    .to_owned()
-                    .into());
+                let message = "--drop-damaged cannot rewrite a data directory in an object store: restore a backup";
+                return Err(message.into());
             }
             let dir = strandline_bucket::read_dir(url, store_options(&self.options)?)?;
             let dir =
@@ -172,9 +170,8 @@ impl Verify {
             return verify_data_dir::run_all(&data_dirs, salvage);
         }
         if self.drop_damaged {
-            return Err(
-                format!("{} is not a data directory, which --drop-damaged requires", self.snapshot.display()).into()
-            );
+            let path = self.snapshot.display();
+            return Err(format!("{path} is not a data directory, which --drop-damaged requires").into());
         }
 
         let fs = RealFs::shared();

@@ -136,7 +136,7 @@ fn lines(batch: &RecordBatch) -> Result<Vec<u8>, ArrowError> {
     Ok(lines)
 }
 
-fn retyped((field, column): (&Arc<Field>, &ArrayRef)) -> Field {
+fn retyped(field: &Arc<Field>, column: &ArrayRef) -> Field {
     field.as_ref().clone().with_data_type(column.data_type().clone())
 }
 
@@ -156,13 +156,13 @@ fn readable(column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
         DataType::Struct(fields) => {
             let parts = column.as_struct();
             let columns: Vec<ArrayRef> = parts.columns().iter().map(readable).collect::<Result<_, _>>()?;
-            let fields = fields.iter().zip(&columns).map(retyped).collect();
+            let fields = fields.iter().zip(&columns).map(|(field, column)| retyped(field, column)).collect();
             Arc::new(StructArray::try_new_with_length(fields, columns, parts.nulls().cloned(), parts.len())?)
         }
         DataType::List(item) => {
             let list = column.as_list::<i32>();
             let values = readable(list.values())?;
-            let item = Arc::new(retyped((item, &values)));
+            let item = Arc::new(retyped(item, &values));
             Arc::new(ListArray::try_new(item, list.offsets().clone(), values, list.nulls().cloned())?)
         }
         _ => column.clone(),

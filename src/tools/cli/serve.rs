@@ -90,53 +90,10 @@ impl Serve {
             });
         }
 
-        let mut settings = match &self.file {
-            Some(file) => BrokerSettings::from_properties(file)?,
-            None => BrokerSettings::new(),
-        };
-        if self.file.is_none() && !self.from_env {
-            // For local development: a new group then gets its first record in 0.2 s instead of 3 s.
-            settings.set("group.initial.rebalance.delay.ms", "0");
-        }
-
-        if self.from_env {
-            let as_text = |(name, value): (OsString, OsString)| name.into_string().ok().zip(value.into_string().ok());
-            settings = settings.with_variables(std::env::vars_os().filter_map(as_text))?;
-        }
-        for pair in &self.overrides {
-            let (key, value) = super::connect::pair("--override", pair.reveal())?;
-            settings.set(key, &value);
-        }
-
-        let mut settings = settings.resolved(|name| std::env::var(name).ok())?;
-        let has_command = !self.command.is_empty();
-        let mut temporary = None;
-        match (&self.data_dir, settings.is_set("log.dirs") || settings.is_set("log.dir")) {
-            (Some(dir), _) => settings.set("log.dirs", &dir.display().to_string()),
-            (None, false) if has_command => {
-                let dir = temporary.insert(strandline_cluster::temporary::TemporaryDir::new()?);
-                settings.set("log.dirs", &dir.path().display().to_string());
-                settings = settings.without_sync();
-            }
-            (None, false) => settings.set("log.dirs", "strandline-data"),
-            (None, true) => {}
-        }
-
-        if has_command && !settings.is_set("auto.create.topics.wait") {
-            settings.set("auto.create.topics.wait", "false");
-        }
-        match (&self.listen, settings.is_set("listeners")) {
-            (Some(listen), _) => settings.set("listeners", &format!("PLAINTEXT://{listen}")),
-            (None, false) => settings.set("listeners", &format!("PLAINTEXT://{LISTEN}")),
-            (None, true) => {}
-        }
-        if let Some(address) = &self.http {
-            settings = settings.with_http(address);
-        }
-        if self.from_env {
-            settings = settings.with_defaults_of_image();
-        }
+        let mut temporary_dir = None;
+        let settings = self.settings(&mut temporary_dir)?;
         check_single(&settings)?;
+        let has_command = !self.command.is_empty();
 
         runtime.block_on(async {
             let mut terminate = os::terminations()?;
@@ -172,6 +129,60 @@ impl Serve {
             broker.stop().await?;
             Ok(())
         })
+    }
+
+    /// Combines the properties file, the environment and the flags. A command that has no data directory gets a
+    /// temporary one, which is stored in `temporary_dir`.
+    fn settings(
+        &self,
+        temporary_dir: &mut Option<strandline_cluster::temporary::TemporaryDir>,
+    ) -> Result<BrokerSettings, Failure> {
+        let mut settings = match &self.file {
+            Some(file) => BrokerSettings::from_properties(file)?,
+            None => BrokerSettings::new(),
+        };
+        if self.file.is_none() && !self.from_env {
+            // For local development: a new group then gets its first record in 0.2 s instead of 3 s.
+            settings.set("group.initial.rebalance.delay.ms", "0");
+        }
+
+        if self.from_env {
+            let as_text = |(name, value): (OsString, OsString)| name.into_string().ok().zip(value.into_string().ok());
+            settings = settings.with_variables(std::env::vars_os().filter_map(as_text))?;
+        }
+        for pair in &self.overrides {
+            let (key, value) = super::connect::pair("--override", pair.reveal())?;
+            settings.set(key, &value);
+        }
+
+        let mut settings = settings.resolved(|name| std::env::var(name).ok())?;
+        let has_command = !self.command.is_empty();
+        match (&self.data_dir, settings.is_set("log.dirs") || settings.is_set("log.dir")) {
+            (Some(dir), _) => settings.set("log.dirs", &dir.display().to_string()),
+            (None, false) if has_command => {
+                let dir = temporary_dir.insert(strandline_cluster::temporary::TemporaryDir::new()?);
+                settings.set("log.dirs", &dir.path().display().to_string());
+                settings = settings.without_sync();
+            }
+            (None, false) => settings.set("log.dirs", "strandline-data"),
+            (None, true) => {}
+        }
+
+        if has_command && !settings.is_set("auto.create.topics.wait") {
+            settings.set("auto.create.topics.wait", "false");
+        }
+        match (&self.listen, settings.is_set("listeners")) {
+            (Some(listen), _) => settings.set("listeners", &format!("PLAINTEXT://{listen}")),
+            (None, false) => settings.set("listeners", &format!("PLAINTEXT://{LISTEN}")),
+            (None, true) => {}
+        }
+        if let Some(address) = &self.http {
+            settings = settings.with_http(address);
+        }
+        if self.from_env {
+            settings = settings.with_defaults_of_image();
+        }
+        Ok(settings)
     }
 }
 

@@ -109,12 +109,11 @@ impl Table {
         let widths = self.widths();
 
         // Numbers are aligned to the right, so that they are easy to compare.
-        let is_numeric: Vec<bool> = (0..heads.len())
-            .map(|column| {
-                let mut cells = self.rows.iter().map(|row| &row[column]).filter(|cell| !cell.is_null()).peekable();
-                cells.peek().is_some() && cells.all(Value::is_number)
-            })
-            .collect();
+        let has_only_numbers = |column: usize| {
+            let mut cells = self.rows.iter().map(|row| &row[column]).filter(|cell| !cell.is_null()).peekable();
+            cells.peek().is_some() && cells.all(Value::is_number)
+        };
+        let is_numeric: Vec<bool> = (0..heads.len()).map(has_only_numbers).collect();
 
         for row in std::iter::once(heads).chain(&rows) {
             let mut line = String::new();

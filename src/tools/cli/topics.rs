@@ -249,7 +249,7 @@ impl Topics {
             "earliest-local" => EARLIEST_LOCAL,
             "latest-tiered" => LATEST_TIERED,
             "earliest-pending-upload" => EARLIEST_PENDING_UPLOAD,
-            _ => datetime::parse(time).filter(|listed_time| *listed_time >= 0).ok_or_else(|| {
+            _ => datetime::parse(time).filter(|timestamp| *timestamp >= 0).ok_or_else(|| {
                 format!(
                     "--time {time:?}: it must be latest, earliest, max, milliseconds, or a time like \
                      2013-01-01T05:15:00Z"

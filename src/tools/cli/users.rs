@@ -132,8 +132,9 @@ fn read_password(user: &str) -> Result<Secret, Failure> {
     read?;
 
     let password = line.trim_end_matches(['\r', '\n']);
-    match password.is_empty() {
-        true => Err(Failure::Message(format!("no password given for {user}: write it to stdin, or use --password"))),
-        false => Ok(Secret::new(password)),
+    if password.is_empty() {
+        Err(Failure::Message(format!("no password given for {user}: write it to stdin, or use --password")))
+    } else {
+        Ok(Secret::new(password))
     }
 }

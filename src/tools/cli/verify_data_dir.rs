@@ -61,12 +61,13 @@ fn is_unused_copy(path: &Path) -> bool {
 
 /// Verifies every directory, even if an earlier one is damaged.
 pub(super) fn run_all(roots: &[PathBuf], options: SalvageOptions) -> Result<(), Failure> {
-    if let ([first, _, ..], true) = (roots, options.force) {
+    if let [first, _, ..] = roots
+        && options.force
+    {
         let example = first.display();
-        return Err(format!(
-            "--force would drop records from every replica: pass one broker's directory, such as {example}"
-        )
-        .into());
+        let message =
+            format!("--force would drop records from every replica: pass one broker's directory, such as {example}");
+        return Err(message.into());
     }
 
     let mut result = Ok(());

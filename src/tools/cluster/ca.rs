@@ -52,7 +52,8 @@ impl Validity {
             // The casts cannot truncate: the month and the day have two digits.
             date_time_ymd(part(0, 4), part(5, 7) as u8, part(8, 10) as u8)
         };
-        (certificate.not_before, certificate.not_after) = (day(self.from), day(self.until));
+        certificate.not_before = day(self.from);
+        certificate.not_after = day(self.until);
     }
 }
 
@@ -128,8 +129,5 @@ fn ca_params(name: &str) -> CertificateParams {
 pub(super) fn subject_alt_names(host: &str) -> Vec<String> {
     let host = host.trim_matches(['[', ']']);
     let local = ["localhost", "127.0.0.1", "::1"];
-    match host.is_empty() || local.contains(&host) {
-        true => local.map(str::to_owned).to_vec(),
-        false => vec![host.to_owned()],
-    }
+    if host.is_empty() || local.contains(&host) { local.map(str::to_owned).to_vec() } else { vec![host.to_owned()] }
 }

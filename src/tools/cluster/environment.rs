@@ -68,9 +68,9 @@ impl BrokerSettings {
                 ("create.topics.separator", _) => {}
                 (_, Some((store, "filename"))) => self.set(&format!("{store}.location"), &secret.to_string_lossy()),
                 (_, Some((store, "credentials"))) => {
-                    let password =
-                        String::from_utf8_lossy(&self.read(&secret)?).trim_end_matches(['\r', '\n']).to_owned();
-                    self.set(&format!("{store}.password"), &password);
+                    let contents = self.read(&secret)?;
+                    let password = String::from_utf8_lossy(&contents);
+                    self.set(&format!("{store}.password"), password.trim_end_matches(['\r', '\n']));
                 }
                 _ if BrokerSettings::knows(&key) || key.starts_with("listener.name.") || key.starts_with(PROVIDERS) => {
                     self.set(&key, &unescape_property(value));
@@ -82,7 +82,8 @@ impl BrokerSettings {
 
         if !self.is_set("listeners") {
             let advertised = self.get("advertised.listeners").unwrap_or("PLAINTEXT://localhost:9092").to_owned();
-            self.set("listeners", &advertised.split(',').map(on_all_addresses).collect::<Vec<_>>().join(","));
+            let listeners: Vec<_> = advertised.split(',').map(on_all_addresses).collect();
+            self.set("listeners", &listeners.join(","));
             self.set("advertised.listeners", &advertised);
         }
         Ok(self)
@@ -138,11 +139,8 @@ impl BrokerSettings {
 
             let keys = SecurityConfigReader::of_listener(values, &name);
             let between_nodes = [key::SASL_MECHANISM_CONTROLLER_PROTOCOL, key::SASL_MECHANISM_INTER_BROKER_PROTOCOL];
-            for mechanism in keys
-                .get(key::SASL_ENABLED_MECHANISMS)
-                .into_iter()
-                .chain(between_nodes.map(|config_key| values.get(config_key)))
-            {
+            let enabled = keys.get(key::SASL_ENABLED_MECHANISMS).into_iter();
+            for mechanism in enabled.chain(between_nodes.map(|config_key| values.get(config_key))) {
                 let keys = keys.of_mechanism(&mechanism);
                 let module = modules.iter().find(|(name, text)| name == section && is_module_of(text, &mechanism));
                 if let Some((_, text)) = module.filter(|_| keys.own(key::SASL_JAAS_CONFIG).flatten().is_none()) {

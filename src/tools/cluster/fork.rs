@@ -266,7 +266,7 @@ impl LocalCluster {
 
             let write = |(broker, cut): (&Arc<Broker>, BrokerSnapshot)| -> Result<BrokerCopyParts, CopyError> {
                 let id = broker.node().id;
-                let dir = part_dir(root, is_alone, broker.node().id);
+                let dir = part_dir(root, is_alone, id);
                 let led =
                     cut.write(files_of(broker, fs.clone()).as_ref(), &dir, selection.topics, selection.earlier)?;
                 if selection.verify {
@@ -307,12 +307,9 @@ impl LocalCluster {
         let mut newest = None;
         for member in running.iter().zip(locked).filter(|(_, locked)| *locked).map(|(member, _)| member) {
             let dir = part_dir(root, is_alone, member.id);
-            let order = Order::WriteCut(
-                dir.clone(),
-                selection.topics.map(<[String]>::to_vec),
-                selection.earlier.map(Path::to_owned),
-                selection.verify,
-            );
+            let topics = selection.topics.map(<[String]>::to_vec);
+            let earlier = selection.earlier.map(Path::to_owned);
+            let order = Order::WriteCut(dir.clone(), topics, earlier, selection.verify);
             match member.runner.ask(order).await {
                 Some(Answer::Written(led, followed, applied)) => {
                     if newest.as_ref().is_none_or(|(known, _)| *known < applied) {

@@ -219,9 +219,10 @@ impl Transport for Direct {
     }
 
     fn connect<'a>(&'a self, host: &'a str, port: u16) -> transport::IoFuture<'a, BoxStream> {
-        match self.advertised.as_ref().is_some_and(|endpoint| *endpoint.host == *host && endpoint.port == port) {
-            true => self.inner.connect(&self.local.0, self.local.1),
-            false => self.inner.connect(host, port),
+        if self.advertised.as_ref().is_some_and(|endpoint| *endpoint.host == *host && endpoint.port == port) {
+            self.inner.connect(&self.local.0, self.local.1)
+        } else {
+            self.inner.connect(host, port)
         }
     }
 }
@@ -329,21 +330,21 @@ async fn ready(State(broker): State<WeakBroker>) -> Response {
     let line =
         |problem: &HealthProblem| format!("{}{}\n", if problem.is_severe { "" } else { "warning: " }, problem.text);
     let lines: String = problems.iter().map(line).collect();
-    match problems.iter().any(|problem| problem.is_severe) {
-        true => (StatusCode::SERVICE_UNAVAILABLE, lines).into_response(),
-        false => {
-            let catching_up = broker.catching_up().map(|text| format!("warning: {text}\n")).unwrap_or_default();
-            format!("ready\n{lines}{catching_up}").into_response()
-        }
+    if problems.iter().any(|problem| problem.is_severe) {
+        (StatusCode::SERVICE_UNAVAILABLE, lines).into_response()
+    } else {
+        let catching_up = broker.catching_up().map(|text| format!("warning: {text}\n")).unwrap_or_default();
+        format!("ready\n{lines}{catching_up}").into_response()
     }
 }
 
 async fn in_sync(State(broker): State<WeakBroker>) -> Response {
     let Some(broker) = broker.upgrade() else { return stopping_response() };
     let reasons = broker.out_of_sync_reasons();
-    match reasons.is_empty() {
-        true => "in sync\n".into_response(),
-        false => (StatusCode::SERVICE_UNAVAILABLE, reasons.join("\n") + "\n").into_response(),
+    if reasons.is_empty() {
+        "in sync\n".into_response()
+    } else {
+        (StatusCode::SERVICE_UNAVAILABLE, reasons.join("\n") + "\n").into_response()
     }
 }
 

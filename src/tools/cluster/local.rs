@@ -659,15 +659,24 @@ pub(super) fn format(
     for ((node_id, dir), existing) in dirs.iter().cloned().zip(existing) {
         let meta = match existing {
             Some(meta) => meta,
-            None => {
-                let fail = |source| LocalError::DataDir { path: dir.clone(), source };
-                fs.create_dir_all(&dir).map_err(fail)?;
-                let meta = MetaProperties { cluster_id: cluster_id.clone(), node_id, directory_id: Uuid::random() };
-                meta.write(fs, &dir).map_err(|error| fail(std::io::Error::other(error.to_string())))?;
-                meta
-            }
+            None => format_directory(fs, &dir, &cluster_id, node_id)?,
         };
         ids.push(meta.directory_id);
     }
     Ok(Directories { cluster_id, ids })
+}
+
+/// Creates a data directory, and writes its `meta.properties` with a new directory id.
+fn format_directory(
+    fs: &dyn FileSystem,
+    dir: &Path,
+    cluster_id: &str,
+    node_id: NodeId,
+) -> Result<MetaProperties, LocalError> {
+    let dir_error = |source| LocalError::DataDir { path: dir.to_owned(), source };
+    fs.create_dir_all(dir).map_err(dir_error)?;
+
+    let meta = MetaProperties { cluster_id: cluster_id.to_owned(), node_id, directory_id: Uuid::random() };
+    meta.write(fs, dir).map_err(|error| dir_error(std::io::Error::other(error.to_string())))?;
+    Ok(meta)
 }

@@ -94,7 +94,8 @@ impl NewCluster {
         port: u16,
         users: &[String],
         target: &Path,
-        (now, days): (Timestamp, u32),
+        now: Timestamp,
+        days: u32,
     ) -> Result<NewCluster, String> {
         let target = target.to_str().ok_or("the directory path is not valid UTF-8")?;
         let validity = Validity::days(now, days);
@@ -122,11 +123,8 @@ impl NewCluster {
         }
 
         let join = |port: fn(&NodeAddress) -> u16| {
-            addresses
-                .iter()
-                .map(|address| format!("{}:{}", bracketed(&address.host), port(address)))
-                .collect::<Vec<_>>()
-                .join(",")
+            let endpoints = addresses.iter().map(|address| format!("{}:{}", bracketed(&address.host), port(address)));
+            endpoints.collect::<Vec<_>>().join(",")
         };
         let clients = join(|address| address.port);
         let controllers = join(|address| address.port + 1);
@@ -141,20 +139,14 @@ impl NewCluster {
             // Backslashes must be escaped in a properties file.
             let path = format!("{target}/{dir}").replace('\\', r"\\");
             let settings = settings(id, addresses.len(), address, &path, &controllers, &passwords[0].1);
-            nodes.push(NewNode {
-                dir,
-                files: vec![
-                    NewFile::secret("server.properties", settings),
-                    NewFile::secret("keystore.pem", format!("{certificate}{key}")),
-                    NewFile::open("ca.pem", &authority.certificate),
-                ],
-                voter: QuorumNode {
-                    id,
-                    directory_id: Uuid::random(),
-                    host: address.host.clone(),
-                    port: address.port + 1,
-                },
-            });
+            let files = vec![
+                NewFile::secret("server.properties", settings),
+                NewFile::secret("keystore.pem", format!("{certificate}{key}")),
+                NewFile::open("ca.pem", &authority.certificate),
+            ];
+            let voter =
+                QuorumNode { id, directory_id: Uuid::random(), host: address.host.clone(), port: address.port + 1 };
+            nodes.push(NewNode { dir, files, voter });
         }
 
         let mut files = vec![NewFile::open("ca.pem", &authority.certificate), NewFile::secret("ca.key", authority.key)];
@@ -289,7 +281,7 @@ mod tests {
 
     fn cluster(hosts: &[&str], users: &[&str]) -> Result<NewCluster, String> {
         let owned = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>();
-        NewCluster::new(&owned(hosts), 9092, &owned(users), Path::new("/srv"), (1_700_000_000_000, 365))
+        NewCluster::new(&owned(hosts), 9092, &owned(users), Path::new("/srv"), 1_700_000_000_000, 365)
     }
 
     #[test]
@@ -322,7 +314,7 @@ mod tests {
         for users in [&["a b"][..], &["admin"], &["a", "a"]] {
             assert!(cluster(&["localhost"], users).is_err(), "{users:?}");
         }
-        let high = NewCluster::new(&["a".to_owned()], u16::MAX, &[], Path::new("/srv"), (0, 1));
+        let high = NewCluster::new(&["a".to_owned()], u16::MAX, &[], Path::new("/srv"), 0, 1);
         assert!(high.unwrap_err().contains("--port"));
     }
 }

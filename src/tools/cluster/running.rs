@@ -176,8 +176,8 @@ impl BoundBroker {
 
         let has_quorum_config = !listener::voters(&properties).map_err(StartError::Listeners)?.is_empty()
             || !listener::bootstrap_servers(&properties).map_err(StartError::Listeners)?.is_empty();
-        let controllers = match bound(&properties, ListenerRole::Controller).map_err(StartError::Listeners)?.as_slice()
-        {
+        let controller_specs = bound(&properties, ListenerRole::Controller).map_err(StartError::Listeners)?;
+        let controllers = match controller_specs.as_slice() {
             // A broker-only node needs none, because it fetches the metadata.
             [] if has_quorum_config && listener::has_role(&properties, "controller") => {
                 Some(bind_implicit_controller_listener(&settings, &properties).await?)
@@ -185,11 +185,8 @@ impl BoundBroker {
             [] => None,
             [spec] => Some(bind(&settings, &properties, spec.clone()).await?),
             several => {
-                let message = format!(
-                    "{} listeners are in controller.listener.names: there can be only \
-                                        one",
-                    several.len()
-                );
+                let count = several.len();
+                let message = format!("{count} listeners are in controller.listener.names: there can be only one");
                 return Err(StartError::Listeners(message));
             }
         };
@@ -245,29 +242,18 @@ impl BoundBroker {
         let controller_endpoint =
             controllers.as_ref().map(|server| advertised_controller(&properties, server)).transpose()?;
         // Checked first, because opening a data directory in an object store stops its current broker.
-        let endpoints = match clients.is_empty() {
-            true => Vec::new(),
-            false => advertised_endpoints(&properties, &clients).map_err(StartError::Listeners)?,
+        let endpoints = if clients.is_empty() {
+            Vec::new()
+        } else {
+            advertised_endpoints(&properties, &clients).map_err(StartError::Listeners)?
         };
 
         clear_stale_address(&properties);
         // A data directory in an object store is never locked through this file system, so it is not pinned.
         let root = rules::data_dirs(&properties).into_iter().next().unwrap_or_default();
         let data_dir = PinnedDirFs::new(settings.data_file_system(), Path::new(&root), LOCK);
-        let opening = Broker::open(BrokerOptions {
-            properties: properties.clone(),
-            clock: settings.clock.clone(),
-            socket_clock: settings.socket_clock.clone(),
-            transport: settings.transport.clone(),
-            metrics: if settings.has_metrics { Metrics::counting() } else { Metrics::default() },
-            file_system: data_dir.clone(),
-            durable: settings.durable,
-            cluster_id: settings.cluster_id.clone(),
-            controller_listener: controller_endpoint.clone(),
-            voters,
-            tables: Some(strandline_iceberg_sink::PROVIDER),
-            object_store: None,
-        });
+        let options = broker_options(&settings, &properties, &data_dir, controller_endpoint.clone(), voters);
+        let opening = Broker::open(options);
 
         let mut stopped = std::pin::pin!(stopped);
         let broker = tokio::select! {
@@ -292,13 +278,7 @@ impl BoundBroker {
             broker.start_clock_checks();
             let (host, port) = controller_endpoint.unwrap_or_default();
             let advertised = vec![(if host.is_empty() { host_name() } else { host }, port)];
-            return Ok(RunningBroker::new(
-                broker,
-                data_dir,
-                settings.socket_clock,
-                (address, http_address),
-                advertised,
-            ));
+            return Ok(RunningBroker::new(broker, data_dir, settings.socket_clock, address, http_address, advertised));
         }
 
         let advertised = endpoints.iter().map(|endpoint| (endpoint.host.to_string(), endpoint.port)).collect();
@@ -313,13 +293,7 @@ impl BoundBroker {
             () = stopped => Err(StartError::Stopped),
         };
 
-        let checked = joined.and_then(|()| {
-            // The broker's dynamic configs are known only after it has joined.
-            clients.iter().for_each(|server| server.follow(&broker.node().values()));
-            let checked = clients.iter().try_for_each(Server::check).and_then(|()| broker.check_certificates());
-            checked.map_err(|error| StartError::Listeners(error.0))
-        });
-        if let Err(error) = checked {
+        if let Err(error) = joined.and_then(|()| check_listeners(&broker, &clients)) {
             broker.stop(false).await?;
             return Err(error);
         }
@@ -338,7 +312,7 @@ impl BoundBroker {
 
         let running = RunningBroker {
             schema_registry_url,
-            ..RunningBroker::new(broker, data_dir, settings.socket_clock, (address, http_address), advertised)
+            ..RunningBroker::new(broker, data_dir, settings.socket_clock, address, http_address, advertised)
         };
         let owner = DirectoryOwner {
             process: std::process::id().to_string(),
@@ -423,7 +397,8 @@ impl RunningBroker {
         broker: Arc<Broker>,
         data_dir: Arc<PinnedDirFs>,
         clock: SharedClock,
-        (address, http_address): (SocketAddr, Option<SocketAddr>),
+        address: SocketAddr,
+        http_address: Option<SocketAddr>,
         advertised: Vec<(String, u16)>,
     ) -> RunningBroker {
         let joined = |(host, port): (String, u16)| {
@@ -595,4 +570,39 @@ fn advertised_endpoints(properties: &ConfigValues, clients: &[Server]) -> Result
         return Err("advertised.listeners must include at least one of the configured listeners".to_owned());
     }
     Ok(endpoints)
+}
+
+/// Returns the options for opening the broker that `settings` describes.
+fn broker_options(
+    settings: &BrokerSettings,
+    properties: &Arc<ConfigValues>,
+    data_dir: &Arc<PinnedDirFs>,
+    controller_listener: Option<(String, u16)>,
+    voters: Vec<QuorumNode>,
+) -> BrokerOptions {
+    BrokerOptions {
+        properties: properties.clone(),
+        clock: settings.clock.clone(),
+        socket_clock: settings.socket_clock.clone(),
+        transport: settings.transport.clone(),
+        metrics: if settings.has_metrics { Metrics::counting() } else { Metrics::default() },
+        file_system: data_dir.clone(),
+        durable: settings.durable,
+        cluster_id: settings.cluster_id.clone(),
+        controller_listener,
+        voters,
+        tables: Some(strandline_iceberg_sink::PROVIDER),
+        object_store: None,
+    }
+}
+
+/// Applies the broker's dynamic configs to its client listeners, and checks the listeners and certificates. The dynamic
+/// configs are known only after the broker has joined.
+fn check_listeners(broker: &Arc<Broker>, clients: &[Server]) -> Result<(), StartError> {
+    for server in clients {
+        server.follow(&broker.node().values());
+    }
+
+    let checked = clients.iter().try_for_each(Server::check).and_then(|()| broker.check_certificates());
+    checked.map_err(|error| StartError::Listeners(error.0))
 }

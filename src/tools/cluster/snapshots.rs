@@ -45,7 +45,7 @@ impl LocalCluster {
         if let Some(files) = self.store_for(&copy).await? {
             copy.download_remote_segments(fs.as_ref(), &files, &origin, earlier).await?;
         }
-        Ok(run_blocking(|| copy.publish((&fs, workspace), (&origin, false), node, &values, now))?)
+        Ok(run_blocking(|| copy.publish(&fs, workspace, (&origin, false), node, &values, now))?)
     }
 
     /// Returns the cluster id from the first broker's data directory. If that directory is in an object store, the id

@@ -138,14 +138,16 @@ impl LocalCluster {
                 };
 
                 tokio::select! {
-                    // A broker that was cut off may not know yet that the old leader is gone.
-                    leader = first_response => match self.up().iter().any(|member| member.id == leader) {
-                        true => return leader,
-                        false => drop(changes.changed().await),
-                    },
-                    // Cannot fail, because `self` owns the sender.
-                    _ = changes.changed() => {}
-                }
+                                    // A broker that was cut off may not know yet that the old leader is gone.
+                leader = first_response => {
+                                        if self.up().iter().any(|member| member.id == leader) {
+                                            return leader;
+                                        }
+                                        let _ = changes.changed().await;
+                                    }
+                                    // Cannot fail, because `self` owns the sender.
+                                    _ = changes.changed() => {}
+                                }
             }
         };
 

@@ -97,7 +97,7 @@ impl<'a> WrittenCluster<'a> {
     ///
     /// # Errors
     /// Returns a message if a file is missing or invalid, or `port` is too high.
-    pub fn add(&self, host: &str, port: u16, (now, days): (Timestamp, u32)) -> Result<AddedNode, String> {
+    pub fn add(&self, host: &str, port: u16, now: Timestamp, days: u32) -> Result<AddedNode, String> {
         let template = &self.nodes[0];
         let id = self.nodes.iter().map(|node| node.id).max().unwrap_or(0).saturating_add(1);
         let is_used = |port| self.nodes.iter().any(|node| node.addresses.contains(&(host.to_owned(), port)));
@@ -122,11 +122,8 @@ impl<'a> WrittenCluster<'a> {
 
         let meta = MetaProperties { cluster_id: self.cluster_id()?, node_id: id, directory_id: Uuid::random() };
         let (authority, _) = self.authority()?;
-        let (certificate, key) = authority.certify(
-            &format!("node-{id}"),
-            subject_alt_names(host),
-            Some(Validity::days(now, days).for_node(id)),
-        )?;
+        let validity = Validity::days(now, days).for_node(id);
+        let (certificate, key) = authority.certify(&format!("node-{id}"), subject_alt_names(host), Some(validity))?;
 
         let files = vec![
             NewFile::secret(format!("{node_dir}keystore.pem"), format!("{certificate}{key}")),
@@ -134,11 +131,8 @@ impl<'a> WrittenCluster<'a> {
             NewFile::open(format!("{node_dir}data/{}", meta_properties::FILE), &meta.encode()),
             NewFile::secret(format!("{node_dir}server.properties"), settings),
         ];
-        Ok(AddedNode {
-            id,
-            path: template.data_dir.replace(&template_dir, &node_dir).trim_end_matches("/data").to_owned(),
-            files,
-        })
+        let path = template.data_dir.replace(&template_dir, &node_dir).trim_end_matches("/data").to_owned();
+        Ok(AddedNode { id, path, files })
     }
 
     /// Returns a new key and certificate for each node, and the earliest expiry date among the certificates and their
@@ -146,7 +140,7 @@ impl<'a> WrittenCluster<'a> {
     ///
     /// # Errors
     /// Returns a message if a file is missing or invalid.
-    pub fn renew(&self, (now, days): (Timestamp, u32)) -> Result<(Vec<NewFile>, String), String> {
+    pub fn renew(&self, now: Timestamp, days: u32) -> Result<(Vec<NewFile>, String), String> {
         let (authority, authority_validity) = self.authority()?;
         let validity = Validity::days(now, days);
 
@@ -167,7 +161,7 @@ impl<'a> WrittenCluster<'a> {
     ///
     /// # Errors
     /// Returns a message if a file is missing or invalid.
-    pub fn new_authority(&self, (now, days): (Timestamp, u32)) -> Result<Vec<NewFile>, String> {
+    pub fn new_authority(&self, now: Timestamp, days: u32) -> Result<Vec<NewFile>, String> {
         // The name must be unique, because clients look up a certificate's issuer by name.
         let name = format!("{} {:08x}", ca::NAME, rand::random::<u32>());
         let authority = CertificateAuthority::new(&name, Some(Validity::days(now, days).for_authority()))?;
@@ -234,9 +228,9 @@ impl WrittenNode {
         let settings = BrokerSettings::from_properties(path).map_err(|error| error.to_string())?;
         let values = settings.values().map_err(|error| format!("{}: {error}", path.display()))?;
 
-        let bound = listener::bound(&values, ListenerRole::Client)?
-            .into_iter()
-            .chain(listener::bound(&values, ListenerRole::Controller)?);
+        let client_listeners = listener::bound(&values, ListenerRole::Client)?;
+        let controller_listeners = listener::bound(&values, ListenerRole::Controller)?;
+        let bound = client_listeners.into_iter().chain(controller_listeners);
         let addresses: Vec<(String, u16)> = bound.map(|spec| (spec.endpoint.host, spec.endpoint.port)).collect();
 
         let advertised =

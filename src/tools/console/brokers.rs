@@ -60,12 +60,21 @@ pub(super) async fn get(State(console): State<Arc<Console>>) -> Result<Json<Vec<
     let mut leader_counts = HashMap::new();
     let mut replica_counts = HashMap::new();
     for partition in topics.iter().flat_map(|topic| &topic.partitions) {
-        partition.leader.iter().for_each(|id| *leader_counts.entry(*id).or_insert(0) += 1);
-        partition.replicas.iter().for_each(|id| *replica_counts.entry(*id).or_insert(0) += 1);
+        if let Some(leader) = partition.leader {
+            *leader_counts.entry(leader).or_insert(0) += 1;
+        }
+        for id in &partition.replicas {
+            *replica_counts.entry(*id).or_insert(0) += 1;
+        }
     }
 
     let rows = brokers.into_values().map(|(broker, is_fenced)| {
         let dirs = sizes.0.get(&broker.id);
+        let disks = dirs.into_iter().flatten().map(|dir| Disk {
+            path: dir.path.clone(),
+            total: dir.total_bytes,
+            free: dir.usable_bytes,
+        });
         BrokerRow {
             id: broker.id,
             address: format!("{}:{}", broker.host, broker.port),
@@ -75,11 +84,7 @@ pub(super) async fn get(State(console): State<Arc<Console>>) -> Result<Json<Vec<
             leads: leader_counts.get(&broker.id).copied().unwrap_or(0),
             replicas: replica_counts.get(&broker.id).copied().unwrap_or(0),
             size: dirs.map(|dirs| dirs.iter().flat_map(|dir| &dir.replicas).map(|replica| replica.size).sum()),
-            disks: dirs
-                .into_iter()
-                .flatten()
-                .map(|dir| Disk { path: dir.path.clone(), total: dir.total_bytes, free: dir.usable_bytes })
-                .collect(),
+            disks: disks.collect(),
         }
     });
     let mut rows: Vec<BrokerRow> = rows.collect();

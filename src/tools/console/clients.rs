@@ -102,9 +102,10 @@ pub(super) async fn get(
 fn grouped(samples: Vec<(NodeId, Vec<MetricSample>)>) -> BTreeMap<String, (ClientRow, Vec<ValueRow>)> {
     let mut clients: BTreeMap<String, (ClientRow, Vec<ValueRow>)> = BTreeMap::new();
     let prefix = Metric::ClientInfo.row().name.trim_end_matches("info");
-    for (broker, sample) in
-        samples.into_iter().flat_map(|(id, broker_samples)| broker_samples.into_iter().map(move |metric| (id, metric)))
-    {
+    let samples =
+        samples.into_iter().flat_map(|(id, broker_samples)| broker_samples.into_iter().map(move |metric| (id, metric)));
+
+    for (broker, sample) in samples {
         if !sample.name.starts_with(prefix) {
             continue;
         }

@@ -58,9 +58,10 @@ pub(super) async fn get(
     let reading = tokio::task::spawn_blocking(move || read(&task_console, finder, &names, &start, resume));
     let (found, next) = reading.await.map_err(|_| Problem::failed("the search failed"))??;
 
-    let groups = match found.hits.is_empty() {
-        true => GroupOffsetsByTopic::default(),
-        false => console.ask(GroupOffsetsByTopic::from_cluster(console.admin())).await?,
+    let groups = if found.hits.is_empty() {
+        GroupOffsetsByTopic::default()
+    } else {
+        console.ask(GroupOffsetsByTopic::from_cluster(console.admin())).await?
     };
 
     let truncate = |text: &String| text.chars().take(PREVIEW_CHARS).collect::<String>();
@@ -117,9 +118,8 @@ fn read(
         }
 
         let sources = group.iter().map(|topic| Arc::new(KafkaFetchSource::new(network.clone(), topic, PATIENCE)));
-        finder.add_all(
-            sources.map(|source| (source as _, catalog.clone(), [start.clone(), ScanBound::Latest])).collect(),
-        )?;
+        let searches = sources.map(|source| (source as _, catalog.clone(), [start.clone(), ScanBound::Latest]));
+        finder.add_all(searches.collect())?;
         if let Some(position) = resume.take() {
             finder.skip_to(&group[0], position);
         }

@@ -232,11 +232,13 @@ pub(super) async fn get(
         for name in member.assignment {
             partitions.entry(name.topic).or_default().push(name.partition);
         }
-        let id = member.id;
-        let instance_id = member.instance_id;
-        let client_id = member.client_id;
-        let host = member.host;
-        Member { id, instance_id, client_id, host, partitions }
+        Member {
+            id: member.id,
+            instance_id: member.instance_id,
+            client_id: member.client_id,
+            host: member.host,
+            partitions,
+        }
     });
 
     Ok(Json(Group {

@@ -47,14 +47,15 @@ impl Console {
     /// Awaits a request to the registry, with a timeout of [`PATIENCE`].
     async fn ask_registry<T>(&self, request: impl Future<Output = Result<T, RegistryError>>) -> Result<T, Problem> {
         tokio::select! {
-            response = request => response.map_err(|error| match error.is_missing() {
-                true => Problem::missing(error.to_string()),
-                false => Problem::failed(error.to_string()),
-            }),
-            () = self.admin.network().connector().clock.sleep(PATIENCE) => {
-                Err(Problem::failed(format!("the schema registry did not respond within {PATIENCE:?}")))
-            }
-        }
+                    response = request => response.map_err(|error| if error.is_missing() {
+        Problem::missing(error.to_string())
+        } else {
+        Problem::failed(error.to_string())
+        }),
+                    () = self.admin.network().connector().clock.sleep(PATIENCE) => {
+                        Err(Problem::failed(format!("the schema registry did not respond within {PATIENCE:?}")))
+                    }
+                }
     }
 }
 
@@ -111,20 +112,17 @@ fn pretty_print(schema: &Definition) -> String {
 /// Returns a minimal line diff between two texts.
 fn differences(old: &[&str], new: &[&str]) -> Vec<(char, String)> {
     let prefix_len = old.iter().zip(new).take_while(|(old_line, new_line)| old_line == new_line).count();
-    let suffix_len = old[prefix_len..]
-        .iter()
-        .rev()
-        .zip(new[prefix_len..].iter().rev())
-        .take_while(|(old_line, new_line)| old_line == new_line)
-        .count();
+    let pairs_from_end = old[prefix_len..].iter().rev().zip(new[prefix_len..].iter().rev());
+    let suffix_len = pairs_from_end.take_while(|(old_line, new_line)| old_line == new_line).count();
     let removed = &old[prefix_len..old.len() - suffix_len];
     let added = &new[prefix_len..new.len() - suffix_len];
 
-    // `shared[row * width + column]` is the length of the longest common subsequence of the lines from `row` and
+    // `lcs[row * width + column]` is the length of the longest common subsequence of the lines from `row` and
     // `column` onward.
     let width = added.len() + 1;
-    let mut lcs = vec![0u16; if removed.len() * width <= MAX_PAIRS { (removed.len() + 1) * width } else { 0 }];
-    for (row, old_line) in removed.iter().enumerate().rev().filter(|_| removed.len() * width <= MAX_PAIRS) {
+    let is_small = removed.len() * width <= MAX_PAIRS;
+    let mut lcs = vec![0u16; if is_small { (removed.len() + 1) * width } else { 0 }];
+    for (row, old_line) in removed.iter().enumerate().rev().filter(|_| is_small) {
         for (column, new_line) in added.iter().enumerate().rev() {
             let cell = row * width + column;
             lcs[cell] =
@@ -145,7 +143,8 @@ fn differences(old: &[&str], new: &[&str]) -> Vec<(char, String)> {
             (_, Some(new_line)) => ('+', *new_line),
             _ => break,
         };
-        (row, column) = (row + usize::from(line.0 != '+'), column + usize::from(line.0 != '-'));
+        row += usize::from(line.0 != '+');
+        column += usize::from(line.0 != '-');
         lines.push(line);
     }
 

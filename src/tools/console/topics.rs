@@ -134,8 +134,8 @@ async fn rows(console: &Console, topics: &[Arc<CachedTopicMetadata>], sizes: &Si
     }
 
     let offsets = |timestamp| {
-        let partitions: Vec<_> = partitions.iter().map(|partition| (partition.clone(), timestamp)).collect();
-        async move { console.admin().offsets_soon(&partitions, false, OPTIONAL_TIMEOUT).await }
+        let queries: Vec<_> = partitions.iter().map(|partition| (partition.clone(), timestamp)).collect();
+        async move { console.admin().offsets_soon(&queries, false, OPTIONAL_TIMEOUT).await }
     };
     let (starts, ends) = tokio::join!(offsets(EARLIEST), offsets(LATEST));
 
@@ -147,8 +147,9 @@ async fn rows(console: &Console, topics: &[Arc<CachedTopicMetadata>], sizes: &Si
     let mut estimated = Vec::new();
     let mut sums: HashMap<&str, (i64, Offset)> = HashMap::new();
     for ((partition, _, end), count) in ranges.iter().zip(counts) {
-        let (all, written) = sums.entry(&partition.topic).or_default();
-        (*all, *written) = (*all + count.records, *written + end);
+        let (records, written) = sums.entry(&partition.topic).or_default();
+        *records += count.records;
+        *written += end;
         if !count.is_exact {
             estimated.push(partition.topic.as_str());
         }
@@ -159,17 +160,18 @@ async fn rows(console: &Console, topics: &[Arc<CachedTopicMetadata>], sizes: &Si
     let sizes = sizes.topics();
     let row = |topic: &Arc<CachedTopicMetadata>| {
         let (records, written) = sums.get(&*topic.name).copied().unzip();
-        let count_unhealthy = |with_leader: bool| {
-            let partitions = topic.partitions.iter().filter(|partition| partition.leader.is_some() == with_leader);
-            partitions.filter(|partition| !with_leader || partition.isr.len() < partition.replicas.len()).count()
-        };
+        let leaderless = topic.partitions.iter().filter(|partition| partition.leader.is_none());
+        let out_of_sync = topic
+            .partitions
+            .iter()
+            .filter(|partition| partition.leader.is_some() && partition.isr.len() < partition.replicas.len());
         TopicRow {
             name: topic.name.to_string(),
             is_internal: topic.internal,
             partitions: topic.partitions.len(),
             replicas: topic.partitions.iter().map(|partition| partition.replicas.len()).max().unwrap_or(0),
-            leaderless: count_unhealthy(false),
-            out_of_sync: count_unhealthy(true),
+            leaderless: leaderless.count(),
+            out_of_sync: out_of_sync.count(),
             records,
             is_estimate: estimated.contains(&&*topic.name),
             written,

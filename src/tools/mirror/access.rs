@@ -101,28 +101,30 @@ impl Mirror {
         if !self.options.has_acls {
             return Ok(());
         }
-        let explained = |side: &str, permissions: &str, error: &ClientError| {
-            let problem = match error.code() {
-                Some(ErrorCode::CLUSTER_AUTHORIZATION_FAILED) => {
-                    format!("the {side}'s user needs {permissions} on the cluster")
-                }
-                Some(ErrorCode::SECURITY_DISABLED) => {
-                    format!("the {side} has no authorizer: set authorizer.class.name there")
-                }
-                _ if error.retriable() => return None,
-                _ => format!("the {side} rejected the request: {error}"),
-            };
-            Some(MirrorError::Clusters(format!("ACLs and quotas cannot be copied, because {problem}")))
-        };
 
         let current = Access::read(&self.source).await.map_err(|error| {
-            explained("source", "Describe and DescribeConfigs", &error).unwrap_or(MirrorError::Source(error))
+            explain_rejection("source", "Describe and DescribeConfigs", &error).unwrap_or(MirrorError::Source(error))
         })?;
         current.write(&self.target, previous).await.map_err(|error| {
-            explained("target", "Alter and AlterConfigs", &error).unwrap_or(MirrorError::Target(error))
+            explain_rejection("target", "Alter and AlterConfigs", &error).unwrap_or(MirrorError::Target(error))
         })?;
 
         *previous = current;
         Ok(())
     }
+}
+
+/// Explains why one side rejected a request for ACLs or quotas. Returns `None` if the error is retriable.
+fn explain_rejection(side: &str, permissions: &str, error: &ClientError) -> Option<MirrorError> {
+    let problem = match error.code() {
+        Some(ErrorCode::CLUSTER_AUTHORIZATION_FAILED) => {
+            format!("the {side}'s user needs {permissions} on the cluster")
+        }
+        Some(ErrorCode::SECURITY_DISABLED) => {
+            format!("the {side} has no authorizer: set authorizer.class.name there")
+        }
+        _ if error.retriable() => return None,
+        _ => format!("the {side} rejected the request: {error}"),
+    };
+    Some(MirrorError::Clusters(format!("ACLs and quotas cannot be copied, because {problem}")))
 }

@@ -89,7 +89,8 @@ impl Plan {
     /// options may have set are preserved.
     pub(super) fn new(
         topic: &str,
-        (original, copy): (&Configs, &Configs),
+        original: &Configs,
+        copy: &Configs,
         overrides: &BTreeMap<String, String>,
         keeps_overrides: bool,
     ) -> Plan {
@@ -134,7 +135,8 @@ impl Plan {
             plan.edits.insert((*name).to_owned(), None);
         }
         if copied.iter().ne(&previously_copied) {
-            plan.edits.insert(key::MIRROR_CONFIGS.name().to_owned(), (!copied.is_empty()).then(|| copied.join(",")));
+            let copied_names = (!copied.is_empty()).then(|| copied.join(","));
+            plan.edits.insert(key::MIRROR_CONFIGS.name().to_owned(), copied_names);
         }
 
         for (name, value) in overrides {
@@ -145,7 +147,7 @@ impl Plan {
     }
 
     /// Copies the source topic's history (origin and failovers). `topic_id` is the source topic's id.
-    pub(super) fn inherit(&mut self, (original, copy): (&Configs, &Configs), topic_id: &str) {
+    pub(super) fn inherit(&mut self, original: &Configs, copy: &Configs, topic_id: &str) {
         let name = key::MIRROR_ORIGIN.name();
         if copy.get(name).is_none() {
             let earlier = mirror::earlier_ids(original.get(name), original.source());
@@ -267,7 +269,7 @@ mod tests {
     #[test]
     fn plan_skips_unsupported_configs_and_reports_why() {
         let original = set(&[("message.format.version", "3.0"), ("segment.bytes", "1024"), ("segment.ms", "5")]);
-        let plan = Plan::new("orders", (&original, &Configs::default()), &BTreeMap::new(), false);
+        let plan = Plan::new("orders", &original, &Configs::default(), &BTreeMap::new(), false);
         assert_eq!(plan.edits, setting([("mirror.configs", "segment.ms"), ("segment.ms", "5")]));
         let [unknown, small] = &plan.left_out[..] else { panic!("{plan:?}") };
         assert_eq!(unknown.reason, "Strandline does not support it");
@@ -278,7 +280,7 @@ mod tests {
     #[test]
     fn inherit_falls_back_to_mirror_source_when_origin_is_unset() {
         let mut plan = Plan::default();
-        plan.inherit((&set(&[("mirror.source", "cluster/first")]), &Configs::default()), "second");
+        plan.inherit(&set(&[("mirror.source", "cluster/first")]), &Configs::default(), "second");
         assert_eq!(plan.edits, setting([("mirror.origin", "first,second")]));
     }
 }

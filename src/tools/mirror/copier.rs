@@ -74,11 +74,9 @@ impl Run {
 
             loop {
                 let due = self.due(&busy, is_dry);
-                let sent = &mut in_flight;
-                let slots = &mut busy;
-                let mut send = move |slot, request| {
-                    if slots.insert(slot) {
-                        sent.push(finish(slot, request));
+                let mut send = |slot, request| {
+                    if busy.insert(slot) {
+                        in_flight.push(finish(slot, request));
                     }
                 };
 
@@ -123,8 +121,8 @@ impl Run {
         due.stale_metadata.extend(std::mem::take(&mut progress.is_source_metadata_stale).then_some(Side::Source));
         due.stale_metadata.extend(std::mem::take(&mut progress.is_target_metadata_stale).then_some(Side::Target));
 
-        let is_full =
-            progress.partition_copies.values().map(PartitionCopy::buffered).sum::<usize>() >= MAX_BUFFERED_BYTES;
+        let buffered_bytes: usize = progress.partition_copies.values().map(PartitionCopy::buffered).sum();
+        let is_full = buffered_bytes >= MAX_BUFFERED_BYTES;
 
         // Copy the schemas that existed at the start of the run before any other record.
         let schemas =
@@ -133,11 +131,11 @@ impl Run {
             is_dry || schemas.is_none_or(|state| state.source.is_some_and(|ends| state.has_reached(ends.stable)));
 
         let failed_topics: BTreeSet<String> = progress.failures().map(|(topic, _)| topic.to_owned()).collect();
-        for (id, copy) in progress
+        let ready_copies = progress
             .partition_copies
             .iter_mut()
-            .filter(|(id, copy)| copy.is_ready(now) && !failed_topics.contains(&id.topic))
-        {
+            .filter(|(id, copy)| copy.is_ready(now) && !failed_topics.contains(&id.topic));
+        for (id, copy) in ready_copies {
             let ticket = |copy: &PartitionCopy, topic_id, (_, leader_epoch): Leader| Ticket {
                 id: id.clone(),
                 topic_id,
@@ -207,7 +205,8 @@ impl Run {
     /// missing, the partition backs off. An authorization error fails the partition instead.
     fn handle_responses<T>(
         &self,
-        (side, tickets): (Side, &[Ticket]),
+        side: Side,
+        tickets: &[Ticket],
         responses: Answers<T>,
         mut handle: impl FnMut(&mut PartitionCopy, &Ticket, T) -> Result<(), ErrorCode>,
     ) {
@@ -242,11 +241,10 @@ impl Run {
             has_errors = true;
         }
 
-        *(if side == Side::Source {
-            &mut progress.is_source_metadata_stale
-        } else {
-            &mut progress.is_target_metadata_stale
-        }) |= has_errors;
+        match side {
+            Side::Source => progress.is_source_metadata_stale |= has_errors,
+            Side::Target => progress.is_target_metadata_stale |= has_errors,
+        }
     }
 
     /// Awaits a request, and records that its bytes are moving. On a slow link, one request can take minutes.
@@ -280,33 +278,30 @@ impl Run {
         let now = self.mirror.clock().now();
         let mut copied = 0;
         let mut rejection = None;
-        self.handle_responses(
-            (Side::Target, &tickets),
-            responses,
-            |copy, ticket, response: PartitionProduceResponse| {
-                let range = (response.log_start_offset, response.mirror_end);
-                let describe_rejection = || {
-                    let reason = response.error_message.as_deref().unwrap_or(response.error_code.message());
-                    format!("the target rejected the records of {}: {reason}", ticket.id)
-                };
-                match response.error_code {
-                    ErrorCode::NONE => {
-                        copy.appended(range.0, range.1);
-                        copied += counts.get(&ticket.id).copied().unwrap_or(0);
-                    }
-                    ErrorCode::OFFSET_OUT_OF_RANGE => copy.continue_at(range, response.mirror_epoch, now),
-                    // A policy violation means that the mirror topic was stopped, which the topic survey detects.
-                    code @ (ErrorCode::POLICY_VIOLATION | ErrorCode::TOPIC_AUTHORIZATION_FAILED) => return Err(code),
-                    code @ (ErrorCode::NOT_ENOUGH_REPLICAS | ErrorCode::KAFKA_STORAGE_ERROR) => {
-                        rejection = Some(describe_rejection());
-                        return Err(code);
-                    }
-                    code if code.retriable() && code != ErrorCode::CORRUPT_MESSAGE => return Err(code),
-                    _ => copy.failure = Some(describe_rejection()),
+        self.handle_responses(Side::Target, &tickets, responses, |copy, ticket, response: PartitionProduceResponse| {
+            let start = response.log_start_offset;
+            let end = response.mirror_end;
+            let describe_rejection = || {
+                let reason = response.error_message.as_deref().unwrap_or(response.error_code.message());
+                format!("the target rejected the records of {}: {reason}", ticket.id)
+            };
+            match response.error_code {
+                ErrorCode::NONE => {
+                    copy.appended(start, end);
+                    copied += counts.get(&ticket.id).copied().unwrap_or(0);
                 }
-                Ok(())
-            },
-        );
+                ErrorCode::OFFSET_OUT_OF_RANGE => copy.continue_at(start, end, response.mirror_epoch, now),
+                // A policy violation means that the mirror topic was stopped, which the topic survey detects.
+                code @ (ErrorCode::POLICY_VIOLATION | ErrorCode::TOPIC_AUTHORIZATION_FAILED) => return Err(code),
+                code @ (ErrorCode::NOT_ENOUGH_REPLICAS | ErrorCode::KAFKA_STORAGE_ERROR) => {
+                    rejection = Some(describe_rejection());
+                    return Err(code);
+                }
+                code if code.retriable() && code != ErrorCode::CORRUPT_MESSAGE => return Err(code),
+                _ => copy.failure = Some(describe_rejection()),
+            }
+            Ok(())
+        });
 
         self.progress.lock().copied += copied;
         if let Some(rejection) = rejection {
@@ -316,14 +311,12 @@ impl Run {
 
     async fn verify(&self, leader: NodeId, tickets: Vec<Ticket>, epochs: Vec<LeaderEpoch>) {
         let responses = requests::epoch_ends(self.mirror.source.network(), leader, &tickets, epochs).await;
-        self.handle_responses((Side::Source, &tickets), responses, |copy, ticket, response| {
-            match response.error_code {
-                ErrorCode::NONE => {
-                    copy.verified(&ticket.id, ticket.leader_epoch, (response.leader_epoch, response.end_offset));
-                    Ok(())
-                }
-                code => Err(code),
+        self.handle_responses(Side::Source, &tickets, responses, |copy, ticket, response| match response.error_code {
+            ErrorCode::NONE => {
+                copy.verified(&ticket.id, ticket.leader_epoch, response.leader_epoch, response.end_offset);
+                Ok(())
             }
+            code => Err(code),
         });
     }
 
@@ -340,11 +333,11 @@ impl Run {
         let mut out_of_range = Vec::new();
         let mut at_gap = Vec::new();
         let mut storage_errors = Vec::new();
-        self.handle_responses((Side::Source, &tickets), responses, |copy, ticket, data| {
+        self.handle_responses(Side::Source, &tickets, responses, |copy, ticket, data| {
             match data.error_code {
                 ErrorCode::NONE => {
-                    if is_response_empty && copy.spec.tombstones_ms.is_some() && ticket.offset < data.last_stable_offset
-                    {
+                    let is_compacted = copy.spec.tombstones_ms.is_some();
+                    if is_response_empty && is_compacted && ticket.offset < data.last_stable_offset {
                         at_gap.push(ticket.clone());
                     }
                     copy.fetched(&ticket.id, data, sent_at);
@@ -371,15 +364,15 @@ impl Run {
 
         if !out_of_range.is_empty() {
             let ranges = requests::ranges(source, &out_of_range).await;
-            self.handle_responses((Side::Source, &out_of_range), ranges, |copy, ticket, range| {
-                copy.out_of_range(&ticket.id, range, clock.now());
+            self.handle_responses(Side::Source, &out_of_range, ranges, |copy, ticket, (start, end)| {
+                copy.out_of_range(&ticket.id, start, end, clock.now());
                 if copy.next() == Some(ticket.offset) { Err(ErrorCode::OFFSET_OUT_OF_RANGE) } else { Ok(()) }
             });
         }
 
         for ticket in at_gap {
             let end = requests::end_of_gap(source, &ticket).await.map(|end| vec![end]);
-            self.handle_responses((Side::Source, &[ticket]), end, |copy, ticket, end| {
+            self.handle_responses(Side::Source, &[ticket], end, |copy, ticket, end| {
                 copy.skip_to(&ticket.id, end, sent_at);
                 Ok(())
             });

@@ -42,11 +42,12 @@ pub(super) struct Group {
 pub(super) type Groups = BTreeMap<String, Group>;
 
 async fn offsets_of(cluster: &strandline_admin::Admin, id: &str, is_share_group: bool) -> ClientResult<Offsets> {
-    let offsets = match is_share_group {
-        true => cluster.share_start_offsets(id).await.map(|starts| {
+    let offsets = if is_share_group {
+        cluster.share_start_offsets(id).await.map(|starts| {
             starts.into_iter().map(|(partition, start)| (partition, CommittedOffset::new(start))).collect()
-        }),
-        false => cluster.group_offsets(id, None).await,
+        })
+    } else {
+        cluster.group_offsets(id, None).await
     };
 
     match offsets {
@@ -151,7 +152,7 @@ impl Run {
                 // The group has members on the target, which commit their own offsets.
                 Err(error)
                     if matches!(error.code(), Some(ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::NON_EMPTY_GROUP)) => {}
-                Err(error) => self.skip_group(id, ("target", "Read"), &error),
+                Err(error) => self.skip_group(id, "target", "Read", &error),
                 Ok(()) => {}
             }
         }
@@ -161,7 +162,7 @@ impl Run {
         Ok(())
     }
 
-    fn skip_group(&self, group: &str, (side, operation): (&str, &str), error: &ClientError) {
+    fn skip_group(&self, group: &str, side: &str, operation: &str, error: &ClientError) {
         let reason = match error.code() {
             Some(ErrorCode::GROUP_AUTHORIZATION_FAILED) => format!("the {side}'s user needs {operation} on it"),
             _ => format!("the {side} rejected it: {error}"),
@@ -182,7 +183,7 @@ impl Run {
             match offsets {
                 Ok(offsets) => drop(groups.insert(listed.id, Group { is_share_group, is_active, offsets })),
                 Err(error) if error.retriable() => return Err(MirrorError::Source(error)),
-                Err(error) => self.skip_group(&listed.id, ("source", "Describe"), &error),
+                Err(error) => self.skip_group(&listed.id, "source", "Describe", &error),
             }
         }
         Ok(groups)
@@ -221,7 +222,8 @@ impl Run {
         &self,
         marks: &'a HashMap<TopicPartition, Offset>,
     ) -> Option<(&'a TopicPartition, Option<Offset>)> {
-        let (states, progress) = (self.status().topics, self.progress.lock());
+        let states = self.status().topics;
+        let progress = self.progress.lock();
         let is_copied = |id: &TopicPartition| states.get(&id.topic).is_some_and(|(state, _)| state.is_copied());
 
         let behind = marks.iter().filter(|(id, _)| is_copied(id)).filter_map(|(id, mark)| {
@@ -241,7 +243,8 @@ impl Run {
     /// `delete.retention.ms`.
     async fn save_synced(&self, marks: &HashMap<TopicPartition, Offset>, time: Timestamp) -> Result<(), MirrorError> {
         let due: BTreeMap<String, Edits> = {
-            let (states, progress) = (self.status().topics, self.progress.lock());
+            let states = self.status().topics;
+            let progress = self.progress.lock();
             let partition_copies = progress.partition_copies.iter().filter(|(id, copy)| {
                 let is_old =
                     copy.spec.tombstones_ms.is_some_and(|retention_ms| time - copy.spec.synced > retention_ms / 10);

@@ -126,7 +126,9 @@ impl PartitionCopy {
 
     /// Discards the target's known end offset and all fetched batches.
     pub(super) fn restart(&mut self) {
-        (self.position, self.target, self.is_appending) = (None, None, false);
+        self.position = None;
+        self.target = None;
+        self.is_appending = false;
         self.generation += 1;
     }
 
@@ -174,33 +176,42 @@ impl PartitionCopy {
             }
         };
 
-        (self.target, self.is_appending) = (Some(leader), true);
+        self.target = Some(leader);
+        self.is_appending = true;
         Some(append)
     }
 
     /// Records a successful append, after which the target holds the offsets `start..end`.
     pub(super) fn appended(&mut self, start: Offset, end: Offset) {
         if let Some(position) = &mut self.position {
-            (position.start, position.end, position.is_replicated) = (start, end, true);
+            position.start = start;
+            position.end = end;
+            position.is_replicated = true;
         }
-        (self.is_appending, self.copied_to) = (false, Some(end));
+        self.is_appending = false;
+        self.copied_to = Some(end);
     }
 
     /// Resumes from the target's reported offsets. `last_epoch` is the source leader epoch of the target's last batch.
-    pub(super) fn continue_at(&mut self, (start, end): (Offset, Offset), last_epoch: LeaderEpoch, now: Timestamp) {
-        (self.is_appending, self.generation) = (false, self.generation + 1);
+    pub(super) fn continue_at(&mut self, start: Offset, end: Offset, last_epoch: LeaderEpoch, now: Timestamp) {
+        self.is_appending = false;
+        self.generation += 1;
         self.copied_to = self.copied_to.min(Some(end));
         if start == end {
             self.synced = now;
         }
-        let batches = Vec::new();
-        let jump = None;
-        let next = end;
-        let records = 0;
-        let verified_in = None;
-        let is_replicated = false;
-        self.position =
-            Some(Position { end, next, last_epoch, verified_in, batches, records, jump, start, is_replicated });
+
+        self.position = Some(Position {
+            start,
+            end,
+            next: end,
+            last_epoch,
+            verified_in: None,
+            batches: Vec::new(),
+            records: 0,
+            jump: None,
+            is_replicated: false,
+        });
 
         if self.wanted_start > end {
             self.jump_to(self.wanted_start);
@@ -210,8 +221,11 @@ impl PartitionCopy {
     fn jump_to(&mut self, start: Offset) {
         self.wanted_start = start;
         if let Some(position) = &mut self.position {
-            (position.next, position.jump, position.last_epoch) = (start, Some(start), -1);
-            (position.batches, position.records) = (Vec::new(), 0);
+            position.next = start;
+            position.jump = Some(start);
+            position.last_epoch = -1;
+            position.batches = Vec::new();
+            position.records = 0;
         }
     }
 
@@ -221,7 +235,8 @@ impl PartitionCopy {
     }
 
     /// Returns the epoch whose end offset must be checked with this source leader before fetching, if any.
-    pub(super) fn epoch_to_verify(&mut self, (_, epoch): Leader) -> Option<LeaderEpoch> {
+    pub(super) fn epoch_to_verify(&mut self, leader: Leader) -> Option<LeaderEpoch> {
+        let (_, epoch) = leader;
         let position = self.position.as_mut().filter(|position| position.verified_in != Some(epoch))?;
         position.verified_in = (position.last_epoch < 0).then_some(epoch);
         (position.last_epoch >= 0).then_some(position.last_epoch)
@@ -229,7 +244,7 @@ impl PartitionCopy {
 
     /// Handles the OffsetForLeaderEpoch response from the source leader in epoch `current`. `epoch` is the leader's
     /// largest epoch not above the requested one, and `end` is its end offset.
-    pub(super) fn verified(&mut self, id: &TopicPartition, current: LeaderEpoch, (epoch, end): (LeaderEpoch, Offset)) {
+    pub(super) fn verified(&mut self, id: &TopicPartition, current: LeaderEpoch, epoch: LeaderEpoch, end: Offset) {
         let Some(position) = &mut self.position else { return };
         if epoch >= position.last_epoch && end >= position.next {
             position.verified_in = Some(current);
@@ -249,7 +264,7 @@ impl PartitionCopy {
     }
 
     /// Handles OFFSET_OUT_OF_RANGE from a fetch, given the source's log start and end offsets.
-    pub(super) fn out_of_range(&mut self, id: &TopicPartition, (start, end): (Offset, Offset), now: Timestamp) {
+    pub(super) fn out_of_range(&mut self, id: &TopicPartition, start: Offset, end: Offset, now: Timestamp) {
         let Some(position) = &self.position else { return };
         let next = position.next;
         let has_records = position.start < position.next && position.jump.is_none();
@@ -276,7 +291,7 @@ impl PartitionCopy {
         self.source = Some(SourceEnds { high_watermark: data.high_watermark, stable });
         self.wanted_start = self.wanted_start.max(data.log_start_offset.min(from));
         let aborted = data.aborted_transactions.iter().flatten().map(|txn| (txn.producer_id, txn.first_offset));
-        match plain::convert(data.records.as_ref().map_or(&[], |records| records), aborted.collect(), (from, stable)) {
+        match plain::convert(data.records.as_ref().map_or(&[], |records| records), aborted.collect(), from, stable) {
             Ok(plain) => self.add(id, plain, sent),
             Err(BatchError::Magic { base_offset, .. }) => {
                 let problem = format!("{id} has records in a format older than Kafka 0.11 at offset {base_offset}");
@@ -315,7 +330,8 @@ impl PartitionCopy {
             position.batches.extend_from_slice(&plain.batches);
         }
         position.records += plain.records;
-        (position.next, position.last_epoch) = (plain.next, plain.epoch.unwrap_or(position.last_epoch));
+        position.next = plain.next;
+        position.last_epoch = plain.epoch.unwrap_or(position.last_epoch);
 
         // Use `end`, not `next`: fetched records may never be appended.
         let has_all = self.source.is_some_and(|source| position.end >= source.stable);

@@ -32,7 +32,8 @@ pub(super) struct Plain {
 pub(super) fn convert(
     fetched: &[u8],
     mut aborted: Vec<(ProducerId, Offset)>,
-    (from, stable): (Offset, Offset),
+    from: Offset,
+    stable: Offset,
 ) -> Result<Plain, BatchError> {
     aborted.sort_by_key(|(_, first)| *first);
     let mut aborted = aborted.into_iter().peekable();
@@ -74,7 +75,8 @@ pub(super) fn convert(
             written_to = batch.next_offset();
         }
 
-        (plain.next, plain.epoch) = (batch.next_offset(), Some(batch.partition_leader_epoch()));
+        plain.next = batch.next_offset();
+        plain.epoch = Some(batch.partition_leader_epoch());
     }
 
     if let Some(epoch) = plain.epoch.filter(|_| written_to < plain.next) {

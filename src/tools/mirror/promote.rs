@@ -151,13 +151,12 @@ impl Run {
             }
 
             has_round = false;
-            match is_quiet {
-                true => {
-                    let round = self.round(groups).await;
-                    has_round = round.is_ok();
-                    *problems.lock() = round;
-                }
-                false => clock.sleep(END_POLL_INTERVAL).await,
+            if is_quiet {
+                let round = self.round(groups).await;
+                has_round = round.is_ok();
+                *problems.lock() = round;
+            } else {
+                clock.sleep(END_POLL_INTERVAL).await;
             }
         }
     }
@@ -177,7 +176,8 @@ impl Run {
     /// Returns the reason that each blocked topic cannot be promoted yet. `moved` lists the topics whose end offsets
     /// changed recently.
     fn promotion_blockers(&self, ends: &Ends, moved: &BTreeMap<String, Duration>) -> BTreeMap<String, String> {
-        let (states, progress) = (self.status().topics, self.progress.lock());
+        let states = self.status().topics;
+        let progress = self.progress.lock();
 
         let mut problems = BTreeMap::new();
         for (name, (state, _)) in &states {

@@ -64,10 +64,8 @@ pub(super) async fn append(
 ) -> Answers<PartitionProduceResponse> {
     let partition = |(ticket, append): (&Ticket, Append)| {
         let mirror = MirrorAppend { is_set: true, expected_end: append.expected_end, log_start: append.log_start };
-        (
-            ticket.clone(),
-            PartitionProduceData { index: ticket.id.partition, records: Some(append.batches.into()), mirror },
-        )
+        let data = PartitionProduceData { index: ticket.id.partition, records: Some(append.batches.into()), mirror };
+        (ticket.clone(), data)
     };
     let topic = |(first, partition_data): (Ticket, _)| TopicProduceData {
         name: first.id.topic.as_str().into(),

@@ -155,18 +155,9 @@ impl Mirror {
         Box::pin(async move {
             let run = self.begin_with(Changes::None).await?;
 
-            let unknown = || {
-                let (states, progress) = (run.status().topics, run.progress.lock());
-                let is_mirroring = |id: &TopicPartition| matches!(states.get(&id.topic), Some((State::Mirroring, _)));
-                progress
-                    .partition_copies
-                    .iter()
-                    .find(|(id, copy)| copy.source.is_none() && is_mirroring(id))
-                    .map(|entry| entry.0.clone())
-            };
             let deadline = self.clock().monotonic() + STATUS_TIMEOUT;
             let waiting = async {
-                while let Some(id) = unknown() {
+                while let Some(id) = run.first_unfetched() {
                     if self.clock().monotonic() >= deadline {
                         return Err(MirrorError::Clusters(format!(
                             "a leader of {id} did not respond within {STATUS_TIMEOUT:?}"
@@ -186,10 +177,8 @@ impl Mirror {
             let pending: Vec<_> = run.partitions().into_iter().filter(is_pending).collect();
             let starts = self.source_offsets(&pending, EARLIEST, false).await?;
             for (id, end) in self.source_offsets(&pending, LATEST, false).await? {
-                status
-                    .topics
-                    .entry(id.topic.clone())
-                    .and_modify(|(_, lag)| *lag += end - starts.get(&id).unwrap_or(&0));
+                let backlog = end - starts.get(&id).unwrap_or(&0);
+                status.topics.entry(id.topic.clone()).and_modify(|(_, lag)| *lag += backlog);
             }
 
             for (name, topic) in &run.progress.lock().topics {
@@ -295,10 +284,9 @@ impl Run {
             self.check_name_conflicts()?;
 
             let topics = self.status().topics;
-            topics
-                .values()
-                .filter_map(|(state, _)| state.failure())
-                .for_each(|failure| self.warn_once(failure.to_owned()));
+            for failure in topics.values().filter_map(|(state, _)| state.failure()) {
+                self.warn_once(failure.to_owned());
+            }
 
             let is_pending = topics.values().any(|(state, _)| *state == State::Pending);
             self.mirror.clock().sleep(if is_pending { SURVEY_INTERVAL / 10 } else { SURVEY_INTERVAL }).await;
@@ -342,12 +330,21 @@ impl Run {
 
     /// Returns the source partitions of all topics that are being copied, or are about to be.
     pub(super) fn partitions(&self) -> Vec<TopicPartition> {
-        let (states, progress) = (self.status().topics, self.progress.lock());
-        let topics = progress
-            .topics
-            .iter()
-            .filter(|(name, _)| states.get(*name).is_some_and(|entry| entry.0.failure().is_none()));
+        let states = self.status().topics;
+        let progress = self.progress.lock();
+        let is_healthy = |name: &str| states.get(name).is_some_and(|(state, _)| state.failure().is_none());
+        let topics = progress.topics.iter().filter(|(name, _)| is_healthy(name));
         topics.flat_map(|(name, topic)| partitions_of(name, topic.partitions)).collect()
+    }
+
+    /// Returns the first mirroring partition whose source offsets are not known yet.
+    fn first_unfetched(&self) -> Option<Arc<TopicPartition>> {
+        let states = self.status().topics;
+        let progress = self.progress.lock();
+
+        let is_mirroring = |id: &TopicPartition| matches!(states.get(&id.topic), Some((State::Mirroring, _)));
+        let (id, _) = progress.partition_copies.iter().find(|(id, copy)| copy.source.is_none() && is_mirroring(id))?;
+        Some(id.clone())
     }
 
     /// Logs a warning, unless this run has logged it before.

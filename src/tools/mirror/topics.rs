@@ -214,10 +214,11 @@ impl Mirror {
                 (original, copy) => {
                     let original = original.and_then(Result::ok);
                     let copy = copies.view.topics.get(name.as_str()).zip(copy.and_then(|copy| copy.as_ref().ok()));
-                    match topic.is_some() == original.is_some() {
-                        true => self.compare(&name, cluster_id, topic.zip(original), copy, changes, &mut missing),
+                    if topic.is_some() == original.is_some() {
+                        self.compare(&name, cluster_id, topic.zip(original), copy, changes, &mut missing)
+                    } else {
                         // The topic was created between the two requests.
-                        false => State::Pending.into(),
+                        State::Pending.into()
                     }
                 }
             };
@@ -261,10 +262,10 @@ impl Mirror {
 
         let no_configs = Configs::default();
         let no_overrides = BTreeMap::new();
-        let both = (&configs, copy.map_or(&no_configs, |(_, target_configs)| target_configs));
+        let copy_configs = copy.map_or(&no_configs, |(_, target_configs)| target_configs);
         let overrides = if name == SCHEMAS { &no_overrides } else { &self.options.config };
-        let mut plan = Plan::new(name, both, overrides, changes < Changes::All);
-        plan.inherit(both, &topic.id.to_string());
+        let mut plan = Plan::new(name, &configs, copy_configs, overrides, changes < Changes::All);
+        plan.inherit(&configs, copy_configs, &topic.id.to_string());
         let Plan { mut edits, left_out } = plan;
 
         let partitions = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);

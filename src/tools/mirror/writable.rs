@@ -110,11 +110,10 @@ pub(super) async fn probe_leaders(target: &NetworkClient, topics: &[String]) -> 
     }
 
     let probes = join_all(by_leader.iter().map(|(leader, tickets)| probe_leader(target, *leader, tickets))).await;
-    let ids = by_leader
-        .values()
-        .zip(probes)
-        .flat_map(|(tickets, probes)| tickets.iter().map(|ticket| &*ticket.id).zip(probes));
-    let mut by_partition: HashMap<&TopicPartition, _> = ids.collect();
+    let mut by_partition: HashMap<&TopicPartition, _> = HashMap::new();
+    for (tickets, leader_probes) in by_leader.values().zip(probes) {
+        by_partition.extend(tickets.iter().map(|ticket| &*ticket.id).zip(leader_probes));
+    }
 
     let mut responses = Responses::new();
     for topic in topics {

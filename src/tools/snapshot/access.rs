@@ -168,8 +168,8 @@ impl Access {
         }
 
         if !left_out.is_empty() {
-            self.notes
-                .push(format!("the snapshot does not include these dynamic broker configs: {}", listed(left_out)));
+            let note = format!("the snapshot does not include these dynamic broker configs: {}", listed(left_out));
+            self.notes.push(note);
         }
         Ok(())
     }

@@ -7,9 +7,8 @@ use strandline_broker::PointInTimeRestore;
 use strandline_codecs::catalog::SCHEMAS_TOPIC;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_common::job_names;
-use strandline_log::LogReader;
-use strandline_log::TruncateToTimeError;
 use strandline_log::fs::SharedFs;
+use strandline_log::{Log, LogReader, TruncateToTimeError};
 use strandline_record::{Batch, EndTxnMarker, RecordView};
 
 use super::assemble::{AssembledLogDir, CopyError, open_log};
@@ -90,6 +89,21 @@ fn after_last_record(reader: &LogReader, end: Offset) -> Result<Offset, Truncate
     Ok(0)
 }
 
+/// Records each producer's latest commit, starting [`LONGEST_TRANSACTION`] before the restore point.
+fn note_commits(reader: &LogReader, as_of: &mut PointInTimeRestore) -> Result<(), TruncateToTimeError> {
+    let Some(since) = reader.offset_for_timestamp(as_of.moment.saturating_sub(LONGEST_TRANSACTION))? else {
+        return Ok(());
+    };
+
+    let note_commit = |batch: &Batch<'_>| {
+        if outcome(batch) == Some(true) {
+            let last = as_of.committed.entry(batch.producer_id()).or_default();
+            *last = (batch.max_timestamp(), batch.producer_epoch()).max(*last);
+        }
+    };
+    walk(reader, since.offset, note_commit)
+}
+
 impl AssembledLogDir {
     /// Truncates all logs at the timestamp `moment`. Returns the information needed to recover the copy's groups and
     /// transactions to that time.
@@ -128,59 +142,22 @@ impl AssembledLogDir {
             }
 
             if let Some(cause) = self.loss(&id, &reader, start, cut_offset).map_err(fail)? {
-                match is_internal {
-                    true => _ = as_of.lossy.insert(id.clone()),
-                    false => _ = lost.entry(cause).or_default().insert(id.topic.clone()),
+                if is_internal {
+                    as_of.lossy.insert(id.clone());
+                } else {
+                    lost.entry(cause).or_default().insert(id.topic.clone());
                 }
             }
 
             as_of.add_offsets(&id, &reader, cut_offset)?;
             if let Some(cut) = cut.filter(|_| PointInTimeRestore::is_truncated(&id.topic)) {
-                let mut schemas = Vec::new();
-                let mut has_older = false;
-                if id.topic == SCHEMAS_TOPIC {
-                    schemas = later_schemas::read(&reader, cut).map_err(fail)?;
-                } else if !is_internal {
-                    let note_older = |record: &RecordView<'_>| has_older |= record.timestamp < moment;
-                    walk_records(&reader, cut.max(start), note_older).map_err(fail)?;
-                }
-
+                let has_older = self.truncate_log(&mut log, &reader, &id, cut, &mut as_of, now)?;
                 if has_older {
                     let cause = "a partition is cut at its first newer record, which was followed by older records";
                     lost.entry(cause).or_default().insert(id.topic.clone());
                 }
-
-                let read_to = self.read_by_pipelines(&as_of, &id).min(reader.log_end_offset());
-                let note_outcome = |batch: &Batch<'_>| {
-                    if let Some(committed) = outcome(batch) {
-                        let key = (id.clone(), batch.producer_id());
-                        as_of.outcomes.entry(key).or_insert((committed, batch.producer_epoch()));
-                    }
-                };
-                walk(&reader, cut, note_outcome).map_err(fail)?;
-
-                // Deleted records stay deleted, and their offsets are never reused.
-                match cut <= start {
-                    true => log.truncate_fully_and_start_at(start, now)?,
-                    false => log.cut_to(cut, now).map_err(fail)?,
-                }
-                // Nor are the offsets of compacted records, which a table may still contain, or of records that a
-                // pipeline has read.
-                if !is_internal {
-                    log.skip_to(cut.max(read_to), moment.saturating_sub(1), now).map_err(fail)?;
-                    later_schemas::append(&mut log, &schemas, moment.saturating_sub(1), now).map_err(fail)?;
-                }
             }
-            let since = reader.offset_for_timestamp(moment.saturating_sub(LONGEST_TRANSACTION));
-            let note_commit = |batch: &Batch<'_>| {
-                if outcome(batch) == Some(true) {
-                    let last = as_of.committed.entry(batch.producer_id()).or_default();
-                    *last = (batch.max_timestamp(), batch.producer_epoch()).max(*last);
-                }
-            };
-            if let Some(since) = since.map_err(|error| fail(error.into()))? {
-                walk(&reader, since.offset, note_commit).map_err(fail)?;
-            }
+            note_commits(&reader, &mut as_of).map_err(fail)?;
 
             log.close_unsynced(now)?;
             let end = log.log_end_offset();
@@ -189,11 +166,61 @@ impl AssembledLogDir {
         }
 
         for (cause, topics) in lost {
-            self.notes.extend(
-                topics.into_iter().map(|topic| format!("topic {topic} may be missing records from that time: {cause}")),
-            );
+            for topic in topics {
+                self.notes.push(format!("topic {topic} may be missing records from that time: {cause}"));
+            }
         }
         Ok(as_of)
+    }
+
+    /// Truncates a log at the offset `cut`, and records the outcomes of the transactions that end after it. Returns
+    /// whether any truncated record is older than the restore point.
+    fn truncate_log(
+        &self,
+        log: &mut Log,
+        reader: &LogReader,
+        id: &TopicPartition,
+        cut: Offset,
+        as_of: &mut PointInTimeRestore,
+        now: Timestamp,
+    ) -> Result<bool, CopyError> {
+        let dir = self.root.join(id.to_string());
+        let fail = |error: TruncateToTimeError| CopyError::file(&dir)(std::io::Error::other(error.to_string()));
+        let moment = as_of.moment;
+        let start = self.starts.get(id).copied().unwrap_or(0);
+        let is_internal = id.topic.starts_with("__");
+
+        let mut schemas = Vec::new();
+        let mut has_older = false;
+        if id.topic == SCHEMAS_TOPIC {
+            schemas = later_schemas::read(reader, cut).map_err(fail)?;
+        } else if !is_internal {
+            let note_older = |record: &RecordView<'_>| has_older |= record.timestamp < moment;
+            walk_records(reader, cut.max(start), note_older).map_err(fail)?;
+        }
+
+        let read_to = self.read_by_pipelines(as_of, id).min(reader.log_end_offset());
+        let note_outcome = |batch: &Batch<'_>| {
+            if let Some(committed) = outcome(batch) {
+                let key = (id.clone(), batch.producer_id());
+                as_of.outcomes.entry(key).or_insert((committed, batch.producer_epoch()));
+            }
+        };
+        walk(reader, cut, note_outcome).map_err(fail)?;
+
+        // Deleted records stay deleted, and their offsets are never reused.
+        if cut <= start {
+            log.truncate_fully_and_start_at(start, now)?;
+        } else {
+            log.cut_to(cut, now).map_err(fail)?;
+        }
+        // Nor are the offsets of compacted records, which a table may still contain, or of records that a
+        // pipeline has read.
+        if !is_internal {
+            log.skip_to(cut.max(read_to), moment.saturating_sub(1), now).map_err(fail)?;
+            later_schemas::append(log, &schemas, moment.saturating_sub(1), now).map_err(fail)?;
+        }
+        Ok(has_older)
     }
 
     /// Returns the highest offset that any pipeline has read in a partition. A pipeline stores its positions in the

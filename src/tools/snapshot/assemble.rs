@@ -355,14 +355,12 @@ pub fn distribute(
     now: Timestamp,
 ) -> Result<(), CopyError> {
     let entries = fs.list(&copy.root).map_err(CopyError::file(&copy.root))?;
-    let ids: Vec<TopicPartition> = entries
-        .iter()
-        .filter(|entry| entry.is_dir)
-        .filter_map(|entry| {
-            let (topic, index) = entry.name.rsplit_once('-')?;
-            Some(TopicPartition::new(topic, index.parse().ok()?))
-        })
-        .collect();
+    let partition_of = |name: &str| {
+        let (topic, index) = name.rsplit_once('-')?;
+        Some(TopicPartition::new(topic, index.parse().ok()?))
+    };
+    let dirs = entries.iter().filter(|entry| entry.is_dir);
+    let ids: Vec<TopicPartition> = dirs.filter_map(|entry| partition_of(&entry.name)).collect();
 
     for target in targets {
         fs.create_dir_all(&target.root).map_err(CopyError::file(&target.root))?;

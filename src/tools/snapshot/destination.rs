@@ -115,9 +115,10 @@ impl Destination {
     }
 
     fn sync_names(&self) -> Result<(), CopyError> {
-        match matches!(self.durability, FsyncMode::Synced) {
-            true => self.fs.sync_dir(&self.dir).map_err(CopyError::file(&self.dir)),
-            false => Ok(()),
+        if matches!(self.durability, FsyncMode::Synced) {
+            self.fs.sync_dir(&self.dir).map_err(CopyError::file(&self.dir))
+        } else {
+            Ok(())
         }
     }
 }

@@ -125,7 +125,7 @@ pub fn diff(
         if let (Some(our), Some(their)) = pair {
             differences.extend(settings(our, their));
             if options.by_key {
-                records::compare_by_key((here, there), name, options, &mut differences)?;
+                records::compare_by_key(here, there, name, options, &mut differences)?;
             }
             for (partition, leaders) in (0..).zip(our.leaders.iter().zip(&their.leaders)).filter(|_| !options.by_key) {
                 let shared = match leaders {
@@ -134,7 +134,7 @@ pub fn diff(
                     }
                     _ => Vec::new(),
                 };
-                records::compare((here, there), (name, partition), &shared, options, &mut differences)?;
+                records::compare(here, there, name, partition, &shared, options, &mut differences)?;
             }
         } else {
             let exists = |topic: Option<&Topic>| topic.map(|_| "exists".to_owned());
@@ -227,12 +227,11 @@ fn contents(admin: &Admin, wanted: Option<&[String]>) -> Result<ClusterContents,
 
         let mut offsets = BTreeMap::new();
         for group in admin.list_groups().await? {
-            let positions = match group.is_share_group() {
-                true => admin.share_start_offsets(&group.id).await,
-                false => admin
-                    .group_offsets(&group.id, None)
-                    .await
-                    .map(|committed| committed.into_iter().map(|(id, committed)| (id, committed.offset)).collect()),
+            let positions = if group.is_share_group() {
+                admin.share_start_offsets(&group.id).await
+            } else {
+                let committed = admin.group_offsets(&group.id, None).await;
+                committed.map(|committed| committed.into_iter().map(|(id, committed)| (id, committed.offset)).collect())
             };
             let positions = match positions {
                 Err(error) if error.code() == Some(ErrorCode::GROUP_ID_NOT_FOUND) => continue,

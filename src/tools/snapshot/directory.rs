@@ -149,9 +149,10 @@ fn seal(fs: &dyn FileSystem, root: &Path, manifest: Manifest) -> Result<Manifest
         let path = root.join(&name);
         let file = fs.open(&path, OpenMode::Read).map_err(CopyError::file(&path))?;
         let size = file.sync().and_then(|()| file.len()).map_err(CopyError::file(&path))?;
-        let info = match name.ends_with(".log") {
-            true => FileInfo { size, crc: None, headers: Some(Headers::read(fs, &path)?.crc) },
-            false => FileInfo { size, crc: Some(checksum(fs, &path)?), headers: None },
+        let info = if name.ends_with(".log") {
+            FileInfo { size, crc: None, headers: Some(Headers::read(fs, &path)?.crc) }
+        } else {
+            FileInfo { size, crc: Some(checksum(fs, &path)?), headers: None }
         };
         listed.insert(name, info);
     }
@@ -199,9 +200,8 @@ impl Manifest {
             return Err(damaged(&path, "its content has changed since the snapshot was taken".to_owned()));
         }
 
-        if let Some(name) =
-            files(fs, root)?.into_iter().find(|name| is_read(name) && !manifest.files.contains_key(name))
-        {
+        let is_added = |name: &String| is_read(name) && !manifest.files.contains_key(name);
+        if let Some(name) = files(fs, root)?.into_iter().find(is_added) {
             return Err(damaged(&root.join(name), "the file was added since the snapshot was taken".to_owned()));
         }
 
@@ -255,9 +255,10 @@ pub(super) fn sync_all(fs: &dyn FileSystem, root: &Path) -> Result<(), CopyError
 /// Fails if `path` contains anything other than an older snapshot, or on file system errors.
 pub fn begin(fs: &SharedFs, path: &Path) -> Result<Workspace, CopyError> {
     let workspace = Workspace::for_replacing(fs, path)?;
-    match workspace.is_for_archive() {
-        true => archive::check_free(fs.as_ref(), workspace.path())?,
-        false => _ = check_free(fs.as_ref(), workspace.path())?,
+    if workspace.is_for_archive() {
+        archive::check_free(fs.as_ref(), workspace.path())?;
+    } else {
+        check_free(fs.as_ref(), workspace.path())?;
     }
     Ok(workspace)
 }
@@ -270,7 +271,8 @@ impl AssembledLogDir {
     /// [`CopyError`]. An older snapshot is then left intact.
     pub fn publish(
         mut self,
-        (fs, workspace): (&SharedFs, Workspace),
+        fs: &SharedFs,
+        workspace: Workspace,
         (origin, is_masked): (&str, bool),
         node: NodeId,
         values: &ConfigValues,

@@ -123,7 +123,7 @@ pub fn fetch_snapshot(
         SnapshotWriter { fs, admin, node, now, copy: AssembledLogDir::new(image, &root), topics: BTreeMap::new() };
     fetched.write(topics, &mut mask, values)?;
     let origin = admin.network().view().cluster_id.clone().unwrap_or_else(|| Uuid::random().to_string());
-    Ok(fetched.copy.publish((fs, workspace), (&origin, mask.is_some()), node, values, now)?)
+    Ok(fetched.copy.publish(fs, workspace, (&origin, mask.is_some()), node, values, now)?)
 }
 
 /// A snapshot in progress.
@@ -139,8 +139,10 @@ struct SnapshotWriter<'a> {
 
 /// A topic of the copy.
 struct FetchedTopic {
-    /// The topic's id in the cluster (zero before Kafka 2.8), and its id in the copy.
-    ids: (Uuid, Uuid),
+    /// The topic's id in the cluster (zero before Kafka 2.8).
+    source_id: Uuid,
+    /// The topic's id in the copy.
+    copy_id: Uuid,
     /// `delete.retention.ms`
     tombstone_ms: u128,
     /// Whether compaction has removed any of the topic's records.
@@ -260,7 +262,7 @@ impl SnapshotWriter<'_> {
     /// Removes topics from the copy that were deleted or recreated in the cluster.
     fn remove_deleted_topics(&mut self, current: &[Arc<CachedTopicMetadata>]) -> Result<(), FetchedError> {
         let current: HashMap<&str, Uuid> = current.iter().map(|topic| (&*topic.name, topic.id)).collect();
-        let is_gone = |name: &String, topic: &mut FetchedTopic| current.get(name.as_str()) != Some(&topic.ids.0);
+        let is_gone = |name: &String, topic: &mut FetchedTopic| current.get(name.as_str()) != Some(&topic.source_id);
         for (name, topic) in self.topics.extract_if(.., is_gone) {
             let copy = &mut self.copy;
             for index in 0..copy.image.topic(&name).map_or(0, |known| known.partitions.len()) {
@@ -270,7 +272,7 @@ impl SnapshotWriter<'_> {
                 }
             }
 
-            copy.image.apply(&MetadataRecord::RemoveTopic(RemoveTopicRecord { topic_id: topic.ids.1 }))?;
+            copy.image.apply(&MetadataRecord::RemoveTopic(RemoveTopicRecord { topic_id: topic.copy_id }))?;
             copy.ends.retain(|id, _| id.topic != name);
             copy.starts.retain(|id, _| id.topic != name);
             copy.replicas.remove(&name);
@@ -305,7 +307,7 @@ impl SnapshotWriter<'_> {
     /// Adds a topic, its configs and its partitions to the copy's metadata, unless they are already there.
     fn add_topic(&mut self, topic: &CachedTopicMetadata) -> Result<(), FetchedError> {
         let id = match self.topics.get(&*topic.name) {
-            Some(known) => known.ids.1,
+            Some(known) => known.copy_id,
             None => self.add_configs(topic)?,
         };
 
@@ -335,7 +337,7 @@ impl SnapshotWriter<'_> {
             self.wait(self.admin.describe_configs(&[ConfigResource::Topic(topic.name.to_string())], false))?;
         let id = if topic.id.is_zero() { Uuid::random() } else { topic.id };
         self.copy.image.apply(&MetadataRecord::Topic(TopicRecord { name: Str::from(&*topic.name), topic_id: id }))?;
-        let added = FetchedTopic { ids: (topic.id, id), tombstone_ms: u128::MAX, has_gaps: false };
+        let added = FetchedTopic { source_id: topic.id, copy_id: id, tombstone_ms: u128::MAX, has_gaps: false };
         let added = self.topics.entry(topic.name.to_string()).or_insert(added);
 
         for (_, configs) in described {
@@ -384,11 +386,12 @@ impl SnapshotWriter<'_> {
         let starts = self.wait(offsets(self.admin, partitions(topics), EARLIEST))?;
         let mut all = BTreeMap::new();
         for ((id, end), start) in ends.into_iter().zip(starts.into_values()) {
-            let Some(ids) = self.topics.get(&id.topic).map(|topic| topic.ids) else { continue };
+            let Some(&FetchedTopic { source_id, copy_id, .. }) = self.topics.get(&id.topic) else { continue };
             let source =
-                KafkaFetchSource::new(self.admin.network().clone(), &id.topic, self.admin.timeout()).with_id(ids.0);
+                KafkaFetchSource::new(self.admin.network().clone(), &id.topic, self.admin.timeout()).with_id(source_id);
             let source = source.until(stop);
-            let part = PartitionSource { source, topic_id: ids.1, recent: before.get(&id).copied().unwrap_or(end), id };
+            let part =
+                PartitionSource { source, topic_id: copy_id, recent: before.get(&id).copied().unwrap_or(end), id };
             let found = self.add_partition(&part, start.min(end)..end, mask)?;
             self.topics.entry(part.id.topic.clone()).and_modify(|topic| topic.has_gaps |= found.has_gaps);
             all.insert(part.id, found);

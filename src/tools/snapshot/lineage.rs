@@ -188,24 +188,20 @@ impl AssembledLogDir {
             let ids = || (0..).zip(&topic.partitions).map(|(index, _)| TopicPartition::new(name, index));
             let shares_segments = lineage.shares_segments && is_tiered(image, name);
             let lacks_records = ids().any(|id| remote.contains_key(&id));
-            let ancestors = earlier
-                .iter()
-                .flat_map(TopicOrigin::incarnations)
-                .filter(|incarnation| is_table && incarnation.folder != prefix);
+            let incarnations = earlier.iter().flat_map(TopicOrigin::incarnations);
+            let ancestors = incarnations.filter(|incarnation| is_table && incarnation.folder != prefix);
             let ancestors: Vec<TopicOrigin> =
                 ancestors.map(|incarnation| TopicOrigin { earlier: None, ..incarnation.clone() }).collect();
 
             // A snapshot already has this config, with the end offsets from before its own markers.
             let earlier = earlier.filter(|earlier| earlier.folder == prefix);
-            let end = |id: TopicPartition| match lacks_records && !shares_segments {
-                true => remote.get(&id).map_or(0, |range| range.end),
-                false => {
-                    let end = continued.get(&id).copied().unwrap_or(0);
-                    earlier
-                        .as_ref()
-                        .and_then(|earlier| earlier.end_of(id.partition))
-                        .map_or(end, |known| known.min(end))
+            let end = |id: TopicPartition| {
+                if lacks_records && !shares_segments {
+                    return remote.get(&id).map_or(0, |range| range.end);
                 }
+                let end = continued.get(&id).copied().unwrap_or(0);
+                let earlier_end = earlier.as_ref().and_then(|earlier| earlier.end_of(id.partition));
+                earlier_end.map_or(end, |earlier_end| earlier_end.min(end))
             };
 
             let by_partition = |offsets: &CheckpointOffsets| -> BTreeMap<i32, Offset> {

@@ -137,11 +137,8 @@ impl Names {
         if seen.records <= SAMPLE_RECORDS {
             let headers = content.headers.iter().map(|(name, _)| format!("{HEADER}{}", String::from_utf8_lossy(name)));
             seen.present.extend(headers);
-            add_names(
-                &value.and_then(|value| serde_json::from_slice(value).ok()).unwrap_or_default(),
-                "",
-                &mut seen.present,
-            );
+            let json = value.and_then(|value| serde_json::from_slice(value).ok()).unwrap_or_default();
+            add_names(&json, "", &mut seen.present);
         }
 
         if let Some(value) = value {

@@ -241,9 +241,10 @@ impl Download<'_> {
         }
 
         // A segment that ends in an offset gap can be complete before its end offset is reached.
-        match offset < segment.end && position < segment.bytes {
-            true => Err(missing(self.files, &self.name, offset..segment.end)),
-            false => Ok(()),
+        if offset < segment.end && position < segment.bytes {
+            Err(missing(self.files, &self.name, offset..segment.end))
+        } else {
+            Ok(())
         }
     }
 }
@@ -267,9 +268,9 @@ pub async fn check_references(files: &RemoteSegmentStore, references: &[Referenc
             return Err(missing(files, &name, end..offsets.end));
         }
 
-        for segment in
-            state.segments.iter().filter(|segment| segment.start < offsets.end && segment.end > offsets.start)
-        {
+        let overlapping =
+            state.segments.iter().filter(|segment| segment.start < offsets.end && segment.end > offsets.start);
+        for segment in overlapping {
             files.check(segment).await.map_err(failed(files))?;
         }
     }

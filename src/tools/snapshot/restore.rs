@@ -86,10 +86,8 @@ pub fn restore(
         archive::unpack(fs.as_ref(), from, &root)?;
     }
 
-    let manifest = match options.durable {
-        true => Manifest::verify(fs.as_ref(), &root)?,
-        false => Manifest::open(fs.as_ref(), &root)?,
-    };
+    let manifest =
+        if options.durable { Manifest::verify(fs.as_ref(), &root)? } else { Manifest::open(fs.as_ref(), &root)? };
     let restored = Restoring { fs, root: &root, options, values, now }.write(manifest, to);
     drop(unpacked);
     let restored = restored?;
@@ -137,7 +135,7 @@ impl Restoring<'_> {
             TargetLogDir { root, meta: identity(&cluster_id, *id) }
         };
         let targets: Vec<TargetLogDir> = self.options.nodes.iter().map(target).collect();
-        if let ([target], true) = (targets.as_slice(), is_alone) {
+        if is_alone && let [target] = targets.as_slice() {
             copy.finish(fs, target, &target.voters(), durability, self.now)?;
         } else {
             let voters = TargetLogDir::first_voters(&targets);
@@ -153,11 +151,11 @@ impl Restoring<'_> {
 
         for target in targets.iter().filter(|_| contains_secrets(&copy.image)) {
             let metadata = strandline_controller::metadata_dir(&target.root);
-            match fs.set_access(&metadata, None) {
-                Err(error) if error.kind() != std::io::ErrorKind::NotFound => copy
-                    .notes
-                    .push(format!("other users may be able to read the secrets in {}: {error}", metadata.display())),
-                _ => {}
+            if let Err(error) = fs.set_access(&metadata, None)
+                && error.kind() != std::io::ErrorKind::NotFound
+            {
+                let note = format!("other users may be able to read the secrets in {}: {error}", metadata.display());
+                copy.notes.push(note);
             }
         }
 
@@ -187,7 +185,8 @@ impl Restoring<'_> {
         }
 
         let read = |name| checkpoint::read(fs, self.root, name);
-        (copy.ends, copy.starts) = (read(checkpoint::HIGH_WATERMARK)?, read(checkpoint::LOG_START)?);
+        copy.ends = read(checkpoint::HIGH_WATERMARK)?;
+        copy.starts = read(checkpoint::LOG_START)?;
         copy.cleaned = read(checkpoint::CLEANER)?;
         copy.notes.clone_from(&manifest.notes);
         Ok(copy)

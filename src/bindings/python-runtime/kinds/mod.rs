@@ -57,9 +57,8 @@ fn extracted<'py, T>(name: &str, value: &Bound<'py, PyAny>, expected: &str) -> P
 where
     T: for<'a> FromPyObject<'a, 'py, Error = PyErr>,
 {
-    value.extract::<T>().map_err(|error| match error.is_instance_of::<PyTypeError>(value.py()) {
-        true => refused(name, value, expected),
-        false => error,
+    value.extract::<T>().map_err(|error| {
+        if error.is_instance_of::<PyTypeError>(value.py()) { refused(name, value, expected) } else { error }
     })
 }
 

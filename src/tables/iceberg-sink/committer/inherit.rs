@@ -85,10 +85,9 @@ impl TopicTables {
             let committed =
                 dead_letters.as_ref().map(|table| table.metadata.offsets()).filter(|committed| !committed.is_empty());
             if let Some(committed) = committed {
-                limits
-                    .ends
-                    .iter_mut()
-                    .for_each(|(index, end)| *end = committed.get(index).map_or(0, |committed| *committed.min(end)));
+                for (index, end) in &mut limits.ends {
+                    *end = committed.get(index).map_or(0, |committed| *committed.min(end));
+                }
             } else if let Some(earlier) = Table::open_if_exists(origin_table_dir(store, &from, BAD_DIR_SUFFIX)).await? {
                 let table = dead_letters
                     .insert(Table::open(dead_letter_dir.clone(), |location| new_bad_table(location, now)).await?);

@@ -137,9 +137,8 @@ pub(super) fn dump(path: &Path, depth: Depth, fields: &mut Fields<'_>, findings:
             Err(_) if depth.max_bytes.is_some() => break,
             Err(error) => {
                 let remaining = std::fs::metadata(path)?.len().saturating_sub(position);
-                findings
-                    .problems
-                    .push(format!("found {remaining} invalid bytes at the end, from position {position}: {error}"));
+                let problem = format!("found {remaining} invalid bytes at the end, from position {position}: {error}");
+                findings.problems.push(problem);
                 break;
             }
         };

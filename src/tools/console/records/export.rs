@@ -110,17 +110,10 @@ impl Export {
                 format!("the leader of {}-{partition} is not responding: the export would be incomplete", topic.name);
             return Err(Problem::failed(message));
         }
-        Ok((
-            Reader::new(
-                console,
-                topic,
-                plan.order,
-                Filter::new(search, &topic.name, console.catalog())?,
-                UNTRUNCATED,
-                plan.scans,
-            ),
-            plan.rest,
-        ))
+
+        let filter = Filter::new(search, &topic.name, console.catalog())?;
+        let reader = Reader::new(console, topic, plan.order, filter, UNTRUNCATED, plan.scans);
+        Ok((reader, plan.rest))
     }
 
     /// Returns the next chunk of lines, or `None` at the end.
@@ -143,38 +136,41 @@ impl Export {
 impl Format {
     fn lines(self, records: &[Record]) -> Bytes {
         match self {
-            Format::Csv => {
-                let mut writer = csv::Writer::from_writer(Vec::new());
-                for record in records {
-                    let cells = [
-                        record.partition.to_string(),
-                        record.offset.to_string(),
-                        datetime::show(record.timestamp),
-                        cell(record.key.as_ref()),
-                        cell(record.value.as_ref()),
-                        if record.headers.is_empty() { String::new() } else { headers(record).to_string() },
-                    ];
-                    // Writing to memory cannot fail, and all rows have the same number of cells.
-                    let _ = writer.write_record(cells);
-                }
-                writer.into_inner().unwrap_or_default().into()
-            }
-            Format::Jsonl => {
-                let line = |record: &Record| {
-                    let line = json!({
-                        "partition": record.partition,
-                        "offset": record.offset,
-                        "timestamp": record.timestamp,
-                        "key": value(record.key.as_ref()),
-                        "value": value(record.value.as_ref()),
-                        "headers": headers(record),
-                    });
-                    format!("{line}\n")
-                };
-                records.iter().map(line).collect::<String>().into()
-            }
+            Format::Csv => csv_lines(records),
+            Format::Jsonl => records.iter().map(json_line).collect::<String>().into(),
         }
     }
+}
+
+/// Returns one CSV row per record.
+fn csv_lines(records: &[Record]) -> Bytes {
+    let mut writer = csv::Writer::from_writer(Vec::new());
+    for record in records {
+        let cells = [
+            record.partition.to_string(),
+            record.offset.to_string(),
+            datetime::show(record.timestamp),
+            cell(record.key.as_ref()),
+            cell(record.value.as_ref()),
+            if record.headers.is_empty() { String::new() } else { headers(record).to_string() },
+        ];
+        // Writing to memory cannot fail, and all rows have the same number of cells.
+        let _ = writer.write_record(cells);
+    }
+    writer.into_inner().unwrap_or_default().into()
+}
+
+/// Returns a record as one line of JSON.
+fn json_line(record: &Record) -> String {
+    let line = json!({
+        "partition": record.partition,
+        "offset": record.offset,
+        "timestamp": record.timestamp,
+        "key": value(record.key.as_ref()),
+        "value": value(record.value.as_ref()),
+        "headers": headers(record),
+    });
+    format!("{line}\n")
 }
 
 fn headers(record: &Record) -> Value {

@@ -110,14 +110,8 @@ pub(super) async fn get(
 
     let Plan { scans, order, rest, key_partition, unavailable } = Plan::new(&console, &topic, &search).await?;
     let partitions = scans.len();
-    let mut reader = reader::Reader::new(
-        &console,
-        &topic,
-        order,
-        filter::Filter::new(&search, &name, console.catalog())?,
-        PREVIEW,
-        scans,
-    );
+    let filter = filter::Filter::new(&search, &name, console.catalog())?;
+    let mut reader = reader::Reader::new(&console, &topic, order, filter, PREVIEW, scans);
 
     let rows = search.rows.unwrap_or(ROWS).clamp(1, MAX_ROWS) as usize;
     let mut records = reader.read(rows, deadline).await?;

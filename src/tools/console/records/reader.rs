@@ -114,23 +114,16 @@ impl Reader {
         limits: TruncationLimits,
         scans: Vec<PartitionScan>,
     ) -> Reader {
-        let count = scans.len().max(1);
-        let chunk = (TOTAL_FETCH_BYTES / count).clamp(*CHUNK.start(), *CHUNK.end());
-        let network = console.admin().network().clone();
-        let topic = topic.name.clone();
-        Reader {
-            context: FetchContext {
-                network,
-                topic,
-                filter: Arc::new(filter),
-                limits,
-                chunk,
-                estimates: FetchEstimates::default(),
-            },
-            order,
-            scans,
-            searched: 0,
-        }
+        let partition_count = scans.len().max(1);
+        let context = FetchContext {
+            network: console.admin().network().clone(),
+            topic: topic.name.clone(),
+            filter: Arc::new(filter),
+            limits,
+            chunk: (TOTAL_FETCH_BYTES / partition_count).clamp(*CHUNK.start(), *CHUNK.end()),
+            estimates: FetchEstimates::default(),
+        };
+        Reader { context, order, scans, searched: 0 }
     }
 
     /// Returns up to `max_records` matching records. Stops early when all partitions are exhausted, or the monotonic
@@ -220,7 +213,8 @@ impl FetchContext {
             scan.end = range.start;
             // Adapt the step to the record size. It grows quickly, because every request restarts at `FIRST_STEP`, and
             // even a small load costs a full fetch.
-            scan.step = (if chunk.bytes > self.chunk { scan.step / 2 } else { scan.step * 8 }).clamp(1, MAX_STEP);
+            let step = if chunk.bytes > self.chunk { scan.step / 2 } else { scan.step * 8 };
+            scan.step = step.clamp(1, MAX_STEP);
         }
         Ok(())
     }
@@ -278,10 +272,8 @@ impl Chunk {
                     continue;
                 }
 
-                let offset = record.offset;
-                let timestamp = record.timestamp;
                 let shown = filter.matches(&record).then(|| Record::new(name.partition, &record, limits));
-                chunk.items.push(Item { offset, timestamp, record: shown });
+                chunk.items.push(Item { offset: record.offset, timestamp: record.timestamp, record: shown });
             }
         }
         Ok(chunk)

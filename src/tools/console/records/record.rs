@@ -158,12 +158,16 @@ pub(super) async fn decode(records: &mut [Record], topic: &str, registry: &Regis
         if let Some(encoded) = record.encoded_key.take()
             && let Ok(Some((data, schema))) = encoded.decode(registry, &key_subject, limits).await
         {
-            (record.key, record.key_schema) = (Some(data), Some(schema));
+            record.key = Some(data);
+            record.key_schema = Some(schema);
         }
 
         let Some(encoded) = record.encoded.take() else { continue };
         match encoded.decode(registry, &value_subject, limits).await {
-            Ok(Some((data, schema))) => (record.value, record.schema) = (Some(data), Some(schema)),
+            Ok(Some((data, schema))) => {
+                record.value = Some(data);
+                record.schema = Some(schema);
+            }
             Ok(None) => {}
             Err(problem) => record.problem = Some(problem),
         }

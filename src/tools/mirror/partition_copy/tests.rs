@@ -88,7 +88,7 @@ impl Target {
     fn serve(&mut self, copy: &mut PartitionCopy, is_lost: bool) {
         let Some(append) = copy.take_append(LEADER, false) else { return };
         if append.expected_end != self.end {
-            return copy.continue_at((self.start, self.end), -1, 0);
+            return copy.continue_at(self.start, self.end, -1, 0);
         }
         (self.start, self.end) = (self.start.max(append.log_start), self.end.max(append.log_start));
         for batch in batches(&append.batches).map(Result::unwrap) {
@@ -109,7 +109,7 @@ impl Target {
 
 fn fetch(copy: &mut PartitionCopy, source: &Source, count: usize) {
     if copy.epoch_to_verify(LEADER).is_some() {
-        copy.verified(&id(), LEADER.1, (LEADER.1, source.end));
+        copy.verified(&id(), LEADER.1, LEADER.1, source.end);
     }
     if let Some(next) = copy.next() {
         copy.fetched(&id(), source.fetch(next, count), 0);
@@ -161,10 +161,10 @@ fn copy_fails_if_source_lost_the_last_copied_batch() {
         [((2, 8), None), ((2, 30), None), ((2, 5), Some(5)), ((1, 30), Some(7)), ((-1, -1), Some(0))]
     {
         let mut copy = PartitionCopy::new(SPEC, 0, 0);
-        copy.continue_at((0, 8), 2, 0);
+        copy.continue_at(0, 8, 2, 0);
         assert_eq!(copy.epoch_to_verify(LEADER), Some(2));
         assert!(copy.take_append(LEADER, false).is_none(), "nothing is appended before the answer");
-        copy.verified(&id(), LEADER.1, answer);
+        copy.verified(&id(), LEADER.1, answer.0, answer.1);
         let expected =
             lost_from.map(|from| format!("the source has lost the records of orders-0 from offset {from} onward"));
         assert_eq!(copy.failure.as_deref().and_then(|message| message.split(',').next()), expected.as_deref());
@@ -178,7 +178,7 @@ fn old_batch_format_error_names_the_offset() {
     let mut old = source.batches[0].to_vec();
     old[16] = 1;
     let mut copy = PartitionCopy::new(SPEC, 0, 0);
-    copy.continue_at((0, 0), -1, 0);
+    copy.continue_at(0, 0, -1, 0);
     copy.fetched(&id(), PartitionData { records: Some(Bytes::from(old).into()), ..source.fetch(0, 1) }, 0);
     let message = copy.failure.unwrap();
     assert!(message.contains("older than Kafka 0.11 at offset 0") && message.contains("--start"));

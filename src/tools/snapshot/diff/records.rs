@@ -21,8 +21,10 @@ use super::{DiffError, DiffOptions, Difference};
 /// Adds the differing records of a partition to `differences`, up to the limit. `shared` are the offset ranges that both
 /// clusters store in the same files.
 pub(super) fn compare(
-    (here, there): (&Admin, &Admin),
-    (topic, partition): (&str, i32),
+    here: &Admin,
+    there: &Admin,
+    topic: &str,
+    partition: i32,
     shared: &[Range<Offset>],
     options: &DiffOptions,
     differences: &mut Vec<Difference>,
@@ -73,7 +75,8 @@ fn retry_on_deletion(
 /// Adds the differing records of a topic to `differences`, up to the limit, matching each key's records in order. The second
 /// cluster's records are held in memory.
 pub(super) fn compare_by_key(
-    (here, there): (&Admin, &Admin),
+    here: &Admin,
+    there: &Admin,
     topic: &str,
     options: &DiffOptions,
     differences: &mut Vec<Difference>,
