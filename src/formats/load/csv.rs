@@ -257,7 +257,7 @@ fn split(beginning: &[u8], separator: u8) -> Option<Split> {
     // The first row counts as one line, because with the wrong separator a closing quote can open a cell that swallows
     // all later lines.
     let later = rows[first + 1..].iter().filter(|(cells, _)| (2..=width).contains(cells));
-    let matching_lines = 1 + later.map(|(_, count_lines)| count_lines).sum::<usize>();
+    let matching_lines = 1 + later.map(|(_, lines)| lines).sum::<usize>();
     let unsplit_rows = rows[first..].iter().filter(|(cells, _)| *cells == 1).count();
     Some(Split { separator, width, order: (matching_lines, Reverse(unsplit_rows), Reverse(first)) })
 }

@@ -119,7 +119,7 @@ enum Where {
 
 impl Where {
     fn parse(text: &str) -> Result<Where, String> {
-        let parse_time = |text: &str| datetime::parse(text).filter(|parse_time| *parse_time >= 0);
+        let parse_time = |text: &str| datetime::parse(text).filter(|timestamp| *timestamp >= 0);
         let invalid = || {
             format!(
                 "-o {text:?}: it must be beginning, end, stored, an offset, -N, or s@ or e@ with milliseconds or \

@@ -118,7 +118,7 @@ impl Reset {
             },
             (None, text) => {
                 let text = text.unwrap_or_default();
-                let target = datetime::parse(text).filter(|target| *target >= 0).map(Target::Time);
+                let target = datetime::parse(text).filter(|timestamp| *timestamp >= 0).map(Target::Time);
                 target.ok_or_else(|| {
                     format!("--to-datetime {text:?}: it must be a time like 2013-01-01T05:15:00Z, or milliseconds")
                 })

@@ -42,7 +42,7 @@ use super::runner::{BrokerState, Changes, Runner};
 use warehouse::Warehouses;
 
 /// How long to retry a copy while a partition has no leader, and how long `discard` waits for the object store.
-const PATIENCE: Duration = Duration::from_secs(10);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The backoff between copy attempts.
 const RETRY_BACKOFF: Duration = Duration::from_millis(20);
 /// How long broker subprocesses may take to lock their logs.
@@ -102,7 +102,7 @@ impl LocalCluster {
         self.stop_all().await?;
         let error = tokio::select! {
             deleted = self.delete_from_store(&values) => deleted.err().map(|error| error.to_string()),
-            () = self.clock.sleep(PATIENCE) => Some("the store is too slow".to_owned()),
+            () = self.clock.sleep(RETRY_TIMEOUT) => Some("the store is too slow".to_owned()),
         };
         if let Some(error) = error {
             tracing::warn!(error, "could not remove a closed cluster's directories from the object store");
@@ -218,7 +218,7 @@ impl LocalCluster {
 
     /// Copies the running brokers into the new log directory `root`. The caller must still write its metadata.
     pub(super) async fn copy_to(&self, root: &Path, selection: &Selection<'_>) -> Result<AssembledLogDir, LocalError> {
-        let deadline = self.clock.monotonic() + PATIENCE;
+        let deadline = self.clock.monotonic() + RETRY_TIMEOUT;
         loop {
             let parts = if self.is_apart() {
                 self.cut_subprocesses(root, selection).await

@@ -52,10 +52,10 @@ struct NodeProblem {
 /// Handles `GET /api/cluster`.
 pub(super) async fn get(State(console): State<Arc<Console>>) -> Result<Json<Summary>, Problem> {
     let admin = console.admin();
-    let health = console.ask(admin.health()).await?;
+    let health = console.with_timeout(admin.health()).await?;
     let source = health.source(admin);
     let source = source.as_ref().unwrap_or(admin);
-    let topics = console.ask(source.list_topics(true)).await?;
+    let topics = console.with_timeout(source.list_topics(true)).await?;
     let jobs = super::jobs::available(&console).await;
     let view = source.network().view();
 

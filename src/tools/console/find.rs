@@ -17,7 +17,7 @@ use strandline_scan::scan::ScanBound;
 use strandline_scan::{KafkaFetchSource, ScanError};
 
 use crate::answer::{Params, Problem};
-use crate::{Console, PATIENCE};
+use crate::{Console, REQUEST_TIMEOUT};
 
 /// The time budget of one request, after which it returns the hits found so far.
 const SEARCH_BUDGET: Duration = Duration::from_secs(1);
@@ -48,7 +48,7 @@ pub(super) async fn get(
     let finder = TopicSearcher::new(&search.text, MAX_HITS)?;
     let (first_topic, resume) = search.next.as_deref().map_or(Ok(("", (0, 0))), parse)?;
 
-    let topics = console.ask(console.admin().list_topics(false)).await?;
+    let topics = console.with_timeout(console.admin().list_topics(false)).await?;
     let names: Vec<Arc<str>> =
         topics.iter().map(|topic| topic.name.clone()).filter(|name| **name >= *first_topic).collect();
     let resume = names.first().filter(|name| ***name == *first_topic).map(|_| resume);
@@ -61,7 +61,7 @@ pub(super) async fn get(
     let groups = if found.hits.is_empty() {
         GroupOffsetsByTopic::default()
     } else {
-        console.ask(GroupOffsetsByTopic::from_cluster(console.admin())).await?
+        console.with_timeout(GroupOffsetsByTopic::from_cluster(console.admin())).await?
     };
 
     let truncate = |text: &String| text.chars().take(PREVIEW_CHARS).collect::<String>();
@@ -117,7 +117,8 @@ fn read(
             return Ok((finder.finish(), Some((group[0].clone(), (0, 0)))));
         }
 
-        let sources = group.iter().map(|topic| Arc::new(KafkaFetchSource::new(network.clone(), topic, PATIENCE)));
+        let sources =
+            group.iter().map(|topic| Arc::new(KafkaFetchSource::new(network.clone(), topic, REQUEST_TIMEOUT)));
         let searches = sources.map(|source| (source as _, catalog.clone(), [start.clone(), ScanBound::Latest]));
         finder.add_all(searches.collect())?;
         if let Some(position) = resume.take() {

@@ -58,8 +58,8 @@ pub(super) async fn list(
     Params(page): Params<Page>,
 ) -> Result<Json<Rows<GroupRow>>, Problem> {
     // Refresh the metadata first, because looking up end offsets requires each partition's leader.
-    console.ask(console.admin().list_topics(true)).await?;
-    let mut groups = console.ask(console.admin().list_groups()).await?;
+    console.with_timeout(console.admin().list_topics(true)).await?;
+    let mut groups = console.with_timeout(console.admin().list_groups()).await?;
     if let Some(search) = selection.search.map(|search| search.to_lowercase()) {
         groups.retain(|group| group.id.to_lowercase().contains(&search));
     }
@@ -177,7 +177,7 @@ pub(super) async fn get(
     Params(GroupQuery { id, by_lag }): Params<GroupQuery>,
     Params(page): Params<Page>,
 ) -> Result<Json<Group>, Problem> {
-    console.ask(console.admin().list_topics(true)).await?;
+    console.with_timeout(console.admin().list_topics(true)).await?;
     let (described, offsets) = describe(&console, &id).await?;
     let committed = &offsets.committed;
     let jobs = described.is_share_group().then(|| JobCounts::sum(offsets.jobs.values()));
@@ -256,9 +256,9 @@ pub(super) async fn get(
 
 /// Returns a group and its offsets.
 async fn describe(console: &Console, id: &str) -> Result<(GroupDescription, GroupOffsets), Problem> {
-    let described = console.ask(console.admin().describe_groups(&[id.to_owned()])).await?.pop();
+    let described = console.with_timeout(console.admin().describe_groups(&[id.to_owned()])).await?.pop();
     let (_, described) = described.ok_or_else(|| Problem::missing(format!("there is no group {id:?}")))?;
     let described = described?;
-    let offsets = console.ask(console.admin().offsets_of(&described)).await?;
+    let offsets = console.with_timeout(console.admin().offsets_of(&described)).await?;
     Ok((described, offsets))
 }

@@ -9,7 +9,7 @@ use strandline_admin::jobs::StreamingJobDescription;
 use strandline_common::job_names;
 
 use super::answer::{Page, Params, Problem};
-use super::{Console, OPTIONAL_TIMEOUT, PATIENCE};
+use super::{Console, OPTIONAL_TIMEOUT, REQUEST_TIMEOUT};
 
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct Selection {
@@ -36,7 +36,7 @@ pub(super) async fn list(
     Params(wanted): Params<Selection>,
     Params(page): Params<Page>,
 ) -> Result<Json<Jobs>, Problem> {
-    let listing = console.admin().list_jobs(None, PATIENCE).await?;
+    let listing = console.admin().list_jobs(None, REQUEST_TIMEOUT).await?;
     let mut jobs = listing.jobs;
     if let Some(search) = wanted.search.map(|search| search.to_lowercase()) {
         jobs.retain(|job| job.name.to_lowercase().contains(&search));
@@ -44,7 +44,7 @@ pub(super) async fn list(
     jobs.sort_by_key(|job| !job.report.state.is_down() && !job.report.stalled);
     let total = jobs.len();
     let mut rows = page.slice(jobs);
-    console.admin().add_job_lags(&mut rows, PATIENCE).await;
+    console.admin().add_job_lags(&mut rows, REQUEST_TIMEOUT).await;
     let unreadable = listing.unreadable.into_iter().map(|(topic, _)| topic).collect();
     Ok(Json(Jobs { total, rows, unreadable }))
 }
@@ -54,11 +54,11 @@ pub(super) async fn get(
     State(console): State<Arc<Console>>,
     Params(JobQuery { name }): Params<JobQuery>,
 ) -> Result<Json<StreamingJobDescription>, Problem> {
-    let mut listing = console.admin().list_jobs(Some(std::slice::from_ref(&name)), PATIENCE).await?;
+    let mut listing = console.admin().list_jobs(Some(std::slice::from_ref(&name)), REQUEST_TIMEOUT).await?;
     if let Some((_, error)) = listing.unreadable.pop() {
         return Err(error.into());
     }
-    console.admin().add_job_lags(&mut listing.jobs, PATIENCE).await;
+    console.admin().add_job_lags(&mut listing.jobs, REQUEST_TIMEOUT).await;
     listing.jobs.pop().map(Json).ok_or_else(|| Problem::missing(format!("job {name:?} not found")))
 }
 
@@ -75,6 +75,6 @@ pub(super) async fn group_state(console: &Console, group: &str) -> Option<&'stat
         return None;
     }
     let job = admin.list_jobs(Some(&[group.to_owned()]), OPTIONAL_TIMEOUT).await.ok()?.jobs.pop()?;
-    let is_own = console.ask(admin.is_job_group(group, &job.report.kind, true)).await.ok()?;
+    let is_own = console.with_timeout(admin.is_job_group(group, &job.report.kind, true)).await.ok()?;
     is_own.then_some(if job.report.state.is_active() { "Running" } else { "Stopped" })
 }

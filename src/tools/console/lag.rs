@@ -9,7 +9,7 @@ use strandline_network::offsets::{LATEST, MAX_TIMESTAMP};
 use strandline_network::scheduler::{FetchMode, FetchOptions, FetchRange, FetchScheduler};
 use strandline_record::batches;
 
-use super::{Console, OPTIONAL_TIMEOUT, PATIENCE};
+use super::{Console, OPTIONAL_TIMEOUT, REQUEST_TIMEOUT};
 
 /// The maximum number of partitions whose end offsets are looked up per request.
 const MAX_PARTITIONS: usize = 20_000;
@@ -69,8 +69,11 @@ pub(super) async fn behind(
     let ranges: Vec<_> = known.map(first_batch).collect();
 
     let network = console.admin().network();
-    let options =
-        FetchOptions { read_committed: false, check_crcs: false, ..FetchOptions::new(FetchMode::Survey, PATIENCE) };
+    let options = FetchOptions {
+        read_committed: false,
+        check_crcs: false,
+        ..FetchOptions::new(FetchMode::Survey, REQUEST_TIMEOUT)
+    };
     let mut scheduler = FetchScheduler::new(network.clone(), ranges.clone(), options);
 
     let mut behind = HashMap::new();

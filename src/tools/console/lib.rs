@@ -66,7 +66,7 @@ use control::ClusterControl;
 pub use server::{ConsoleServer, serve};
 
 /// The timeout for requests to the cluster.
-const PATIENCE: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The shorter timeout for optional values, such as sizes.
 const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -106,12 +106,12 @@ impl Console {
         Arc::new(move |form| Ok(registry.clone().map(|client| ValueSchemas::new(client, runtime.clone(), form))))
     }
 
-    /// Awaits a request to the cluster, with a timeout of [`PATIENCE`].
-    async fn ask<T>(&self, request: impl Future<Output = client::Result<T>>) -> Result<T, Problem> {
+    /// Awaits a request to the cluster, with a timeout of [`REQUEST_TIMEOUT`].
+    async fn with_timeout<T>(&self, request: impl Future<Output = client::Result<T>>) -> Result<T, Problem> {
         tokio::select! {
             answer = request => Ok(answer?),
-            () = self.admin.network().connector().clock.sleep(PATIENCE) => {
-                let error = ClientError::timeout("the cluster's response", PATIENCE);
+            () = self.admin.network().connector().clock.sleep(REQUEST_TIMEOUT) => {
+                let error = ClientError::timeout("the cluster's response", REQUEST_TIMEOUT);
                 Err(error.because(self.admin.network().trouble()).into())
             }
         }

@@ -22,7 +22,7 @@ use strandline_network::metadata::CachedTopicMetadata;
 use strandline_network::offsets::{EARLIEST, LATEST};
 
 use super::answer::Problem;
-use super::{Console, OPTIONAL_TIMEOUT, PATIENCE};
+use super::{Console, OPTIONAL_TIMEOUT, REQUEST_TIMEOUT};
 
 /// The number of groups whose offsets are fetched concurrently.
 const CONCURRENCY: usize = 32;
@@ -33,7 +33,7 @@ pub(super) fn router(console: Arc<Console>) -> Router {
 
 async fn metrics(State(console): State<Arc<Console>>, headers: HeaderMap) -> Result<Response, Problem> {
     let mut samples = MetricSamples::default();
-    let topics = console.ask(console.admin().list_topics(true)).await?;
+    let topics = console.with_timeout(console.admin().list_topics(true)).await?;
     samples.add(Metric::Brokers, &[], console.admin().network().view().brokers.len());
     let ends = add_topics(&console, &topics, &mut samples).await;
     add_groups(&console, &ends, &mut samples).await?;
@@ -96,9 +96,9 @@ async fn add_groups(
     samples: &mut MetricSamples,
 ) -> Result<(), Problem> {
     let admin = console.admin();
-    let ids: Vec<String> = console.ask(admin.list_groups()).await?.into_iter().map(|group| group.id).collect();
+    let ids: Vec<String> = console.with_timeout(admin.list_groups()).await?.into_iter().map(|group| group.id).collect();
     let mut share_groups = HashMap::new();
-    for (id, described) in console.ask(admin.describe_groups(&ids)).await? {
+    for (id, described) in console.with_timeout(admin.describe_groups(&ids)).await? {
         if let Ok(described) = described {
             samples.add(Metric::Members, &[&id], described.members.len());
             share_groups.extend(described.is_share_group().then_some((id, described)));
@@ -116,7 +116,7 @@ async fn add_groups(
         (id, offsets)
     });
 
-    let deadline = admin.network().connector().clock.sleep(PATIENCE);
+    let deadline = admin.network().connector().clock.sleep(REQUEST_TIMEOUT);
     let mut responses = stream::iter(requests).buffer_unordered(CONCURRENCY).take_until(deadline).boxed();
     while let Some((id, offsets)) = responses.next().await {
         if let Ok(offsets) = offsets {

@@ -10,7 +10,7 @@ use strandline_registry::client::RegistryError;
 use strandline_registry::{Definition, SchemaType};
 
 use super::answer::{Page, Params, Problem, Rows};
-use super::{Console, PATIENCE};
+use super::{Console, REQUEST_TIMEOUT};
 
 /// The maximum number of schema lines to show.
 const MAX_LINES: usize = 5_000;
@@ -44,16 +44,19 @@ pub(super) struct Version {
 }
 
 impl Console {
-    /// Awaits a request to the registry, with a timeout of [`PATIENCE`].
-    async fn ask_registry<T>(&self, request: impl Future<Output = Result<T, RegistryError>>) -> Result<T, Problem> {
+    /// Awaits a request to the registry, with a timeout of [`REQUEST_TIMEOUT`].
+    async fn with_registry_timeout<T>(
+        &self,
+        request: impl Future<Output = Result<T, RegistryError>>,
+    ) -> Result<T, Problem> {
         tokio::select! {
                     response = request => response.map_err(|error| if error.is_missing() {
         Problem::missing(error.to_string())
         } else {
         Problem::failed(error.to_string())
         }),
-                    () = self.admin.network().connector().clock.sleep(PATIENCE) => {
-                        Err(Problem::failed(format!("the schema registry did not respond within {PATIENCE:?}")))
+                    () = self.admin.network().connector().clock.sleep(REQUEST_TIMEOUT) => {
+                        Err(Problem::failed(format!("the schema registry did not respond within {REQUEST_TIMEOUT:?}")))
                     }
                 }
     }
@@ -66,7 +69,7 @@ pub(super) async fn list(
     Params(page): Params<Page>,
 ) -> Result<Json<Option<Rows<String>>>, Problem> {
     let Some(registry) = &console.options.registry else { return Ok(Json(None)) };
-    let mut names = console.ask_registry(registry.subjects()).await?;
+    let mut names = console.with_registry_timeout(registry.subjects()).await?;
     let search = wanted.search.unwrap_or_default();
     let search = search.to_lowercase();
     names.retain(|name| name.to_lowercase().contains(&search));
@@ -83,15 +86,15 @@ pub(super) async fn get(
         console.options.registry.as_ref().ok_or_else(|| Problem::missing("the console has no schema registry"))?;
     let name = selection.name.ok_or_else(|| Problem::invalid("name is missing: specify a subject name"))?;
 
-    let versions = console.ask_registry(registry.version_numbers(&name)).await?;
+    let versions = console.with_registry_timeout(registry.version_numbers(&name)).await?;
     let version = selection.version.or(versions.last().copied());
     let version = version.ok_or_else(|| Problem::missing(format!("there is no subject {name}")))?;
-    let (id, schema) = console.ask_registry(registry.version(&name, version)).await?;
+    let (id, schema) = console.with_registry_timeout(registry.version(&name, version)).await?;
 
     let before = versions.iter().copied().rfind(|number| *number < version);
     let new = pretty_print(&schema);
     let old = match before {
-        Some(before) => pretty_print(&console.ask_registry(registry.version(&name, before)).await?.1),
+        Some(before) => pretty_print(&console.with_registry_timeout(registry.version(&name, before)).await?.1),
         None => new.clone(),
     };
 

@@ -78,7 +78,7 @@ pub(super) async fn list(
     Params(page): Params<Page>,
 ) -> Result<Json<Rows<TopicRow>>, Problem> {
     let with_internal = query.internal.unwrap_or(false);
-    let mut topics = console.ask(console.admin().list_topics(with_internal)).await?;
+    let mut topics = console.with_timeout(console.admin().list_topics(with_internal)).await?;
 
     let jobs = super::jobs::available(&console).await;
     let job_topics: HashSet<String> = jobs.iter().flat_map(StreamingJobDescription::internal_topics).collect();
@@ -111,7 +111,7 @@ pub(super) async fn get(
     let row = rows(&console, &[topic], &sizes).await.pop();
     let row = row.ok_or_else(|| Problem::missing(format!("there is no topic {name:?}")))?;
     // Ignore errors, because the user may not have permission to read configs.
-    let configs = console.ask(console.admin().describe_configs(&[ConfigResource::Topic(name)], false)).await;
+    let configs = console.with_timeout(console.admin().describe_configs(&[ConfigResource::Topic(name)], false)).await;
     let mirror = configs.ok().and_then(|mut described| mirror_state(&described.pop()?.1.ok()?));
     Ok(Json(TopicRow { mirror, ..row }))
 }
@@ -119,7 +119,7 @@ pub(super) async fn get(
 /// Returns the metadata of a topic.
 pub(super) async fn find(console: &Console, name: &str) -> Result<Arc<CachedTopicMetadata>, Problem> {
     let names = [name.to_owned()];
-    let described = console.ask(console.admin().describe_topics(&names)).await?.pop();
+    let described = console.with_timeout(console.admin().describe_topics(&names)).await?.pop();
     let (_, topic) = described.ok_or_else(|| Problem::missing(format!("there is no topic {name:?}")))?;
     Ok(topic?)
 }

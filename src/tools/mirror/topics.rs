@@ -296,7 +296,7 @@ impl Mirror {
         Surveyed { state: State::Mirroring, spec: Some(spec), ..pending }
     }
 
-    /// Creates the missing topics and partitions, and applies the config changes. Records rejections in `found`, and
+    /// Creates the missing topics and partitions, and applies the config changes. Records rejections in `surveys`, and
     /// returns the created topics.
     async fn create_missing(
         &self,

@@ -20,7 +20,7 @@ pub(super) struct Cursor {
 impl Cursor {
     /// Returns the cursor for resuming `reader`, or `None` if the search is complete.
     pub(super) fn after(reader: &Reader, rest: Option<i32>) -> Option<Cursor> {
-        if reader.left() > 0 || (rest.is_none() && reader.order() == Order::Rising) {
+        if reader.left() > 0 || (rest.is_none() && reader.order() == Order::Ascending) {
             return Some(Cursor { positions: reader.positions(), rest });
         }
         rest.map(|_| Cursor { positions: Vec::new(), rest })

@@ -13,7 +13,7 @@ use strandline_record::batches;
 
 use super::record::{Record, TruncationLimits, decode};
 use crate::answer::{Params, Problem, content_disposition};
-use crate::{Console, OPTIONAL_TIMEOUT, PATIENCE, topics};
+use crate::{Console, OPTIONAL_TIMEOUT, REQUEST_TIMEOUT, topics};
 
 /// The truncation limits for the JSON response. A larger value can be downloaded as a file.
 const DETAIL_LIMITS: TruncationLimits = TruncationLimits { bytes: 1 << 20, headers: 1_000, is_readable: false };
@@ -54,7 +54,7 @@ pub(crate) async fn get(
         read_committed: false,
         check_crcs: true,
     };
-    let fetched = console.ask(fetch.fetch(console.admin().network(), PATIENCE)).await?;
+    let fetched = console.with_timeout(fetch.fetch(console.admin().network(), REQUEST_TIMEOUT)).await?;
 
     let batch_error = |error: strandline_record::BatchError| Problem::failed(format!("{name}-{partition}: {error}"));
     let Some(batch) = batches(&fetched.batches).next().transpose().map_err(batch_error)? else { return Err(missing()) };

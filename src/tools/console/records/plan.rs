@@ -85,7 +85,7 @@ impl Plan {
         };
         let (starts, ends, since) = tokio::join!(look_up(&partitions, EARLIEST), look_up(&partitions, LATEST), since);
 
-        let order = if search.start == Start::Newest { Order::Falling } else { Order::Rising };
+        let order = if search.start == Start::Newest { Order::Descending } else { Order::Ascending };
         let mut plan = Plan { scans: Vec::new(), order, rest, key_partition, unavailable: Vec::new() };
         for index in partitions {
             let position = cursor_positions.get(&index).copied();
@@ -108,8 +108,8 @@ impl Plan {
 
             let position = position.map(|position| position.clamp(start, end));
             plan.scans.push(match order {
-                Order::Rising => PartitionScan::new(index, position.unwrap_or(first.clamp(start, end)), end),
-                Order::Falling => PartitionScan::new(index, start, position.unwrap_or(end)),
+                Order::Ascending => PartitionScan::new(index, position.unwrap_or(first.clamp(start, end)), end),
+                Order::Descending => PartitionScan::new(index, start, position.unwrap_or(end)),
             });
         }
         Ok(plan)

@@ -22,7 +22,7 @@ use strandline_record::{BatchError, batches};
 
 use super::filter::Filter;
 use super::record::{Record, TruncationLimits};
-use crate::{Console, PATIENCE};
+use crate::{Console, REQUEST_TIMEOUT};
 
 /// The total fetch size across all partitions, in bytes. Each partition's share is clamped to `CHUNK`.
 const TOTAL_FETCH_BYTES: usize = 16 << 20;
@@ -37,9 +37,9 @@ const MAX_DECOMPRESSED_BYTES: usize = 256 << 20;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Order {
     /// The oldest record first.
-    Rising,
+    Ascending,
     /// The newest record first.
-    Falling,
+    Descending,
 }
 
 /// The read state of one partition.
@@ -127,7 +127,7 @@ impl Reader {
     }
 
     /// Returns up to `max_records` matching records. Stops early when all partitions are exhausted, or the monotonic
-    /// clock reaches `until`. Every call makes progress.
+    /// clock reaches `deadline`. Every call makes progress.
     ///
     /// # Errors
     /// Fails if a fetch fails.
@@ -148,8 +148,8 @@ impl Reader {
             let fronts = self.scans.iter_mut().filter(|scan| !scan.loaded.is_empty());
             let front_timestamp = |scan: &&mut PartitionScan| scan.loaded.front().map(|item| item.timestamp);
             let scan = match self.order {
-                Order::Rising => fronts.min_by_key(front_timestamp),
-                Order::Falling => fronts.max_by_key(front_timestamp),
+                Order::Ascending => fronts.min_by_key(front_timestamp),
+                Order::Descending => fronts.max_by_key(front_timestamp),
             };
             let Some(item) = scan.and_then(|scan| scan.loaded.pop_front()) else { break };
             self.searched += 1;
@@ -171,8 +171,8 @@ impl Reader {
     /// Returns the number of offsets that are still to be read.
     pub(super) fn left(&self) -> i64 {
         let left = self.positions().into_iter().zip(&self.scans).map(|((_, position), scan)| match self.order {
-            Order::Rising => scan.end - position,
-            Order::Falling => position - scan.start,
+            Order::Ascending => scan.end - position,
+            Order::Descending => position - scan.start,
         });
         left.sum()
     }
@@ -180,10 +180,10 @@ impl Reader {
     /// Returns the position in each partition: the next offset to read, or one past it when reading newest first.
     pub(super) fn positions(&self) -> Vec<(i32, Offset)> {
         let position = |scan: &PartitionScan| match (self.order, scan.loaded.front()) {
-            (Order::Rising, Some(item)) => item.offset,
-            (Order::Rising, None) => scan.start,
-            (Order::Falling, Some(item)) => item.offset + 1,
-            (Order::Falling, None) => scan.end,
+            (Order::Ascending, Some(item)) => item.offset,
+            (Order::Ascending, None) => scan.start,
+            (Order::Descending, Some(item)) => item.offset + 1,
+            (Order::Descending, None) => scan.end,
         };
         self.scans.iter().map(|scan| (scan.partition, position(scan))).collect()
     }
@@ -196,14 +196,14 @@ impl FetchContext {
         for scan in &scans {
             let remaining = FetchRange::new(TopicPartition::new(&*self.topic, scan.partition), scan.start, scan.end);
             ranges.push(match order {
-                Order::Rising => FetchRange { byte_limit: self.chunk, ..remaining },
-                Order::Falling => FetchRange { start: (scan.end - scan.step).max(scan.start), ..remaining },
+                Order::Ascending => FetchRange { byte_limit: self.chunk, ..remaining },
+                Order::Descending => FetchRange { start: (scan.end - scan.step).max(scan.start), ..remaining },
             });
         }
 
         let chunks = self.fetch(&ranges).await?;
         for ((scan, range), chunk) in scans.into_iter().zip(ranges).zip(chunks) {
-            if order == Order::Rising {
+            if order == Order::Ascending {
                 scan.loaded.extend(chunk.items);
                 scan.start = chunk.next;
                 continue;
@@ -221,7 +221,8 @@ impl FetchContext {
 
     /// Returns the records of each range.
     async fn fetch(&mut self, ranges: &[FetchRange]) -> Result<Vec<Chunk>> {
-        let options = FetchOptions { estimates: self.estimates, ..FetchOptions::new(FetchMode::Survey, PATIENCE) };
+        let options =
+            FetchOptions { estimates: self.estimates, ..FetchOptions::new(FetchMode::Survey, REQUEST_TIMEOUT) };
         let mut scheduler = FetchScheduler::new(self.network.clone(), ranges.to_vec(), options);
         let mut loaded: Vec<_> =
             ranges.iter().map(|range| Chunk { items: Vec::new(), next: range.start, bytes: 0 }).collect();
