@@ -78,6 +78,7 @@ fn name<'py>(py: Python<'py>, text: &[u8], names: &mut Option<&mut Names>) -> Op
     let Some(names) = names.as_mut().filter(|_| text.len() <= MAX_CACHED_NAME_LEN) else {
         return PyString::from_bytes(py, text).ok();
     };
+
     let hash = text.iter().fold(0usize, |hash, byte| hash.wrapping_mul(33).wrapping_add(usize::from(*byte)));
     match &mut names[hash % NAME_CACHE_SLOTS] {
         Some((known, name)) if **known == *text => Some(name.bind(py).clone()),

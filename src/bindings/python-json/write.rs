@@ -31,6 +31,7 @@ pub fn _json_texts<'py>(cells: &Bound<'py, PyList>, style: &str, allow_nan: bool
         "key" => Style::Python,
         other => return Err(PyValueError::new_err(format!("style is {other:?}: it must be 'value' or 'key'"))),
     };
+
     let mut writer = Writer { out: Vec::new(), options: Options { style, allow_nan } };
     let texts = PyList::empty(cells.py());
     for cell in cells {

@@ -166,11 +166,13 @@ impl<T: Send + 'static> RunningFuture<T> {
         let event_loop = running_loop(py)?;
         let awaited = event_loop.call_method0(intern!(py, "create_future"))?.unbind();
         let end = Arc::new(End { event_loop: event_loop.unbind(), future: awaited, output: Mutex::new(None) });
+
         let notifier = Notifier(end.clone(), crate::local()?);
         let task = async move {
             let output = future.await;
             *notifier.0.output.lock() = Some(output);
         };
+
         // Box the future, so that Tokio's task code is not monomorphized for every future type.
         let task = crate::handle()?.spawn(task.boxed());
         Ok(RunningFuture(ProcessLocal::new(

@@ -93,6 +93,7 @@ impl MessageRecipient {
         if messages.is_empty()? {
             return Ok(messages.unbind());
         }
+
         let polled = names::closing::Polled.call(py, (messages,))?;
         let loops = PyList::empty(py);
         polled.setattr(pyo3::intern!(py, "_loops"), (&loops, self.watch.clone()))?;
@@ -204,6 +205,7 @@ impl LastCallback {
             self.succeed();
             return Ok(());
         };
+
         if let Some(close) = awaitable.bind(py).getattr_opt("close")? {
             close.call0()?;
         }
@@ -253,12 +255,14 @@ impl CloseRegistry {
         let registered = self.0.lock().clone();
         let open: Vec<_> = registered.iter().filter_map(Weak::upgrade).collect();
         let (brokers, clients): (Vec<_>, Vec<_>) = open.into_iter().partition(|open| open.is_broker());
-        let end = Instant::now() + within;
+
+        let deadline = Instant::now() + within;
         for (resources, share) in [(clients, 2), (brokers, 1)] {
-            let within = end.saturating_duration_since(Instant::now()) / share;
-            let all = futures_util::future::join_all(resources.into_iter().map(|resource| resource.close(within)));
-            let _ = tokio::time::timeout(within + GRACE, all).await;
+            let within = deadline.saturating_duration_since(Instant::now()) / share;
+            let closing = futures_util::future::join_all(resources.into_iter().map(|resource| resource.close(within)));
+            let _ = tokio::time::timeout(within + GRACE, closing).await;
         }
+
         self.0.lock().retain(|object| !registered.iter().any(|closed| closed.ptr_eq(object)));
     }
 }

@@ -54,6 +54,7 @@ pub fn plain<'py>(value: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
     if module == "pyarrow.lib" && value.hasattr("as_py")? {
         return value.call_method0("as_py");
     }
+
     // With nanosecond precision, `item()` returns an integer, so convert durations to microseconds first and leave
     // `datetime64` as is.
     match (module == "numpy", name.to_str()?) {
@@ -85,6 +86,7 @@ fn other_payload(value: &Bound<'_, PyAny>, what: &str) -> PyResult<Vec<u8>> {
     if value.is_instance_of::<PyDict>() || value.is_instance_of::<PyList>() {
         return json();
     }
+
     other_bytes(value, what, TAKES).or_else(|error| {
         let class = value.get_type();
         if class.hasattr("__dataclass_fields__")? || class.hasattr("model_dump_json")? { json() } else { Err(error) }
@@ -394,16 +396,18 @@ pub fn datetime(py: Python<'_>, timestamp: Timestamp) -> PyResult<Option<Bound<'
     if timestamp == -1 {
         return Ok(None);
     }
+
     let module = py.import("datetime")?;
     let utc = module.getattr("timezone")?.getattr("utc")?;
     let class = module.getattr("datetime")?;
+
     // Convert whole seconds and the remainder separately, which is exact and also works before 1970.
     let seconds = timestamp.div_euclid(1000);
     let millis = timestamp.rem_euclid(1000);
     let moment = class.call_method1("fromtimestamp", (seconds, utc))?;
-    let rest = PyDict::new(py);
-    rest.set_item("microsecond", millis * 1000)?;
-    moment.call_method("replace", (), Some(&rest)).map(Some)
+    let replacement = PyDict::new(py);
+    replacement.set_item("microsecond", millis * 1000)?;
+    moment.call_method("replace", (), Some(&replacement)).map(Some)
 }
 
 /// Converts a dict or an iterable of pairs to record headers.

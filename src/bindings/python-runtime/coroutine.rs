@@ -204,6 +204,7 @@ impl Drop for Coroutine {
         if !matches!(self.state.get_mut(), CoroutineState::New(_)) {
             return;
         }
+
         let message = format!("coroutine '{}' was never awaited", self.name);
         let text = std::ffi::CString::new(message).unwrap_or_default();
         let _ = Python::try_attach(|py| {

@@ -212,10 +212,12 @@ fn shutting_down() -> PyErr {
 pub fn local<T: Any + Default + Send + Sync>() -> PyResult<&'static T> {
     handle()?;
     let started = process().ok_or_else(|| PyRuntimeError::new_err("strandline was not started"))?;
+
     let mut locals = started.locals.lock();
     if let Some(known) = locals.iter().copied().find_map(<dyn Any + Send + Sync>::downcast_ref) {
         return Ok(known);
     }
+
     let new: &'static T = Box::leak(Box::default());
     locals.push(new);
     Ok(new)

@@ -62,11 +62,11 @@ impl OAuthTokenSource for PyTokenProvider {
         let provider = self.0.clone();
         Box::pin(async move {
             // Use a blocking thread, because the provider may be slow and must wait for the GIL.
-            let asking = tokio::task::spawn_blocking(move || {
+            let fetching = tokio::task::spawn_blocking(move || {
                 let fetch_token = |py: Python<'_>| call_provider(provider.bind(py)).map_err(|error| error.to_string());
                 Python::try_attach(fetch_token).unwrap_or_else(|| Err("the interpreter is shutting down".to_owned()))
             });
-            let token = asking.await.unwrap_or_else(|error| Err(error.to_string()));
+            let token = fetching.await.unwrap_or_else(|error| Err(error.to_string()));
             token.map_err(|cause| OAuthTokenError::lasting(format!("sasl_oauth_token_provider failed: {cause}")))
         })
     }

@@ -68,13 +68,14 @@ pub(super) fn file(
     content: &Encoder,
 ) -> Vec<u8> {
     let mut out = Encoder(MAGIC.to_vec());
-    let own = [("avro.schema", schema), ("avro.codec", "null")];
-    let all = own.into_iter().chain(metadata.iter().map(|(name, value)| (*name, value.as_str())));
-    out.list(all.collect::<Vec<_>>().into_iter(), |out, (name, value)| {
+    let avro_metadata = [("avro.schema", schema), ("avro.codec", "null")];
+    let entries = avro_metadata.into_iter().chain(metadata.iter().map(|(name, value)| (*name, value.as_str())));
+    out.list(entries.collect::<Vec<_>>().into_iter(), |out, (name, value)| {
         out.text(name);
         out.text(value);
     });
     out.0.extend_from_slice(&mark);
+
     if records > 0 {
         out.long(records as i64);
         out.bytes(&content.0);
@@ -140,6 +141,7 @@ impl<'a> Decoder<'a> {
                 self.long()?;
                 count = -count;
             }
+
             for _ in 0..count {
                 items.push(read(self)?);
             }

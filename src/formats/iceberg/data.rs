@@ -315,6 +315,7 @@ fn rewrite(
             if batch.num_rows() == 0 {
                 continue;
             }
+
             let fields = batch.schema();
             let columns = fields.fields().iter().zip(batch.columns());
             let columns = columns.filter_map(|(field, column)| Some((id(field)?, column.clone())));

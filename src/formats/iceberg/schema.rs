@@ -126,11 +126,13 @@ impl Type {
         if let Some(text) = value.as_str() {
             return PrimitiveType::parse(text).map(Type::Plain);
         }
+
         let part = |name: &str, prefix: &str, required: bool| {
             let id = i32::try_from(value.get(format!("{prefix}-id"))?.as_i64()?).ok()?;
             Some(Box::new(Field { id, name: name.to_owned(), required, kind: Type::from_json(value.get(prefix)?)? }))
         };
         let is_required = |key: &str| value.get(key).and_then(Value::as_bool).unwrap_or_default();
+
         match value.get("type")?.as_str()? {
             "struct" => Some(Type::Struct(Vec::deserialize(value.get("fields")?).ok()?)),
             "list" => Some(Type::List(part("element", "element", is_required("element-required"))?)),

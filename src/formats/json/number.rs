@@ -36,6 +36,7 @@ impl NumberParts {
         let (mantissa, exponent) = rest.split_once(['e', 'E']).unwrap_or((rest, "0"));
         let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
         let exponent = exponent.parse::<i32>().ok()?;
+
         let digits = format!("{whole}{fraction}");
         let kept = digits.trim_end_matches('0');
         let exponent = i64::from(exponent) - fraction.len() as i64 + (digits.len() - kept.len()) as i64;

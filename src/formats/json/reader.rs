@@ -228,10 +228,12 @@ impl<'a> Reader<'a> {
         let digits = Digits::scan(&rest[sign..]);
         let mut end = sign + digits.count;
         let mut number = digits.number();
+
         while let Some(digit @ 0..=9) = rest.get(end).map(|byte| byte.wrapping_sub(b'0')) {
             number = number.wrapping_mul(10).wrapping_add(i64::from(digit));
             end += 1;
         }
+
         let is_usual = (1..=18).contains(&(end - sign)) && ((end == 1) | (rest[sign] != b'0'));
         (is_usual && matches!(rest.get(end), Some(b',' | b'}' | b']'))).then(|| {
             self.at += end;
@@ -248,12 +250,14 @@ impl<'a> Reader<'a> {
             self.at = self.text.len();
             return None;
         };
+
         if self.strictness != Strictness::Lenient
             && rest[..end].iter().fold(false, |found, byte| found | (*byte < b' '))
         {
             self.at += rest.iter().take_while(|byte| **byte >= b' ').count();
             return self.fail("a string has a line break or another control character");
         }
+
         self.at += end + 1;
         Some((end, rest[end] == b'"'))
     }

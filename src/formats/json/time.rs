@@ -62,8 +62,10 @@ pub fn duration(nanos: i128, style: Style, out: &mut Vec<u8>) {
     if nanos == 0 && style == Style::Arrow {
         return out.extend_from_slice(b"\"P0D\"");
     }
+
     out.extend_from_slice(if nanos < 0 { b"\"-PT" } else { b"\"PT" });
     integer((nanos / 1_000_000_000).abs(), out);
+
     let fraction = (nanos % 1_000_000_000).abs();
     if fraction > 0 {
         out.push(b'.');

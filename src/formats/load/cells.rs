@@ -146,6 +146,7 @@ impl Seen {
             self.missing -= 1;
             return self.first_missing.retain(|odd| odd.row != row);
         }
+
         self.cells -= 1;
         self.not_booleans -= u64::from(boolean(cell).is_none());
         let is_text = DecimalSeparator::Point.number(cell).or(DecimalSeparator::Comma.number(cell)).is_none();

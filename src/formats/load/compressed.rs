@@ -195,6 +195,7 @@ fn count_zip_entries(file: &File, start: u64) -> io::Result<usize> {
     let mut header = [0; 46];
     let mut count = 0;
     list.seek(io::SeekFrom::Start(start))?;
+
     while list.read_exact(&mut header).is_ok() && header.starts_with(b"PK\x01\x02") {
         // The lengths of the name, the extra fields and the comment.
         let lengths = [28, 30, 32].map(|at| i64::from(u16::from_le_bytes([header[at], header[at + 1]])));

@@ -81,6 +81,7 @@ impl TopicTables {
     pub(super) async fn new(mut table: Table, bad: Option<TableDir>, now: Timestamp) -> Result<TopicTables> {
         table.take_over(now).await?;
         table.follow_move(now).await?;
+
         let mut bad = match bad {
             None => None,
             Some(dir) => Some((dir.clone(), Table::open_if_exists(dir).await?)),
@@ -239,6 +240,7 @@ impl TopicTables {
         let mut next = dead_letters.offsets();
         let epochs = dead_letters.epochs();
         let main_epochs = self.table.metadata.epochs();
+
         for ReadablePartition { range, lost_from, .. } in partitions {
             // Rewind to where the log lost records, unless the dead-letter table has a newer epoch: then a failed
             // attempt has already added some of the replacement records.

@@ -235,6 +235,7 @@ impl ExternalCatalog {
         let headers: Vec<_> = token.map(|token| ("authorization", format!("Bearer {token}"))).into_iter().collect();
         let tls = self.tls.as_ref().filter(|_| url.is_secure);
         let content = HttpRequestSpec { method, body, largest: MAX_RESPONSE_BYTES };
+
         let (response, _) = tokio::select! {
             response = self.connections.exchange(None, tls, url, &headers, content) => response?,
             () = self.connector.clock.sleep(REQUEST_TIMEOUT) => {
@@ -258,11 +259,14 @@ impl ExternalCatalog {
 /// Builds a TLS client from the `ssl.*` options, which are the same as for Kafka clients.
 fn tls(url: &HttpUrl, options: &[(String, String)]) -> Result<TlsClient, String> {
     let server = format!("{}:{}", url.host, url.port);
-    let own = options.iter().filter(|(name, _)| name.starts_with("ssl."));
-    let own = own.map(|(name, value)| (name.as_str(), value.as_str())).chain([("bootstrap.servers", server.as_str())]);
+    let tls_configs = options.iter().filter(|(name, _)| name.starts_with("ssl."));
+    let tls_configs = tls_configs
+        .map(|(name, value)| (name.as_str(), value.as_str()))
+        .chain([("bootstrap.servers", server.as_str())]);
     let name = key::ICEBERG_REST_CATALOG_OPTIONS.name();
-    let (own, _) = ConfigValues::client(ConfigScope::Admin, own).map_err(|error| format!("{name}: {error}"))?;
-    let settings = TlsSettings::from_config(&SecurityConfigReader::of_client(&own)).map_err(|error| error.0)?;
+    let (tls_configs, _) =
+        ConfigValues::client(ConfigScope::Admin, tls_configs).map_err(|error| format!("{name}: {error}"))?;
+    let settings = TlsSettings::from_config(&SecurityConfigReader::of_client(&tls_configs)).map_err(|error| error.0)?;
     TlsClient::new(&settings, true).map_err(|error| error.0)
 }
 

@@ -91,13 +91,14 @@ impl DataFileSet {
             // The schema has changed, so close the files written with the old schema.
             self.finish(uploads)?;
         }
+
         let Columns { schema, fields, .. } = &self.columns;
         let by = self.by;
         let new = || DataWriter::new(schema.clone(), by, FULL).with_sources(fields.notes.sources.clone());
         let (_, writer) = self.writer.get_or_insert_with(|| (schema.clone(), new()));
         writer.write(&BTreeMap::from_iter(columns), rows)?;
-        let done = writer.take_done();
-        self.upload(done, uploads)
+        let finished = writer.take_done();
+        self.upload(finished, uploads)
     }
 
     /// Closes and uploads all open files.

@@ -174,6 +174,7 @@ impl IcebergTables {
     fn led_in(&self, image: &MetadataImage, topic: &TopicImage) -> Option<LedTopic> {
         topic.partitions.first().filter(|first| first.leader == self.node.id)?;
         let values = self.values(image, &topic.name)?;
+
         let lag = u64::try_from(values.get(key::ICEBERG_TARGET_LAG_MS)).unwrap_or_default();
         let leaders = topic.partitions.iter().map(|partition| partition.leader).collect();
         Some(LedTopic {
@@ -369,6 +370,7 @@ impl IcebergSinkService for IcebergTables {
             if self.store.is_none() {
                 return;
             }
+
             self.draining.begin();
             self.start_committers();
             loop {

@@ -99,10 +99,12 @@ impl Router {
         let FieldColumns { top, notes } = &columns.fields;
         let names: HashMap<i32, &str> =
             top.iter().flat_map(|(name, ids)| ids.iter().map(|id| (*id, name.as_str()))).collect();
+
         let ids = FieldIdAllocator { last: columns.ids };
         let first_new = columns.ids + 1;
         let lists_left = list_depth_limit(&columns.schema.fields);
         let mut state = State { ids, first_new, count: 0, stamp: 0, cells: 0, lists_left };
+
         let mut root = Object::from_fields(&columns.schema.fields, notes, Some(&names), &mut state.count);
         root.finish(first_new);
         Router { root, state }

@@ -190,10 +190,11 @@ impl TableDir {
         for part in ["data", "metadata"] {
             let dir_path = self.path(part);
             let from = dir_path.clone().join(prefix.as_str());
-            let found: Vec<_> = self.store.objects().list_with_offset(Some(&dir_path), &from).try_collect().await?;
-            let names = found.iter().filter_map(|object| object.location.filename());
-            let own = names.filter(|name| name.starts_with(&prefix)).map(|name| format!("{part}/{name}"));
-            self.delete(own.collect()).await;
+            let objects: Vec<_> = self.store.objects().list_with_offset(Some(&dir_path), &from).try_collect().await?;
+
+            let names = objects.iter().filter_map(|object| object.location.filename());
+            let paths = names.filter(|name| name.starts_with(&prefix)).map(|name| format!("{part}/{name}"));
+            self.delete(paths.collect()).await;
         }
         Ok(())
     }
@@ -204,6 +205,7 @@ impl TableDir {
             let name = path.filename()?.strip_prefix('v')?.strip_suffix(".metadata.json")?;
             name.parse::<u64>().ok()
         };
+
         let dir_path = self.path("metadata");
         let found: Vec<_> = self.store.objects().list(Some(&dir_path)).try_collect().await?;
         let Some(newest) = found.iter().filter_map(|object| version(&object.location)).max() else { return Ok(None) };
@@ -220,6 +222,7 @@ impl TableDir {
     pub(super) async fn commit(&self, version: u64, metadata: &TableMetadata) -> Result<()> {
         let name = metadata_name(version);
         let bytes = metadata.to_bytes();
+
         if version > 1 {
             self.store.objects().head(&self.path(&metadata_name(version - 1))).await?;
         }
@@ -227,6 +230,7 @@ impl TableDir {
         if !self.create(&name, &bytes).await? && self.get(&name).await? != bytes {
             return Err(TableError::Conflict);
         }
+
         // Readers without a catalog start from the hint and probe for later versions, so a stale hint is harmless.
         if let Err(error) = self.put(HINT, version.to_string().into_bytes()).await {
             tracing::warn!(table = self.url, %error, "could not write {HINT}");

@@ -37,6 +37,7 @@ pub(super) fn parse(mut args: Vec<OsString>) -> Result<Cli, Error> {
     if args.get(1).is_some_and(|name| name == "ls") {
         args.insert(1, "topics".into());
     }
+
     let mut parsed = command().try_get_matches_from(&args);
     for (name, option, ids) in NAMED_POSITIONALS {
         let is_used = parsed.as_ref().is_err_and(|error| unknown_option(error) == Some(option));
@@ -45,6 +46,7 @@ pub(super) fn parse(mut args: Vec<OsString>) -> Result<Cli, Error> {
             parsed = named.try_get_matches_from(&args);
         }
     }
+
     Cli::from_arg_matches_mut(&mut parsed.map_err(|error| with_hint(without_escape_tip(error), &args))?)
 }
 

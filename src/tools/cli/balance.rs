@@ -115,6 +115,7 @@ impl Drain {
         let options = self.moves.options();
         let report = with_progress(admin, &options, admin.drain(&self.brokers, self.keep_vote, &options)).await?;
         self.moves.write(&report, output, json)?;
+
         let may_stop = |id: &&NodeId| !self.keep_vote && !report.voters.contains(id);
         for id in self.brokers.iter().filter(may_stop).filter(|_| !json && !self.moves.dry_run) {
             writeln!(

@@ -392,11 +392,13 @@ impl Status {
 
     /// Returns the rows of controllers and observers, with their lag behind the leader.
     fn quorum_rows(quorum: &QuorumDescription) -> Vec<Vec<Value>> {
-        let end =
+        let leader_end =
             quorum.voters.iter().find(|replica| replica.id == quorum.leader).and_then(|leader| leader.log_end_offset);
         let row = |replica: &QuorumReplica, role: &str| {
             let role = if replica.id == quorum.leader { "leader" } else { role };
-            let lag = end.zip(replica.log_end_offset).map(|(end, at)| (end - at).max(0));
+            let lag = leader_end
+                .zip(replica.log_end_offset)
+                .map(|(leader_end, replica_end)| (leader_end - replica_end).max(0));
             vec![
                 json!(replica.id),
                 json!(role),
@@ -405,6 +407,7 @@ impl Status {
                 json!(lag),
             ]
         };
+
         let voters = quorum.voters.iter().map(|replica| row(replica, "voter"));
         voters.chain(quorum.observers.iter().map(|replica| row(replica, "observer"))).collect()
     }

@@ -48,9 +48,9 @@ impl Connect {
     }
 
     /// Builds the client configuration for `scope`. `own` holds configs derived from the command's other options. In
-    /// increasing precedence: the config file, `own`, then `-X`.
-    pub(super) fn values(&self, scope: ConfigScope, own: &[(&str, &str)]) -> Result<ConfigValues, Failure> {
-        self.collect(self.bootstrap_server.as_deref(), scope, own)
+    /// increasing precedence: the config file, `overrides`, then `-X`.
+    pub(super) fn values(&self, scope: ConfigScope, overrides: &[(&str, &str)]) -> Result<ConfigValues, Failure> {
+        self.collect(self.bootstrap_server.as_deref(), scope, overrides)
     }
 
     /// Builds a client configuration that uses `servers` instead of `--bootstrap-server`.
@@ -96,6 +96,7 @@ impl Connect {
             let (key, value) = pair("-X", config.reveal())?;
             pairs.push((key.to_owned(), value));
         }
+
         let settings =
             Settings::from_config(url.map(|url| ("url", url)), &pairs).map_err(|error| Failure::Message(error.0))?;
         settings.iter().flat_map(|settings| &settings.notices).for_each(|notice| eprintln!("strandline: {notice}"));
@@ -115,8 +116,9 @@ impl Connect {
     pub(super) fn pairs(&self) -> Result<Vec<(String, String)>, Failure> {
         let file = self.file()?;
         file.notices.iter().for_each(|notice| eprintln!("strandline: {notice}"));
-        let own = [("bootstrap.servers", "127.0.0.1:9092"), ("client.id", "strandline")];
-        let mut pairs: Vec<_> = own.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+
+        let defaults = [("bootstrap.servers", "127.0.0.1:9092"), ("client.id", "strandline")];
+        let mut pairs: Vec<_> = defaults.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
         let file_pairs =
             file.pairs.into_iter().filter(|(key, _)| find(ConfigScope::Admin, key).is_some() || is_for_registry(key));
         pairs.extend(file_pairs.map(|(key, value)| (key.to_owned(), value)).chain(file.registry));
@@ -173,9 +175,10 @@ pub(super) fn run_outside(command: impl FnOnce(ConnectionFactory) -> Result<(), 
         tokens: None,
         security: ClientSecurity::default(),
     };
-    let done = command(connector);
+
+    let result = command(connector);
     runtime.shutdown_background();
-    done
+    result
 }
 
 fn runtime() -> std::io::Result<Runtime> {
@@ -205,10 +208,11 @@ pub(super) fn run_admin(
         let admin = Admin::new(connector, values)?;
         // Report an unreachable cluster immediately instead of after `default.api.timeout.ms`.
         admin.network().any().await?;
+
         let mut output = Output::stdout();
-        let done = command(&admin, &mut output).await;
+        let result = command(&admin, &mut output).await;
         output.flush()?;
-        done
+        result
     })
 }
 
@@ -217,7 +221,7 @@ pub(super) fn run<F: Future<Output = Result<(), Failure>>>(
     command: impl FnOnce(ConnectionFactory) -> F,
 ) -> Result<(), Failure> {
     let runtime = runtime()?;
-    let done = runtime.block_on(async {
+    let result = runtime.block_on(async {
         let runtime = Handle::current();
         command(ConnectionFactory {
             transport: TcpTransport::shared(),
@@ -228,7 +232,8 @@ pub(super) fn run<F: Future<Output = Result<(), Failure>>>(
         })
         .await
     });
+
     // Do not let a thread blocked on stdin, or an unresponsive broker, delay the exit.
     runtime.shutdown_background();
-    done
+    result
 }

@@ -347,6 +347,7 @@ impl Reading<'_> {
         let end = self.ends.get(&**partition).copied();
         let end = end.unwrap_or(if self.bounded { Offset::MIN } else { Offset::MAX });
         let timestamp_type = batch.header().timestamp_type();
+
         self.scratch.clear();
         for record in batch.records().take_while(|record| record.offset < end) {
             let message = Message { topic: &partition.topic, partition: partition.partition, timestamp_type, record };

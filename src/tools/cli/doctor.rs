@@ -37,10 +37,11 @@ impl Doctor {
             Some(servers) => self.connect.values_at(servers, ConfigScope::Admin)?,
             None => self.connect.values(ConfigScope::Admin, &[])?,
         };
-        let question = DiagnosisScope { topics: self.topics, group: self.group, reader: None };
+        let scope = DiagnosisScope { topics: self.topics, group: self.group, reader: None };
+
         connect::run(async |connector| {
             let config = NetworkConfig::new(&connector, &values)?;
-            let report = examine(&connector, &config, &question).await;
+            let report = examine(&connector, &config, &scope).await;
             write(&report, self.json)?;
             if report.is_ok() { Ok(()) } else { Err(Failure::Reported) }
         })

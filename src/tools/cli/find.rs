@@ -64,13 +64,14 @@ impl Find {
         let now = SystemClock::shared().now();
         let positions = [scan::position("--start", &self.start, now)?, scan::position("--end", &self.end, now)?];
         let finder = TopicSearcher::new(&self.text, self.limit)?;
+
         connect::run_outside(|connector| match &self.data_dir {
             Some(dir) => self.in_dir(dir, &connector, finder, &positions),
             None => {
                 let admin = Admin::new(connector.clone(), &self.connect.values(ConfigScope::Admin, &[])?)?;
-                let done = self.in_cluster(&admin, &connector, finder, &positions);
+                let result = self.in_cluster(&admin, &connector, finder, &positions);
                 admin.close();
-                done
+                result
             }
         })
     }
@@ -158,6 +159,7 @@ impl Find {
         let table = found.table(groups.as_ref());
         let schema = table.as_ref().map_err(ToString::to_string)?.schema();
         scan::print(self.format, &schema, None, std::iter::once(table))?;
+
         for warning in found.warnings("--limit").into_iter().chain(groups.and_then(|groups| groups.warning())) {
             eprintln!("strandline: {warning}");
         }
@@ -172,11 +174,12 @@ impl Find {
 fn stop_signal(connector: &ConnectionFactory) -> Result<Shutdown, Failure> {
     let _entered = connector.runtime.enter();
     let signal = connect::stop_signal()?;
+
     let stop = Shutdown::new();
-    let begun = stop.clone();
+    let trigger = stop.clone();
     connector.runtime.spawn(async move {
         signal.await;
-        begun.begin();
+        trigger.begin();
     });
     Ok(stop)
 }

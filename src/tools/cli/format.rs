@@ -193,8 +193,9 @@ fn local_voter(values: &ConfigValues) -> Result<QuorumNode, Failure> {
         "No controller listeners found: listeners must include a listener named in controller.listener.names"
             .to_owned(),
     )?;
-    let own = &first.endpoint;
-    let (host, port) = listener::advertised_controller(values, &own.host, own.port)?;
+
+    let endpoint = &first.endpoint;
+    let (host, port) = listener::advertised_controller(values, &endpoint.host, endpoint.port)?;
     let host = if host.is_empty() { "localhost".to_owned() } else { host };
     Ok(QuorumNode { id: rules::node_id(values), directory_id: Uuid::random(), host, port })
 }

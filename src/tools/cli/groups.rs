@@ -168,10 +168,11 @@ impl Groups {
     async fn redrive(&self, admin: &Admin, group: &str, topic: &str, output: &mut Output) -> Result<(), Failure> {
         let connector = admin.network().connector();
         let id = redrive::progress_group(group);
-        let own = [&redrive::CONSUMER[..], &[("group.id", id.as_str())]].concat();
-        let mut consumer = Consumer::new(connector.clone(), &self.connect.values(ConfigScope::Consumer, &own)?)?;
+        let overrides = [&redrive::CONSUMER[..], &[("group.id", id.as_str())]].concat();
+        let mut consumer = Consumer::new(connector.clone(), &self.connect.values(ConfigScope::Consumer, &overrides)?)?;
         let producer =
             Producer::new(connector.clone(), &self.connect.values(ConfigScope::Producer, &redrive::PRODUCER)?)?;
+
         let redriven = redrive::redrive(admin, &mut consumer, &producer, group, topic).await?;
         let mut table = Table::new(&["group", "topic", "sent", "skipped"]);
         table.row([json!(group), json!(topic), json!(redriven.sent), json!(redriven.skipped)]);

@@ -187,6 +187,7 @@ async fn copy(
         let page = Router::new().route("/metrics", get(async move || metrics_of(&run)));
         tokio::spawn(strandline_console::http::serve(listener, connector.clock.clone(), page, std::future::pending()));
     }
+
     let copied = run.status().topics.values().filter(|(state, _)| state.is_copied()).count();
     eprintln!("strandline: mirroring {}", counted(copied as u64, "topic", "topics"));
     run.run(is_once).await.map_err(failure)?;
@@ -200,9 +201,11 @@ fn metrics_of(run: &Run) -> String {
     let mut page = String::new();
     let copied = [(Vec::new(), status.copied as f64)];
     write_metric(&mut page, "strandline_mirror_records_total", MetricType::Counter, "Records copied.", copied);
+
     let name = "strandline_mirror_last_round_timestamp_seconds";
     let last_round = [(Vec::new(), (status.last_round / 1000) as f64)];
     write_metric(&mut page, name, MetricType::Gauge, "Time of the last complete round.", last_round);
+
     let mut lags = Vec::new();
     for (topic, (state, lag)) in &status.topics {
         lags.push((vec![("topic", &**topic), ("state", state.name())], *lag as f64));
@@ -215,6 +218,7 @@ fn show(status: &Status, json: bool) -> Result<(), Failure> {
     let has_failovers = !status.failovers.is_empty();
     let columns = ["topic", "state", "lag", "failover"];
     let mut table = Table::new(if has_failovers { &columns } else { &columns[..3] });
+
     for (topic, (state, lag)) in &status.topics {
         let mut row = vec![json!(topic), json!(state.name()), json!(state.is_copied().then_some(lag))];
         if has_failovers {
@@ -223,6 +227,7 @@ fn show(status: &Status, json: bool) -> Result<(), Failure> {
         }
         table.row(row);
     }
+
     let mut output = Output::stdout();
     table.write(&mut output, json)?;
     output.flush()

@@ -42,12 +42,14 @@ pub(super) fn read(file: File) -> Result<Box<dyn RecordBatchReader>, String> {
         let columns = Arc::new(SchemaDescriptor::new(with_raw_times(&stored.root_schema_ptr())?));
         let options = ArrowReaderOptions::new().with_parquet_schema(columns);
         let reader = ParquetRecordBatchReaderBuilder::try_new_with_options(file, options)?;
+
         let mut leaves = stored.columns().iter();
         let fields: Fields = reader.schema().fields().iter().map(|field| loaded_field(field, &mut leaves)).collect();
         // Keep the schema metadata, where pandas describes its index.
         let schema = Arc::new(Schema::new_with_metadata(fields, reader.schema().metadata().clone()));
-        let own = schema.clone();
-        let batches = reader.with_batch_size(ROWS).build()?.map(move |batch| converted_batch(&batch?, &own));
+
+        let batch_schema = schema.clone();
+        let batches = reader.with_batch_size(ROWS).build()?.map(move |batch| converted_batch(&batch?, &batch_schema));
         Ok(Box::new(RecordBatchIterator::new(batches, schema)))
     };
     open().map_err(|error| error.to_string())
@@ -191,6 +193,7 @@ fn converted(column: &ArrayRef, kind: &DataType) -> Result<ArrayRef, ArrowError>
 fn timestamp([low, high, day]: &[[u8; 4]; 3]) -> Result<String, ArrowError> {
     let nanos = i64::from(i32::from_le_bytes(*high)) << 32 | i64::from(u32::from_le_bytes(*low));
     let day = i64::from(i32::from_le_bytes(*day));
+
     let mut json = Vec::new();
     let parts =
         ((day - JULIAN_1970) * 86_400 + nanos.div_euclid(1_000_000_000), nanos.rem_euclid(1_000_000_000) as u32);

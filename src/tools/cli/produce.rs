@@ -331,17 +331,17 @@ impl RecordSender<'_> {
 
     /// Waits for the earlier records to be delivered, then fails with the reason that the next record was not sent.
     async fn refuse(&mut self, reason: String) -> Result<(), Failure> {
-        let at = self.written + self.waiting.len() as u64 + 1;
+        let number = self.written + self.waiting.len() as u64 + 1;
         self.settle().await?;
-        Err(Failure::Message(format!("record {at} was not sent: {reason}")))
+        Err(Failure::Message(format!("record {number} was not sent: {reason}")))
     }
 
     /// Pops the completed deliveries from the front of the queue, and fails on the first delivery error.
     fn check_deliveries(&mut self) -> Result<(), Failure> {
         while let Some(result) = self.waiting.front().and_then(RecordDeliveryFuture::result) {
             if let Err(error) = result {
-                let at = self.written + 1;
-                return Err(Failure::Message(format!("record {at} was not written: {error}")));
+                let number = self.written + 1;
+                return Err(Failure::Message(format!("record {number} was not written: {error}")));
             }
             self.waiting.pop_front();
             self.written += 1;

@@ -122,7 +122,7 @@ fn keep_retention(new: &mut NewTopic, topic: &RemoteStorageTopic, defaults: &BTr
 /// Returns a warning if retention would immediately delete some of the restored topic's records.
 fn expired(new: &NewTopic, topic: &RemoteStorageTopic, defaults: &BTreeMap<&str, i64>) -> Option<String> {
     let name = key::RETENTION_MS.name();
-    let limit = new.configs.get(name).map_or(defaults.get(name).copied(), |own| own.parse().ok())?;
+    let limit = new.configs.get(name).map_or(defaults.get(name).copied(), |value| value.parse().ok())?;
     let oldest =
         topic.partitions.values().filter_map(|state| state.segments.first()).map(|first| first.max_timestamp).min()?;
     (0..SystemClock::shared().now().saturating_sub(oldest)).contains(&limit).then(|| expired_records(&new.name, limit))
@@ -200,6 +200,7 @@ impl Restore {
         let mut configs = info.configs;
         configs.insert(key::REMOTE_LOG_RESTORE_FROM.name().to_owned(), origin_in_store(name, topic).to_string());
         configs.insert(key::REMOTE_STORAGE_ENABLE.name().to_owned(), "true".to_owned());
+
         NewTopic {
             name: name.to_owned(),
             partitions: Some(info.partitions.max(last)),

@@ -128,6 +128,7 @@ fn lines(batch: &RecordBatch) -> Result<Vec<u8>, ArrowError> {
     let fields = batch.schema().fields().iter().zip(&columns).map(retyped).collect::<Fields>();
     let objects = ObjectEncoder::new(&fields, &columns, Style::Arrow.into());
     let objects = objects.ok_or_else(|| ArrowError::JsonError("a column type is missing".into()))?;
+
     let mut lines = Vec::new();
     for row in 0..batch.num_rows() {
         objects.write(row, &mut lines).map_err(ArrowError::JsonError)?;

@@ -42,6 +42,7 @@ impl Snapshot {
             let now = SystemClock::shared().now();
             let written =
                 fetch_snapshot(&RealFs::shared(), &admin, &self.path, self.topics.as_deref(), mask, &broker, now)?;
+
             written.notes.iter().for_each(|note| eprintln!("strandline: {note}"));
             let (_, bytes) = written.size();
             let partitions = written.partitions();

@@ -93,6 +93,7 @@ async fn sizes(admin: &Admin) -> HashMap<TopicPartition, i64> {
     let brokers = admin.describe_log_dirs(&[]).await.unwrap_or_else(|error| vec![(0, Err(error))]);
     let dirs =
         brokers.into_iter().filter_map(|(_, dirs)| dirs.inspect_err(|error| eprintln!("strandline: {error}")).ok());
+
     let mut sizes = HashMap::new();
     for replica in dirs.flatten().flat_map(|dir| dir.replicas).filter(|replica| !replica.is_future) {
         let size = sizes.entry(replica.partition).or_insert(0);
@@ -110,9 +111,10 @@ async fn formats(admin: &Admin, topic: &str, catalog: &SchemaLookup) -> [Option<
         let name = |form| scan.format(form, &catalog, Some(INFERRED_FROM)).map(|format| Some(format.name()));
         Ok::<_, ScanError>([name(ColumnForm::Key)?, name(ColumnForm::Value)?])
     });
-    let found =
+
+    let detected =
         reading.await.map_err(|error| error.to_string()).and_then(|result| result.map_err(|error| error.to_string()));
-    found
+    detected
         .inspect_err(|error| eprintln!("strandline: could not detect the formats of topic {topic}: {error}"))
         .unwrap_or_default()
 }

@@ -297,6 +297,7 @@ async fn alter(
     if partitions.is_none() && alterations.is_empty() {
         return Err(Failure::Message("nothing to alter: use --partitions, --config or --delete-config".to_owned()));
     }
+
     if let Some(count) = partitions {
         each(admin.create_partitions(&[(name.to_owned(), count)], false).await?, |_, ()| {})?;
     }
@@ -313,9 +314,10 @@ pub(super) async fn known(admin: &Admin, names: &[String]) -> Result<Vec<Arc<Cac
     if names.is_empty() {
         return Ok(admin.list_topics(false).await?);
     }
-    let wanted: Vec<Arc<str>> = names.iter().map(|name| name.as_str().into()).collect();
-    let view = admin.network().refresh(MetadataRequestScope::Topics(&wanted), false).await?;
-    let found = wanted.iter().map(|name| match (view.topics.get(name), view.errors.get(name)) {
+
+    let requested: Vec<Arc<str>> = names.iter().map(|name| name.as_str().into()).collect();
+    let view = admin.network().refresh(MetadataRequestScope::Topics(&requested), false).await?;
+    let found = requested.iter().map(|name| match (view.topics.get(name), view.errors.get(name)) {
         (Some(topic), None) => Ok(topic.clone()),
         (_, Some(code)) => Err(Failure::Message(format!("topic {name}: {code}"))),
         (None, None) => Err(Failure::Message(format!("topic {name} is missing from the cluster's response"))),

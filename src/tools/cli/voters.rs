@@ -51,10 +51,11 @@ impl AddVoter {
         if !self.dry_run {
             admin.add_voter(&voter).await?;
         }
-        let does = if self.dry_run { "DRY RUN of adding" } else { "Added" };
+
+        let action = if self.dry_run { "DRY RUN of adding" } else { "Added" };
         let NewVoter { id, directory_id, listener: (name, host, port) } = &voter;
         let endpoint = listener::ListenerEndpoint { name: name.clone(), host: host.clone(), port: *port };
-        writeln!(output, "{does} controller {id} with directory id {directory_id} and endpoints: {endpoint}")?;
+        writeln!(output, "{action} controller {id} with directory id {directory_id} and endpoints: {endpoint}")?;
         Ok(())
     }
 

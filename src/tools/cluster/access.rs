@@ -133,9 +133,11 @@ impl ClusterAccess {
     /// are in place.
     pub fn protect_controllers(&self, settings: &mut BrokerSettings) {
         let Some((user, password)) = self.users.first() else { return };
+
         let by_name = || SecurityProtocol::ALL.map(|protocol| format!("{protocol}:{protocol}")).join(",");
         let protocols = settings.get("listener.security.protocol.map").map_or_else(by_name, str::to_owned);
         settings.set("listener.security.protocol.map", &format!("{protocols},{CONTROLLERS}:{}", self.protocol));
+
         let listener = format!("listener.name.{}", CONTROLLERS.to_ascii_lowercase());
         let password = quoted(password);
         let login = format!("{PLAIN} required username=\"{user}\" password={password} user_{user}={password};");
@@ -155,6 +157,7 @@ impl ClusterAccess {
         if !settings.is_set("authorizer.class.name") {
             settings.set("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer");
         }
+
         let others = settings.get("super.users").unwrap_or_default();
         let all: Vec<String> = others.split(';').filter(|user| !user.is_empty()).map(str::to_owned).collect();
         let own = vec![format!("User:{OWN_USER}")];
@@ -247,6 +250,7 @@ fn certify(settings: &mut BrokerSettings, host: &str) -> Result<CertificateAutho
     names.extend(subject_alt_names(host));
     names.sort();
     names.dedup();
+
     let (certificate, key) = authority.certify("broker", names, None)?;
     settings.set("ssl.keystore.certificate.chain", &certificate);
     settings.set("ssl.keystore.key", &key);

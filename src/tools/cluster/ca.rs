@@ -69,28 +69,29 @@ pub(super) struct CertificateAuthority {
 impl CertificateAuthority {
     /// Generates a CA. If `validity` is `None`, the CA never expires.
     pub(super) fn new(name: &str, validity: Option<Validity>) -> Result<CertificateAuthority, String> {
-        let fail = |cause: rcgen::Error| format!("a certificate for {name}: {cause}");
-        let key = KeyPair::generate().map_err(fail)?;
+        let describe = |cause: rcgen::Error| format!("a certificate for {name}: {cause}");
+        let key = KeyPair::generate().map_err(describe)?;
         let mut params = ca_params(name);
         if let Some(validity) = validity {
             validity.apply(&mut params);
         }
-        let certificate = params.self_signed(&key).map_err(fail)?.pem();
-        let text = key.serialize_pem();
-        Ok(CertificateAuthority { issuer: Issuer::new(params, key), certificate, key: text })
+
+        let certificate = params.self_signed(&key).map_err(describe)?.pem();
+        let key_pem = key.serialize_pem();
+        Ok(CertificateAuthority { issuer: Issuer::new(params, key), certificate, key: key_pem })
     }
 
     /// Loads a CA created by [`CertificateAuthority::new`] from its private key and a PEM bundle that contains its
     /// certificate. Also returns a summary of that certificate.
     pub(super) fn read(certificates: &str, key: &str) -> Result<(CertificateAuthority, CertificateSummary), String> {
         let pair = KeyPair::from_pem(key).map_err(|cause| format!("ca.key: {cause}"))?;
-        let own =
+        let summary =
             CertificateSummary::all_in(certificates).into_iter().find(|summary| summary.public_key == pair.der_bytes());
-        let own = own.ok_or("ca.key does not match any certificate in ca.pem")?;
-        let name = own.subject.strip_prefix("CN=").filter(|name| name.starts_with(NAME));
-        let name = name.ok_or_else(|| format!("the CA {} was not made by strandline init", own.subject))?;
+        let summary = summary.ok_or("ca.key does not match any certificate in ca.pem")?;
+        let name = summary.subject.strip_prefix("CN=").filter(|name| name.starts_with(NAME));
+        let name = name.ok_or_else(|| format!("the CA {} was not made by strandline init", summary.subject))?;
         let issuer = Issuer::new(ca_params(name), pair);
-        Ok((CertificateAuthority { issuer, certificate: certificates.to_owned(), key: key.to_owned() }, own))
+        Ok((CertificateAuthority { issuer, certificate: certificates.to_owned(), key: key.to_owned() }, summary))
     }
 
     /// Issues a certificate for the given host names and addresses, and returns the certificate and its key in PEM. If
@@ -101,9 +102,10 @@ impl CertificateAuthority {
         hosts: Vec<String>,
         validity: Option<Validity>,
     ) -> Result<(String, String), String> {
-        let fail = |cause: rcgen::Error| format!("a certificate for {name}: {cause}");
-        let key = KeyPair::generate().map_err(fail)?;
-        let mut params = CertificateParams::new(hosts).map_err(fail)?;
+        let describe = |cause: rcgen::Error| format!("a certificate for {name}: {cause}");
+        let key = KeyPair::generate().map_err(describe)?;
+
+        let mut params = CertificateParams::new(hosts).map_err(describe)?;
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
@@ -112,7 +114,8 @@ impl CertificateAuthority {
         if let Some(validity) = validity {
             validity.apply(&mut params);
         }
-        Ok((params.signed_by(&key, &self.issuer).map_err(fail)?.pem(), key.serialize_pem()))
+
+        Ok((params.signed_by(&key, &self.issuer).map_err(describe)?.pem(), key.serialize_pem()))
     }
 }
 

@@ -89,6 +89,7 @@ impl Child {
         let mut command = Command::new(program);
         command.args(arguments).process_group(0);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+
         let (started, starting) = oneshot::channel();
         Supervisor::default().spawn_thread("strandline-child", move || {
             // If the caller has stopped waiting, the child is killed immediately.
@@ -251,6 +252,7 @@ fn read_log(child: &Child, stderr: ChildStderr) {
     for line in BufReader::new(stderr).split(b'\n').map_while(Result::ok) {
         let line = String::from_utf8_lossy(&line).into_owned();
         forward_warning(child.pid(), &line);
+
         let mut log = child.log.lock();
         if log.len() == KEPT_LINES {
             log.pop_front();

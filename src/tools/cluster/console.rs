@@ -57,12 +57,12 @@ impl LocalControl {
     async fn advance(&self, duration: &str) -> Result<(), String> {
         let clock = self.clock.as_ref().ok_or("this cluster uses the system clock, which cannot be advanced")?;
         let millis = units::millis(duration).filter(|millis| (0.0..=MAX_ADVANCE_MS).contains(millis));
-        let wrong = || {
+        let invalid = || {
             format!(
                 "the duration is {duration:?}: it must be a duration like 90s, 15m, 12h or 7d, and at most 100 years"
             )
         };
-        clock.pass(Duration::from_millis(millis.ok_or_else(wrong)? as u64)).await;
+        clock.pass(Duration::from_millis(millis.ok_or_else(invalid)? as u64)).await;
         Ok(())
     }
 }
@@ -72,6 +72,7 @@ impl ClusterControl for LocalControl {
         Box::pin(async {
             let links = self.cluster.links.lock().await.clone();
             let ids = self.cluster.ids();
+
             let brokers = ids.iter().filter_map(|id| {
                 let state = self.cluster.state(*id).ok()?;
                 Some(control::BrokerState {

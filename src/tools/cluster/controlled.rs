@@ -198,11 +198,14 @@ impl Controlled {
         let Stage::Bound(broker) = std::mem::replace(&mut self.stage, Stage::Begun) else {
             return Err(StartError::Listeners("it has no open port, or is already running".to_owned()));
         };
+
         birth.ports.iter().for_each(|(port, id)| self.network.learn(*port, *id));
         self.network.set(&birth.links);
+
         let running = broker.start(birth.voters()).await?;
         let bootstrap = running.bootstrap_servers();
         self.died = Some(Box::pin(running.died()));
+
         let network = self.network.clone();
         let disk = self.disk.clone();
         let target = OrderTarget { broker: running.broker().clone(), network, disk, cut: Arc::default() };
@@ -216,12 +219,14 @@ impl Controlled {
         let Stage::Runs(_, target) = &self.stage else {
             return reply(id, StartError::Listeners("it is not running yet".to_owned()).report());
         };
+
         let supervisor = target.broker.node().shutdown.supervisor().clone();
         let target = target.clone();
         let mut execution = Box::pin(async move { target.execute(order).await });
         if let Some(answer) = (&mut execution).now_or_never() {
             return reply(id, FromChild::Did(answer));
         }
+
         let replying = async move {
             // A failed write means that the parent has exited.
             let _ = reply(id, FromChild::Did(execution.await));

@@ -102,10 +102,11 @@ impl LocalCluster {
         if topic.is_some() && !can_be_refused_for_a_topic(api) {
             return Err(LocalError::CannotRefuseTopic { api });
         }
+
         let fault = self.refusals.fetch_add(1, Ordering::Relaxed);
         let effect = RequestFaultEffect::Refuse(code.code());
-        let order = RequestFault { id: fault, api: api as i16, effect, left: times, topic, client_id };
-        self.send_to_running(id, Order::Refuse(order)).await.map(|_| fault)
+        let request_fault = RequestFault { id: fault, api: api as i16, effect, left: times, topic, client_id };
+        self.send_to_running(id, Order::Refuse(request_fault)).await.map(|_| fault)
     }
 
     /// Makes a running broker interrupt matching requests. Returns the fault's id. The fault is cleared when the broker
@@ -117,8 +118,8 @@ impl LocalCluster {
         let InterruptedRequests { api, interruption, times, topic, client_id, selection } = requests;
         let fault = self.refusals.fetch_add(1, Ordering::Relaxed);
         let effect = RequestFaultEffect::Interrupt(interruption, selection);
-        let order = RequestFault { id: fault, api: api as i16, effect, left: times, topic, client_id };
-        self.send_to_running(id, Order::Refuse(order)).await.map(|_| fault)
+        let request_fault = RequestFault { id: fault, api: api as i16, effect, left: times, topic, client_id };
+        self.send_to_running(id, Order::Refuse(request_fault)).await.map(|_| fault)
     }
 
     /// Starts recording a running broker's requests into an empty log, or stops recording.
@@ -160,9 +161,9 @@ impl LocalCluster {
     /// UNKNOWN_MEMBER_ID, or the reason why the group has no coordinator.
     pub async fn end_session(&self, group_id: &str, member_id: &str) -> Result<(), ErrorCode> {
         let order = Order::EndSession(group_id.to_owned(), member_id.to_owned());
-        let asking = self.responsive().into_iter().map(|member| self.send_to_running(member.id, order.clone()));
-        let answers = futures_util::future::join_all(asking).await;
-        let mut codes = answers.into_iter().filter_map(|answer| match answer {
+        let requests = self.responsive().into_iter().map(|member| self.send_to_running(member.id, order.clone()));
+        let responses = futures_util::future::join_all(requests).await;
+        let mut codes = responses.into_iter().filter_map(|answer| match answer {
             Ok(Answer::Code(code)) => Some(ErrorCode::from_code(code)),
             _ => None,
         });
@@ -206,6 +207,7 @@ impl LocalCluster {
     async fn send_to_running(&self, id: NodeId, order: Order) -> Result<Answer, LocalError> {
         let member = self.member(id)?;
         up(member)?;
+
         let mut changes = self.changes.subscribe();
         let ended = async {
             while member.state().is_up() {

@@ -80,6 +80,7 @@ impl LocalCluster {
             let remote = copy.remote_ranges(self.file_system().as_ref())?;
             return remote.into_keys().next().map_or(Ok(None), |partition| Err(CopyError::NoStore(partition)));
         };
+
         let store = store::parse(&options).and_then(|options| Store::open(&url, &options));
         let files = RemoteSegmentStore::new(store.map_err(RemoteTopicLookupError::from)?);
         copy.check_remote_segments(self.file_system().as_ref(), &files, &self.cluster_id().await?).await?;
@@ -99,6 +100,7 @@ impl LocalCluster {
             Some(broker) => broker.node().values(),
             None => self.broker_values()?.into(),
         };
+
         self.stop_all().await?;
         let error = tokio::select! {
             deleted = self.delete_from_store(&values) => deleted.err().map(|error| error.to_string()),
@@ -116,10 +118,12 @@ impl LocalCluster {
         if !url.contains("://") && matches!(self.file_system().stat(Path::new(&url)), Ok(None)) {
             return Ok(());
         }
+
         let options = store::parse(&values.get(key::OBJECT_STORE_OPTIONS).unwrap_or_default());
         let store = options.and_then(|options| Store::open(&url, &options));
         let files =
             RemoteSegmentStore::new(store.map_err(|error| CopyError::from(RemoteTopicLookupError::from(error)))?);
+
         let deleted = files.delete_cluster(&self.cluster_id().await?).await;
         Ok(deleted.map_err(|source| CopyError::from(RemoteTopicLookupError::Read { url, source }))?)
     }

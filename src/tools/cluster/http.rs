@@ -291,12 +291,14 @@ async fn metrics(State(broker): State<WeakBroker>, headers: HeaderMap, broker_ru
     let Some(broker) = broker.upgrade() else { return stopping_response() };
     let accept = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
     let format = ExpositionFormat::accepted(accept);
+
     let samples = tokio::select! {
         biased;
         samples = broker.metrics_once_disk_stalls() => Some(samples),
         samples = collect(broker.clone(), &broker_runtime) => samples,
     };
     let Some(samples) = samples else { return stopping_response() };
+
     // Encoding can be slow for a large cluster, so keep it off the HTTP threads.
     match broker.node().shutdown.blocking(move || encode(&samples, format)).await {
         Some(text) => ([(CONTENT_TYPE, format.content_type())], text).into_response(),
@@ -310,6 +312,7 @@ async fn collect(broker: Arc<Broker>, broker_runtime: &Handle) -> Option<MetricS
     let (mut sender, receiver) = oneshot::channel();
     let shutdown = broker.node().shutdown.clone();
     let supervisor = shutdown.supervisor().clone();
+
     let collecting = async move {
         tokio::select! {
             biased;
@@ -321,6 +324,7 @@ async fn collect(broker: Arc<Broker>, broker_runtime: &Handle) -> Option<MetricS
         let _entered = broker_runtime.enter();
         shutdown.spawn(collecting);
     }
+
     receiver.await.ok().flatten()
 }
 
@@ -330,6 +334,7 @@ async fn ready(State(broker): State<WeakBroker>) -> Response {
     let line =
         |problem: &HealthProblem| format!("{}{}\n", if problem.is_severe { "" } else { "warning: " }, problem.text);
     let lines: String = problems.iter().map(line).collect();
+
     if problems.iter().any(|problem| problem.is_severe) {
         (StatusCode::SERVICE_UNAVAILABLE, lines).into_response()
     } else {

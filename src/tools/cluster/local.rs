@@ -548,11 +548,12 @@ impl LocalCluster {
     /// [`LocalError::Stop`], [`LocalError::State`], [`LocalError::Unknown`].
     pub async fn stop_broker(&self, id: NodeId) -> Result<(), LocalError> {
         let member = self.member(id)?;
-        let _turn = member.turn.lock().await;
+        let _guard = member.turn.lock().await;
         up(member)?;
         if member.state() == BrokerState::Paused {
             return Err(LocalError::State { id, state: "is paused: resume it, or kill it" });
         }
+
         let stopped = member.runner.stop(&member.settings, true).await;
         self.changes.send_replace(());
         stopped.map_err(|reason| LocalError::Stop { id, reason })?;

@@ -109,12 +109,13 @@ impl Roster {
     /// the default roster.
     pub(super) fn read(fs: &dyn FileSystem, data_dir: &Path, count: NodeId) -> Result<Roster, LocalError> {
         let path = data_dir.join(FILE);
-        let fail = |source| LocalError::DataDir { path: path.clone(), source };
-        let Some(bytes) = read_file(fs, &path, MAX_FILE_BYTES).map_err(fail)? else {
+        let file_error = |source| LocalError::DataDir { path: path.clone(), source };
+        let Some(bytes) = read_file(fs, &path, MAX_FILE_BYTES).map_err(file_error)? else {
             check_broker_count(fs, data_dir, count)?;
             return Ok(Roster::new((0..count).collect()));
         };
-        let roster: Roster = serde_json::from_slice(&bytes).map_err(|error| fail(io::Error::other(error)))?;
+
+        let roster: Roster = serde_json::from_slice(&bytes).map_err(|error| file_error(io::Error::other(error)))?;
         if usize::try_from(count) != Ok(roster.brokers.len()) {
             return Err(wrong_count(data_dir, count, &roster.brokers));
         }

@@ -23,13 +23,13 @@ use super::orders::{Answer, Order};
 impl LocalCluster {
     /// Returns the metrics of each running broker, with its node id.
     pub async fn metrics(&self) -> Vec<(NodeId, Vec<MetricSample>)> {
-        let asking = self.responsive().into_iter().map(|member| async {
+        let requests = self.responsive().into_iter().map(|member| async {
             match member.runner.ask(Order::Metrics).await {
                 Some(Answer::Metrics(samples)) => Some((member.id, samples)),
                 _ => None,
             }
         });
-        futures_util::future::join_all(asking).await.into_iter().flatten().collect()
+        futures_util::future::join_all(requests).await.into_iter().flatten().collect()
     }
 }
 

@@ -68,11 +68,13 @@ impl Gate {
         if !self.is_closed() {
             return Poll::Ready(());
         }
+
         let mut waiting = self.waiting.lock();
         // Recheck under the lock, in case the gate has just opened.
         if !self.is_closed() {
             return Poll::Ready(());
         }
+
         if !waiting.iter().any(|known| known.will_wake(context.waker())) {
             waiting.push(context.waker().clone());
         }
@@ -233,6 +235,7 @@ impl TransportListener for GatedListener {
         Box::pin(async move {
             std::future::poll_fn(|context| self.gate.poll_open(context)).await;
             let (under, peer) = self.listener.accept().await?;
+
             let send = vec![self.gate.clone()];
             let receive = vec![self.gate.clone()];
             let faults = Arc::default();

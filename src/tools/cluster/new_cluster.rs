@@ -169,6 +169,7 @@ impl NewCluster {
         let root = node_dir.join("data");
         make_root(fs, &root).map_err(|error| format!("{}: {error}", root.display()))?;
         controller::format_dir(fs, &root, &voters, &self.records, now).map_err(|error| error.to_string())?;
+
         let meta = MetaProperties {
             cluster_id: self.cluster_id.clone(),
             node_id: node.voter.id,

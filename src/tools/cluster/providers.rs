@@ -34,6 +34,7 @@ impl BrokerSettings {
     pub fn resolved(mut self, variable: impl Fn(&str) -> Option<String>) -> Result<BrokerSettings, SettingsError> {
         let providers = self.providers()?;
         self.properties.retain(|(key, _)| !key.starts_with(PROVIDERS));
+
         for index in 0..self.properties.len() {
             let (key, value) = &self.properties[index];
             let replaced = replace(value, |name, reference| {

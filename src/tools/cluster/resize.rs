@@ -73,7 +73,8 @@ impl LocalCluster {
 
     async fn start_new(&self, id: NodeId) -> Result<(), LocalError> {
         let member = self.member(id)?;
-        let _turn = member.turn.lock().await;
+        let _guard = member.turn.lock().await;
+
         let started = member.runner.start(&self.birth().await).await;
         match &started {
             Ok(addresses) => member.bootstrap.lock().clone_from(addresses),

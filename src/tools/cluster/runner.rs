@@ -410,6 +410,7 @@ impl Subprocess {
             child.ended().await;
             self.end();
         }
+
         match answer {
             Ok(FromChild::Failed { code, errno, message }) => {
                 Err(StartError::Reported { code: ErrorCode::from_code(code), errno, message })
@@ -500,6 +501,7 @@ impl Subprocess {
         let Some(child) = self.running_child() else { return };
         let mut changes = self.changes.subscribe();
         let mut request = std::pin::pin!(self.ask(order));
+
         loop {
             if child.is_paused() {
                 // Poll once, so that the command is queued for when the child resumes.

@@ -370,6 +370,7 @@ async fn open_fallback_listener(broker: Arc<Broker>, settings: BrokerSettings, p
         broker.controller().set_fallback_listener(host, port);
         Ok::<u16, StartError>(port)
     };
+
     match broker.node().shutdown.unless_begun(opening).await {
         Some(Ok(port)) => tracing::info!(port, "opened a controller listener, because the active controller needs one"),
         Some(Err(error)) => {
@@ -512,10 +513,12 @@ impl RunningBroker {
             self.broker.kill().await;
             return Err(loss.into());
         }
+
         // Log any corruption found since the last heartbeat.
         for replica in self.broker.replicas().damaged() {
             replica.report();
         }
+
         self.broker.stop(hands_over).await?;
         tracing::info!(node = self.broker.node().id, "node has stopped");
         Ok(())

@@ -273,12 +273,16 @@ impl ServiceState {
             ServiceLogin::Inherited(_) if client.user.is_some() => return client.user.clone(),
             login => login.sasl()?,
         };
+
         let header = headers.get(AUTHORIZATION)?.to_str().ok()?;
         let now = self.clock.monotonic();
-        let known = client.known.lock().clone();
-        if let Some((_, principal, _)) = known.filter(|(known, _, at)| known == header && now < *at + LOGIN_CACHE_TTL) {
+        let cached = client.known.lock().clone();
+        if let Some((_, principal, _)) =
+            cached.filter(|(cached, _, at)| cached == header && now < *at + LOGIN_CACHE_TTL)
+        {
             return Some(principal);
         }
+
         let principal = broker.log_in_over_http(logins, header).await?;
         *client.known.lock() = Some((header.to_owned(), principal.clone(), now));
         Some(principal)

@@ -261,6 +261,7 @@ impl BrokerSettings {
     pub(super) fn on_free_ports(&self, log_dir: &Path) -> BrokerSettings {
         let mut copy = self.clone();
         copy.properties.retain(|(key, _)| !matches!(key.as_str(), "advertised.listeners" | "log.dir"));
+
         for key in ["listeners", "schema.registry.listener", "iceberg.catalog.listener"] {
             if let Some(listeners) = copy.get(key).map(str::to_owned) {
                 let free = |listener: &str| {
@@ -272,6 +273,7 @@ impl BrokerSettings {
         if let Some((host, _)) = copy.http.as_deref().and_then(|address| address.rsplit_once(':')) {
             copy.http = Some(format!("{host}:0"));
         }
+
         copy.set_data_dir(log_dir);
         copy
     }

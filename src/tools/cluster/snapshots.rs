@@ -35,11 +35,13 @@ impl LocalCluster {
         let now = self.now();
         let values = self.broker_values()?;
         let origin = self.cluster_id().await?;
+
         let workspace = run_blocking(|| snapshot::begin(&fs, path))?;
         let earlier = Some(path).filter(|path| !is_archive(path));
         let is_alone = self.members.len() == 1;
         let node = if is_alone { self.members.first().id } else { default_node() };
         let selection = Selection { topics, only: (!is_alone).then_some(node), earlier, verify: true };
+
         let mut copy = self.copy_to(&workspace.snapshot_dir(), &selection).await?;
         copy.note_defaults(&values);
         if let Some(files) = self.store_for(&copy).await? {

@@ -73,14 +73,15 @@ impl LocalCluster {
         if let Some(paused) = up.iter().find(|member| member.state() == BrokerState::Paused) {
             return Some(format!("broker {} is paused", paused.id));
         }
+
         let order = Order::Problem(self.conditions(&up).await);
-        let asking = up.iter().map(|member| async {
+        let requests = up.iter().map(|member| async {
             match member.runner.ask(order.clone()).await {
                 Some(Answer::Problem(problem)) => problem,
                 _ => Some(format!("broker {} has exited", member.id)),
             }
         });
-        futures_util::future::join_all(asking).await.into_iter().flatten().next()
+        futures_util::future::join_all(requests).await.into_iter().flatten().next()
     }
 
     /// Waits until a broker no longer runs, because it was stopped or has died.
@@ -89,6 +90,7 @@ impl LocalCluster {
     /// [`LocalError::Unknown`], [`LocalError::StillUp`] after `within`.
     pub async fn wait_down(&self, id: NodeId, within: Duration) -> Result<(), LocalError> {
         let member = self.member(id)?;
+
         let mut changes = self.changes.subscribe();
         let down = async {
             while member.state().is_up() {
@@ -230,9 +232,9 @@ impl LocalCluster {
     }
 
     async fn send_to(&self, members: Vec<&Member>, order: &Order) {
-        let asking = members.into_iter().map(|member| member.runner.ask(order.clone()));
+        let requests = members.into_iter().map(|member| member.runner.ask(order.clone()));
         tokio::select! {
-            _ = futures_util::future::join_all(asking) => {}
+            _ = futures_util::future::join_all(requests) => {}
             () = self.clock.sleep(GRACE_PERIOD) => {}
         }
     }

@@ -175,15 +175,18 @@ impl<'a> WrittenCluster<'a> {
     /// # Errors
     /// Returns a message if a file is missing or invalid, or a node's certificate is still signed by an old CA.
     pub fn drop_old_authorities(&self) -> Result<Vec<NewFile>, String> {
-        let (authority, own) = self.authority()?;
+        let (authority, summary) = self.authority()?;
         for WrittenNode { id, .. } in &self.nodes {
             let chain = CertificateSummary::all_in(&self.text(&format!("node-{id}/keystore.pem"))?);
-            if chain.first().is_none_or(|certificate| certificate.issuer != own.subject) {
+            if chain.first().is_none_or(|certificate| certificate.issuer != summary.subject) {
                 return Err(format!("the certificate of node {id} is still signed by an old CA: use --renew first"));
             }
         }
-        let block =
-            authority.certificate.split_inclusive(END).find(|block| CertificateSummary::all_in(block).contains(&own));
+
+        let block = authority
+            .certificate
+            .split_inclusive(END)
+            .find(|block| CertificateSummary::all_in(block).contains(&summary));
         self.trust_store_files(&format!("{}\n", block.unwrap_or(&authority.certificate).trim()))
     }
 
@@ -191,6 +194,7 @@ impl<'a> WrittenCluster<'a> {
     fn trust_store_files(&self, certificates: &str) -> Result<Vec<NewFile>, String> {
         let mut files = vec![NewFile::open("ca.pem", certificates)];
         files.extend(self.nodes.iter().map(|node| NewFile::open(format!("node-{}/ca.pem", node.id), certificates)));
+
         for name in &self.clients {
             let text = self.text(name)?;
             let Some((before, value)) = text.split_once(&format!("\n{TRUSTED}=")) else { continue };

@@ -34,6 +34,7 @@ pub(super) async fn get(
     let resources = [ConfigResource::Topic(name.clone())];
     let described = console.with_timeout(console.admin().describe_configs(&resources, true)).await?.pop();
     let (_, entries) = described.ok_or_else(|| Problem::missing(format!("there is no topic {name:?}")))?;
+
     let rows = entries?.into_iter().map(|entry| ConfigRow {
         is_own: entry.source == SET_FOR_TOPIC,
         name: entry.name,
@@ -62,6 +63,7 @@ pub(super) async fn post(
     Json(change): Json<Change>,
 ) -> Result<Json<Value>, Problem> {
     check_change(&console.options, &headers)?;
+
     let alteration = match change.value {
         Some(value) => ConfigChange::Set(change.name, value),
         None => ConfigChange::Delete(change.name),

@@ -87,6 +87,7 @@ pub fn refusal(headers: &HeaderMap, names: &[String]) -> Option<String> {
         Some((name, port)) if port.bytes().all(|digit| digit.is_ascii_digit()) => name,
         _ => host,
     };
+
     let is_address = name.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>().is_ok();
     let is_known = name.eq_ignore_ascii_case("localhost") || names.iter().any(|known| known.eq_ignore_ascii_case(name));
     if !is_address && !is_known {
@@ -94,6 +95,7 @@ pub fn refusal(headers: &HeaderMap, names: &[String]) -> Option<String> {
             "the Host {host:?} is not a name of this server: use localhost or the server's IP address\n"
         ));
     }
+
     let origin = headers.get(ORIGIN)?.to_str().unwrap_or_default();
     let is_same = origin.split_once("://").is_some_and(|(_, origin)| origin.eq_ignore_ascii_case(host));
     (!is_same).then(|| format!("the Origin {origin:?} does not match {host}\n"))

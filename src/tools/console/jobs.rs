@@ -33,15 +33,16 @@ pub(super) struct Jobs {
 /// Handles `GET /api/jobs`. Failed, lost and stalled jobs come first.
 pub(super) async fn list(
     State(console): State<Arc<Console>>,
-    Params(wanted): Params<Selection>,
+    Params(selection): Params<Selection>,
     Params(page): Params<Page>,
 ) -> Result<Json<Jobs>, Problem> {
     let listing = console.admin().list_jobs(None, REQUEST_TIMEOUT).await?;
     let mut jobs = listing.jobs;
-    if let Some(search) = wanted.search.map(|search| search.to_lowercase()) {
+    if let Some(search) = selection.search.map(|search| search.to_lowercase()) {
         jobs.retain(|job| job.name.to_lowercase().contains(&search));
     }
     jobs.sort_by_key(|job| !job.report.state.is_down() && !job.report.stalled);
+
     let total = jobs.len();
     let mut rows = page.slice(jobs);
     console.admin().add_job_lags(&mut rows, REQUEST_TIMEOUT).await;

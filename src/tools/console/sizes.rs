@@ -18,14 +18,15 @@ impl Sizes {
         let admin = console.admin();
         let clock = &admin.network().connector().clock;
         let brokers: Vec<NodeId> = admin.network().view().brokers.keys().copied().collect();
-        let asking = brokers.into_iter().map(|id| async move {
+
+        let requests = brokers.into_iter().map(|id| async move {
             let dirs = tokio::select! {
-                answer = admin.describe_log_dirs(std::slice::from_ref(&id)) => answer.ok()?.pop()?.1.ok()?,
+                response = admin.describe_log_dirs(std::slice::from_ref(&id)) => response.ok()?.pop()?.1.ok()?,
                 () = clock.sleep(OPTIONAL_TIMEOUT) => return None,
             };
             Some((id, dirs))
         });
-        Sizes(join_all(asking).await.into_iter().flatten().collect())
+        Sizes(join_all(requests).await.into_iter().flatten().collect())
     }
 
     fn replicas(&self) -> impl Iterator<Item = &LogDirReplica> {

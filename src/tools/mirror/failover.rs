@@ -51,6 +51,7 @@ impl Report {
         if has_code(ErrorCode::TOPIC_AUTHORIZATION_FAILED) {
             return Report::Forbidden;
         }
+
         let mut ends = Vec::new();
         for (index, response) in responses.iter().enumerate() {
             match response.as_ref().map(|response| (response.error_code, response.mirror_end)) {
@@ -75,10 +76,12 @@ pub fn failover(
         target.any().await.map_err(MirrorError::Target)?;
         let target = Admin::with_network(target, CALL_TIMEOUT);
         let copies = Copies::read(&target, |_| true).await?;
+
         let chosen = choose(&copies, topics)?;
         let (stopping, mut failures) = freeze(&target, &copies, &chosen).await?;
         failures.extend(record_ends(&target, stopping).await?);
         fail_with(failures)?;
+
         writable::until_writable(&target, &chosen).await?;
         Ok(chosen)
     })
@@ -94,6 +97,7 @@ fn choose(copies: &Copies, named: Option<&[String]>) -> Result<Vec<String>, Mirr
         (name.clone(), message)
     });
     fail_with(unknown.collect())?;
+
     let chosen = match named {
         Some(named) => named.iter().cloned().collect(),
         None => copies.read_only().cloned().collect(),

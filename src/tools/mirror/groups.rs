@@ -66,24 +66,25 @@ async fn concurrently<T>(requests: Vec<impl Future<Output = ClientResult<T>>>) -
     results
 }
 
-/// Returns the offsets to commit on the target. `now` and `before` are the source's offsets in this round and the
+/// Returns the offsets to commit on the target. `latest` and `earlier` are the source's offsets in this round and the
 /// previous one, and `current` are the target's.
-fn changes(now: &Offsets, before: Option<&Offsets>, current: &Offsets) -> Offsets {
-    let is_due = |(id, offset): &(&TopicPartition, &CommittedOffset)| {
+fn changes(latest: &Offsets, earlier: Option<&Offsets>, current: &Offsets) -> Offsets {
+    let needs_commit = |(id, offset): &(&TopicPartition, &CommittedOffset)| {
         let has_gone_back =
-            before.and_then(|before| before.get(id)).is_some_and(|previous| previous.offset > offset.offset);
+            earlier.and_then(|earlier| earlier.get(id)).is_some_and(|previous| previous.offset > offset.offset);
         let is_behind = |target: &CommittedOffset| target.offset < offset.offset;
         let has_other_metadata =
             |target: &CommittedOffset| target.offset == offset.offset && target.metadata != offset.metadata;
         has_gone_back || current.get(id).is_none_or(|target| is_behind(target) || has_other_metadata(target))
     };
+
     // Drop the leader epoch: the source's may be higher than the target's, and the Java consumer would then read
     // nothing.
     let commit = |source: &CommittedOffset| CommittedOffset {
         metadata: source.metadata.clone(),
         ..CommittedOffset::new(source.offset)
     };
-    now.iter().filter(is_due).map(|(id, offset)| (id.clone(), commit(offset))).collect()
+    latest.iter().filter(needs_commit).map(|(id, offset)| (id.clone(), commit(offset))).collect()
 }
 
 impl Mirror {
@@ -177,6 +178,7 @@ impl Run {
         let listings = source.list_groups().await.map_err(MirrorError::Source)?;
         let requests = listings.iter().map(|listed| offsets_of(source, &listed.id, listed.is_share_group())).collect();
         let results = concurrently(requests).await;
+
         for (listed, offsets) in listings.into_iter().zip(results) {
             let is_share_group = listed.is_share_group();
             let is_active = !["", "Empty", "Dead"].contains(&&*listed.state);

@@ -290,6 +290,7 @@ impl PartitionCopy {
         let stable = data.last_stable_offset;
         self.source = Some(SourceEnds { high_watermark: data.high_watermark, stable });
         self.wanted_start = self.wanted_start.max(data.log_start_offset.min(from));
+
         let aborted = data.aborted_transactions.iter().flatten().map(|txn| (txn.producer_id, txn.first_offset));
         match plain::convert(data.records.as_ref().map_or(&[], |records| records), aborted.collect(), from, stable) {
             Ok(plain) => self.add(id, plain, sent),

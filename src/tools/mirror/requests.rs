@@ -104,12 +104,13 @@ pub(super) async fn epoch_ends(
         |(first, partitions): (Ticket, _)| OffsetForLeaderTopic { topic: first.id.topic.as_str().into(), partitions };
     let topics = by_topic(tickets.iter().zip(epochs).map(partition)).into_iter().map(topic).collect();
     let response = source.call(leader, &OffsetForLeaderEpochRequest { replica_id: -1, topics }).await?;
-    let mut found = HashMap::new();
+
+    let mut responses = HashMap::new();
     for topic in response.topics {
-        let named = |answer: EpochEndOffset| (TopicPartition::new(&*topic.topic, answer.partition), answer);
-        found.extend(topic.partitions.into_iter().map(named));
+        let named = |end: EpochEndOffset| (TopicPartition::new(&*topic.topic, end.partition), end);
+        responses.extend(topic.partitions.into_iter().map(named));
     }
-    Ok(tickets.iter().map(|ticket| found.remove(&*ticket.id)).collect())
+    Ok(tickets.iter().map(|ticket| responses.remove(&*ticket.id)).collect())
 }
 
 /// Fetches committed records. The broker waits for them up to `max_wait`.

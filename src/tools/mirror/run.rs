@@ -196,6 +196,7 @@ impl Run {
         let progress = self.progress.lock();
         let states = progress.topics.iter().map(|(name, topic)| (name.clone(), (topic.state.clone(), 0)));
         let mut topics: BTreeMap<String, (State, Offset)> = states.collect();
+
         for (id, copy) in &progress.partition_copies {
             if let Some((state, lag)) = topics.get_mut(&id.topic) {
                 *lag += copy.lag();
@@ -204,6 +205,7 @@ impl Run {
                 }
             }
         }
+
         Status { topics, copied: progress.copied, last_round: progress.last_round, ..Status::default() }
     }
 

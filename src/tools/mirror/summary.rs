@@ -118,6 +118,7 @@ impl Run {
         } else {
             summary.left_out.push("group offsets, because of --no-groups".to_owned());
         }
+
         summary.left_out.extend(self.skipped_groups_and_configs());
         summary.left_out.extend(self.mirror.missing_access().await);
         summary
@@ -130,12 +131,14 @@ impl Run {
         for (group, reason) in &progress.refused_groups {
             messages.push(format!("group {group:?}: {reason}"));
         }
+
         let mut topics: BTreeMap<&LeftOut, Vec<&str>> = BTreeMap::new();
         for (name, topic) in &progress.topics {
             for config in &topic.left_out {
                 topics.entry(config).or_default().push(name);
             }
         }
+
         for (LeftOut { config, reason }, names) in topics {
             messages.push(format!("{config} of {}: {reason}", listed("topic", &names)));
         }

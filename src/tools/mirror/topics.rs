@@ -399,11 +399,13 @@ impl Mirror {
         let topics = topics.iter().filter(|name| *name != SCHEMAS).filter_map(|name| view.topics.get(name.as_str()));
         let ids: Vec<TopicPartition> =
             topics.flat_map(|topic| partitions_of(&topic.name, topic.partitions.len() as i32)).collect();
+
         let time = match self.options.start {
             Start::Earliest => return Ok(HashMap::new()),
             Start::Latest => LATEST,
             Start::Time(time) => time.max(0),
         };
+
         let mut starts = self.source_offsets(&ids, LATEST, true).await?;
         starts.extend(self.source_offsets(&ids, time, true).await?.into_iter().filter(|(_, offset)| *offset >= 0));
         Ok(starts)

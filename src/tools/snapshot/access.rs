@@ -49,6 +49,7 @@ impl Access {
         access.add_quotas(admin).await?;
         access.add_users(admin, image).await?;
         access.add_broker_configs(admin).await?;
+
         // Ignore errors: only an authenticated client can own or describe tokens.
         if admin.describe_delegation_tokens(None).await.is_ok_and(|tokens| !tokens.is_empty()) {
             access.notes.push("the snapshot does not include delegation tokens: create new ones".to_owned());
@@ -192,13 +193,14 @@ fn is_lost(config: &ConfigEntry) -> bool {
 /// Returns the topics that this client may not describe, formatted for a message. Probes each topic name that appears
 /// in an ACL, plus one random name that appears in none.
 async fn hidden_topics(admin: &Admin, acls: &[Acl]) -> Result<Option<String>, ClientError> {
-    let other = format!("strandline-{}", Uuid::random());
+    let unnamed = format!("strandline-{}", Uuid::random());
     let named = acls.iter().filter(|acl| acl.kind == ResourceKind::Topic && acl.name != "*");
-    let names: BTreeSet<String> = named.map(|acl| acl.name.clone()).chain([other.clone()]).collect();
-    let mut found = admin.describe_topics(&Vec::from_iter(names)).await?;
-    found.retain(|(_, topic)| {
+    let names: BTreeSet<String> = named.map(|acl| acl.name.clone()).chain([unnamed.clone()]).collect();
+
+    let mut denied = admin.describe_topics(&Vec::from_iter(names)).await?;
+    denied.retain(|(_, topic)| {
         topic.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::TOPIC_AUTHORIZATION_FAILED))
     });
-    let names = found.iter().map(|(name, _)| if *name == other { "topics that no ACL names" } else { name });
-    Ok((!found.is_empty()).then(|| listed(names)))
+    let names = denied.iter().map(|(name, _)| if *name == unnamed { "topics that no ACL names" } else { name });
+    Ok((!denied.is_empty()).then(|| listed(names)))
 }

@@ -41,6 +41,7 @@ pub(super) fn walk_records(
         }
         Ok(())
     };
+
     walk(reader, offset, |batch| {
         if result.is_ok() && !batch.is_control() {
             result = visit_all(batch);

@@ -27,6 +27,7 @@ impl Watch {
         let (ended, _ends) = Shutdown::scoped();
         let watch =
             Watch { network: network.clone(), ids: Arc::new(topics.collect()), deleted: Shutdown::new(), _ends };
+
         let network = network.clone();
         let ids = watch.ids.clone();
         let deleted = watch.deleted.clone();

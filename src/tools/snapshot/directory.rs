@@ -132,6 +132,7 @@ pub(super) fn files(fs: &dyn FileSystem, root: &Path) -> Result<Vec<String>, Cop
         names
             .extend(inside.into_iter().filter(|file| !file.is_dir).map(|file| format!("{}/{}", entry.name, file.name)));
     }
+
     names.retain(|name| name != MANIFEST);
     names.sort_unstable();
     Ok(names)

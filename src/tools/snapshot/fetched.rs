@@ -115,13 +115,16 @@ pub fn fetch_snapshot(
 ) -> Result<Manifest, FetchedError> {
     let workspace = directory::begin(fs, path)?;
     let node = rules::node_id(values);
+
     let mut image = MetadataImage::default();
     plan::bootstrap(1).iter().try_for_each(|record| image.apply(record))?;
     let root = workspace.snapshot_dir();
     fs.create_dir_all(&root).map_err(CopyError::file(&root))?;
+
     let mut fetched =
         SnapshotWriter { fs, admin, node, now, copy: AssembledLogDir::new(image, &root), topics: BTreeMap::new() };
     fetched.write(topics, &mut mask, values)?;
+
     let origin = admin.network().view().cluster_id.clone().unwrap_or_else(|| Uuid::random().to_string());
     Ok(fetched.copy.publish(fs, workspace, (&origin, mask.is_some()), node, values, now)?)
 }
@@ -293,12 +296,13 @@ impl SnapshotWriter<'_> {
         let mut topics = match topics {
             None => self.wait(self.admin.list_topics(false))?,
             Some(names) => {
-                let each = self.wait(self.admin.describe_topics(names))?;
+                let described = self.wait(self.admin.describe_topics(names))?;
                 let is_wanted =
                     |topic: &Result<_, _>| is_first || !topic.as_ref().is_err_and(ClientError::is_missing_topic);
-                each.into_iter().map(|(_, topic)| topic).filter(is_wanted).collect::<Result<Vec<_>, _>>()?
+                described.into_iter().map(|(_, topic)| topic).filter(is_wanted).collect::<Result<Vec<_>, _>>()?
             }
         };
+
         topics.sort_by(|a, b| a.name.cmp(&b.name));
         topics.dedup_by(|a, b| a.name == b.name);
         Ok(topics)
@@ -384,7 +388,8 @@ impl SnapshotWriter<'_> {
     ) -> Result<BTreeMap<TopicPartition, PartitionObservations>, FetchedError> {
         let ends = self.wait(offsets(self.admin, partitions(topics), LATEST))?;
         let starts = self.wait(offsets(self.admin, partitions(topics), EARLIEST))?;
-        let mut all = BTreeMap::new();
+
+        let mut observations = BTreeMap::new();
         for ((id, end), start) in ends.into_iter().zip(starts.into_values()) {
             let Some(&FetchedTopic { source_id, copy_id, .. }) = self.topics.get(&id.topic) else { continue };
             let source =
@@ -392,11 +397,12 @@ impl SnapshotWriter<'_> {
             let source = source.until(stop);
             let part =
                 PartitionSource { source, topic_id: copy_id, recent: before.get(&id).copied().unwrap_or(end), id };
-            let found = self.add_partition(&part, start.min(end)..end, mask)?;
-            self.topics.entry(part.id.topic.clone()).and_modify(|topic| topic.has_gaps |= found.has_gaps);
-            all.insert(part.id, found);
+
+            let observed = self.add_partition(&part, start.min(end)..end, mask)?;
+            self.topics.entry(part.id.topic.clone()).and_modify(|topic| topic.has_gaps |= observed.has_gaps);
+            observations.insert(part.id, observed);
         }
-        Ok(all)
+        Ok(observations)
     }
 
     /// Returns a message for each kind of inconsistency that concurrent changes may have caused in a round.
@@ -436,6 +442,7 @@ impl SnapshotWriter<'_> {
             ));
             return Ok(());
         }
+
         self.add_topic(&topic)?;
         self.add_new_records(&[topic], &CheckpointOffsets::new(), &Shutdown::new(), mask).map(drop)
     }

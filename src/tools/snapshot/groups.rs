@@ -68,6 +68,7 @@ impl Groups {
         let metrics = ResourceType::ClientMetrics as i8;
         let request = ListConfigResourcesRequest { resource_types: vec![groups, metrics] };
         let Ok(response) = admin.network().call_any(&request).await else { return BTreeSet::new() };
+
         if response.error_code != ErrorCode::NONE {
             self.notes.push(format!(
                 "the snapshot does not include configs of groups that were never used: {}",
@@ -77,6 +78,7 @@ impl Groups {
         if response.config_resources.iter().any(|resource| resource.resource_type == metrics) {
             self.notes.push("the snapshot does not include client metrics subscriptions".to_owned());
         }
+
         let found = response.config_resources.into_iter().filter(|resource| resource.resource_type == groups);
         found.map(|resource| resource.resource_name.to_string()).collect()
     }
@@ -110,8 +112,8 @@ impl Groups {
                      permission"
                 ));
             }
-            let own = configs.into_iter().flatten().filter(|config| config.source == GROUP_CONFIG_SOURCE);
-            self.configs.extend(own.filter_map(|config| Some((id.to_owned(), config.name, config.value?))));
+            let overrides = configs.into_iter().flatten().filter(|config| config.source == GROUP_CONFIG_SOURCE);
+            self.configs.extend(overrides.filter_map(|config| Some((id.to_owned(), config.name, config.value?))));
         }
         Ok(())
     }

@@ -54,6 +54,7 @@ impl<'a, 'p> Walk<'a, 'p> {
         let masked = Vec::with_capacity(text.len());
         let tokens = with_tokens.then(Vec::new);
         let mut walk = Walk { json, masked, copied: 0, pseudonym, found: BTreeSet::new(), tokens, is_deep: false };
+
         match walk.value(fields, false, 0).and_then(|()| walk.json.end()) {
             Some(()) => Ok(walk),
             None if walk.is_deep => Err(format!("it is nested deeper than {MAX_DEPTH}")),

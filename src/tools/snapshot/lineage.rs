@@ -82,6 +82,7 @@ pub fn origin_in_store(name: &str, topic: &RemoteStorageTopic) -> TopicOrigin {
         let epochs = state.segments.iter().flat_map(|segment| segment.epochs.iter().map(|(epoch, _)| *epoch));
         epochs.fold(state.leader_epoch, i32::max)
     };
+
     let count = topic.partitions.keys().max().map_or(0, |last| last + 1);
     let end = |index| topic.partitions.get(&index).map_or(0, |state| state.end().unwrap_or(state.log_start));
     TopicOrigin {
@@ -154,10 +155,11 @@ impl AssembledLogDir {
                 origins.push((topic.name.clone(), mirror::earlier_ids(origin, source).map(str::to_owned)));
             }
         }
+
         for (topic, origin) in origins {
             self.image.set_config((ResourceType::Topic, &topic), key::MIRROR_ORIGIN.name(), origin.as_deref())?;
-            for own in [key::MIRROR_SOURCE, key::MIRROR_STATE, key::MIRROR_SYNCED_MS, key::MIRROR_CONFIGS] {
-                self.image.set_config((ResourceType::Topic, &topic), own.name(), None)?;
+            for mirror_key in [key::MIRROR_SOURCE, key::MIRROR_STATE, key::MIRROR_SYNCED_MS, key::MIRROR_CONFIGS] {
+                self.image.set_config((ResourceType::Topic, &topic), mirror_key.name(), None)?;
             }
         }
         Ok(())

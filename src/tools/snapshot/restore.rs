@@ -196,11 +196,11 @@ impl Restoring<'_> {
     fn replicas(&self, manifest: &Manifest, topic: &str, index: i32) -> Vec<NodeId> {
         let nodes = &self.options.nodes;
         let index = usize::try_from(index).unwrap_or(0);
-        let known = manifest.replicas.get(topic).and_then(|partitions| partitions.get(index));
-        match known {
-            Some(known) if !known.is_empty() && known.iter().all(|id| nodes.contains(id)) => known.clone(),
-            known => {
-                let count = known.map_or(1, Vec::len).clamp(1, nodes.len());
+        let original = manifest.replicas.get(topic).and_then(|partitions| partitions.get(index));
+        match original {
+            Some(original) if !original.is_empty() && original.iter().all(|id| nodes.contains(id)) => original.clone(),
+            original => {
+                let count = original.map_or(1, Vec::len).clamp(1, nodes.len());
                 (0..count).map(|replica| nodes[(index + replica) % nodes.len()]).collect()
             }
         }

@@ -67,12 +67,14 @@ pub fn seconds(name: &str, value: &Bound<'_, PyAny>) -> PyResult<f64> {
     if value.is_exact_instance_of::<PyFloat>() || value.is_exact_instance_of::<PyInt>() {
         return value.extract();
     }
+
     let value = &plain(value)?;
     if let Ok(text) = value.cast::<PyString>() {
         let text = text.to_str()?;
         let seconds = units::millis(text).map(|millis| millis / 1e3).or_else(|| text.trim().parse().ok());
         return seconds.ok_or_else(|| refused(name, value, DURATION));
     }
+
     match value.getattr_opt("total_seconds")? {
         Some(total) => total.call0()?.extract(),
         None => extracted(name, value, DURATION),
@@ -268,6 +270,7 @@ fn each<'py, T>(
     if is_one {
         return Ok(vec![convert(name, value)?]);
     }
+
     // Reject mappings, because iterating over one would silently ignore its values.
     let is_list = !value.is_instance_of::<PyString>() && value.cast::<PyMapping>().is_err();
     let items = value.try_iter().ok().filter(|_| is_list);
@@ -294,10 +297,12 @@ pub fn settings<'py>(name: &str, value: &Bound<'py, PyAny>) -> PyResult<Config<'
     if !is_path(value)? {
         return Err(refused(name, value, &format!("{SETTINGS}, or the path of a properties file")));
     }
+
     let path = path(name, value)?;
     let path = path.to_string_lossy();
     let bytes = files::read(name, &path).map_err(|error| errors::invalid(error.to_string()))?;
     let pairs = properties::read(&bytes).map_err(|error| errors::invalid(format!("{name} is {path}: {error}")))?;
+
     let dict = PyDict::new(value.py());
     pairs.into_iter().try_for_each(|(key, value)| dict.set_item(key, value))?;
     Ok(Config(dict))

@@ -130,6 +130,7 @@ impl Table {
         let name = commit_name(self.next_version());
         let partitioning = self.metadata.partitioning();
         let mut files = DataFileSet::new(self.dir().clone(), name.clone(), columns(&from.metadata), partitioning);
+
         for entry in from.entries(&from.manifests()).await? {
             let content = from.dir().get(&entry.file.path).await?;
             let schema = from.metadata.schema();
@@ -141,6 +142,7 @@ impl Table {
                 files.files.push(DataFile { path: self.dir().url_of(&name), ..written.file });
             }
         }
+
         self.commit(Change::new(files, limits.ends.clone(), BTreeMap::new()), now).await
     }
 }

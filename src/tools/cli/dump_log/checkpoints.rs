@@ -25,6 +25,7 @@ pub(super) fn dump_transactions(path: &Path, fields: &mut Fields<'_>, findings: 
         fields.add("lastStableOffset", Value::Int(txn.last_stable_offset))?;
         fields.end()?;
     }
+
     findings.summary = format!(", {}", counted(aborted.len() as u64, "aborted transaction", "aborted transactions"));
     Ok(())
 }
@@ -63,6 +64,7 @@ pub(super) fn dump_history(path: &Path, fields: &mut Fields<'_>, findings: &mut 
             fields.end()?;
         }
     }
+
     findings.summary = format!(", {}", counted(producers.len() as u64, "producer", "producers"));
     Ok(())
 }
@@ -85,6 +87,7 @@ pub(super) fn dump_epochs(path: &Path, fields: &mut Fields<'_>, findings: &mut F
         fields.add("startOffset", Value::Int(entry.start_offset))?;
         fields.end()?;
     }
+
     findings.summary = format!(", {}", counted(epochs.entries().len() as u64, "epoch", "epochs"));
     Ok(())
 }
@@ -96,6 +99,7 @@ pub(super) fn dump_offsets(path: &Path, fields: &mut Fields<'_>, findings: &mut 
         bytes if bytes.is_empty() => checkpoint::CheckpointOffsets::new(),
         bytes => checkpoint::decode(&bytes)?,
     };
+
     for (partition, offset) in &offsets {
         fields.begin("offset", "")?;
         fields.add("topic", Value::Word(&partition.topic))?;
@@ -103,6 +107,7 @@ pub(super) fn dump_offsets(path: &Path, fields: &mut Fields<'_>, findings: &mut 
         fields.add("offset", Value::Int(*offset))?;
         fields.end()?;
     }
+
     findings.summary = format!(", {}", counted(offsets.len() as u64, "partition", "partitions"));
     Ok(())
 }

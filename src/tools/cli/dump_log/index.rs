@@ -24,6 +24,7 @@ fn read(path: &Path, entry_len: usize, findings: &mut Findings) -> Result<(Offse
     if extra != 0 {
         findings.problems.push(format!("found {extra} bytes after the last complete entry"));
     }
+
     let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     bytes.truncate(used.next_multiple_of(entry_len).min(bytes.len() - extra));
     Ok((base, bytes))

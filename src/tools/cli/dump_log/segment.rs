@@ -325,6 +325,7 @@ impl OffsetOrderCheck {
                 self.end
             ));
         }
+
         self.end = last;
         self.first = self.first.or(Some(base));
         if !records {

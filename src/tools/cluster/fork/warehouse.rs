@@ -45,6 +45,7 @@ impl Warehouses<'_> {
             Some(files) => self.segments(files).await.map_err(failed)?,
             None => HashSet::new(),
         };
+
         let shared = run_blocking(|| self.share_all(&segments, image));
         if let Some(files) = files {
             files.delete_cluster(self.fork).await.map_err(failed)?;
@@ -67,6 +68,7 @@ impl Warehouses<'_> {
         for cluster in self.list(Path::new(""))?.into_iter().filter(|entry| entry.is_dir && entry.name != TABLES) {
             self.share(Path::new(&cluster.name), &|name| cluster.name == self.fork || segments.contains(name))?;
         }
+
         let origins: Vec<TopicOrigin> = image.topics().filter_map(|topic| image.origin_of(&topic.name)).collect();
         let incarnations = origins
             .iter()
@@ -76,6 +78,7 @@ impl Warehouses<'_> {
             incarnations.map(|incarnation| (incarnation.cluster_id, incarnation.topic_id.to_string())).unzip();
         clusters.insert(self.origin.to_owned());
         ids.extend(image.topics().map(|topic| topic.id.to_string()));
+
         clusters.iter().try_for_each(|cluster| self.share_tables(cluster, &ids))
     }
 

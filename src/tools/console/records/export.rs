@@ -126,6 +126,7 @@ impl Export {
             if !records.is_empty() {
                 return Ok(Some(self.format.lines(&records)));
             }
+
             let Some(rest) = self.rest else { return Ok(None) };
             self.search.next = Some(Cursor { positions: Vec::new(), rest: Some(rest) }.to_string());
             (self.reader, self.rest) = Export::reader(&self.console, &self.topic, &self.search).await?;

@@ -169,6 +169,7 @@ fn nearest(listed: HashMap<i32, ListedOffset>, is_newest: bool) -> Vec<i32> {
     } else {
         listed.sort_by_key(|(index, found)| (found.timestamp, *index));
     }
+
     let mut nearest: Vec<i32> = listed.into_iter().take(MAX_PARTITIONS).map(|(index, _)| index).collect();
     nearest.sort_unstable();
     nearest

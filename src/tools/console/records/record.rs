@@ -77,12 +77,14 @@ impl Data {
         let size = bytes.len();
         let is_cut = bytes.len() > max_bytes;
         let shown = &bytes[..size.min(max_bytes)];
+
         let text = match str::from_utf8(shown) {
             Ok(text) => Some(text),
             // The text is valid, except that truncation split its last character.
             Err(error) if is_cut && error.error_len().is_none() => str::from_utf8(&shown[..error.valid_up_to()]).ok(),
             Err(_) => None,
         };
+
         let base64 = if text.is_none() { Some(STANDARD.encode(shown)) } else { None };
         Data { text: text.map(str::to_owned), base64, size, is_cut }
     }
@@ -136,6 +138,7 @@ impl Encoded {
     ) -> Result<Option<(Data, String)>, String> {
         let Ok((key, framed)) = framing::split(&self.bytes, self.header.as_deref()) else { return Ok(None) };
         let schema = registry.schema_of(&key, subject).await.map_err(|error| format!("{key}: {error}"))?;
+
         let text =
             json_text(&schema.parsed, framed).map_err(|reason| format!("{key} does not match the data: {reason}"))?;
         if matches!(*schema.parsed, ParsedSchema::Json(_))
@@ -143,6 +146,7 @@ impl Encoded {
         {
             return Err(format!("{key} does not match the data: {error}"));
         }
+
         let data = Data::new(text.as_bytes(), limits.bytes);
         let size = if data.is_cut { data.size } else { self.bytes.len() };
         Ok(Some((Data { size, ..data }, key.to_string())))

@@ -84,6 +84,7 @@ impl DiffOptions {
         if ours.value == theirs.value || fields.is_empty() {
             return ours.value == theirs.value;
         }
+
         let [ours, theirs] = [ours, theirs].map(|record| json::tokens_without(record.value.as_deref()?, &fields));
         ours.is_some() && ours == theirs
     }
@@ -133,6 +134,7 @@ impl DiffOptions {
             }
             None => (None, [ours, theirs].map(|record| record.map(|record| text(record.value.as_ref())))),
         };
+
         let (partition, offset) = ours.or(theirs).map(|record| (record.partition, record.offset)).unzip();
         Some(Difference { what: "record", partition, offset, name, here, there, ..Difference::default() })
     }

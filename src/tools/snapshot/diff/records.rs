@@ -91,22 +91,24 @@ fn compare_keys(
     mut ours: Rows,
     mut theirs: Rows,
     options: &DiffOptions,
-    found: &mut Vec<Difference>,
+    differences: &mut Vec<Difference>,
 ) -> Result<(), DiffError> {
     let mut by_key: HashMap<Option<Vec<u8>>, VecDeque<Record>> = HashMap::new();
     while let Some(record) = theirs.next()? {
         by_key.entry(record.key.clone()).or_default().push_back(record);
     }
-    while found.len() < options.limit
+
+    while differences.len() < options.limit
         && let Some(record) = ours.next()?
     {
         let other = by_key.get_mut(&record.key).and_then(VecDeque::pop_front);
-        found.extend(options.compare(Some(&record), other.as_ref()));
+        differences.extend(options.compare(Some(&record), other.as_ref()));
     }
-    let mut left: Vec<Record> = by_key.into_values().flatten().collect();
-    left.sort_unstable_by_key(|record| (record.partition, record.offset));
-    let room = options.limit.saturating_sub(found.len());
-    found.extend(left.iter().take(room).filter_map(|record| options.compare(None, Some(record))));
+
+    let mut unmatched: Vec<Record> = by_key.into_values().flatten().collect();
+    unmatched.sort_unstable_by_key(|record| (record.partition, record.offset));
+    let remaining = options.limit.saturating_sub(differences.len());
+    differences.extend(unmatched.iter().take(remaining).filter_map(|record| options.compare(None, Some(record))));
     Ok(())
 }
 
@@ -130,12 +132,14 @@ fn unshared(ours: Range<Offset>, theirs: Range<Offset>, shared: &[Range<Offset>]
         let begins_equally = ours.start == theirs.start || range.start >= ours.start.max(theirs.start);
         begins_equally && range.end <= ours.end.min(theirs.end)
     };
+
     let mut from = ours.start.min(theirs.start);
     let mut unshared = Vec::new();
     for range in shared.iter().filter(is_visible) {
         unshared.push(from..range.start);
         from = from.max(range.end);
     }
+
     unshared.push(from..ours.end.max(theirs.end));
     unshared.retain(|range| !range.is_empty());
     unshared
