@@ -251,7 +251,8 @@ impl RecordSender<'_> {
         }
     }
 
-    /// Sends the complete records in `block`. Trailing bytes are saved in `partial_record` and prepended to the next block.
+    /// Sends the complete records in `block`. Trailing bytes are saved in `partial_record` and prepended to the next
+    /// block.
     async fn block(&mut self, partial_record: &mut Vec<u8>, mut block: Vec<u8>) -> Result<(), Failure> {
         if !partial_record.is_empty() {
             partial_record.append(&mut block);
@@ -268,7 +269,7 @@ impl RecordSender<'_> {
         partial_record.extend_from_slice(&block[start..]);
 
         let limit = self.producer.config().max_request_size;
-        if rest.len() > limit {
+        if partial_record.len() > limit {
             self.settle().await?;
             let number = self.written + 1;
             return Err(Failure::Message(format!(

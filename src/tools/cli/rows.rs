@@ -125,7 +125,8 @@ impl RowWriter {
 /// Returns the rows as JSON, one object per line.
 fn lines(batch: &RecordBatch) -> Result<Vec<u8>, ArrowError> {
     let columns: Vec<ArrayRef> = batch.columns().iter().map(readable).collect::<Result<_, _>>()?;
-    let fields = batch.schema().fields().iter().zip(&columns).map(retyped).collect::<Fields>();
+    let fields =
+        batch.schema().fields().iter().zip(&columns).map(|(field, column)| retyped(field, column)).collect::<Fields>();
     let objects = ObjectEncoder::new(&fields, &columns, Style::Arrow.into());
     let objects = objects.ok_or_else(|| ArrowError::JsonError("a column type is missing".into()))?;
 

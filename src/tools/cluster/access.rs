@@ -158,10 +158,11 @@ impl ClusterAccess {
             settings.set("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer");
         }
 
-        let others = settings.get("super.users").unwrap_or_default();
-        let all: Vec<String> = others.split(';').filter(|user| !user.is_empty()).map(str::to_owned).collect();
-        let own = vec![format!("User:{OWN_USER}")];
-        settings.set("super.users", &[all, own].concat().join(";"));
+        let configured = settings.get("super.users").unwrap_or_default();
+        let mut super_users: Vec<String> =
+            configured.split(';').filter(|user| !user.is_empty()).map(str::to_owned).collect();
+        super_users.push(format!("User:{OWN_USER}"));
+        settings.set("super.users", &super_users.join(";"));
         Ok(())
     }
 

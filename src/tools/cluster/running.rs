@@ -284,15 +284,7 @@ impl BoundBroker {
         let advertised = endpoints.iter().map(|endpoint| (endpoint.host.to_string(), endpoint.port)).collect();
         let plaintext = listener::SecurityProtocol::Plaintext.code();
         let is_plaintext = endpoints.first().is_some_and(|endpoint| endpoint.security_protocol == plaintext);
-        let joined = tokio::select! {
-            joined = broker.join(endpoints) => joined.map_err(StartError::Join),
-            Some(reason) = broker.controller().superseded() => {
-                Err(StartError::Join(ApiError::new(ErrorCode::INCONSISTENT_VOTER_SET, reason)))
-            }
-            cause = broker.node().shutdown.supervisor().failed() => Err(BrokerStartError::Panicked(cause).into()),
-            () = stopped => Err(StartError::Stopped),
-        };
-
+        let joined = join_cluster(&broker, endpoints, stopped).await;
         if let Err(error) = joined.and_then(|()| check_listeners(&broker, &clients)) {
             broker.stop(false).await?;
             return Err(error);
@@ -608,4 +600,20 @@ fn check_listeners(broker: &Arc<Broker>, clients: &[Server]) -> Result<(), Start
 
     let checked = clients.iter().try_for_each(Server::check).and_then(|()| broker.check_certificates());
     checked.map_err(|error| StartError::Listeners(error.0))
+}
+
+/// Registers the broker with the cluster. Fails early if the node is superseded, a task panics, or `stopped` completes.
+async fn join_cluster(
+    broker: &Arc<Broker>,
+    endpoints: Vec<BrokerEndpoint>,
+    stopped: impl Future<Output = ()>,
+) -> Result<(), StartError> {
+    tokio::select! {
+        joined = broker.join(endpoints) => joined.map_err(StartError::Join),
+        Some(reason) = broker.controller().superseded() => {
+            Err(StartError::Join(ApiError::new(ErrorCode::INCONSISTENT_VOTER_SET, reason)))
+        }
+        cause = broker.node().shutdown.supervisor().failed() => Err(BrokerStartError::Panicked(cause).into()),
+        () = stopped => Err(StartError::Stopped),
+    }
 }

@@ -278,7 +278,7 @@ impl ServiceState {
         let now = self.clock.monotonic();
         let cached = client.known.lock().clone();
         if let Some((_, principal, _)) =
-            cached.filter(|(cached, _, at)| cached == header && now < *at + LOGIN_CACHE_TTL)
+            cached.filter(|(cached_header, _, at)| cached_header == header && now < *at + LOGIN_CACHE_TTL)
         {
             return Some(principal);
         }

@@ -43,7 +43,7 @@ pub(super) async fn get(
         documentation: entry.documentation,
     });
     let mut rows: Vec<ConfigRow> = rows.collect();
-    rows.sort_by(|a, b| (!a.is_own, &a.name).cmp(&(!b.is_own, &b.name)));
+    rows.sort_by(|left, right| (!left.is_own, &left.name).cmp(&(!right.is_own, &right.name)));
     Ok(Json(rows))
 }
 

@@ -37,7 +37,10 @@ pub(super) fn walk_records(
     let mut result = Ok(());
     let mut visit_all = |batch: &Batch<'_>| -> Result<(), TruncateToTimeError> {
         for record in batch.body(MAX_DECOMPRESSED_BYTES)?.iter() {
-            Some(record?).iter().filter(|record| record.offset >= offset).for_each(&mut visit);
+            let record = record?;
+            if record.offset >= offset {
+                visit(&record);
+            }
         }
         Ok(())
     };

@@ -128,9 +128,9 @@ pub(super) fn files(fs: &dyn FileSystem, root: &Path) -> Result<Vec<String>, Cop
             continue;
         }
         let dir = root.join(&entry.name);
-        let inside = list(fs, &dir)?;
-        names
-            .extend(inside.into_iter().filter(|file| !file.is_dir).map(|file| format!("{}/{}", entry.name, file.name)));
+        for file in list(fs, &dir)?.into_iter().filter(|file| !file.is_dir) {
+            names.push(format!("{}/{}", entry.name, file.name));
+        }
     }
 
     names.retain(|name| name != MANIFEST);

@@ -18,8 +18,8 @@ use strandline_scan::{Binary, KafkaFetchSource, ScanError, ScanOptions, ScanRead
 use super::record::{OFFSET, Record};
 use super::{DiffError, DiffOptions, Difference};
 
-/// Adds the differing records of a partition to `differences`, up to the limit. `shared` are the offset ranges that both
-/// clusters store in the same files.
+/// Adds the differing records of a partition to `differences`, up to the limit. `shared` are the offset ranges that
+/// both clusters store in the same files.
 pub(super) fn compare(
     here: &Admin,
     there: &Admin,
@@ -72,8 +72,8 @@ fn retry_on_deletion(
     }
 }
 
-/// Adds the differing records of a topic to `differences`, up to the limit, matching each key's records in order. The second
-/// cluster's records are held in memory.
+/// Adds the differing records of a topic to `differences`, up to the limit, matching each key's records in order. The
+/// second cluster's records are held in memory.
 pub(super) fn compare_by_key(
     here: &Admin,
     there: &Admin,
