@@ -107,7 +107,7 @@ impl Child {
     }
 
     /// Sends a command and waits for the response.
-    pub(super) async fn ask(&self, message: ToChild) -> Result<FromChild, Gone> {
+    pub(super) async fn call(&self, message: ToChild) -> Result<FromChild, Gone> {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let (sender, answer) = oneshot::channel();
         self.pending.lock().as_mut().ok_or(Gone)?.insert(id, sender);

@@ -35,7 +35,7 @@ impl Child {
         Err(io::Error::new(io::ErrorKind::Unsupported, "on Windows, the brokers of a cluster run only in threads"))
     }
 
-    pub(super) async fn ask(&self, _: ToChild) -> Result<FromChild, Gone> {
+    pub(super) async fn call(&self, _: ToChild) -> Result<FromChild, Gone> {
         Err(Gone)
     }
 

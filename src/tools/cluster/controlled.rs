@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use super::network::Network;
-use super::orders::{Answer, Bound, FromChild, Order, OrderTarget, ProcessLine, StartupInfo, ToChild};
+use super::orders::{Bound, BrokerCommand, BrokerReply, CommandTarget, FromChild, ProcessLine, StartupInfo, ToChild};
 use super::running::{BoundBroker, RunningBroker, StartError};
 use super::settings::BrokerSettings;
 
@@ -42,7 +42,7 @@ pub async fn serve_for_parent(terminated: impl Future<Output = ()>) -> Result<()
     #[cfg(target_os = "linux")]
     rustix::process::set_parent_process_death_signal(Some(super::child::Signal::KILL)).map_err(io::Error::from)?;
 
-    let (sender, mut orders) = mpsc::unbounded_channel();
+    let (sender, mut requests) = mpsc::unbounded_channel();
     let target = Arc::new(Mutex::default());
     let reader_target = target.clone();
     Supervisor::default().spawn_thread("strandline-orders", move || listen(&sender, &reader_target))?;
@@ -53,13 +53,13 @@ pub async fn serve_for_parent(terminated: impl Future<Output = ()>) -> Result<()
         Controlled { network, settings, disk: DiskFaults::default(), stage: Stage::Begun, died: None, target };
 
     tokio::pin!(terminated);
-    let (order, hand_over) = loop {
+    let (request, hand_over) = loop {
         tokio::select! {
             () = &mut terminated => break (None, true),
             reason = died(&mut child.died) => return Err(ControlError::Died(reason)),
-            order = orders.recv() => match order {
+            request = requests.recv() => match request {
                 Some(ProcessLine { id, message: ToChild::Stop }) => break (Some(id), false),
-                Some(order) => child.execute(order).await?,
+                Some(request) => child.execute(request).await?,
                 // Stdin has closed, so the reader thread is about to kill the process.
                 None => std::future::pending().await,
             },
@@ -72,49 +72,49 @@ pub async fn serve_for_parent(terminated: impl Future<Output = ()>) -> Result<()
         Stage::Begun | Stage::Bound(_) => Ok(()),
     };
     let stopped = stopped.map_err(StartError::Open);
-    if let Some(id) = order {
+    if let Some(id) = request {
         reply(id, stopped.as_ref().map_or_else(StartError::report, |()| FromChild::Stopped))?;
     }
     Ok(stopped?)
 }
 
 /// The running broker, or `None` until it has started.
-type Running = Arc<Mutex<Option<OrderTarget>>>;
+type Running = Arc<Mutex<Option<CommandTarget>>>;
 
 /// Reads the parent's commands, and kills this process when the parent exits.
-fn listen(orders: &mpsc::UnboundedSender<ProcessLine<ToChild>>, running: &Running) {
+fn listen(requests: &mpsc::UnboundedSender<ProcessLine<ToChild>>, running: &Running) {
     let mut lines = io::stdin().lock().lines().map_while(Result::ok);
-    let mut next_order = || {
+    let mut next_request = || {
         loop {
             let line = lines.next()?;
             match serde_json::from_str::<ProcessLine<ToChild>>(&line) {
-                Ok(order) => return Some(order),
+                Ok(request) => return Some(request),
                 Err(error) => tracing::error!(%line, %error, "cannot read a command of the parent process"),
             }
         }
     };
 
-    while let Some(order) = next_order() {
-        match (&order.message, running.lock().clone()) {
+    while let Some(request) = next_request() {
+        match (&request.message, running.lock().clone()) {
             (ToChild::Lock, Some(target)) => {
                 let (cut, unlock) = BrokerSnapshot::capture(target.broker.replicas(), || {
                     // If this fails, the parent has exited, and the next read hits EOF.
-                    let _ = reply(order.id, FromChild::Did(Answer::Done));
+                    let _ = reply(request.id, FromChild::Did(BrokerReply::Done));
                     loop {
-                        match next_order() {
+                        match next_request() {
                             Some(ProcessLine { id, message: ToChild::Unlock }) => break Some(id),
-                            Some(other) => drop(orders.send(other)),
+                            Some(other) => drop(requests.send(other)),
                             None => break None,
                         }
                     }
                 });
                 *target.cut.lock() = Some(cut);
-                let _ = unlock.map(|id| reply(id, FromChild::Did(Answer::Done)));
+                let _ = unlock.map(|id| reply(id, FromChild::Did(BrokerReply::Done)));
             }
             (ToChild::Lock | ToChild::Unlock, _) => {
-                let _ = reply(order.id, FromChild::Did(Answer::Done));
+                let _ = reply(request.id, FromChild::Did(BrokerReply::Done));
             }
-            _ => drop(orders.send(order)),
+            _ => drop(requests.send(request)),
         }
     }
 
@@ -145,7 +145,7 @@ async fn died(death: &mut Option<UnexpectedExit>) -> String {
 enum Stage {
     Begun,
     Bound(Box<BoundBroker>),
-    Runs(RunningBroker, OrderTarget),
+    Runs(RunningBroker, CommandTarget),
 }
 
 struct Controlled {
@@ -159,8 +159,8 @@ struct Controlled {
 }
 
 impl Controlled {
-    async fn execute(&mut self, order: ProcessLine<ToChild>) -> Result<(), ControlError> {
-        let result = match order.message {
+    async fn execute(&mut self, request: ProcessLine<ToChild>) -> Result<(), ControlError> {
+        let result = match request.message {
             ToChild::Bind { properties, durable, cluster_id, disk, has_metrics, http } => {
                 self.settings.properties = properties;
                 self.settings.durable = durable;
@@ -173,13 +173,13 @@ impl Controlled {
             }
             ToChild::Start(birth) => self.start(birth).await.map(FromChild::Started),
             ToChild::Do(command) => {
-                return Ok(self.answer(order.id, command)?);
+                return Ok(self.answer(request.id, command)?);
             }
             // The stdin reader thread handles `Lock` and `Unlock`, and the main loop handles `Stop`.
             ToChild::Stop | ToChild::Lock | ToChild::Unlock => return Ok(()),
         };
 
-        reply(order.id, result.as_ref().map_or_else(StartError::report, Clone::clone))?;
+        reply(request.id, result.as_ref().map_or_else(StartError::report, Clone::clone))?;
         result?;
         Ok(())
     }
@@ -208,21 +208,21 @@ impl Controlled {
 
         let network = self.network.clone();
         let disk = self.disk.clone();
-        let target = OrderTarget { broker: running.broker().clone(), network, disk, cut: Arc::default() };
+        let target = CommandTarget { broker: running.broker().clone(), network, disk, cut: Arc::default() };
         *self.target.lock() = Some(target.clone());
         self.stage = Stage::Runs(running, target);
         Ok(bootstrap)
     }
 
     /// Starts a command immediately. If it does not complete on the first poll, a background task sends the response.
-    fn answer(&self, id: u64, order: Order) -> io::Result<()> {
+    fn answer(&self, id: u64, command: BrokerCommand) -> io::Result<()> {
         let Stage::Runs(_, target) = &self.stage else {
             return reply(id, StartError::Listeners("it is not running yet".to_owned()).report());
         };
 
         let supervisor = target.broker.node().shutdown.supervisor().clone();
         let target = target.clone();
-        let mut execution = Box::pin(async move { target.execute(order).await });
+        let mut execution = Box::pin(async move { target.execute(command).await });
         if let Some(answer) = (&mut execution).now_or_never() {
             return reply(id, FromChild::Did(answer));
         }

@@ -1,8 +1,8 @@
 //! Fault injection for tests: network partitions, disk failures, rejected or interrupted requests, and expired
 //! sessions.
 //!
-//! Each fault is sent as an [`Order`] to the affected brokers. The cluster also stores the faults that survive a broker
-//! restart (link and disk faults), and sends them to each broker at startup.
+//! Each fault is sent as a [`BrokerCommand`] to the affected brokers. The cluster also stores the faults that survive a
+//! broker restart (link and disk faults), and sends them to each broker at startup.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::links::LinkFaults;
 use super::local::{LocalCluster, LocalError, up};
-use super::orders::{Answer, Order};
+use super::orders::{BrokerCommand, BrokerReply};
 
 /// Selects requests for a broker to reject with an error.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,7 +56,7 @@ impl LocalCluster {
     pub async fn change_links(&self, change: impl FnOnce(&mut LinkFaults)) {
         let mut links = self.links.lock().await;
         change(&mut links);
-        let sends = self.members.iter().map(|member| member.runner.send(Order::Links(links.clone())));
+        let sends = self.members.iter().map(|member| member.runner.send(BrokerCommand::Links(links.clone())));
         futures_util::future::join_all(sends).await;
         self.changes.send_replace(());
     }
@@ -73,7 +73,7 @@ impl LocalCluster {
             None => disk.push(fault.clone()),
             Some(_) => up(member)?,
         }
-        member.runner.send(Order::BreakDisk(fault)).await;
+        member.runner.send(BrokerCommand::BreakDisk(fault)).await;
         Ok(())
     }
 
@@ -85,7 +85,7 @@ impl LocalCluster {
         let member = self.member(id)?;
         let mut disk = member.disk.lock().await;
         disk.clear();
-        member.runner.send(Order::HealDisk).await;
+        member.runner.send(BrokerCommand::HealDisk).await;
         Ok(())
     }
 
@@ -106,7 +106,7 @@ impl LocalCluster {
         let fault = self.refusals.fetch_add(1, Ordering::Relaxed);
         let effect = RequestFaultEffect::Refuse(code.code());
         let request_fault = RequestFault { id: fault, api: api as i16, effect, left: times, topic, client_id };
-        self.send_to_running(id, Order::Refuse(request_fault)).await.map(|_| fault)
+        self.send_to_running(id, BrokerCommand::Refuse(request_fault)).await.map(|_| fault)
     }
 
     /// Makes a running broker interrupt matching requests. Returns the fault's id. The fault is cleared when the broker
@@ -119,7 +119,7 @@ impl LocalCluster {
         let fault = self.refusals.fetch_add(1, Ordering::Relaxed);
         let effect = RequestFaultEffect::Interrupt(interruption, selection);
         let request_fault = RequestFault { id: fault, api: api as i16, effect, left: times, topic, client_id };
-        self.send_to_running(id, Order::Refuse(request_fault)).await.map(|_| fault)
+        self.send_to_running(id, BrokerCommand::Refuse(request_fault)).await.map(|_| fault)
     }
 
     /// Starts recording a running broker's requests into an empty log, or stops recording.
@@ -127,7 +127,7 @@ impl LocalCluster {
     /// # Errors
     /// [`LocalError::State`], [`LocalError::Unknown`].
     pub async fn record_requests(&self, id: NodeId, is_on: bool) -> Result<(), LocalError> {
-        self.send_to_running(id, Order::RecordRequests(is_on)).await.map(drop)
+        self.send_to_running(id, BrokerCommand::RecordRequests(is_on)).await.map(drop)
     }
 
     /// Returns a broker's recorded requests, starting at index `start`, or `None` if recording was never enabled.
@@ -135,8 +135,8 @@ impl LocalCluster {
     /// # Errors
     /// [`LocalError::State`], [`LocalError::Unknown`].
     pub async fn requests(&self, id: NodeId, start: u64) -> Result<Option<Vec<RequestLogEntry>>, LocalError> {
-        match self.send_to_running(id, Order::Requests(start)).await? {
-            Answer::Requests(requests) => Ok(requests),
+        match self.send_to_running(id, BrokerCommand::Requests(start)).await? {
+            BrokerReply::Requests(requests) => Ok(requests),
             _ => Ok(None),
         }
     }
@@ -146,12 +146,12 @@ impl LocalCluster {
     /// # Errors
     /// [`LocalError::State`], [`LocalError::Unknown`].
     pub async fn advertise(&self, id: NodeId, release: Option<KafkaRelease>) -> Result<(), LocalError> {
-        self.send_to_running(id, Order::Advertise(release)).await.map(drop)
+        self.send_to_running(id, BrokerCommand::Advertise(release)).await.map(drop)
     }
 
     /// Restores the default advertised API versions on all brokers.
     pub async fn advertise_own_versions(&self) {
-        let sending = self.members.iter().map(|member| member.runner.send(Order::Advertise(None)));
+        let sending = self.members.iter().map(|member| member.runner.send(BrokerCommand::Advertise(None)));
         futures_util::future::join_all(sending).await;
     }
 
@@ -160,11 +160,11 @@ impl LocalCluster {
     /// # Errors
     /// UNKNOWN_MEMBER_ID, or the reason why the group has no coordinator.
     pub async fn end_session(&self, group_id: &str, member_id: &str) -> Result<(), ErrorCode> {
-        let order = Order::EndSession(group_id.to_owned(), member_id.to_owned());
-        let requests = self.responsive().into_iter().map(|member| self.send_to_running(member.id, order.clone()));
+        let command = BrokerCommand::EndSession(group_id.to_owned(), member_id.to_owned());
+        let requests = self.responsive().into_iter().map(|member| self.send_to_running(member.id, command.clone()));
         let responses = futures_util::future::join_all(requests).await;
         let mut codes = responses.into_iter().filter_map(|answer| match answer {
-            Ok(Answer::Code(code)) => Some(ErrorCode::from_code(code)),
+            Ok(BrokerReply::Code(code)) => Some(ErrorCode::from_code(code)),
             _ => None,
         });
         codes.find(|code| *code != ErrorCode::NOT_COORDINATOR).unwrap_or(ErrorCode::COORDINATOR_NOT_AVAILABLE).ok()
@@ -175,7 +175,7 @@ impl LocalCluster {
     /// # Errors
     /// [`LocalError::State`], [`LocalError::Unknown`].
     pub async fn end_refusal(&self, id: NodeId, fault: u64) -> Result<(), LocalError> {
-        self.send_to_running(id, Order::EndRefusal(fault)).await.map(drop)
+        self.send_to_running(id, BrokerCommand::EndRefusal(fault)).await.map(drop)
     }
 
     /// Returns how many more requests the fault will reject, or `None` if it has no limit.
@@ -183,8 +183,8 @@ impl LocalCluster {
     /// # Errors
     /// [`LocalError::NoRefusal`], [`LocalError::State`], [`LocalError::Unknown`].
     pub async fn refusals_left(&self, id: NodeId, fault: u64) -> Result<Option<u64>, LocalError> {
-        match self.send_to_running(id, Order::RefusalsLeft(fault)).await? {
-            Answer::Left(left) => Ok(left),
+        match self.send_to_running(id, BrokerCommand::RefusalsLeft(fault)).await? {
+            BrokerReply::Left(left) => Ok(left),
             _ => Err(LocalError::NoRefusal { id }),
         }
     }
@@ -195,8 +195,8 @@ impl LocalCluster {
     /// [`LocalError::NotRefused`] after `within`; the errors of [`LocalCluster::refusals_left`].
     pub async fn wait_refused(&self, id: NodeId, fault: u64, within: Duration) -> Result<(), LocalError> {
         tokio::select! {
-            answer = self.send_to_running(id, Order::UntilRefused(fault)) => match answer? {
-                Answer::Refused(true) => Ok(()),
+            answer = self.send_to_running(id, BrokerCommand::UntilRefused(fault)) => match answer? {
+                BrokerReply::Refused(true) => Ok(()),
                 _ => Err(LocalError::NoRefusal { id }),
             },
             () = self.clock.sleep(within) => Err(LocalError::NotRefused { id, within }),
@@ -204,7 +204,7 @@ impl LocalCluster {
     }
 
     /// Sends a command to a running broker. Fails if the broker is down, or goes down before it responds.
-    async fn send_to_running(&self, id: NodeId, order: Order) -> Result<Answer, LocalError> {
+    async fn send_to_running(&self, id: NodeId, command: BrokerCommand) -> Result<BrokerReply, LocalError> {
         let member = self.member(id)?;
         up(member)?;
 
@@ -216,7 +216,7 @@ impl LocalCluster {
             }
         };
         tokio::select! {
-            answer = member.runner.ask(order) => answer.ok_or(LocalError::State { id, state: "is not running" }),
+            answer = member.runner.call(command) => answer.ok_or(LocalError::State { id, state: "is not running" }),
             () = ended => Err(LocalError::State { id, state: "is not running anymore" }),
         }
     }

@@ -37,7 +37,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use super::local::{LocalCluster, LocalError, Member, voters};
 use super::members::Roster;
 use super::network::Network;
-use super::orders::{Answer, Bound, Order};
+use super::orders::{Bound, BrokerCommand, BrokerReply};
 use super::runner::{BrokerState, Changes, Runner};
 use warehouse::Warehouses;
 
@@ -293,7 +293,7 @@ impl LocalCluster {
         let running: &Vec<&Member> =
             &self.up().into_iter().filter(|member| member.state() == BrokerState::Running).collect();
         let is_alone = self.members.len() == 1;
-        join_all(running.iter().map(|member| member.runner.ask(Order::PrepareCut))).await;
+        join_all(running.iter().map(|member| member.runner.call(BrokerCommand::PrepareCut))).await;
 
         // A broker that is paused or killed concurrently must not keep the others locked.
         let set_locked = |is_locked: bool| async move {
@@ -313,9 +313,9 @@ impl LocalCluster {
             let dir = part_dir(root, is_alone, member.id);
             let topics = selection.topics.map(<[String]>::to_vec);
             let earlier = selection.earlier.map(Path::to_owned);
-            let order = Order::WriteCut(dir.clone(), topics, earlier, selection.verify);
-            match member.runner.ask(order).await {
-                Some(Answer::Written(led, followed, applied)) => {
+            let command = BrokerCommand::WriteCut(dir.clone(), topics, earlier, selection.verify);
+            match member.runner.call(command).await {
+                Some(BrokerReply::Written(led, followed, applied)) => {
                     if newest.as_ref().is_none_or(|(known, _)| *known < applied) {
                         newest = Some((applied, dir.clone()));
                     }
@@ -323,7 +323,7 @@ impl LocalCluster {
                         followed.into_iter().map(|(topic, index)| TopicPartition::new(topic, index)).collect();
                     parts.push(BrokerCopyParts { broker: member.id, dir, led, followed });
                 }
-                Some(Answer::NotWritten(problem)) => {
+                Some(BrokerReply::NotWritten(problem)) => {
                     return Err(CopyError::File { path: dir, source: std::io::Error::other(problem) }.into());
                 }
                 // The broker has died. Other brokers will take over its partitions.

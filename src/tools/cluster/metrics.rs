@@ -18,14 +18,14 @@ use strandline_metrics::samples::MetricSample;
 use strandline_metrics::table::Metric;
 
 use super::local::LocalCluster;
-use super::orders::{Answer, Order};
+use super::orders::{BrokerCommand, BrokerReply};
 
 impl LocalCluster {
     /// Returns the metrics of each running broker, with its node id.
     pub async fn metrics(&self) -> Vec<(NodeId, Vec<MetricSample>)> {
         let requests = self.responsive().into_iter().map(|member| async {
-            match member.runner.ask(Order::Metrics).await {
-                Some(Answer::Metrics(samples)) => Some((member.id, samples)),
+            match member.runner.call(BrokerCommand::Metrics).await {
+                Some(BrokerReply::Metrics(samples)) => Some((member.id, samples)),
                 _ => None,
             }
         });

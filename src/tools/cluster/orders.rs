@@ -2,8 +2,8 @@
 //! subprocesses use the same commands.
 //!
 //! ```text
-//!  LocalCluster -- Order --> Runner::InProcess ---------------------------------------> OrderTarget::execute
-//!               \- Order --> Runner::Subprocess -- {"id": 7, "order": ...} -- stdin --> OrderTarget::execute
+//!  LocalCluster -- BrokerCommand --> Runner::InProcess ---------------------------------------> CommandTarget::execute
+//!               \- BrokerCommand --> Runner::Subprocess -- {"id": 7, "order": ...} -- stdin --> CommandTarget::execute
 //!                                               <- {"id": 7, "answer": ..} -- stdout --
 //! ```
 //! A subprocess also receives commands to bind, start and stop ([`ToChild`]). Each message is one line of JSON, and
@@ -34,7 +34,7 @@ use super::running::StartError;
 
 /// A command to a running broker.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) enum Order {
+pub(super) enum BrokerCommand {
     /// Set the network faults between brokers.
     Links(LinkFaults),
     /// Add a fault to the disk.
@@ -84,9 +84,9 @@ pub(super) enum Order {
     WriteCut(PathBuf, Option<Vec<String>>, Option<PathBuf>, bool),
 }
 
-/// The response to an [`Order`].
+/// The response to a [`BrokerCommand`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) enum Answer {
+pub(super) enum BrokerReply {
     /// The command was executed.
     Done,
     /// The reason that the cluster is unhealthy, or `None` if it is healthy.
@@ -114,9 +114,9 @@ pub(super) enum Answer {
     NotWritten(String),
 }
 
-/// The target of an [`Order`]: a running broker, with its network and disk faults.
+/// The target of a [`BrokerCommand`]: a running broker, with its network and disk faults.
 #[derive(Debug, Clone)]
-pub(super) struct OrderTarget {
+pub(super) struct CommandTarget {
     pub(super) broker: Arc<Broker>,
     pub(super) network: Arc<Network>,
     pub(super) disk: DiskFaults,
@@ -124,45 +124,51 @@ pub(super) struct OrderTarget {
     pub(super) cut: Arc<Mutex<Option<BrokerSnapshot>>>,
 }
 
-impl OrderTarget {
+impl CommandTarget {
     /// Executes a command.
-    pub(super) async fn execute(&self, order: Order) -> Answer {
-        match order {
-            Order::Links(links) => self.network.set(&links),
-            Order::BreakDisk(fault) => self.disk.add(fault),
-            Order::HealDisk => self.disk.set(Vec::new()),
-            Order::Refuse(fault) => self.broker.request_faults().add(fault),
-            Order::EndRefusal(id) => self.broker.request_faults().end(id),
-            Order::RefusalsLeft(id) => {
-                return self.broker.request_faults().left(id).map_or(Answer::NoRefusal, Answer::Left);
+    pub(super) async fn execute(&self, command: BrokerCommand) -> BrokerReply {
+        match command {
+            BrokerCommand::Links(links) => self.network.set(&links),
+            BrokerCommand::BreakDisk(fault) => self.disk.add(fault),
+            BrokerCommand::HealDisk => self.disk.set(Vec::new()),
+            BrokerCommand::Refuse(fault) => self.broker.request_faults().add(fault),
+            BrokerCommand::EndRefusal(id) => self.broker.request_faults().end(id),
+            BrokerCommand::RefusalsLeft(id) => {
+                return self.broker.request_faults().left(id).map_or(BrokerReply::NoRefusal, BrokerReply::Left);
             }
-            Order::UntilRefused(id) => return Answer::Refused(self.broker.request_faults().until_used(id).await),
-            Order::RecordRequests(is_on) => self.broker.request_log().record(is_on),
-            Order::Requests(start) => return Answer::Requests(self.broker.request_log().since(start)),
-            Order::Advertise(release) => self.broker.advertised_release().set(release),
-            Order::EndSession(group, member) => {
-                return Answer::Code(self.broker.end_session(&group, &member).await.code());
+            BrokerCommand::UntilRefused(id) => {
+                return BrokerReply::Refused(self.broker.request_faults().until_used(id).await);
             }
-            Order::Problem(conditions) => return Answer::Problem(health::check(&self.broker, &conditions).await),
-            Order::UntilHealthy(conditions) => health::until_healthy(&self.broker, &conditions).await,
-            Order::UntilLed(topic, partition, not_in) => {
+            BrokerCommand::RecordRequests(is_on) => self.broker.request_log().record(is_on),
+            BrokerCommand::Requests(start) => return BrokerReply::Requests(self.broker.request_log().since(start)),
+            BrokerCommand::Advertise(release) => self.broker.advertised_release().set(release),
+            BrokerCommand::EndSession(group, member) => {
+                return BrokerReply::Code(self.broker.end_session(&group, &member).await.code());
+            }
+            BrokerCommand::Problem(conditions) => {
+                return BrokerReply::Problem(health::check(&self.broker, &conditions).await);
+            }
+            BrokerCommand::UntilHealthy(conditions) => health::until_healthy(&self.broker, &conditions).await,
+            BrokerCommand::UntilLed(topic, partition, not_in) => {
                 let find = |image: &MetadataImage| health::leader(image, &topic, partition, &not_in);
-                return Answer::Leader(health::until(&self.broker, find).await);
+                return BrokerReply::Leader(health::until(&self.broker, find).await);
             }
-            Order::UntilInSync(topic, conditions) => {
+            BrokerCommand::UntilInSync(topic, conditions) => {
                 health::until(&self.broker, |image| health::in_sync(image, &topic, &conditions)).await;
             }
-            Order::UntilKnown(topics) => health::until(&self.broker, |image| health::known(image, &topics)).await,
-            Order::Metrics => return Answer::Metrics(self.broker.metrics().await.all().collect()),
-            Order::ClusterId => return Answer::ClusterId(self.broker.node().cluster_id.to_string()),
-            Order::PrepareCut => self.broker.prepare_cut().await,
-            Order::WriteCut(dir, topics, earlier, verify) => {
+            BrokerCommand::UntilKnown(topics) => {
+                health::until(&self.broker, |image| health::known(image, &topics)).await
+            }
+            BrokerCommand::Metrics => return BrokerReply::Metrics(self.broker.metrics().await.all().collect()),
+            BrokerCommand::ClusterId => return BrokerReply::ClusterId(self.broker.node().cluster_id.to_string()),
+            BrokerCommand::PrepareCut => self.broker.prepare_cut().await,
+            BrokerCommand::WriteCut(dir, topics, earlier, verify) => {
                 let Some(cut) = self.cut.lock().take() else {
-                    return Answer::NotWritten("the broker has no cut".to_owned());
+                    return BrokerReply::NotWritten("the broker has no cut".to_owned());
                 };
 
                 let broker = self.broker.clone();
-                let writing = move || -> Result<Answer, CopyError> {
+                let writing = move || -> Result<BrokerReply, CopyError> {
                     let fs = files_of(&broker, RealFs::shared());
                     let led = cut.write(fs.as_ref(), &dir, topics.as_deref(), earlier.as_deref())?;
                     if verify {
@@ -175,16 +181,16 @@ impl OrderTarget {
                     write_metadata(fs.as_ref(), &dir, &image, &[], FsyncMode::Lazy, now)?;
 
                     let followed = cut.followed().iter().map(|id| (id.topic.clone(), id.partition));
-                    Ok(Answer::Written(led, followed.collect(), applied))
+                    Ok(BrokerReply::Written(led, followed.collect(), applied))
                 };
                 let written = tokio::task::block_in_place(writing);
-                return written.unwrap_or_else(|error| Answer::NotWritten(error.to_string()));
+                return written.unwrap_or_else(|error| BrokerReply::NotWritten(error.to_string()));
             }
-            Order::UntilFenced(id) => health::until(&self.broker, |image| health::fenced(image, id)).await,
-            Order::UntilActive(id) => health::until(&self.broker, |image| health::active(image, id)).await,
-            Order::Ports(ports) => ports.into_iter().for_each(|(port, id)| self.network.learn(port, id)),
+            BrokerCommand::UntilFenced(id) => health::until(&self.broker, |image| health::fenced(image, id)).await,
+            BrokerCommand::UntilActive(id) => health::until(&self.broker, |image| health::active(image, id)).await,
+            BrokerCommand::Ports(ports) => ports.into_iter().for_each(|(port, id)| self.network.learn(port, id)),
         }
-        Answer::Done
+        BrokerReply::Done
     }
 }
 
@@ -210,8 +216,8 @@ pub(super) enum ToChild {
     Start(StartupInfo),
     /// Stop the broker, without handing over partitions.
     Stop,
-    /// Execute an [`Order`] on the running broker.
-    Do(Order),
+    /// Execute a [`BrokerCommand`] on the running broker.
+    Do(BrokerCommand),
     /// Lock all logs that the broker leads, record their state, and respond. The logs stay locked until
     /// [`ToChild::Unlock`]. Runtime tasks may block on these locks, so the stdin reader thread handles both commands.
     Lock,
@@ -276,7 +282,7 @@ pub(super) enum FromChild {
     /// The response to [`ToChild::Stop`].
     Stopped,
     /// The response to [`ToChild::Do`].
-    Did(Answer),
+    Did(BrokerReply),
     /// The broker failed to bind, start or stop, and is exiting.
     Failed {
         /// Kafka's error code.

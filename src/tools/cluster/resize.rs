@@ -20,7 +20,7 @@ use super::access::CONTROLLERS;
 use super::fork::run_blocking;
 use super::local::{LocalCluster, LocalError, Member, format, voters};
 use super::members::Roster;
-use super::orders::Order;
+use super::orders::BrokerCommand;
 use super::runner::BrokerState;
 
 impl LocalCluster {
@@ -56,7 +56,7 @@ impl LocalCluster {
         let ports: Vec<(u16, NodeId)> = bound.ports.iter().map(|port| (*port, id)).collect();
         self.ports.lock().extend_from_slice(&ports);
         for other in self.members.iter() {
-            other.runner.send(Order::Ports(ports.clone())).await;
+            other.runner.send(BrokerCommand::Ports(ports.clone())).await;
         }
 
         self.members.push(member);
@@ -67,7 +67,7 @@ impl LocalCluster {
 
         let promoted = self.fill_voters(admin, None).await;
         self.write_roster(*next_id)?;
-        self.send_to_all(&Order::UntilActive(id)).await;
+        self.send_to_all(&BrokerCommand::UntilActive(id)).await;
         promoted.map(|()| id)
     }
 

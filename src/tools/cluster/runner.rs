@@ -24,7 +24,7 @@ use tokio::sync::watch;
 
 use super::child::{Child, Gone, Signal};
 use super::network::Network;
-use super::orders::{Answer, Bound, FromChild, Order, OrderTarget, StartupInfo, ToChild};
+use super::orders::{Bound, BrokerCommand, BrokerReply, CommandTarget, FromChild, StartupInfo, ToChild};
 use super::running::{BoundBroker, RunningBroker, StartError};
 use super::settings::BrokerSettings;
 
@@ -175,27 +175,27 @@ impl Runner {
 
     /// Sends a command and waits for the response. Returns `None` if the broker is not running, or stops before it
     /// responds.
-    pub(super) async fn ask(&self, order: Order) -> Option<Answer> {
+    pub(super) async fn call(&self, command: BrokerCommand) -> Option<BrokerReply> {
         match self {
-            Runner::InProcess(in_process) => in_process.ask(order).await,
-            Runner::Subprocess(subprocess) => subprocess.ask(order).await,
+            Runner::InProcess(in_process) => in_process.call(command).await,
+            Runner::Subprocess(subprocess) => subprocess.call(command).await,
         }
     }
 
     /// Sends a command and discards the response. Does not wait for a paused subprocess, which executes the command
     /// when it resumes.
-    pub(super) async fn send(&self, order: Order) {
+    pub(super) async fn send(&self, command: BrokerCommand) {
         match self {
-            Runner::InProcess(in_process) => match order {
+            Runner::InProcess(in_process) => match command {
                 // The network and disk faults exist even while the broker is stopped.
-                Order::Links(links) => in_process.network.set(&links),
-                Order::BreakDisk(fault) => in_process.disk.add(fault),
-                Order::HealDisk => in_process.disk.set(Vec::new()),
-                order => {
-                    in_process.ask(order).await;
+                BrokerCommand::Links(links) => in_process.network.set(&links),
+                BrokerCommand::BreakDisk(fault) => in_process.disk.add(fault),
+                BrokerCommand::HealDisk => in_process.disk.set(Vec::new()),
+                command => {
+                    in_process.call(command).await;
                 }
             },
-            Runner::Subprocess(subprocess) => subprocess.send(order).await,
+            Runner::Subprocess(subprocess) => subprocess.send(command).await,
         }
     }
 
@@ -204,7 +204,7 @@ impl Runner {
         let Runner::Subprocess(subprocess) = self else { return false };
         let Some(child) = subprocess.running_child() else { return false };
         let command = if is_locked { ToChild::Lock } else { ToChild::Unlock };
-        matches!(child.ask(command).await, Ok(FromChild::Did(_)))
+        matches!(child.call(command).await, Ok(FromChild::Did(_)))
     }
 
     /// Returns the broker, if it runs in this process.
@@ -306,8 +306,8 @@ impl InProcess {
         self.network.resume(self.port);
     }
 
-    async fn ask(&self, order: Order) -> Option<Answer> {
-        Some(self.target()?.execute(order).await)
+    async fn call(&self, command: BrokerCommand) -> Option<BrokerReply> {
+        Some(self.target()?.execute(command).await)
     }
 
     /// Records that the broker has died, and drops it. Dropping closes its connections, which is how the other brokers
@@ -337,9 +337,9 @@ impl InProcess {
         }
     }
 
-    fn target(&self) -> Option<OrderTarget> {
+    fn target(&self) -> Option<CommandTarget> {
         match &*self.stage.lock() {
-            Stage::Running(running) => Some(OrderTarget {
+            Stage::Running(running) => Some(CommandTarget {
                 broker: running.broker().clone(),
                 network: self.network.clone(),
                 disk: self.disk.clone(),
@@ -370,11 +370,11 @@ pub(super) struct Subprocess {
 impl Subprocess {
     async fn bind(&self, settings: &BrokerSettings, disk: Vec<DiskFault>) -> Result<Bound, StartError> {
         let changes = self.changes.clone();
-        let command = settings.process.as_deref().unwrap_or_default();
-        let child = Child::start(command, move || changes.send_replace(())).await.map_err(StartError::Process)?;
+        let command_line = settings.process.as_deref().unwrap_or_default();
+        let child = Child::start(command_line, move || changes.send_replace(())).await.map_err(StartError::Process)?;
         *self.child.lock() = Some(Process { child: child.clone(), started: false, ended: false });
 
-        let order = ToChild::Bind {
+        let command = ToChild::Bind {
             properties: settings.properties.clone(),
             durable: settings.durable,
             cluster_id: settings.cluster_id.clone(),
@@ -382,7 +382,7 @@ impl Subprocess {
             has_metrics: settings.has_metrics,
             http: settings.http.clone(),
         };
-        match self.command(&child, order).await? {
+        match self.command(&child, command).await? {
             FromChild::Bound(bound) => Ok(*bound),
             other => Err(unexpected(&other)),
         }
@@ -402,8 +402,8 @@ impl Subprocess {
     }
 
     /// Sends a bind or start command. If the command fails, kills the subprocess and returns the error.
-    async fn command(&self, child: &Arc<Child>, order: ToChild) -> Result<FromChild, StartError> {
-        let answer = child.ask(order).await;
+    async fn command(&self, child: &Arc<Child>, command: ToChild) -> Result<FromChild, StartError> {
+        let answer = child.call(command).await;
         if let Ok(FromChild::Failed { .. }) | Err(Gone) = answer {
             // The child normally exits after a failure. Kill it anyway, so that it cannot linger.
             child.signal(Signal::KILL);
@@ -428,7 +428,7 @@ impl Subprocess {
                 child.signal(Signal::TERM);
                 Ok(FromChild::Stopped)
             } else {
-                child.ask(ToChild::Stop).await
+                child.call(ToChild::Stop).await
             };
             (response, child.ended().await)
         };
@@ -497,10 +497,10 @@ impl Subprocess {
         }
     }
 
-    async fn send(&self, order: Order) {
+    async fn send(&self, command: BrokerCommand) {
         let Some(child) = self.running_child() else { return };
         let mut changes = self.changes.subscribe();
-        let mut request = std::pin::pin!(self.ask(order));
+        let mut request = std::pin::pin!(self.call(command));
 
         loop {
             if child.is_paused() {
@@ -515,9 +515,9 @@ impl Subprocess {
         }
     }
 
-    async fn ask(&self, order: Order) -> Option<Answer> {
+    async fn call(&self, command: BrokerCommand) -> Option<BrokerReply> {
         let process = self.child.lock().clone().filter(|process| process.started)?;
-        match process.child.ask(ToChild::Do(order)).await {
+        match process.child.call(ToChild::Do(command)).await {
             Ok(FromChild::Did(answer)) => Some(answer),
             Ok(_) | Err(Gone) => None,
         }

@@ -15,7 +15,7 @@ use strandline_snapshot::{
 
 use super::fork::{Selection, run_blocking};
 use super::local::{LocalCluster, LocalError};
-use super::orders::{Answer, Order};
+use super::orders::{BrokerCommand, BrokerReply};
 use super::settings::BrokerSettings;
 
 /// Returns the default `node.id`.
@@ -54,7 +54,7 @@ impl LocalCluster {
     /// is available only while the broker is running.
     pub(super) async fn cluster_id(&self) -> Result<String, CopyError> {
         if self.is_in_bucket()
-            && let Some(Answer::ClusterId(id)) = self.members.first().runner.ask(Order::ClusterId).await
+            && let Some(BrokerReply::ClusterId(id)) = self.members.first().runner.call(BrokerCommand::ClusterId).await
         {
             return Ok(id);
         }

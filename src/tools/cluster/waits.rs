@@ -14,7 +14,7 @@ use strandline_network::NetworkClient;
 
 use super::health::Conditions;
 use super::local::{LocalCluster, LocalError, Member};
-use super::orders::{Answer, Order};
+use super::orders::{BrokerCommand, BrokerReply};
 use super::runner::BrokerState;
 
 /// How long a broker may take to report its state after a wait times out, or to receive a change from the controller.
@@ -49,8 +49,8 @@ impl LocalCluster {
                     std::future::pending::<()>().await;
                 }
 
-                let order = Order::UntilHealthy(self.conditions(&up).await);
-                let requests = up.iter().map(|member| member.runner.ask(order.clone()));
+                let command = BrokerCommand::UntilHealthy(self.conditions(&up).await);
+                let requests = up.iter().map(|member| member.runner.call(command.clone()));
                 futures_util::future::join_all(requests).await;
                 // The brokers responded at different times, so confirm that all of them are healthy now.
                 self.problem().await.is_none()
@@ -74,10 +74,10 @@ impl LocalCluster {
             return Some(format!("broker {} is paused", paused.id));
         }
 
-        let order = Order::Problem(self.conditions(&up).await);
+        let command = BrokerCommand::Problem(self.conditions(&up).await);
         let requests = up.iter().map(|member| async {
-            match member.runner.ask(order.clone()).await {
-                Some(Answer::Problem(problem)) => problem,
+            match member.runner.call(command.clone()).await {
+                Some(BrokerReply::Problem(problem)) => problem,
                 _ => Some(format!("broker {} has exited", member.id)),
             }
         });
@@ -116,17 +116,17 @@ impl LocalCluster {
         not_in: &BTreeSet<NodeId>,
         within: Duration,
     ) -> Result<NodeId, LocalError> {
-        let order = Order::UntilLed(topic.to_owned(), partition, not_in.clone());
+        let command = BrokerCommand::UntilLed(topic.to_owned(), partition, not_in.clone());
         let mut changes = self.changes.subscribe();
 
         let leader_elected = async {
             loop {
                 let responsive = self.responsive();
                 let requests = responsive.iter().map(|member| {
-                    let response = member.runner.ask(order.clone());
+                    let response = member.runner.call(command.clone());
                     Box::pin(async move {
                         match response.await {
-                            Some(Answer::Leader(leader)) => leader,
+                            Some(BrokerReply::Leader(leader)) => leader,
                             _ => std::future::pending().await,
                         }
                     })
@@ -163,7 +163,7 @@ impl LocalCluster {
 
         let others = self.ids().into_iter().filter(|id| *id != leader).collect();
         let leader_member = self.responsive().into_iter().filter(|member| member.id == leader).collect();
-        self.send_to(leader_member, &Order::UntilLed(topic.to_owned(), partition, others)).await;
+        self.send_to(leader_member, &BrokerCommand::UntilLed(topic.to_owned(), partition, others)).await;
         Ok(leader)
     }
 
@@ -181,8 +181,8 @@ impl LocalCluster {
                     if responsive.is_empty() {
                         std::future::pending::<()>().await;
                     }
-                    let order = Order::UntilInSync(topic.to_owned(), self.conditions(&responsive).await);
-                    let requests = responsive.iter().map(|member| member.runner.ask(order.clone()));
+                    let command = BrokerCommand::UntilInSync(topic.to_owned(), self.conditions(&responsive).await);
+                    let requests = responsive.iter().map(|member| member.runner.call(command.clone()));
                     futures_util::future::join_all(requests).await.iter().all(Option::is_some)
                 };
 
@@ -217,22 +217,22 @@ impl LocalCluster {
         let created: Vec<String> =
             results.iter().filter(|(_, created)| created.is_ok()).map(|(name, _)| name.clone()).collect();
         if !created.is_empty() {
-            self.send_to_all(&Order::UntilKnown(created)).await;
+            self.send_to_all(&BrokerCommand::UntilKnown(created)).await;
         }
         Ok(results)
     }
 
     /// Waits up to a second for every reachable broker to see broker `id` as fenced.
     pub(super) async fn until_known_down(&self, id: NodeId) {
-        self.send_to_all(&Order::UntilFenced(id)).await;
+        self.send_to_all(&BrokerCommand::UntilFenced(id)).await;
     }
 
-    pub(super) async fn send_to_all(&self, order: &Order) {
-        self.send_to(self.responsive(), order).await;
+    pub(super) async fn send_to_all(&self, command: &BrokerCommand) {
+        self.send_to(self.responsive(), command).await;
     }
 
-    async fn send_to(&self, members: Vec<&Member>, order: &Order) {
-        let requests = members.into_iter().map(|member| member.runner.ask(order.clone()));
+    async fn send_to(&self, members: Vec<&Member>, command: &BrokerCommand) {
+        let requests = members.into_iter().map(|member| member.runner.call(command.clone()));
         tokio::select! {
             _ = futures_util::future::join_all(requests) => {}
             () = self.clock.sleep(GRACE_PERIOD) => {}
