@@ -7,53 +7,37 @@ use std::sync::Arc;
 
 use strandline_bucket::{BucketOptions, ObjectStoreFs};
 use strandline_common::shutdown::Shutdown;
-use strandline_config::{ConfigValues, broker as key, listener, rules};
+use strandline_config::{ConfigValues, broker as key, rules};
 use strandline_controller::{QuorumNode, replay_metadata};
 use strandline_log::{FileCache, LogDir};
 use strandline_metadata::plan;
 use strandline_security::nodes;
 
-use crate::access::authorizer;
-use crate::start::only_data_dir;
 use crate::{BrokerOptions, BrokerStartError, remote_store, tiered};
 
 /// The checks open only the metadata log.
 const MAX_OPEN_FILES: usize = 16;
 
-/// Validates the settings, and then claims the data directory at `url`. Blocks until it is writable or `cancel` is
-/// triggered.
+/// Validates the settings against the stored cluster, and then claims the data directory at `url`. Blocks until it is
+/// writable or `cancel` is triggered.
 pub(super) fn claim(
     url: &str,
     options: &BrokerOptions,
     cancel: Shutdown,
 ) -> Result<Arc<ObjectStoreFs>, BrokerStartError> {
-    check_properties(options).map_err(BrokerStartError::Unsupported)?;
-    let opening = BucketOptions::from_properties(
+    let bucket_options = BucketOptions::from_properties(
         url,
         &options.properties,
         options.file_system.clone(),
         options.socket_clock.clone(),
-    );
-    let opening =
-        BucketOptions { cancel, ..opening.map_err(|error| BrokerStartError::Unsupported(error.to_string()))? };
-    if let Some(preview) = ObjectStoreFs::preview_takeover(opening.clone())? {
+    )
+    .map_err(|error| BrokerStartError::Unsupported(error.to_string()))?;
+    let bucket_options = BucketOptions { cancel, ..bucket_options };
+
+    if let Some(preview) = ObjectStoreFs::preview_takeover(bucket_options.clone())? {
         check_stored_state(options, &preview)?;
     }
-    Ok(ObjectStoreFs::open(opening)?)
-}
-
-fn check_properties(options: &BrokerOptions) -> Result<(), String> {
-    let properties = &options.properties;
-    only_data_dir(&rules::data_dirs(properties))?;
-    listener::bootstrap_servers(properties)?;
-    listener::names_itself_alone(properties)?;
-    listener::inter_broker(properties)?;
-    rules::check_cordoned(&properties.get(key::CORDONED_LOG_DIRS).join(","), properties)?;
-    nodes::between(properties).map_err(|error| error.0)?;
-    if !properties.get(key::AUTHORIZER_CLASS_NAME).is_empty() {
-        authorizer::super_users(properties)?;
-    }
-    options.tables.map_or(Ok(()), |tables| (tables.check)(properties))
+    Ok(ObjectStoreFs::open(bucket_options)?)
 }
 
 /// Checks the settings that must match the stored cluster. Writes to `preview` never leave this machine.
@@ -62,13 +46,16 @@ fn check_stored_state(options: &BrokerOptions, preview: &Arc<ObjectStoreFs>) -> 
     let node_id = rules::node_id(properties);
     let dir = LogDir::open(FileCache::new(preview.clone(), MAX_OPEN_FILES), preview.root(), "preview")?;
     let meta = dir.claim(options.cluster_id.as_deref(), node_id)?;
+
     let node = QuorumNode { id: node_id, directory_id: meta.directory_id, ..QuorumNode::default() };
     let image = replay_metadata(&dir, &node, options.clock.now())?;
     let (values, _) = plan::broker_values(&image, properties, node_id);
+
     remote_store::open(properties, &values).map_err(BrokerStartError::Unsupported)?;
     if !properties.get(key::REMOTE_LOG_STORAGE_SYSTEM_ENABLE) {
         tiered::check_topics(&image, preview.as_ref(), preview.root()).map_err(BrokerStartError::Unsupported)?;
     }
+
     let check_certificates = |values: &ConfigValues| nodes::check(&nodes::between(values)?.1);
     let checked = check_certificates(properties).or_else(|_| check_certificates(&values));
     checked.map_err(|error| BrokerStartError::Unsupported(error.0))
