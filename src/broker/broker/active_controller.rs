@@ -84,6 +84,7 @@ pub(super) struct ActiveController {
 pub(super) fn start(controller: &Arc<ActiveController>) {
     let controller = controller.clone();
     let shutdown = controller.node.shutdown.clone();
+
     shutdown.clone().spawn(async move {
         let mut leader = controller.metadata.controller.leader();
         loop {
@@ -165,6 +166,7 @@ impl ActiveController {
             let records = plan::elect_unclean(image, allows, MAX_ELECTIONS_PER_BATCH);
             Ok((records.len(), records))
         };
+
         match self.metadata.change(decide, false).await {
             Ok(0) => false,
             Ok(count) => {
@@ -187,6 +189,7 @@ impl ActiveController {
         let now = self.node.socket_clock.monotonic();
         let log_ends = self.log_ends.clone();
         self.metadata.read(|image| log_ends.lock().report(image, broker, ends.as_deref().unwrap_or_default(), now));
+
         let session_timeout =
             Duration::from_millis(self.node.values().get(key::BROKER_SESSION_TIMEOUT_MS).unsigned_abs());
         let elect = move |image: &MetadataImage| match ends {
@@ -196,6 +199,7 @@ impl ActiveController {
         if self.metadata.read(|image| elect(image).is_empty()) {
             return;
         }
+
         let decide = move |image: &MetadataImage| {
             let records = elect(image);
             Ok((records.len(), records))
@@ -283,26 +287,29 @@ impl ActiveController {
     async fn monitor_broker_sessions(self: &Arc<Self>) {
         let live: Vec<NodeId> = self.metadata.read(|image| image.live_brokers().map(|broker| broker.id).collect());
         let live: Vec<NodeId> = live.into_iter().filter(|id| *id != self.node.id).collect();
-        let timeout = u64::try_from(self.node.values().get(key::BROKER_SESSION_TIMEOUT_MS)).unwrap_or(0);
+        let timeout_ms = u64::try_from(self.node.values().get(key::BROKER_SESSION_TIMEOUT_MS)).unwrap_or(0);
         let now = self.node.socket_clock.monotonic();
         let predecessor = self.metadata.controller.take_predecessor();
+
         {
             let mut sessions = self.sessions.lock();
-            sessions.begin(live.iter().copied(), Duration::from_millis(timeout), now);
+            sessions.begin(live.iter().copied(), Duration::from_millis(timeout_ms), now);
             if let Some((id, silent)) = predecessor {
                 sessions.silent_for(id, silent);
             }
         }
+
         // Some brokers may have died together with the previous controller.
         for id in live {
             self.probe_soon(id, predecessor.is_some_and(|(predecessor, _)| predecessor == id));
         }
+
         loop {
-            let begun = self.node.socket_clock.monotonic();
-            let next = self.sessions.lock().next_check(begun);
+            let checked_at = self.node.socket_clock.monotonic();
+            let next_check = self.sessions.lock().next_check(checked_at);
             let due = async {
-                match next {
-                    Some(at) => self.node.socket_clock.sleep(at.saturating_sub(begun)).await,
+                match next_check {
+                    Some(at) => self.node.socket_clock.sleep(at.saturating_sub(checked_at)).await,
                     None => std::future::pending().await,
                 }
             };
@@ -310,10 +317,12 @@ impl ActiveController {
                 () = due => {}
                 () = self.deadline.notified() => {}
             }
-            let now = self.record_wakeup(next);
+
+            let now = self.record_wakeup(next_check);
             if self.sessions.lock().next_deadline().is_none_or(|at| now < at) {
                 continue;
             }
+
             self.node.socket_clock.sleep(EXPIRY_GRACE_PERIOD).await;
             self.record_wakeup(Some(now + EXPIRY_GRACE_PERIOD));
             let expired = self.sessions.lock().take_expired(now);
@@ -390,12 +399,12 @@ impl ActiveController {
     /// has already missed its heartbeats to the voters.
     fn probe_soon(self: &Arc<Self>, id: NodeId, is_predecessor: bool) {
         let controller = self.clone();
-        let begun = self.node.socket_clock.monotonic();
-        let overdue_at = if is_predecessor { begun } else { begun + self.missed_heartbeat_time() };
+        let started_at = self.node.socket_clock.monotonic();
+        let overdue_at = if is_predecessor { started_at } else { started_at + self.missed_heartbeat_time() };
         self.node.shutdown.spawn(async move {
             while !controller.is_gone(id, overdue_at).await {
-                let silent = controller.sessions.lock().is_silent_since(id, begun);
-                if !silent || !controller.metadata.is_active_controller() || controller.node.shutdown.has_begun() {
+                let is_silent = controller.sessions.lock().is_silent_since(id, started_at);
+                if !is_silent || !controller.metadata.is_active_controller() || controller.node.shutdown.has_begun() {
                     return;
                 }
                 tokio::select! {
@@ -403,10 +412,12 @@ impl ActiveController {
                     () = controller.node.shutdown.begun() => return,
                 }
             }
+
             // A broker that stopped cleanly is fenced already.
-            if !controller.metadata.read(|image| image.broker(id).is_none_or(|known| known.fenced)) {
+            if !controller.metadata.read(|image| image.broker(id).is_none_or(|broker| broker.fenced)) {
                 tracing::warn!(broker = id, "fencing a broker: its port is closed");
             }
+
             controller.end_session(id);
             controller.fence(id).await;
         });
@@ -439,6 +450,7 @@ impl ActiveController {
                 () = async { self.node.socket_clock.sleep(FENCING_BACKOFF).await } => {}
                 () = self.node.shutdown.begun() => return,
             }
+
             if !self.metadata.is_active_controller()
                 || self.sessions.lock().is_alive(id, self.node.socket_clock.monotonic())
             {

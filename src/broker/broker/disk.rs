@@ -58,7 +58,8 @@ pub(super) async fn monitor_disk_space(
     failures: LogDirFailureChannel,
 ) {
     let node = &partitions.node;
-    let room = &partitions.room;
+    let disk_space = &partitions.room;
+
     while node.next_tick().await.is_some() {
         let working = partitions.clone();
         let failures = failures.clone();
@@ -75,10 +76,11 @@ pub(super) async fn monitor_disk_space(
             }
         });
         measuring.await;
-        if room.was_full() && !lifecycle.reports_full() {
+
+        if disk_space.was_full() && !lifecycle.reports_full() {
             node.shutdown.unless_begun(node.socket_clock.sleep(FULL_DISK_REPORT_DELAY)).await;
         }
-        lifecycle.report_full(room.was_full());
+        lifecycle.report_full(disk_space.was_full());
     }
 }
 
@@ -156,6 +158,7 @@ impl Broker {
         let shutdown = self.node.shutdown.clone();
         let controller = self.metadata.controller.clone();
         let id = self.node.id;
+
         async move {
             loop {
                 // This includes a failure from before the broker joined its cluster.
@@ -169,6 +172,7 @@ impl Broker {
                     }
                     tracing::error!(%failure, "a disk failed: this broker keeps running, because no other broker can lead");
                 }
+
                 tokio::select! {
                     // The sender lives until the shutdown is over.
                     _ = failures.changed() => {}

@@ -31,20 +31,21 @@ async fn remove(groups: &GroupCoordinator, id: &str, member_id: &str) -> Result<
     let kind = |shard: &GroupCoordinatorShard| (shard.share_group(id).is_some(), shard.streams_group(id).is_some());
     let group_id = id.to_owned();
     let member_id = member_id.to_owned();
+
     match groups.read(id, kind).await? {
         (true, _) => {
             let leave = ShareHeartbeat { group_id, member_id, epoch: LEAVE_GROUP_EPOCH, ..Default::default() };
-            let left = groups.ask(id, |shard, token, now| {
+            let reply = groups.ask(id, |shard, token, now| {
                 groups.metadata.read(|image| shard.share_heartbeat(token, leave, image, now))
             });
-            left.await?.0.map(drop).map_err(|refused| refused.code)
+            reply.await?.0.map(drop).map_err(|error| error.code)
         }
         (_, true) => {
             let leave = StreamsHeartbeat { group_id, member_id, epoch: LEAVE_GROUP_EPOCH, ..Default::default() };
-            let left = groups.ask(id, |shard, token, now| {
+            let reply = groups.ask(id, |shard, token, now| {
                 groups.metadata.read(|image| shard.streams_heartbeat(token, &leave, image, now))
             });
-            left.await?.0.map(drop).map_err(|refused| refused.code)
+            reply.await?.0.map(drop).map_err(|error| error.code)
         }
         // LeaveGroup removes the members of both classic groups and consumer groups.
         _ => {

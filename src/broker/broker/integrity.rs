@@ -30,7 +30,7 @@ pub(super) fn start(partitions: &Arc<LocalPartitions>, lifecycle: &Arc<BrokerLif
 /// Expires cached checksum verifications, reports corruption promptly, and completes repairs.
 async fn watch_for_damage(partitions: Arc<LocalPartitions>, lifecycle: Arc<BrokerLifecycle>) {
     let LocalPartitions { node, metadata, replicas, .. } = &*partitions;
-    let finishing = Arc::new(tokio::sync::Mutex::new(()));
+    let repair_lock = Arc::new(tokio::sync::Mutex::new(()));
     loop {
         replicas.dir().file_cache().integrity().tick();
         if node.next_tick().await.is_none() {
@@ -44,7 +44,7 @@ async fn watch_for_damage(partitions: Arc<LocalPartitions>, lifecycle: Arc<Broke
             lifecycle.hurry_heartbeat();
         }
         // A slow disk must not stop the ticks.
-        if let Ok(permit) = finishing.clone().try_lock_owned() {
+        if let Ok(permit) = repair_lock.clone().try_lock_owned() {
             let replicas = replicas.clone();
             let shutdown = node.shutdown.clone();
             node.shutdown.spawn(async move {

@@ -88,14 +88,17 @@ impl Broker {
     pub fn join(&self, endpoints: Vec<BrokerEndpoint>) -> BoxFuture<'_, Result<(), ApiError>> {
         Box::pin(async move {
             self.lifecycle.join(endpoints).await?;
+
             // The image is now at least as new as this incarnation's registration.
             self.partitions.detect_lost_records();
             self.partitions.set_strays_aside().await;
             self.metadata.joined();
+
             // This also removes partitions that were reassigned before this startup.
             self.metadata.published().await;
             self.partitions.recreate_lost_logs().await;
             self.health.count_strays().await;
+
             self.coordinators.load_all();
             self.node.shutdown.spawn(self.lifecycle.clone().run_heartbeats());
             self.coordinators.transactions.producer_ids.start_prefetching().await;
@@ -126,14 +129,16 @@ impl BrokerLifecycle {
     async fn join(&self, endpoints: Vec<BrokerEndpoint>) -> Result<(), ApiError> {
         // A broker joins only once, so the endpoints are never replaced.
         let _ = self.node.endpoints.set(endpoints);
-        let millis = self.node.values().get(key::INITIAL_BROKER_REGISTRATION_TIMEOUT_MS);
-        let within = Duration::from_millis(u64::try_from(millis).unwrap_or(0));
+        let timeout_ms = self.node.values().get(key::INITIAL_BROKER_REGISTRATION_TIMEOUT_MS);
+        let within = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0));
+
         let joining = async {
             self.register().await?;
             // The registration itself can unfence the broker, which then serves before its first heartbeat.
             self.node.lease.renew(self.node.socket_clock.monotonic() + self.session_timeout());
             self.until_unfenced().await
         };
+
         tokio::select! {
             joined = joining => joined,
             () = self.node.socket_clock.sleep(within) => {
@@ -256,6 +261,7 @@ impl BrokerLifecycle {
         if has_own_registration {
             self.partitions.detect_lost_records();
         }
+
         let damaged = self.replicas.damaged();
         let request = BrokerHeartbeatRequest {
             broker_id: id,
@@ -270,9 +276,11 @@ impl BrokerLifecycle {
             time_ms: self.node.socket_clock.now(),
             ..Default::default()
         };
+
         if request.want_fence {
             self.node.lease.revoke();
         }
+
         let is_local = self.metadata.is_active_controller();
         let sent_at = self.node.socket_clock.monotonic();
         let is_not_controller = |response: &BrokerHeartbeatResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
@@ -407,15 +415,16 @@ impl BrokerLifecycle {
 
     async fn run_heartbeats(self: Arc<Self>) {
         loop {
-            let millis = u64::try_from(self.node.values().get(key::BROKER_HEARTBEAT_INTERVAL_MS)).unwrap_or(0);
+            let interval_ms = u64::try_from(self.node.values().get(key::BROKER_HEARTBEAT_INTERVAL_MS)).unwrap_or(0);
             // A fenced broker sends heartbeats faster, so that it is unfenced sooner.
-            let fenced = self.metadata.read(|image| image.broker(self.node.id).is_none_or(|broker| broker.fenced));
-            let interval = if fenced { FAST_HEARTBEAT_INTERVAL } else { Duration::from_millis(millis.max(1)) };
+            let is_fenced = self.metadata.read(|image| image.broker(self.node.id).is_none_or(|broker| broker.fenced));
+            let interval = if is_fenced { FAST_HEARTBEAT_INTERVAL } else { Duration::from_millis(interval_ms.max(1)) };
             let interval = if self.is_recovering.load(Ordering::Relaxed) {
                 interval.min(RECOVERY_HEARTBEAT_INTERVAL)
             } else {
                 interval
             };
+
             let mut leader = self.metadata.controller.leader();
             leader.mark_unchanged();
             tokio::select! {
@@ -426,6 +435,7 @@ impl BrokerLifecycle {
                 changed = leader.changed() => if changed.is_err() { return },
                 () = self.node.shutdown.begun() => return,
             }
+
             if let Err(refusal) = self.heartbeat().await {
                 tracing::debug!(%refusal, "a heartbeat failed");
             }
@@ -446,6 +456,7 @@ impl BrokerLifecycle {
         if self.node.epoch() < 0 || !has_others {
             return;
         }
+
         self.is_leaving.store(true, Ordering::Release);
         let leaving = async {
             loop {
@@ -458,6 +469,7 @@ impl BrokerLifecycle {
                         return;
                     }
                 };
+
                 match result {
                     Ok(response) if response.should_shut_down => return,
                     Ok(_) => {}
@@ -472,6 +484,7 @@ impl BrokerLifecycle {
                 self.node.socket_clock.sleep(FAST_HEARTBEAT_INTERVAL).await;
             }
         };
+
         tokio::select! {
             () = leaving => {}
             () = self.node.socket_clock.sleep(HANDOVER_TIMEOUT) => {

@@ -44,36 +44,36 @@ struct MetadataDelta {
 
 impl MetadataDelta {
     fn from_records(records: &[MetadataRecord]) -> MetadataDelta {
-        let mut touched = MetadataDelta::default();
+        let mut delta = MetadataDelta::default();
         for record in records {
             match record {
-                MetadataRecord::Topic(topic) => drop(touched.topics.insert(topic.topic_id)),
+                MetadataRecord::Topic(topic) => drop(delta.topics.insert(topic.topic_id)),
                 MetadataRecord::Partition(partition) => {
-                    touched.topics.insert(partition.topic_id);
-                    touched.partitions.insert((partition.topic_id, partition.partition_id));
+                    delta.topics.insert(partition.topic_id);
+                    delta.partitions.insert((partition.topic_id, partition.partition_id));
                 }
                 MetadataRecord::PartitionChange(change) => {
-                    touched.partitions.insert((change.topic_id, change.partition_id));
+                    delta.partitions.insert((change.topic_id, change.partition_id));
                 }
-                MetadataRecord::RemoveTopic(topic) => drop(touched.removed.insert(topic.topic_id)),
+                MetadataRecord::RemoveTopic(topic) => drop(delta.removed.insert(topic.topic_id)),
                 MetadataRecord::Config(config) => {
-                    touched.configs.insert((config.resource_type, config.resource_name.to_string()));
+                    delta.configs.insert((config.resource_type, config.resource_name.to_string()));
                 }
                 MetadataRecord::RegisterBroker(_)
                 | MetadataRecord::UnregisterBroker(_)
-                | MetadataRecord::BrokerRegistrationChange(_) => touched.brokers = true,
-                MetadataRecord::FeatureLevel(_) => touched.features = true,
+                | MetadataRecord::BrokerRegistrationChange(_) => delta.brokers = true,
+                MetadataRecord::FeatureLevel(_) => delta.features = true,
                 MetadataRecord::AccessControlEntry(_)
                 | MetadataRecord::ClientQuota(_)
                 | MetadataRecord::RemoveAccessControlEntry(_)
                 | MetadataRecord::UserScram(_)
                 | MetadataRecord::RemoveUserScram(_)
                 | MetadataRecord::DelegationToken(_)
-                | MetadataRecord::RemoveDelegationToken(_) => touched.access = true,
+                | MetadataRecord::RemoveDelegationToken(_) => delta.access = true,
                 MetadataRecord::ProducerIds(_) | MetadataRecord::Other { .. } => {}
             }
         }
-        touched
+        delta
     }
 
     /// Returns whether a client may have made the change. Such a client waits until all brokers have applied it.
@@ -115,6 +115,7 @@ impl MetadataPublisher {
         let mut known = AppliedTopicMetadata::new();
         let mut has_reconciled = false;
         self.publish_all(&mut known).await;
+
         loop {
             tokio::select! {
                 biased;
@@ -164,37 +165,41 @@ impl MetadataPublisher {
     }
 
     async fn publish(&self, update: MetadataUpdate, known: &mut AppliedTopicMetadata) {
-        let (offset, touched) = match update {
+        let (offset, delta) = match update {
             MetadataUpdate::Snapshot => return self.publish_all(known).await,
             MetadataUpdate::Records { offset, records } => {
                 self.metadata.count_elections(&records);
                 (offset, MetadataDelta::from_records(&records))
             }
         };
-        let may_be_from_a_client = touched.may_be_from_a_client();
-        if touched.brokers {
+        let may_be_from_a_client = delta.may_be_from_a_client();
+        if delta.brokers {
             self.note_full_disks();
         }
+
         self.partitions.until_opened().await;
-        if !touched.removed.is_empty() {
-            self.topics_removed(touched.removed, known).await;
+        if !delta.removed.is_empty() {
+            self.topics_removed(delta.removed, known).await;
         }
-        self.metadata.read(|image| touched.topics.iter().for_each(|id| record_topic(image, *id, known)));
-        if !touched.configs.is_empty() && !touched.partitions.is_empty() {
+        self.metadata.read(|image| delta.topics.iter().for_each(|id| record_topic(image, *id, known)));
+
+        if !delta.configs.is_empty() && !delta.partitions.is_empty() {
             self.configure_mirror_topics().await;
         }
-        self.publish_partitions(touched.partitions).await;
-        for (kind, name) in touched.configs {
+        self.publish_partitions(delta.partitions).await;
+
+        for (kind, name) in delta.configs {
             if let Some(kind) = ResourceType::from_code(kind) {
                 self.configs_changed(kind, &name).await;
             }
         }
-        if touched.brokers {
+        if delta.brokers {
             self.hurry_heartbeat_if_fenced();
         }
-        if touched.features {
+        if delta.features {
             self.coordinators.features_changed();
         }
+
         self.metadata.published.offset.store(offset, Ordering::Release);
         if may_be_from_a_client && !self.metadata.is_active_controller() {
             // The client that made the change waits for this heartbeat.
@@ -206,17 +211,22 @@ impl MetadataPublisher {
     async fn publish_all(&self, known: &mut AppliedTopicMetadata) {
         self.note_full_disks();
         self.partitions.until_opened().await;
-        let opened: Vec<Uuid> = self.partitions.replicas.all_open().iter().map(|open| open.topic_id()).collect();
-        let (gone, partitions) = self.metadata.read(|image| {
-            let gone = known.keys().chain(&opened).filter(|id| image.topic_by_id(**id).is_none()).copied().collect();
+
+        let open_topic_ids: Vec<Uuid> =
+            self.partitions.replicas.all_open().iter().map(|partition| partition.topic_id()).collect();
+        let (removed_ids, partitions) = self.metadata.read(|image| {
+            let removed_ids =
+                known.keys().chain(&open_topic_ids).filter(|id| image.topic_by_id(**id).is_none()).copied().collect();
             image.topics().for_each(|topic| record_topic(image, topic.id, known));
             let indexes = |topic: &TopicImage| 0..i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
             let all = image.topics().flat_map(|topic| indexes(topic).map(|index| (topic.id, index)));
-            (gone, all.collect())
+            (removed_ids, all.collect())
         });
-        self.topics_removed(gone, known).await;
+
+        self.topics_removed(removed_ids, known).await;
         self.configure_mirror_topics().await;
         self.publish_partitions(partitions).await;
+
         self.configs_changed(ResourceType::Broker, "").await;
         self.coordinators.features_changed();
         self.telemetry.subscriptions_changed();
@@ -243,6 +253,7 @@ impl MetadataPublisher {
         let has_joined = self.metadata.has_joined();
         let mut coordinated: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
         let mut needs_heartbeat = false;
+
         let specs: Vec<PartitionSpec> = self.metadata.read(|image| {
             let specs = partitions.into_iter().filter_map(|(id, index)| {
                 let topic = image.topic_by_id(id)?;
@@ -270,6 +281,7 @@ impl MetadataPublisher {
             });
             specs.collect()
         });
+
         let replicas = self.partitions.replicas.clone();
         if !specs.is_empty() {
             // This opens followed partitions, which reads from the disk.
@@ -278,6 +290,7 @@ impl MetadataPublisher {
         if needs_heartbeat {
             self.lifecycle.hurry_heartbeat();
         }
+
         for (topic, indexes) in coordinated {
             self.coordinators.leaders_changed(topic, &indexes);
         }
@@ -310,11 +323,13 @@ impl MetadataPublisher {
     async fn remove_topics(&self, topics: AppliedTopicMetadata) {
         let names: Vec<&str> = topics.values().map(|(name, _)| name.as_str()).collect();
         self.coordinators.topics_deleted(&names);
+
         let mut specs = Vec::new();
         for (id, (name, partitions)) in &topics {
             let indexes = 0..i32::try_from(*partitions).unwrap_or(i32::MAX);
             specs.extend(indexes.map(|index| self.partitions.spec_of_removed(name, *id, index)));
         }
+
         let replicas = self.partitions.replicas.clone();
         let remote_segments = self.partitions.remote_segments.clone();
         let removing = self.node.shutdown.blocking(move || {
@@ -323,6 +338,7 @@ impl MetadataPublisher {
             }
             replicas.remove(specs)
         });
+
         if let Some(Err(error)) = removing.await {
             // The topics are deleted regardless. The next startup cleans up their directories.
             tracing::error!(%error, "could not delete the files of a deleted topic");
@@ -358,26 +374,29 @@ impl MetadataPublisher {
             ResourceType::Group => return self.coordinators.group_configs_changed(),
             ResourceType::ClientMetrics => return self.telemetry.subscriptions_changed(),
         };
+
         self.metadata.read(|image| {
-            let concerned = |topic: &&str| kind == ResourceType::Broker || *topic == name;
-            for topic in image.configured(ResourceType::Topic).filter(concerned) {
+            let is_affected = |topic: &&str| kind == ResourceType::Broker || *topic == name;
+            for topic in image.configured(ResourceType::Topic).filter(is_affected) {
                 warn_of_refused(&plan::topic_values(image, &self.node.values(), topic).1);
             }
         });
-        let mut throttled_some = false;
+
+        let mut is_any_throttled = false;
         // Each topic's partitions are contiguous.
         for topic_partitions in partitions.chunk_by(|a, b| a.id().topic == b.id().topic) {
             let topic = &topic_partitions[0].id().topic;
             let (values, _) = self.metadata.read(|image| plan::topic_values(image, &self.node.values(), topic));
             let config = log_config(&values, &self.node.values());
-            let min = values.get(topic::MIN_INSYNC_REPLICAS);
+            let min_isr = values.get(topic::MIN_INSYNC_REPLICAS);
             let throttled = ThrottledReplicaLists::from_config(&values);
             for partition in topic_partitions {
                 let throttled = throttled.at(self.node.id, partition.id().partition);
-                throttled_some |= partition.reconfigure(config.clone(), min, throttled);
+                is_any_throttled |= partition.reconfigure(config.clone(), min_isr, throttled);
             }
         }
-        if throttled_some {
+
+        if is_any_throttled {
             self.partitions.replicas.throttles_changed();
         }
     }

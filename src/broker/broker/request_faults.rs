@@ -164,7 +164,8 @@ impl RequestFaults {
         if !self.is_any() {
             return None;
         }
-        let mut taken = None;
+
+        let mut triggered = None;
         self.change(|faults| {
             for fault in faults.iter_mut().filter(|fault| fault.is_due(api, client_id)) {
                 let RequestFaultEffect::Interrupt(interruption, selection) = &mut fault.effect else { continue };
@@ -173,16 +174,17 @@ impl RequestFaults {
                 }
                 if selection.skip > 0 {
                     selection.skip -= 1;
-                } else if taken.is_none() {
+                } else if triggered.is_none() {
                     fault.left = fault.left.map(|left| left - 1);
-                    taken = Some((fault.id, *interruption));
+                    triggered = Some((fault.id, *interruption));
                 }
             }
-            if let Some((id, _)) = taken {
+
+            if let Some((id, _)) = triggered {
                 self.in_progress.lock().push(id);
             }
         });
-        taken
+        triggered
     }
 
     /// Records that a fault has taken effect on a request, or that the request was dropped.

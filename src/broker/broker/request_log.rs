@@ -73,8 +73,9 @@ impl RequestLogEntry {
         version: i16,
         names: TopicNameLookup<'_>,
     ) -> RequestLogEntry {
-        let mut found = RequestLogEntry { version, ..Default::default() };
-        found.read(message, "", RequestLogPartitionEntry::default(), names);
+        let mut entry = RequestLogEntry { version, ..Default::default() };
+        entry.read(message, "", RequestLogPartitionEntry::default(), names);
+
         let message: &dyn Any = message;
         let mut records: Vec<Option<&Records>> = Vec::new();
         if let Some(request) = message.downcast_ref::<ProduceRequest>() {
@@ -84,10 +85,11 @@ impl RequestLogEntry {
             let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
             records.extend(partitions.map(|partition| partition.records.as_ref()));
         }
-        for (part, records) in found.parts.iter_mut().filter(|part| part.partition.is_some()).zip(records) {
+
+        for (part, records) in entry.parts.iter_mut().filter(|part| part.partition.is_some()).zip(records) {
             part.records = Some(records.map_or(0, count));
         }
-        found
+        entry
     }
 
     /// Recursively collects topic and partition entries from a struct. The struct is an item of the field named `list`,
@@ -102,7 +104,8 @@ impl RequestLogEntry {
         let is_topic = list.contains("topic") || list == "responses";
         let mut part = outer.clone();
         let mut lists = Vec::new();
-        let mut last = None;
+        let mut last_offset = None;
+
         fields.each_field(self.version, &mut |field| {
             let text = match &field.value {
                 FieldValueMut::Text(text) => Some(text.to_string()),
@@ -117,7 +120,7 @@ impl RequestLogEntry {
                 ("committed_offset" | "fetch_offset" | "base_offset" | "first_offset", FieldValueMut::I64(offset)) => {
                     part.offset = Some(*offset).filter(|offset| *offset >= 0);
                 }
-                ("last_offset", FieldValueMut::I64(offset)) => last = Some(*offset),
+                ("last_offset", FieldValueMut::I64(offset)) => last_offset = Some(*offset),
                 ("group_id", _) if self.group_id.is_none() => self.group_id = text,
                 ("transactional_id" | "v3_and_below_transactional_id", _) if self.transactional_id.is_none() => {
                     self.transactional_id = text;
@@ -128,13 +131,15 @@ impl RequestLogEntry {
                 _ => {}
             }
         });
-        if let (Some(first), Some(last)) = (part.offset, last) {
-            part.records = Some(last.saturating_sub(first).saturating_add(1));
+
+        if let (Some(first), Some(last_offset)) = (part.offset, last_offset) {
+            part.records = Some(last_offset.saturating_sub(first).saturating_add(1));
         }
         if part.topic.is_none() && part.partition.is_none() {
             self.error = self.error.or(part.error);
         }
-        let before = self.parts.len();
+
+        let part_count = self.parts.len();
         for (name, items) in lists {
             items.each_item(&mut |item| match item {
                 FieldValueMut::Struct(inner) => self.read(inner, name, part.clone(), names),
@@ -147,7 +152,8 @@ impl RequestLogEntry {
                 _ => {}
             });
         }
-        if self.parts.len() == before && part != outer && (part.topic.is_some() || part.partition.is_some()) {
+
+        if self.parts.len() == part_count && part != outer && (part.topic.is_some() || part.partition.is_some()) {
             self.parts.push(part);
         }
     }
@@ -155,22 +161,27 @@ impl RequestLogEntry {
     /// Merges the response's data into this entry.
     fn complete(&mut self, response: RequestLogEntry) {
         self.error = response.error;
-        let named = self.parts.len();
+
+        let request_part_count = self.parts.len();
         for part in response.parts {
-            let is_same =
-                |own: &&mut RequestLogPartitionEntry| (&own.topic, own.partition) == (&part.topic, part.partition);
-            match self.parts[..named].iter_mut().find(is_same) {
-                Some(own) => {
-                    own.offset = own.offset.or(part.offset);
-                    own.records = own.records.or(part.records);
-                    own.error = own.error.or(part.error);
+            let is_same = |request_part: &&mut RequestLogPartitionEntry| {
+                (&request_part.topic, request_part.partition) == (&part.topic, part.partition)
+            };
+            match self.parts[..request_part_count].iter_mut().find(is_same) {
+                Some(request_part) => {
+                    request_part.offset = request_part.offset.or(part.offset);
+                    request_part.records = request_part.records.or(part.records);
+                    request_part.error = request_part.error.or(part.error);
                 }
                 None => self.parts.push(part),
             }
         }
+
         // A request may list only a topic, while the response lists its partitions.
-        let mut added = self.parts.split_off(named);
-        self.parts.retain(|own| own.partition.is_some() || !added.iter().any(|part| part.topic == own.topic));
+        let mut added = self.parts.split_off(request_part_count);
+        self.parts.retain(|request_part| {
+            request_part.partition.is_some() || !added.iter().any(|part| part.topic == request_part.topic)
+        });
         self.parts.append(&mut added);
     }
 }

@@ -89,19 +89,19 @@ impl BrokerSnapshot {
         topics: Option<&[String]>,
         earlier: Option<&Path>,
     ) -> Result<Vec<BrokerSnapshotPartition>, StorageError> {
-        let is_wanted = |cut: &&LeaderPartitionSnapshot| is_copied(&cut.id.topic, topics);
-        let write = |cut: &LeaderPartitionSnapshot| {
-            let name = cut.id.to_string();
+        let is_wanted = |partition: &&LeaderPartitionSnapshot| is_copied(&partition.id.topic, topics);
+        let write = |partition: &LeaderPartitionSnapshot| {
+            let name = partition.id.to_string();
             let earlier = earlier.map(|earlier| earlier.join(&name));
-            cut.log.write(fs, &dir.join(&name), cut.topic_id, earlier.as_deref())?;
+            partition.log.write(fs, &dir.join(&name), partition.topic_id, earlier.as_deref())?;
             Ok(BrokerSnapshotPartition {
-                topic: cut.id.topic.to_string(),
-                partition: cut.id.partition,
-                leader_epoch: cut.leader_epoch,
-                log_start: cut.log.log_start_offset(),
-                log_end: cut.log.log_end_offset(),
-                cleaned_to: cut.log.cleaned_to(),
-                has_open_transaction: cut.log.has_open_transaction(),
+                topic: partition.id.topic.to_string(),
+                partition: partition.id.partition,
+                leader_epoch: partition.leader_epoch,
+                log_start: partition.log.log_start_offset(),
+                log_end: partition.log.log_end_offset(),
+                cleaned_to: partition.log.cleaned_to(),
+                has_open_transaction: partition.log.has_open_transaction(),
             })
         };
         self.0.led.iter().filter(is_wanted).map(write).collect()

@@ -99,6 +99,7 @@ impl ObjectStoreCheckpoint {
         {
             seen.note(topic_id, directory, number);
         }
+
         let saved = Mutex::new(seen.changes);
         let seen = Mutex::new(seen);
         ObjectStoreCheckpoint {
@@ -159,10 +160,12 @@ impl ObjectStoreCheckpoint {
                     .max_by_key(|(_, known)| known.change)
                     .map(|(directory, known)| (directory.clone(), known.number))
             });
+
             if let Some((directory, known)) = latest.filter(|(directory, _)| Some(directory.as_str()) != compared) {
                 let objects = self.files.list(&directory).await?;
                 self.compare(&directory, known, objects.iter().filter_map(|object| parse_file_number(object)).max())?;
             }
+
             self.is_confirmed.store(true, Ordering::Relaxed);
             Ok(())
         })
@@ -187,6 +190,7 @@ impl ObjectStoreCheckpoint {
         if self.seen.lock().changes == *saved {
             return;
         }
+
         let (changes, mut directories) = self.metadata.read(|image| {
             let mut seen = self.seen.lock();
             seen.directories.retain(|_, known| image.topic_by_id(known.topic_id).is_some());
@@ -197,6 +201,7 @@ impl ObjectStoreCheckpoint {
             format!("{} {} {directory}\n", known.topic_id, known.number)
         };
         let text: String = directories.iter().map(line).collect();
+
         match replace_file(self.fs.as_ref(), &self.path, text.as_bytes(), FsyncMode::Synced) {
             Ok(()) => *saved = changes,
             Err(error) => tracing::warn!(path = %self.path.display(), %error, "could not write a checkpoint"),

@@ -107,7 +107,8 @@ impl ControllerMutationQuota {
     /// THROTTLING_QUOTA_EXCEEDED if the quota is strict and already exceeded.
     pub(crate) fn take(&self, partitions: usize) -> Result<(), ApiError> {
         let Some(ControllerMutationLimit { quotas, client, now }) = &self.limit else { return Ok(()) };
-        let counted = quotas.with(client, *now, |bucket| {
+
+        let outcome = quotas.with(client, *now, |bucket| {
             let wait = bucket.wait(*now);
             if self.is_strict && !wait.is_zero() {
                 return Err(wait);
@@ -115,10 +116,12 @@ impl ControllerMutationQuota {
             let pause = bucket.spend(partitions as f64, *now);
             Ok(if self.is_strict { Duration::ZERO } else { pause })
         });
-        let (Ok(pause) | Err(pause)) = counted;
-        let mut longest = self.pause.lock();
-        *longest = pause.max(*longest);
-        counted.map(drop).map_err(|wait| {
+
+        let (Ok(pause) | Err(pause)) = outcome;
+        let mut longest_pause = self.pause.lock();
+        *longest_pause = pause.max(*longest_pause);
+
+        outcome.map(drop).map_err(|wait| {
             let rate = client.rate;
             let message = format!("{CONTROLLER_MUTATION_RATE} is {rate}, and is exceeded: retry in {wait:.1?}");
             ApiError::new(ErrorCode::THROTTLING_QUOTA_EXCEEDED, message)

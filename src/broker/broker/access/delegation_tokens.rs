@@ -100,18 +100,21 @@ impl ClusterMetadata {
         if self.token_rules().is_err() {
             return;
         }
-        let millis = self.node.values().get(key::DELEGATION_TOKEN_EXPIRY_CHECK_INTERVAL_MS);
-        let interval = Duration::from_millis(u64::try_from(millis).unwrap_or(u64::MAX));
+
+        let interval_ms = self.node.values().get(key::DELEGATION_TOKEN_EXPIRY_CHECK_INTERVAL_MS);
+        let interval = Duration::from_millis(u64::try_from(interval_ms).unwrap_or(u64::MAX));
         // Keeps the clock busy until the next wait.
         let mut turn = self.node.clock.busy();
         loop {
-            let next = self.node.clock.turn(interval);
+            let next_turn = self.node.clock.turn(interval);
             drop(turn);
-            turn = next.await;
+            turn = next_turn.await;
+
             let now = self.node.clock.now();
             if self.read(|image| plan::remove_expired_tokens(image, now).is_empty()) {
                 continue;
             }
+
             let decide = move |image: &MetadataImage| {
                 let records = plan::remove_expired_tokens(image, now);
                 Ok((records.len(), records))

@@ -161,9 +161,9 @@ impl FetchSession {
     /// for each partition.
     fn put_all(&mut self, targets: Vec<PartitionFetchTarget>) {
         if targets.len() < 8 || self.order.is_empty() {
-            let fresh = self.order.is_empty();
+            let is_new_session = self.order.is_empty();
             for target in targets {
-                if fresh {
+                if is_new_session {
                     self.order.push(FetchSessionPartition::new(target));
                 } else {
                     self.put(target);
@@ -171,10 +171,12 @@ impl FetchSession {
             }
             return;
         }
+
         let mut indexes = HashMap::with_capacity_and_hasher(self.order.len(), RandomState::new());
         for (index, entry) in self.order.iter().enumerate() {
             indexes.insert((entry.target.topic.clone(), entry.target.partition), index);
         }
+
         for target in targets {
             match indexes.get(&(target.topic.clone(), target.partition)) {
                 Some(index) => self.order[*index].update(target),
@@ -257,6 +259,7 @@ impl FetchSessions {
             let session_id = if epoch == 0 && !targets.is_empty() { self.open(&targets, now) } else { 0 };
             return Ok(FetchContext { session_id, next_epoch: 1, incremental: false, targets });
         }
+
         let mut cache = self.cache.lock();
         if !targets.is_empty() && cache.partitions() + targets.len() > self.max_partitions {
             // Most of these partitions may already be in the session. Drop it anyway: the client then requests a new
@@ -266,15 +269,18 @@ impl FetchSessions {
         let session = cache.sessions.get(&session_id).cloned();
         drop(cache);
         let session = session.ok_or(ErrorCode::FETCH_SESSION_ID_NOT_FOUND)?;
+
         let mut session = session.lock();
         if session.epoch != epoch {
             return Err(ErrorCode::INVALID_FETCH_SESSION_EPOCH);
         }
+
         session.epoch = epoch.checked_add(1).unwrap_or(1);
         session.last_used = now;
         if let Some(waiter) = std::mem::take(&mut session.waiter).upgrade() {
             waiter.wake();
         }
+
         session.update(targets, forgotten);
         let targets = session.order.iter().map(FetchSessionPartition::to_target).collect();
         Ok(FetchContext { session_id, next_epoch: session.epoch, incremental: true, targets })
@@ -303,22 +309,28 @@ impl FetchSessions {
     ) -> Vec<bool> {
         let session = self.cache.lock().sessions.get(&fetch_context.session_id).cloned();
         let Some(session) = session else { return vec![true; replies.len()] };
+
         let mut session = session.lock();
         if session.epoch != fetch_context.next_epoch || session.order.len() != replies.len() {
             // The client has changed the session since this request started. The offsets are not recorded, so they will
             // be sent again.
-            return replies.iter().map(|(sent, data)| !fetch_context.incremental || *data || sent.is_none()).collect();
+            return replies
+                .iter()
+                .map(|(sent, has_records)| !fetch_context.incremental || *has_records || sent.is_none())
+                .collect();
         }
+
         let mut included = Vec::with_capacity(replies.len());
-        for (entry, (sent, data)) in session.order.iter_mut().zip(replies) {
-            included.push(!fetch_context.incremental || *data || sent.is_none() || entry.sent != *sent);
+        for (entry, (sent, has_records)) in session.order.iter_mut().zip(replies) {
+            included.push(!fetch_context.incremental || *has_records || sent.is_none() || entry.sent != *sent);
             entry.sent = *sent;
         }
+
         // Move entries with records to the end, preserving their relative order.
-        let mut with_data = replies.iter().map(|(_, data)| *data);
-        let (last, mut order): (Vec<FetchSessionPartition>, Vec<FetchSessionPartition>) =
-            std::mem::take(&mut session.order).into_iter().partition(|_| with_data.next().unwrap_or(false));
-        order.extend(last);
+        let mut has_records_by_entry = replies.iter().map(|(_, has_records)| *has_records);
+        let (served, mut order): (Vec<FetchSessionPartition>, Vec<FetchSessionPartition>) =
+            std::mem::take(&mut session.order).into_iter().partition(|_| has_records_by_entry.next().unwrap_or(false));
+        order.extend(served);
         session.order = order;
         included
     }

@@ -112,6 +112,7 @@ impl FollowerFetchSession {
             }
         }
         self.due.retain(|slot| self.entries[*slot].is_some());
+
         for (key, target, found) in listed {
             match self.slots_by_key.get(&key).copied() {
                 Some(slot) => {
@@ -203,25 +204,27 @@ impl FollowerFetchContext {
             // The next request will examine all these partitions again.
             return;
         }
+
         let examined = std::mem::take(&mut session.due);
-        let mut last = Vec::new();
+        let mut due_last = Vec::new();
         for slot in examined {
             let Some(entry) = session.entries[slot].as_mut() else { continue };
-            let next = match replies.get(&entry.key) {
-                Some((sent, next)) => {
+            let priority = match replies.get(&entry.key) {
+                Some((sent, priority)) => {
                     entry.target.sent = sent.or(entry.target.sent);
-                    *next
+                    *priority
                 }
                 None => PartitionFetchPriority::Due,
             };
-            entry.is_due = next != PartitionFetchPriority::Idle;
-            match next {
+
+            entry.is_due = priority != PartitionFetchPriority::Idle;
+            match priority {
                 PartitionFetchPriority::Idle => {}
                 PartitionFetchPriority::Due => session.due.push(slot),
-                PartitionFetchPriority::DueLast => last.push(slot),
+                PartitionFetchPriority::DueLast => due_last.push(slot),
             }
         }
-        session.due.append(&mut last);
+        session.due.append(&mut due_last);
     }
 }
 
@@ -288,15 +291,18 @@ impl FollowerFetchSessions {
     ) -> Result<FollowerFetchContext, ErrorCode> {
         let shared_session =
             self.sessions.lock().get(&session_id).cloned().ok_or(ErrorCode::FETCH_SESSION_ID_NOT_FOUND)?;
+
         let mut session = shared_session.lock();
         if session.epoch != epoch {
             return Err(ErrorCode::INVALID_FETCH_SESSION_EPOCH);
         }
+
         session.epoch = epoch.checked_add(1).unwrap_or(1);
         session.last_used = now;
         // Wake the previous request if it is still waiting.
         session.marks.wake();
         session.apply_request(listed, forgotten);
+
         let marks = session.marks.clone();
         let next_epoch = session.epoch;
         drop(session);

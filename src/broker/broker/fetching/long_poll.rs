@@ -48,19 +48,23 @@ pub(crate) async fn wait(partitions: &LocalPartitions, poll: &mut impl DelayedFe
     if is_enough(poll.found()) || max_wait.is_zero() {
         return;
     }
+
     poll.watch();
     let mut timeout = partitions.node.socket_clock.sleep(max_wait);
-    let mut is_short = max_wait <= OFFSET_UPDATE_WAIT;
+    let mut is_wait_short = max_wait <= OFFSET_UPDATE_WAIT;
+
     while !is_enough(poll.found()) && !poll.is_overtaken() {
-        if poll.found().has_news() && !is_short {
-            (timeout, is_short) = (partitions.node.socket_clock.sleep(OFFSET_UPDATE_WAIT), true);
+        if poll.found().has_news() && !is_wait_short {
+            (timeout, is_wait_short) = (partitions.node.socket_clock.sleep(OFFSET_UPDATE_WAIT), true);
         }
+
         tokio::select! {
             () = poll.changed() => {}
             () = poll.found().throttling().free(&partitions.node) => {}
             () = &mut timeout => return,
             () = partitions.node.shutdown.begun() => return,
         }
+
         if poll.is_overtaken() {
             return;
         }

@@ -38,6 +38,7 @@ impl FetchThrottle {
         if bytes == 0 || !partition.is_throttled_as_leader() {
             return false;
         }
+
         match partition.withheld_from(node, now) {
             Some(until) => {
                 data.records = Some(Records::default());

@@ -57,22 +57,24 @@ impl ClusterMetadata {
     /// Waits up to [`APPLY_TIMEOUT`] until every live broker has caught up with this active controller's metadata.
     pub(crate) async fn applied_by_all(&self) {
         let offset = self.published_offset();
-        let others = self.read(|image| {
+        let other_brokers = self.read(|image| {
             let live = image.live_brokers().map(|broker| broker.id);
             live.filter(|id| *id != self.node.id).collect::<BTreeSet<NodeId>>()
         });
-        let behind = || self.applied.known.lock().behind(&others, offset);
+
+        let behind = || self.applied.known.lock().behind(&other_brokers, offset);
         let applying = async {
             loop {
-                let moved = self.applied.moved.notified();
-                tokio::pin!(moved);
-                moved.as_mut().enable();
+                let progress = self.applied.moved.notified();
+                tokio::pin!(progress);
+                progress.as_mut().enable();
                 if behind().is_empty() {
                     return;
                 }
-                moved.await;
+                progress.await;
             }
         };
+
         tokio::select! {
             () = applying => {}
             () = self.node.socket_clock.sleep(APPLY_TIMEOUT) => {

@@ -110,6 +110,7 @@ impl ClusterMetadata {
         if validate_only {
             return self.read(decide).map(|(result, _)| result);
         }
+
         let stopped = async {
             self.node.shutdown.begun().await;
             self.node.socket_clock.sleep(SHUTDOWN_COMMIT_TIMEOUT).await;
@@ -119,6 +120,7 @@ impl ClusterMetadata {
             // The other controllers may also have stopped, leaving no majority to commit the change.
             () = stopped => Err(ApiError::new(ErrorCode::NOT_CONTROLLER, "the broker is stopping")),
         };
+
         let result = proposed?;
         self.published().await;
         Ok(result)

@@ -48,10 +48,12 @@ impl ClusterMetadata {
     ) -> MetadataChangeResult<Vec<Result<CreatedTopic, ApiError>>> {
         let node = self.node.clone();
         let values = node.values();
+
         let decide = move |image: &MetadataImage| {
-            let mut all = Vec::new();
+            let mut all_records = Vec::new();
             // Names that are taken but may not be in the image: internal topics, and earlier topics in this request.
-            let mut taken: Vec<String> = INTERNAL_TOPICS.into_iter().chain([METADATA_TOPIC]).map(Into::into).collect();
+            let mut reserved_names: Vec<String> =
+                INTERNAL_TOPICS.into_iter().chain([METADATA_TOPIC]).map(Into::into).collect();
             let made = new_topics.into_iter().map(|mut new_topic| {
                 if new_topic.name == METADATA_TOPIC {
                     let message = format!(
@@ -60,23 +62,28 @@ impl ClusterMetadata {
                     );
                     return Err(ApiError::new(ErrorCode::INVALID_REQUEST, message));
                 }
+
                 if let Some(internal) = InternalTopic::named(&new_topic.name) {
                     internal.complete(&mut new_topic, &values, registered_brokers(image));
                 }
                 let records = plan::create_topic(image, &new_topic, &values)?;
-                let others = image.topics().map(|topic| topic.name.as_str()).chain(taken.iter().map(String::as_str));
+
+                let others =
+                    image.topics().map(|topic| topic.name.as_str()).chain(reserved_names.iter().map(String::as_str));
                 if let Some(message) = node.name_rules.refusal(&new_topic.name, others) {
                     return Err(ApiError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message));
                 }
                 check_partition_dirs(&node, &new_topic.name, &records)?;
+
                 let made = CreatedTopic::from_records(&records, new_topic.configs, validate_only);
                 quota.take(usize::try_from(made.partitions).unwrap_or(0))?;
-                all.extend(records);
-                taken.push(new_topic.name);
+                all_records.extend(records);
+                reserved_names.push(new_topic.name);
                 Ok(made)
             });
-            Ok((made.collect(), all))
+            Ok((made.collect(), all_records))
         };
+
         self.change_for_client(decide, validate_only).await
     }
 
@@ -90,6 +97,7 @@ impl ClusterMetadata {
         if ids.is_empty() {
             return Ok(Ok(Vec::new()));
         }
+
         let decide = move |image: &MetadataImage| {
             let mut records = Vec::new();
             let mut deleted = HashSet::new();
@@ -100,12 +108,14 @@ impl ClusterMetadata {
                 if let Err(refusal) = quota.take(topic.partitions.len()) {
                     return refusal.code;
                 }
+
                 deleted.insert(id);
                 records.extend(plan::delete_topic(topic));
                 ErrorCode::NONE
             });
             Ok((codes.collect(), records))
         };
+
         self.change_for_client(decide, false).await
     }
 
@@ -169,6 +179,7 @@ impl Broker {
             if waiting.is_empty() {
                 return;
             }
+
             let names: Vec<&str> = waiting.iter().map(|topic| topic.name.as_str()).collect();
             tracing::info!("topics {names:?} will be created when enough brokers are running");
             self.node.shutdown.spawn(async move {
@@ -212,7 +223,8 @@ impl ControllerChannel {
             let created = created.unwrap_or_else(|NotController(refusal)| Err(refusal))?;
             return created.into_iter().try_for_each(|created| created.map(|_| ()));
         }
-        let config = |(name, value): (String, String)| CreatableTopicConfig {
+
+        let to_config = |(name, value): (String, String)| CreatableTopicConfig {
             name: Str::from(name),
             value: Some(Str::from(value)),
         };
@@ -220,15 +232,17 @@ impl ControllerChannel {
             name: Str::from(new_topic.name),
             num_partitions: new_topic.partitions,
             replication_factor: new_topic.replication_factor,
-            configs: new_topic.configs.into_iter().map(config).collect(),
+            configs: new_topic.configs.into_iter().map(to_config).collect(),
             ..Default::default()
         };
         let request = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
+
         let is_not_controller = |response: &CreateTopicsResponse| {
             response.topics.iter().any(|topic| topic.error_code == ErrorCode::NOT_CONTROLLER)
         };
         let result = self.ask(&request, is_not_controller).await;
         let response = result.map_err(|code| ApiError::new(code, "no controller responded"))?;
+
         match response.topics.into_iter().next() {
             Some(topic) if topic.error_code == ErrorCode::NONE => {
                 self.until_known(&topic.name).await;

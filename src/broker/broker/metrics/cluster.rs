@@ -14,6 +14,7 @@ impl ClusterMetadata {
         if !is_controller {
             return;
         }
+
         let address = |broker: &BrokerImage| {
             let first = broker.endpoints.first();
             (broker.id.to_string(), first.map_or_else(String::new, |first| format!("{}:{}", first.host, first.port)))
@@ -21,6 +22,7 @@ impl ClusterMetadata {
         let (registered, live) = self.read(|image| {
             (image.brokers().count(), image.live_brokers().map(address).collect::<Vec<(String, String)>>())
         });
+
         samples.add(Metric::Brokers, &[], live.len());
         samples.add(Metric::ActiveBrokers, &[], live.len());
         samples.add(Metric::FencedBrokers, &[], registered - live.len());

@@ -26,34 +26,39 @@ impl Broker {
     /// Adds the start offsets of share groups to `groups`, and returns their delivery-complete counts. Skips partitions
     /// whose share coordinator does not respond in time.
     pub(super) async fn add_share_offsets(&self, groups: &mut [GroupMetricsSnapshot]) -> ShareDeliveryCompleteCounts {
-        let mut wanted = Vec::new();
+        let mut share_partitions = Vec::new();
         // A share group commits no offsets.
         for (index, group) in groups.iter().enumerate().filter(|(_, group)| group.offsets.is_empty()) {
             let id = &group.group_id;
             let topics = self.coordinators.groups.read(id, |shard| Some(shard.share_group(id)?.states.clone())).await;
             for (topic_id, (topic, partitions)) in topics.iter().flatten().flat_map(|states| &states.initialized) {
-                wanted.extend(partitions.iter().map(|partition| {
+                share_partitions.extend(partitions.iter().map(|partition| {
                     let key = SharePartitionKey { group_id: id.clone(), topic_id: *topic_id, partition: *partition };
                     (index, TopicPartition::new(topic.as_str(), *partition), key)
                 }));
             }
         }
+
         let mut requests = Vec::new();
-        for (index, name, key) in wanted {
+        for (index, name, key) in share_partitions {
             requests.push(async move { (index, name, self.coordinators.share.summary(&key).await) });
         }
         let timeout = self.node.socket_clock.sleep(SHARE_STATE_TIMEOUT);
         let summaries: Vec<_> =
             stream::iter(requests).buffered(MAX_CONCURRENT_REQUESTS).take_until(timeout).collect().await;
-        let mut done = ShareDeliveryCompleteCounts::new();
+
+        let mut complete_counts = ShareDeliveryCompleteCounts::new();
         for (index, name, summary) in summaries {
             if let Some(summary) = summary.ok().filter(|summary| summary.start >= 0) {
                 let group = &mut groups[index];
-                done.entry(group.group_id.clone()).or_default().insert(name.clone(), summary.done.max(0).into());
+                complete_counts
+                    .entry(group.group_id.clone())
+                    .or_default()
+                    .insert(name.clone(), summary.done.max(0).into());
                 group.offsets.push((name, summary.start));
             }
         }
-        done
+        complete_counts
     }
 }
 
@@ -67,14 +72,17 @@ pub(super) fn add(
     samples.add(Metric::Groups, &[], groups.len());
     let committing = groups.iter().filter(|group| !done.contains_key(&group.group_id));
     samples.add(Metric::GroupOffsets, &[], committing.map(|group| group.offsets.len()).sum::<usize>());
+
     for GroupMetricsSnapshot { group_id, state, members, offsets } in groups {
         samples.add(Metric::Members, &[group_id], *members);
         samples.add(Metric::GroupState, &[group_id, state], 1);
+
         let progress = offsets.iter().map(|(name, offset)| {
             let done = done.get(group_id).and_then(|done| done.get(name)).copied().unwrap_or(0);
             (name, *offset, lags.records(name, *offset).map(|lag| (lag - done).max(0)))
         });
         add_progress(group_id, progress, per_partition, samples);
+
         if !per_partition {
             continue;
         }

@@ -124,6 +124,7 @@ impl GroupLagCalculator<'_> {
                 if !partitions.contains_key(id) {
                     let Some(topic) = image.topic(&id.topic) else { continue };
                     let Some(partition) = image.partition(&id.topic, id.partition) else { continue };
+
                     let is_here = partition.replicas.contains(&self.partitions.node.id);
                     let topic_id = topic.id;
                     let leader = partition.leader;
@@ -131,6 +132,7 @@ impl GroupLagCalculator<'_> {
                         PartitionCommittedOffsets { topic_id, leader, is_here, end: None, unread: BTreeMap::new() };
                     partitions.insert(id.clone(), progress);
                 }
+
                 if let Some(progress) = partitions.get_mut(id) {
                     progress.unread.insert(*committed, previous.cached_result(id, progress.topic_id, *committed));
                 }
@@ -140,7 +142,7 @@ impl GroupLagCalculator<'_> {
     }
 
     async fn find_ends(&self, partitions: &mut HashMap<TopicPartition, PartitionCommittedOffsets>) {
-        let mut elsewhere: BTreeMap<NodeId, BTreeMap<&str, Vec<ListOffsetsPartition>>> = BTreeMap::new();
+        let mut requests_by_leader: BTreeMap<NodeId, BTreeMap<&str, Vec<ListOffsetsPartition>>> = BTreeMap::new();
         let mut ends = Vec::new();
         for (id, progress) in &*partitions {
             if progress.leader == self.partitions.node.id {
@@ -148,19 +150,22 @@ impl GroupLagCalculator<'_> {
             } else if progress.leader >= 0 {
                 let requested =
                     ListOffsetsPartition { partition_index: id.partition, timestamp: LATEST, ..Default::default() };
-                elsewhere.entry(progress.leader).or_default().entry(&id.topic).or_default().push(requested);
+                requests_by_leader.entry(progress.leader).or_default().entry(&id.topic).or_default().push(requested);
             }
         }
-        let requests = elsewhere.into_iter().map(|(leader, topics)| async move {
+
+        let requests = requests_by_leader.into_iter().map(|(leader, topics)| async move {
             let topic = |(name, partitions)| ListOffsetsTopic { name: Str::from(name), partitions };
             let topics = topics.into_iter().map(topic).collect();
             self.ask_leader(leader, ListOffsetsRequest { topics, ..Default::default() }).await
         });
+
         for topic in join_all(requests).await.into_iter().flatten().flat_map(|response| response.topics) {
             let found = topic.partitions.iter().filter(|partition| partition.error_code.is_none());
             let end = |index, offset| (TopicPartition::new(&*topic.name, index), offset);
             ends.extend(found.map(|partition| end(partition.partition_index, partition.offset)));
         }
+
         for (id, end) in ends {
             if let Some(progress) = partitions.get_mut(&id) {
                 progress.end = Some(end);
@@ -170,7 +175,7 @@ impl GroupLagCalculator<'_> {
 
     /// Reads missing timestamps from the local replicas.
     async fn read_times(&self, partitions: &mut HashMap<TopicPartition, PartitionCommittedOffsets>) {
-        let begun = self.partitions.node.socket_clock.monotonic();
+        let started_at = self.partitions.node.socket_clock.monotonic();
         for (id, progress) in partitions.iter_mut().filter(|(_, progress)| progress.is_here) {
             // Retention may have removed a record whose timestamp is cached.
             let start = self.partitions.replicas.offsets(id).0;
@@ -178,13 +183,15 @@ impl GroupLagCalculator<'_> {
                 .unread
                 .range_mut(..start)
                 .for_each(|(_, unread)| *unread = OldestUnconsumedRecord::NothingBefore(start));
+
             let missing = progress.missing();
             if missing.is_empty() {
                 continue;
             }
-            if self.partitions.node.socket_clock.monotonic().saturating_sub(begun) > LOCAL_READ_BUDGET {
+            if self.partitions.node.socket_clock.monotonic().saturating_sub(started_at) > LOCAL_READ_BUDGET {
                 break;
             }
+
             // `find` logs its own failures.
             let Ok(partition) = self.partitions.find(&id.topic, id.partition).await else { continue };
             let log = partition.log_reader();
@@ -198,6 +205,7 @@ impl GroupLagCalculator<'_> {
                     if read.records.is_empty() {
                         break;
                     }
+
                     let unread = first_unread(&read.records, offset);
                     progress.unread.insert(committed, unread);
                     if matches!(unread, OldestUnconsumedRecord::Record(_)) {
@@ -205,6 +213,7 @@ impl GroupLagCalculator<'_> {
                     }
                 }
             }
+
             // Let other tasks on this thread run.
             tokio::task::yield_now().await;
         }
@@ -212,18 +221,22 @@ impl GroupLagCalculator<'_> {
 
     /// Fetches missing timestamps from the leaders of partitions that have no local replica.
     async fn fetch_times(&self, partitions: &mut HashMap<TopicPartition, PartitionCommittedOffsets>) {
-        let mut wanted: BTreeMap<NodeId, Vec<(&TopicPartition, Uuid, Offset)>> = BTreeMap::new();
+        let mut offsets_by_leader: BTreeMap<NodeId, Vec<(&TopicPartition, Uuid, Offset)>> = BTreeMap::new();
         for (id, progress) in partitions.iter().filter(|(_, progress)| !progress.is_here) {
-            let leader_offsets = wanted.entry(progress.leader).or_default();
+            let leader_offsets = offsets_by_leader.entry(progress.leader).or_default();
             // Only one offset per partition, because a fetch can list each partition only once.
             if let Some((_, offset)) = progress.missing().first().filter(|_| leader_offsets.len() < MAX_FETCHES) {
                 leader_offsets.push((id, progress.topic_id, *offset));
             }
         }
-        wanted.retain(|_, wanted| !wanted.is_empty());
-        let requests = wanted.into_iter().map(|(leader, wanted)| self.fetch_batches(leader, wanted));
-        let found: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
-        for (id, offset, unread) in found {
+
+        offsets_by_leader.retain(|_, offsets_by_leader| !offsets_by_leader.is_empty());
+        let requests = offsets_by_leader
+            .into_iter()
+            .map(|(leader, offsets_by_leader)| self.fetch_batches(leader, offsets_by_leader));
+        let results: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
+
+        for (id, offset, unread) in results {
             if let Some(progress) = partitions.get_mut(&id) {
                 let searches = progress
                     .unread
@@ -249,9 +262,11 @@ impl GroupLagCalculator<'_> {
             };
             FetchTopic { topic: Str::from(id.topic.as_str()), topic_id: *topic_id, partitions: vec![partition] }
         };
+
         let topics = wanted.iter().map(topic).collect();
         let request = FetchRequest { max_bytes: MAX_BYTES, topics, ..Default::default() };
         let Some(response) = self.ask_leader(leader, request).await else { return Vec::new() };
+
         let mut times = Vec::new();
         for topic in &response.responses {
             for partition in &topic.partitions {

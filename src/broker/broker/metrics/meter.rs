@@ -75,28 +75,32 @@ impl RequestMetricsRecorder {
     /// Records the request once its reply is ready. Time spent polling `reply` counts as local processing time.
     pub(crate) fn measure(self: Arc<RequestMetricsRecorder>, mut reply: ResponseActionFuture) -> ResponseActionFuture {
         Box::pin(async move {
-            let mut begun = None;
-            let mut ended = Duration::ZERO;
+            let mut started_at = None;
+            let mut ended_at = Duration::ZERO;
             let mut local = Duration::ZERO;
+
             let reply = poll_fn(|context| {
-                let resumed = self.clock.monotonic();
-                begun.get_or_insert(resumed);
+                let resumed_at = self.clock.monotonic();
+                started_at.get_or_insert(resumed_at);
                 let polled = reply.as_mut().poll(context);
-                ended = self.clock.monotonic();
-                let turn = ended.saturating_sub(resumed);
-                local += turn;
-                if turn > STALL {
-                    self.stalled(turn);
+                ended_at = self.clock.monotonic();
+
+                let poll_time = ended_at.saturating_sub(resumed_at);
+                local += poll_time;
+                if poll_time > STALL {
+                    self.stalled(poll_time);
                 }
                 polled
             })
             .await;
+
             if let ResponseAction::NotController = &reply {
                 // The node that the request is forwarded to will count it.
                 return reply;
             }
+
             let throttled = if let ResponseAction::Mute(_, time) = &reply { *time } else { Duration::ZERO };
-            let remote = ended.saturating_sub(begun.unwrap_or(ended) + local);
+            let remote = ended_at.saturating_sub(started_at.unwrap_or(ended_at) + local);
             if let Some(BrokerCounters { requests, .. }) = self.metrics.counters() {
                 let durations = RequestDurations { queued: self.queued, local, remote, throttled };
                 requests.record(self.kind(), self.version, durations);

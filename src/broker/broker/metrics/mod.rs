@@ -63,19 +63,22 @@ impl Broker {
     pub fn metrics(&self) -> BoxFuture<'_, MetricSamples> {
         Box::pin(async move {
             // Allow only one caller at a time, because collecting a large cluster's metrics uses a lot of memory.
-            let mut known = self.lags.lock().await;
-            let coordinated = self.coordinators.groups.clone();
-            let mut groups = self.node.shutdown.blocking(move || coordinated.progress()).await.unwrap_or_default();
+            let mut previous_lags = self.lags.lock().await;
+
+            let coordinator = self.coordinators.groups.clone();
+            let mut groups = self.node.shutdown.blocking(move || coordinator.progress()).await.unwrap_or_default();
             let done = self.add_share_offsets(&mut groups).await;
-            let finder = GroupLagCalculator { partitions: &self.partitions, broker_channel: &self.other_brokers };
-            let lags = Arc::new(finder.find(&groups, &known).await);
-            *known = lags.clone();
+
+            let calculator = GroupLagCalculator { partitions: &self.partitions, broker_channel: &self.other_brokers };
+            let lags = Arc::new(calculator.find(&groups, &previous_lags).await);
+            *previous_lags = lags.clone();
+
             let partitions = self.partitions.clone();
             let telemetry = self.telemetry.clone();
             let tables = self.tables.clone();
             let shares = self.shares.clone();
             let health = self.health();
-            let reading = self.node.shutdown.blocking(move || {
+            let collecting = self.node.shutdown.blocking(move || {
                 let mut samples = MetricSamples::default();
                 add_node(&partitions.node, &health, &mut samples);
                 partitions.add_metrics(health.is_current, &mut samples);
@@ -85,14 +88,16 @@ impl Broker {
                 if let Some(tables) = tables {
                     tables.add_metrics(&mut samples);
                 }
+
                 let per_partition = partitions.node.values().get(key::METRICS_GROUP_PARTITIONS_ENABLE);
                 groups::add(&groups, &lags, &done, per_partition, &mut samples);
                 shares.add_metrics(&mut samples);
                 telemetry.add_metrics(&mut samples);
                 samples
             });
+
             // Return no samples if the broker is shutting down.
-            reading.await.unwrap_or_default()
+            collecting.await.unwrap_or_default()
         })
     }
 
@@ -107,6 +112,7 @@ impl Broker {
                 clock.sleep(DISK_WAIT_TIMEOUT / 4).await;
             }
         };
+
         // Only appends and probes are timed, and the scrape may be waiting for some other disk operation.
         let probing = async {
             clock.sleep(DISK_WAIT_TIMEOUT).await;
@@ -115,6 +121,7 @@ impl Broker {
             }
             std::future::pending::<()>().await;
         };
+
         if !disk::has_hung_write(&self.node, replicas) {
             tokio::select! {
                 biased;
@@ -182,18 +189,20 @@ fn add_requests_of(name: &str, counts: &RequestCounts, samples: &mut MetricSampl
 }
 
 fn add_counters(counters: &BrokerCounters, samples: &mut MetricSamples) {
-    let (topics, sum) = counters.topics.all();
+    let (topics, total) = counters.topics.all();
     let topics: BTreeMap<&str, &TopicTrafficCounters> =
         topics.iter().map(|(topic, traffic)| (topic.as_str(), &**traffic)).collect();
     for (flow, metric) in TOPIC_COUNTER_METRICS {
         // The total has an empty topic label.
-        samples.add(metric, &[""], sum.get(flow));
+        samples.add(metric, &[""], total.get(flow));
         topics.iter().for_each(|(topic, traffic)| samples.add(metric, &[topic], traffic.get(flow)));
     }
+
     for (listener, opened, open) in counters.connections.all() {
         samples.add(Metric::Connections, &[&listener], open);
         samples.add(Metric::ConnectionsCreated, &[&listener], opened);
     }
+
     samples.add(Metric::IsrShrinks, &[], counters.isr_shrinks.get());
     samples.add(Metric::IsrExpands, &[], counters.isr_expands.get());
     samples.add(Metric::AppendStalls, &[], counters.append_stalls.get());

@@ -36,7 +36,8 @@ impl TopicMetricsInput {
     fn from_image(image: &MetadataImage, topic: &TopicImage, default_min_isr: i32, node: NodeId) -> TopicMetricsInput {
         let configs = image.configs(ResourceType::Topic, &topic.name);
         let min_isr = configs.and_then(|configs| configs.get(topic_key::MIN_INSYNC_REPLICAS.name())?.parse().ok());
-        let state = |partition: &PartitionImage| PartitionMetricsInput {
+
+        let partition_input = |partition: &PartitionImage| PartitionMetricsInput {
             leader: partition.leader,
             preferred_leader: partition.replicas.first().copied().unwrap_or(-1),
             replicas: partition.replicas.len(),
@@ -44,13 +45,16 @@ impl TopicMetricsInput {
             is_moving: partition.is_reassigning(),
             is_here: partition.replicas.contains(&node),
         };
+
         let config = |name| image.topic_config(&topic.name, name);
         let mirror = config(MIRROR_SOURCE.name()).zip(config(MIRROR_STATE.name()));
+
         TopicMetricsInput {
-            mirror: mirror.map(|(source, state)| (mirror::cluster_of(source).to_owned(), state.to_owned())),
+            mirror: mirror
+                .map(|(source, partition_input)| (mirror::cluster_of(source).to_owned(), partition_input.to_owned())),
             name: topic.name.clone(),
             min_isr: usize::try_from(min_isr.unwrap_or(default_min_isr)).unwrap_or(0),
-            partitions: topic.partitions.iter().map(state).collect(),
+            partitions: topic.partitions.iter().map(partition_input).collect(),
         }
     }
 }
@@ -81,6 +85,7 @@ impl LocalPartitions {
             image.topics().map(|topic| TopicMetricsInput::from_image(image, topic, default_min_isr, node)).collect()
         });
         topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+
         let mut counts = PartitionCountsByState::default();
         for topic in &topics {
             for (index, state) in (0..).zip(&topic.partitions) {
@@ -91,26 +96,30 @@ impl LocalPartitions {
                 if state.is_here {
                     self.add_log(&id, samples);
                 }
+
                 if !is_current {
                     continue;
                 }
                 if state.leader == node {
-                    let needed = topic.min_isr.min(state.replicas);
+                    let min_isr = topic.min_isr.min(state.replicas);
                     counts.led += 1;
                     counts.under_replicated += usize::from(state.in_sync < state.replicas);
-                    counts.under_min_isr += usize::from(state.in_sync < needed);
-                    counts.at_min_isr += usize::from(state.in_sync == needed);
+                    counts.under_min_isr += usize::from(state.in_sync < min_isr);
+                    counts.at_min_isr += usize::from(state.in_sync == min_isr);
                     counts.moving += usize::from(state.is_moving);
+
                     let labels: [&str; 2] = [&id.topic, &index.to_string()];
                     let (start, end) = self.replicas.offsets(&id);
                     samples.add(Metric::StartOffset, &labels, start);
                     samples.add(Metric::EndOffset, &labels, end);
                 }
+
                 // An offline partition has no leader, so the controller reports it.
                 if state.leader == node || (state.leader < 0 && is_controller) {
                     add_state(&id, state, samples);
                 }
             }
+
             if is_controller {
                 samples.add(Metric::TopicPartitions, &[&topic.name], topic.partitions.len());
                 if let Some((source, state)) = &topic.mirror {
@@ -118,15 +127,18 @@ impl LocalPartitions {
                 }
             }
         }
+
         samples.add(Metric::Partitions, &[], counts.here);
         if !is_current {
             return;
         }
+
         samples.add(Metric::Leaders, &[], counts.led);
         samples.add(Metric::UnderReplicated, &[], counts.under_replicated);
         samples.add(Metric::UnderMinIsr, &[], counts.under_min_isr);
         samples.add(Metric::AtMinIsr, &[], counts.at_min_isr);
         samples.add(Metric::Reassigning, &[], counts.moving);
+
         if is_controller {
             samples.add(Metric::ClusterTopics, &[], topics.len());
             samples.add(

@@ -23,6 +23,7 @@ pub(super) fn add(partitions: &LocalPartitions, samples: &mut MetricSamples) {
         sum.iter_mut().zip(counts).for_each(|(sum, counts)| sum.add(counts));
     }
     counts.insert(String::new(), sum);
+
     for (topic, counts) in counts {
         for (direction, requests, errors, bytes) in TRANSFERS {
             let counts = counts[direction as usize];
@@ -33,17 +34,20 @@ pub(super) fn add(partitions: &LocalPartitions, samples: &mut MetricSamples) {
             }
         }
     }
+
     let now = partitions.node.clock.now();
     for partition in partitions.replicas.all_open().iter().filter(|partition| partition.is_leader()) {
         let segments = partition.with_log(|log| log.config().tiered.is_some().then(|| log.segment_infos(now)));
         let Some(Ok(segments)) = segments else { continue };
+
         let state = remote_segments.known_state(partition);
-        let copied = state.as_ref().and_then(|state| state.end()).unwrap_or(0);
+        let copied_end = state.as_ref().and_then(|state| state.end()).unwrap_or(0);
         let end = partition.log_end_offset();
         // Exclude the active segment.
-        let lag = segments.iter().filter(|segment| segment.end > copied && segment.end < end);
+        let pending_segments = segments.iter().filter(|segment| segment.end > copied_end && segment.end < end);
+
         let labels: [&str; 2] = [&partition.id().topic, &partition.id().partition.to_string()];
-        samples.add(Metric::RemoteCopyLag, &labels, lag.map(|segment| segment.bytes).sum::<u64>());
+        samples.add(Metric::RemoteCopyLag, &labels, pending_segments.map(|segment| segment.bytes).sum::<u64>());
         samples.add(Metric::RemoteLogSize, &labels, state.as_ref().map_or(0, |state| state.bytes()));
         samples.add(Metric::RemoteDeleteLag, &labels, state.as_ref().map_or(0, |state| state.garbage.len()));
     }

@@ -18,12 +18,13 @@ pub(super) enum OldestUnconsumedRecord {
 pub(super) fn first_unread(bytes: &[u8], offset: Offset) -> OldestUnconsumedRecord {
     // The first batch of each transaction, in log order, and whether it is known to be committed.
     let mut candidates: Vec<(Batch<'_>, bool)> = Vec::new();
-    let mut next = offset;
+    let mut next_offset = offset;
+
     for batch in batches(bytes).map_while(Result::ok).filter(|batch| batch.last_offset() >= offset) {
-        next = batch.next_offset();
-        let producer = batch.producer_id();
-        let known = candidates.iter().position(|(first, _)| first.producer_id() == producer);
-        match (EndTxnMarker::read(&batch).ok().flatten(), known) {
+        next_offset = batch.next_offset();
+        let producer_id = batch.producer_id();
+        let candidate_index = candidates.iter().position(|(first, _)| first.producer_id() == producer_id);
+        match (EndTxnMarker::read(&batch).ok().flatten(), candidate_index) {
             (Some(marker), Some(index)) if marker.committed => candidates[index].1 = true,
             (Some(_), Some(index)) if !candidates[index].1 => {
                 candidates.remove(index);
@@ -34,11 +35,13 @@ pub(super) fn first_unread(bytes: &[u8], offset: Offset) -> OldestUnconsumedReco
             }
             _ => {}
         }
+
         if let Some((first, true)) = candidates.first() {
             return OldestUnconsumedRecord::Record(first.first_timestamp());
         }
     }
-    candidates.first().map_or(OldestUnconsumedRecord::NothingBefore(next), |(first, _)| {
+
+    candidates.first().map_or(OldestUnconsumedRecord::NothingBefore(next_offset), |(first, _)| {
         OldestUnconsumedRecord::Undecided(first.first_timestamp())
     })
 }

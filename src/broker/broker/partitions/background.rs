@@ -20,6 +20,7 @@ const PREALLOCATION_INTERVAL_MS: i64 = 30_000;
 /// Starts all jobs.
 pub(crate) fn start(partitions: &Arc<LocalPartitions>) {
     start_initial_pass(partitions);
+
     spawn_periodic(
         partitions,
         |values| values.get(key::LOG_RETENTION_CHECK_INTERVAL_MS),
@@ -43,13 +44,15 @@ pub(crate) fn start(partitions: &Arc<LocalPartitions>) {
         |partitions| partitions.release_preallocation(partitions.node.clock.now()),
     );
     spawn_periodic(partitions, |values| values.get(key::REPLICA_LAG_TIME_MAX_MS) / 2, LocalPartitions::shrink_isrs);
+
     // 0 means never.
-    let snapshots =
+    let snapshot_interval_ms =
         |values: &strandline_config::ConfigValues| match values.get(key::METADATA_LOG_MAX_SNAPSHOT_INTERVAL_MS) {
             0 => i64::MAX,
             interval => interval,
         };
-    spawn_periodic(partitions, snapshots, |partitions| partitions.metadata.controller.snapshot_if_due());
+    spawn_periodic(partitions, snapshot_interval_ms, |partitions| partitions.metadata.controller.snapshot_if_due());
+
     let recovering = partitions.clone();
     partitions.node.shutdown.spawn(async move {
         recovering.node.shutdown.clone().blocking(move || recovering.recover_logs()).await;
@@ -60,17 +63,20 @@ pub(crate) fn start(partitions: &Arc<LocalPartitions>) {
 /// first regular check.
 fn start_initial_pass(partitions: &Arc<LocalPartitions>) {
     let node = &partitions.node;
+
     // Skip this for a restored or forked directory, so that its owner has a full interval to raise the retention.
     let dir = partitions.replicas.dir();
     if dir.was_clean() && dir.previous_broker_epoch().is_none_or(|epoch| epoch < 0) {
         return;
     }
+
     let delay_ms = node.values().get(key::LOG_INITIAL_TASK_DELAY_MS);
     let due = node.clock.turn(Duration::from_millis(delay_ms.unsigned_abs()));
     let partitions = partitions.clone();
     node.shutdown.spawn(async move {
         let shutdown = partitions.node.shutdown.clone();
         let Some(turn) = shutdown.unless_begun(due).await else { return };
+
         // Until the broker has joined, its topic configs may be outdated. That wait must not block a manual clock.
         let _turn = partitions.metadata.has_joined().then_some(turn);
         if partitions.metadata.until_joined().await.is_ok() {
@@ -88,18 +94,20 @@ fn spawn_periodic(
 ) {
     let partitions = partitions.clone();
     let shutdown = partitions.node.shutdown.clone();
+
     // Keeps the clock busy until the first wait.
     let mut turn = partitions.node.clock.busy();
     shutdown.clone().spawn(async move {
         loop {
             let interval =
                 Duration::from_millis(u64::try_from(interval_ms(&partitions.node.values())).unwrap_or(u64::MAX));
-            let next = partitions.node.clock.turn(interval.max(Duration::from_millis(1)));
+            let next_turn = partitions.node.clock.turn(interval.max(Duration::from_millis(1)));
             drop(turn);
             turn = tokio::select! {
-                turn = next => turn,
+                turn = next_turn => turn,
                 () = shutdown.begun() => return,
             };
+
             let working = partitions.clone();
             shutdown.blocking(move || job(&working)).await;
         }

@@ -67,6 +67,7 @@ impl LocalPartitions {
         if !spec.replicas.contains(&self.node.id) {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
+
         let start = self.start_of(&spec).await?;
         let id = spec.id.clone();
         let partitions = self.clone();
@@ -77,6 +78,7 @@ impl LocalPartitions {
             };
             partitions.replicas.open_current(&spec.id, current, start.as_ref())
         });
+
         let error = match opening.await {
             Some(Some(Ok(partition))) => return Ok(partition),
             // The replica was concurrently deleted or reassigned.
@@ -227,11 +229,13 @@ impl LocalPartitions {
     pub(super) async fn set_strays_aside(&self) {
         let replicas = self.replicas.clone();
         let metadata = self.metadata.clone();
+
         let cleanup = self.node.shutdown.blocking(move || {
             let is_copy = |id: &TopicPartition, topic_id| {
                 let Some((name, count)) = metadata.controller.topic_layout(topic_id) else { return false };
                 *id.topic != *name || usize::try_from(id.partition).is_ok_and(|index| index >= count)
             };
+
             replicas.ignore_copies(is_copy)?;
             replicas
                 .remove_deleted(|id, topic_id| metadata.controller.has_deleted(topic_id) && !is_copy(id, topic_id))?;
@@ -240,6 +244,7 @@ impl LocalPartitions {
                     .read(|image| image.topic(&id.topic).is_some_and(|topic| topic_id.is_none_or(|id| id == topic.id)))
             })
         });
+
         if let Some(Err(error)) = cleanup.await {
             tracing::error!(%error, "could not set aside directories that are not partitions of this cluster");
         }

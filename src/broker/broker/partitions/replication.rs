@@ -37,18 +37,20 @@ pub(crate) fn start(
     let LocalPartitions { node, metadata, replicas, .. } = &**partitions;
     let values = node.values();
     let millis = |number: i64| Duration::from_millis(u64::try_from(number).unwrap_or(0));
-    let seconds = u64::try_from(values.get(key::REPLICATION_QUOTA_WINDOW_SIZE_SECONDS)).unwrap_or(1);
+
+    let window_seconds = u64::try_from(values.get(key::REPLICATION_QUOTA_WINDOW_SIZE_SECONDS)).unwrap_or(1);
     replicas.set_quota_windows(QuotaWindows {
         number: u32::try_from(values.get(key::REPLICATION_QUOTA_WINDOW_NUM)).unwrap_or(1),
-        length: Duration::from_secs(seconds),
+        length: Duration::from_secs(window_seconds),
     });
     replicas.set_throttle_rates(throttle_rates(&values));
     replicas.set_max_lag(millis(values.get(key::REPLICA_LAG_TIME_MAX_MS)));
-    let local = node.clone();
+
+    let local_node = node.clone();
     let broker_channel = broker_channel.clone();
     replicas.start_fetchers(FetcherOptions {
         local: node.id,
-        local_epoch: Arc::new(move || local.epoch()),
+        local_epoch: Arc::new(move || local_node.epoch()),
         dialer: broker_channel.dialer().clone(),
         address_of: Arc::new(move |id| broker_channel.address_of(id)),
         shutdown: node.shutdown.clone(),
@@ -64,10 +66,12 @@ pub(crate) fn start(
             skips_tiered_records: values.get(key::FOLLOWER_FETCH_LAST_TIERED_OFFSET_ENABLE),
         }),
     });
+
     let (metadata, known) = (metadata.clone(), metadata.clone());
     let shortage = move |id: &TopicPartition| known.read(|image| plan::shortage(image, &id.topic, id.partition));
     replicas.enable_disk_checks(partitions.room.clone(), Box::new(shortage));
     replicas.set_eligibility(Arc::new(move |id, epoch| is_active(&metadata, id, epoch)));
+
     if let Some(requests) = replicas.isr_requests() {
         let changes = AlterPartitionManager { replicas: replicas.clone(), to_controller: to_controller.clone() };
         node.shutdown.spawn(changes.send_all(requests));
@@ -137,7 +141,7 @@ impl AlterPartitionManager {
     async fn send(&self, requests: Vec<IsrChangeRequest>) {
         let node = &self.to_controller.node;
         let mut topics: BTreeMap<Uuid, Vec<PartitionData>> = BTreeMap::new();
-        let mut waiting: BTreeMap<(Uuid, i32), TopicPartition> = BTreeMap::new();
+        let mut unanswered: BTreeMap<(Uuid, i32), TopicPartition> = BTreeMap::new();
         for request in requests {
             let isr = request.isr.iter().map(|(broker_id, epoch)| BrokerState {
                 broker_id: *broker_id,
@@ -150,17 +154,21 @@ impl AlterPartitionManager {
                 partition_epoch: request.partition_epoch,
                 ..Default::default()
             });
-            waiting.insert((request.topic_id, request.id.partition), request.id);
+            unanswered.insert((request.topic_id, request.id.partition), request.id);
         }
+
         let topics = topics.into_iter().map(|(topic_id, partitions)| TopicData { topic_id, partitions });
         let request =
             AlterPartitionRequest { broker_id: node.id, broker_epoch: node.epoch(), topics: topics.collect() };
+
         let is_not_controller = |response: &AlterPartitionResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
         let code = match self.to_controller.ask(&request, is_not_controller).await {
             Ok(response) if response.error_code.is_none() => {
                 for topic in response.topics {
                     for partition in topic.partitions {
-                        let Some(id) = waiting.remove(&(topic.topic_id, partition.partition_index)) else { continue };
+                        let Some(id) = unanswered.remove(&(topic.topic_id, partition.partition_index)) else {
+                            continue;
+                        };
                         let result = match partition.error_code {
                             ErrorCode::NONE => Ok(IsrState {
                                 leader_epoch: partition.leader_epoch,
@@ -177,6 +185,7 @@ impl AlterPartitionManager {
             Ok(response) => response.error_code,
             Err(code) => code,
         };
-        waiting.into_values().for_each(|id| self.replicas.isr_answered(&id, Err(code)));
+
+        unanswered.into_values().for_each(|id| self.replicas.isr_answered(&id, Err(code)));
     }
 }

@@ -87,16 +87,18 @@ impl InterBrokerChannel {
 
     async fn connection_to(&self, id: NodeId, api: ApiKey) -> Result<Arc<Connection>, InterBrokerError> {
         let slot = self.connections.lock().entry((id, api)).or_default().clone();
-        let mut known = slot.lock().await;
+        let mut cached = slot.lock().await;
         let (host, port) = self.address_of(id).ok_or(InterBrokerError::NoAddress(id))?;
         let address: Arc<str> = format!("{host}:{port}").into();
+
         // A restarted broker may have another address.
-        if let Some(connection) = known.as_ref().filter(|connection| {
+        if let Some(connection) = cached.as_ref().filter(|connection| {
             connection.is_responsive(self.node.request_timeout()) && *connection.address() == address
         }) {
             return Ok(connection.clone());
         }
-        *known = None;
+
+        *cached = None;
         let options = ConnectionOptions {
             client_id: Str::from(format!("broker-{}", self.node.id)),
             connect_timeout: CONNECT_TIMEOUT,
@@ -105,7 +107,7 @@ impl InterBrokerChannel {
             buffers: ResponseBuffers::default(),
         };
         let connection = self.dialer.dial(Some(id), &host, port, options).await?;
-        *known = Some(connection.clone());
+        *cached = Some(connection.clone());
         Ok(connection)
     }
 }

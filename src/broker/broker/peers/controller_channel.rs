@@ -99,9 +99,11 @@ impl ControllerConnection {
                 .filter(|open| open.controller_id == leader.id && open.connection.is_responsive(RESPONSE_TIMEOUT))
                 .map(|open| open.connection)
         };
+
         if let Some(connection) = known() {
             return Ok(connection);
         }
+
         let _opening = self.opening.lock().await;
         if let Some(connection) = known() {
             return Ok(connection);
@@ -163,11 +165,13 @@ impl ControllerChannel {
         if leadership.is_us {
             return self.ask_self(request).await;
         }
+
         let leader =
             leadership.leader.or_else(|| self.connection.next()).ok_or(ControllerRequestError::NoController)?;
         // The first registration carries the cluster ID itself, so that a wrong ID fails startup with a precise error.
         let is_first_registration = R::KEY == ApiKey::BrokerRegistration && self.node.epoch() < 0;
         let expected_id = leader.known_id().filter(|_| !is_first_registration);
+
         let sending = async {
             let connection = self.connection.connection_to(&leader, expected_id, self.options()).await?;
             Ok(connection.call_at(request, connection.version(R::KEY)?, timeout).await?)
@@ -213,6 +217,7 @@ impl ControllerChannel {
                         continue;
                     }
                 };
+
                 match result {
                     Ok(response) if !is_not_controller(&response) => return response,
                     Ok(_) => self.connection.drop_unverified(),
@@ -221,6 +226,7 @@ impl ControllerChannel {
                 self.rest().await;
             }
         };
+
         tokio::select! {
             response = retrying => Ok(response),
             () = self.node.socket_clock.sleep(timeout) => Err(ErrorCode::REQUEST_TIMED_OUT),
@@ -253,6 +259,7 @@ impl ControllerChannel {
         let version = R::KEY.spec().served.max;
         let frame = encode_request(request, version, 0, Some(&Str::from_static("broker")));
         let frame = frame.map_err(|error| ControllerRequestError::Reply(error.to_string()))?.into_bytes();
+
         match self.local.answer(frame.slice(SIZE_PREFIX_BYTES..)).ok_or(ControllerRequestError::NoController)?.await {
             ResponseAction::Send(frame) | ResponseAction::Mute(Some(frame), _) => {
                 decode_response::<R>(frame.into_bytes().slice(SIZE_PREFIX_BYTES..), version)

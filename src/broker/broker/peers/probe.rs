@@ -34,6 +34,7 @@ pub(crate) async fn is_gone(dialer: &NodeDialer, id: NodeId, host: &str, port: u
             let Err(ClientError::Disconnected { kind, .. }) = dialer.dial(Some(id), host, port, options).await else {
                 return false;
             };
+
             match kind {
                 Some(io::ErrorKind::ConnectionRefused) => return true,
                 // The connection was closed or reset, either during or after connecting.
@@ -44,6 +45,7 @@ pub(crate) async fn is_gone(dialer: &NodeDialer, id: NodeId, host: &str, port: u
             }
         }
     };
+
     tokio::select! {
         gone = probing => gone,
         () = connector.clock.sleep(PROBE_TIMEOUT) => false,

@@ -61,35 +61,39 @@ impl SharePartitionManager {
     pub(super) async fn write_dead_letters(&self, leader: &SharePartitionLeader, letters: DeadLetterRange) {
         let (mut backoff, max_backoff) = RETRY_BACKOFF;
         let mut next = letters.first;
-        let mut reported = None;
+        let mut logged_error = None;
         // The current batch size limit, and whether the next dead letter is too large with its key and value.
-        let mut count = MAX_BATCH_RECORDS;
+        let mut batch_limit = MAX_BATCH_RECORDS;
         let mut is_too_large = false;
+
         while next <= letters.last {
             let values = self.group_values(&leader.key.group_id);
             let Some(name) = self.dead_letter_topic(&values) else { return };
-            let copies = !is_too_large && values.get(share::DEAD_LETTER_COPY);
-            let mut after = next + 1;
+            let should_copy = !is_too_large && values.get(share::DEAD_LETTER_COPY);
+
+            let mut batch_end = next + 1;
             let written = async {
                 let target = self.dead_letter_partition(&name, leader.key.partition).await?;
-                let letters = DeadLetterRange { first: next, last: letters.last.min(next + count - 1), ..letters };
-                let originals = if copies { Some(self.read_originals(leader, next).await?) } else { None };
+                let letters =
+                    DeadLetterRange { first: next, last: letters.last.min(next + batch_limit - 1), ..letters };
+                let originals = if should_copy { Some(self.read_originals(leader, next).await?) } else { None };
                 let batch;
-                (batch, after) = self.build_dead_letter_batch(leader, letters, originals)?;
+                (batch, batch_end) = self.build_dead_letter_batch(leader, letters, originals)?;
                 self.produce(&target, batch).await.map_err(DeadLetterError::Failed)
             };
+
             match written.await {
                 Ok(()) => {
-                    (next, count, is_too_large, backoff) =
-                        (after, MAX_BATCH_RECORDS.min(2 * count), false, RETRY_BACKOFF.0);
+                    (next, batch_limit, is_too_large, backoff) =
+                        (batch_end, MAX_BATCH_RECORDS.min(2 * batch_limit), false, RETRY_BACKOFF.0);
                     continue;
                 }
                 // Only the topic's leader knows whether the batch is too large, because it may compress the batch.
                 Err(DeadLetterError::Failed(ErrorCode::MESSAGE_TOO_LARGE | ErrorCode::RECORD_LIST_TOO_LARGE))
-                    if after > next + 1 || copies =>
+                    if batch_end > next + 1 || should_copy =>
                 {
-                    is_too_large = after == next + 1;
-                    count = ((after - next) / 2).max(1);
+                    is_too_large = batch_end == next + 1;
+                    batch_limit = ((batch_end - next) / 2).max(1);
                     if is_too_large {
                         let group = &leader.key.group_id;
                         let partition = leader.partition.id();
@@ -98,14 +102,15 @@ impl SharePartitionManager {
                     continue;
                 }
                 Err(obstacle) => {
-                    if reported.as_ref() != Some(&obstacle) {
+                    if logged_error.as_ref() != Some(&obstacle) {
                         let group = &leader.key.group_id;
                         let partition = leader.partition.id();
                         tracing::warn!(group, %partition, offset = next, topic = name, %obstacle, "a dead-letter record could not be written yet");
                     }
-                    reported = Some(obstacle);
+                    logged_error = Some(obstacle);
                 }
             }
+
             self.node.clock.sleep(backoff).await;
             backoff = (2 * backoff).min(max_backoff);
         }
@@ -113,14 +118,15 @@ impl SharePartitionManager {
 
     /// Returns the dead-letter partition for a source partition. Creates the topic if auto-creation is enabled.
     async fn dead_letter_partition(&self, name: &str, partition: i32) -> Result<DeadLetterPartition, DeadLetterError> {
-        let broker = self.node.values();
-        let prefix = broker.get(share::DEAD_LETTER_PREFIX);
+        let broker_values = self.node.values();
+        let prefix = broker_values.get(share::DEAD_LETTER_PREFIX);
         if !name.starts_with(&prefix) {
             return Err(DeadLetterError::Prefix(prefix));
         }
+
         let is_missing = self.partitions.metadata.read(|image| image.topic(name).is_none());
         if is_missing {
-            if !broker.get(share::DEAD_LETTER_AUTO_CREATE) {
+            if !broker_values.get(share::DEAD_LETTER_AUTO_CREATE) {
                 return Err(DeadLetterError::Missing);
             }
             let configs = [
@@ -128,22 +134,24 @@ impl SharePartitionManager {
                 ("message.timestamp.type", "CreateTime"),
             ];
             let configs = configs.map(|(key, value)| (key.to_owned(), value.to_owned())).into_iter().collect();
-            let wanted = CreateTopic { configs, ..CreateTopic::auto_created(name, &broker) };
-            match self.to_controller.create_topic(wanted).await {
+            let new_topic = CreateTopic { configs, ..CreateTopic::auto_created(name, &broker_values) };
+            match self.to_controller.create_topic(new_topic).await {
                 Err(refusal) if refusal.code != ErrorCode::TOPIC_ALREADY_EXISTS => {
                     return Err(DeadLetterError::Failed(refusal.code));
                 }
                 _ => {}
             }
         }
+
         self.partitions.metadata.read(|image| {
             let topic = image.topic(name).ok_or(DeadLetterError::Missing)?;
-            let (values, _): (ConfigValues, _) = plan::topic_values(image, &broker, name);
+            let (values, _): (ConfigValues, _) = plan::topic_values(image, &broker_values, name);
             if !values.get(topic_key::ERRORS_DEADLETTERQUEUE_GROUP_ENABLE) {
                 return Err(DeadLetterError::NotAllowed);
             }
-            let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX).max(1);
-            let partition = partition % count;
+
+            let partition_count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX).max(1);
+            let partition = partition % partition_count;
             let leader = image.partition(name, partition).map_or(-1, |found| found.leader);
             Ok(DeadLetterPartition { topic: name.to_owned(), topic_id: topic.id, partition, leader })
         })
@@ -164,10 +172,11 @@ impl SharePartitionManager {
                 Err(_) => Err(DeadLetterError::Failed(ErrorCode::KAFKA_STORAGE_ERROR)),
             };
         };
-        let wanted = RemoteFetch { offset: first, max_bytes: FULL_BATCH_BYTES, read_committed: false };
-        let found = remote_segments.fetch(&leader.partition, wanted).await.map_err(DeadLetterError::Failed)?;
+
+        let fetch = RemoteFetch { offset: first, max_bytes: FULL_BATCH_BYTES, read_committed: false };
+        let fetched = remote_segments.fetch(&leader.partition, fetch).await.map_err(DeadLetterError::Failed)?;
         // A slow store returns no records.
-        Some(found.records)
+        Some(fetched.records)
             .filter(|records| !records.is_empty())
             .ok_or(DeadLetterError::Failed(ErrorCode::REQUEST_TIMED_OUT))
     }
@@ -189,14 +198,15 @@ impl SharePartitionManager {
         let id = leader.partition.id();
         let partition = id.partition.to_string();
         let count = count.to_string();
+
         let mut builder = BatchBuilder::new(BatchOptions::default());
-        let mut next = first;
+        let mut next_offset = first;
         let mut add = |offset: Offset, key: Option<&[u8]>, value: Option<&[u8]>| {
-            let text = offset.to_string();
+            let offset_text = offset.to_string();
             let headers: [(&str, &str); 6] = [
                 ("__dlq.errors.topic", &id.topic),
                 ("__dlq.errors.partition", &partition),
-                ("__dlq.errors.offset", &text),
+                ("__dlq.errors.offset", &offset_text),
                 ("__dlq.errors.group", &leader.key.group_id),
                 ("__dlq.errors.delivery.count", &count),
                 ("__dlq.errors.message", message),
@@ -206,6 +216,7 @@ impl SharePartitionManager {
             builder.append(now, key, value, headers);
             builder.estimated_size() >= FULL_BATCH_BYTES
         };
+
         if let Some(originals) = &originals {
             'read: for batch in batches(originals).map_while(Result::ok) {
                 let Ok(body) = batch.body(DECOMPRESSED_LIMIT) else { break };
@@ -214,22 +225,24 @@ impl SharePartitionManager {
                     if record.offset > last {
                         break 'read;
                     }
-                    next = record.offset + 1;
+                    next_offset = record.offset + 1;
                     if add(record.offset, record.key, record.value) {
                         break 'read;
                     }
                 }
             }
         }
-        while next == first || (originals.is_none() && next <= last) {
+
+        while next_offset == first || (originals.is_none() && next_offset <= last) {
             // Omit the key and value if copying is disabled or retention has deleted the record.
-            next += 1;
-            if add(next - 1, None, None) {
+            next_offset += 1;
+            if add(next_offset - 1, None, None) {
                 break;
             }
         }
+
         let batch = builder.build().map_err(|_| DeadLetterError::Failed(ErrorCode::UNKNOWN_SERVER_ERROR))?;
-        Ok((batch, next))
+        Ok((batch, next_offset))
     }
 
     /// Writes a batch to a partition's leader, and waits until all in-sync replicas have replicated it.
@@ -245,14 +258,17 @@ impl SharePartitionManager {
                 },
             };
         }
+
         let data =
             PartitionProduceData { index: target.partition, records: Some(Records::from(batch)), ..Default::default() };
         let name = Str::from(target.topic.as_str());
         let topic = TopicProduceData { name, topic_id: target.topic_id, partition_data: vec![data] };
         let timeout_ms = i32::try_from(self.node.request_timeout().as_millis()).unwrap_or(i32::MAX);
         let request = ProduceRequest { acks: -1, timeout_ms, topic_data: vec![topic], ..Default::default() };
+
         let response =
             self.broker_channel.ask(target.leader, &request).await.map_err(|_| ErrorCode::NETWORK_EXCEPTION)?;
+
         let result = response.responses.into_iter().flat_map(|topic| topic.partition_responses).next();
         match result.map(|result| result.error_code) {
             Some(ErrorCode::NONE) => Ok(()),

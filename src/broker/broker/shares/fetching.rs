@@ -56,6 +56,7 @@ impl SharePartitionManager {
         if fetch.partitions.is_empty() || fetch.wanted.records <= 0 || fetch.max_bytes == 0 {
             return Vec::new();
         }
+
         if !self.is_member(fetch.group_id, &fetch.member).await {
             // The group has removed the member, which will find out from its next heartbeat.
             self.release(fetch.group_id, &fetch.member);
@@ -65,35 +66,39 @@ impl SharePartitionManager {
             }
             return Vec::new();
         }
+
         if fetch.epoch == 0 {
             self.begin(fetch.group_id, &fetch.member).await;
         }
+
         let mut queued = QueuedShareFetch { waiter: PartitionWaiter::new(), queues: Vec::new() };
-        let mut is_late = fetch.max_wait.is_zero() || fetch.min_bytes == 0;
+        let mut has_timed_out = fetch.max_wait.is_zero() || fetch.min_bytes == 0;
         loop {
-            let (deliveries, led) = self.try_acquire(fetch, if is_late { 0 } else { fetch.min_bytes }).await;
+            let (deliveries, led) = self.try_acquire(fetch, if has_timed_out { 0 } else { fetch.min_bytes }).await;
             if !deliveries.is_empty() && !self.sessions.has(fetch.group_id, &fetch.member) {
                 // The session ended during the fetch. Its release ran before these records were acquired, so release
                 // again.
                 self.release(fetch.group_id, &fetch.member);
                 return Vec::new();
             }
-            if !deliveries.is_empty() || is_late {
+            if !deliveries.is_empty() || has_timed_out {
                 return deliveries;
             }
-            let is_new = queued.queues.is_empty();
+
+            let is_first_wait = queued.queues.is_empty();
             led.iter().for_each(|led| led.wait(&queued.waiter));
             queued.queues = led;
-            if is_new {
+            if is_first_wait {
                 // A record may have arrived before the fetch joined the queues.
                 continue;
             }
+
             if self.sessions.is_overtaken(fetch.group_id, &fetch.member, fetch.epoch, &queued.waiter) {
                 return Vec::new();
             }
             tokio::select! {
                 () = queued.waiter.woken() => {}
-                () = &mut timeout => is_late = true,
+                () = &mut timeout => has_timed_out = true,
                 () = self.node.shutdown.begun() => return Vec::new(),
             }
         }
@@ -107,45 +112,48 @@ impl SharePartitionManager {
     ) -> (Vec<ShareFetchPartitionResult>, Vec<Arc<SharePartitionLeader>>) {
         let mut deliveries = Vec::new();
         let mut leaders = Vec::with_capacity(fetch.partitions.len());
-        let mut records = fetch.wanted.records;
-        let mut bytes = fetch.max_bytes;
+        let mut records_left = fetch.wanted.records;
+        let mut bytes_left = fetch.max_bytes;
         let clock = &self.node.socket_clock;
         let deadline = clock.monotonic() + WAIT_WITH_OTHERS;
+
         for partition in fetch.partitions {
             let key = SharePartitionKey {
                 group_id: fetch.group_id.to_owned(),
                 topic_id: partition.0,
                 partition: partition.1,
             };
-            let share = match self.led(&key).await {
-                Ok(share) => share,
+            let leader = match self.led(&key).await {
+                Ok(leader) => leader,
                 Err(code) => {
                     deliveries.extend(failed(*partition, code));
                     continue;
                 }
             };
-            if records > 0 && bytes > 0 {
-                let wanted = ShareAcquireLimit { records, ..fetch.wanted };
+
+            if records_left > 0 && bytes_left > 0 {
+                let limit = ShareAcquireLimit { records: records_left, ..fetch.wanted };
                 let remote = match &self.partitions.remote_segments {
                     Some(remote_segments) => tokio::select! {
                         biased;
-                        remote = share.read_remote(remote_segments, bytes) => remote,
+                        remote = leader.read_remote(remote_segments, bytes_left) => remote,
                         // A slow store must not block the other partitions.
                         () = clock.sleep_until(deadline), if fetch.partitions.len() > 1 => Ok(None),
                     },
                     None => Ok(None),
                 };
-                match remote.and_then(|remote| share.acquire(&fetch.member, wanted, (min_bytes, bytes), remote)) {
+
+                match remote.and_then(|remote| leader.acquire(&fetch.member, limit, (min_bytes, bytes_left), remote)) {
                     Ok(None) => {}
                     Ok(Some(acquired)) => {
-                        records -= acquired.ranges.iter().map(|range| range.last - range.first + 1).sum::<i64>();
-                        bytes = bytes.saturating_sub(acquired.records.len());
+                        records_left -= acquired.ranges.iter().map(|range| range.last - range.first + 1).sum::<i64>();
+                        bytes_left = bytes_left.saturating_sub(acquired.records.len());
                         deliveries.push(ShareFetchPartitionResult { partition: *partition, found: Ok(acquired) });
                     }
                     Err(code) => deliveries.extend(failed(*partition, code)),
                 }
             }
-            leaders.push(share);
+            leaders.push(leader);
         }
         (deliveries, leaders)
     }
