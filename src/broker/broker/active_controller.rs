@@ -26,6 +26,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use strandline_common::ids::{NodeId, Timestamp};
+use strandline_config::ConfigValues;
 use strandline_config::broker as key;
 use strandline_config::topic as topic_key;
 use strandline_controller::MetadataUpdate;
@@ -88,12 +89,9 @@ pub(super) fn start(controller: &Arc<ActiveController>) {
     shutdown.clone().spawn(async move {
         let mut leader = controller.metadata.controller.leader();
         loop {
-            let epoch = {
-                let leadership = leader.borrow_and_update();
-                leadership.is_us.then_some(leadership.epoch)
-            };
+            let is_active = leader.borrow_and_update().is_us;
             let changed = tokio::select! {
-                () = controller.run_while_active(), if epoch.is_some() => return,
+                () = controller.run_while_active(), if is_active => return,
                 changed = leader.changed() => changed,
                 () = shutdown.begun() => return,
             };
@@ -157,12 +155,7 @@ impl ActiveController {
     async fn elect_unclean(&self) -> bool {
         let values = self.node.values();
         let decide = move |image: &MetadataImage| {
-            let allows = |topic: &str| {
-                let topic_config = image.configs(ResourceType::Topic, topic);
-                let topic_config =
-                    topic_config.and_then(|configs| configs.get(topic_key::UNCLEAN_LEADER_ELECTION_ENABLE.name()));
-                topic_config.map_or_else(|| values.get(key::UNCLEAN_LEADER_ELECTION_ENABLE), |value| value == "true")
-            };
+            let allows = |topic: &str| allows_unclean_election(image, &values, topic);
             let records = plan::elect_unclean(image, allows, MAX_ELECTIONS_PER_BATCH);
             Ok((records.len(), records))
         };
@@ -285,8 +278,8 @@ impl ActiveController {
 
     /// Monitors the sessions of the brokers.
     async fn monitor_broker_sessions(self: &Arc<Self>) {
-        let live: Vec<NodeId> = self.metadata.read(|image| image.live_brokers().map(|broker| broker.id).collect());
-        let live: Vec<NodeId> = live.into_iter().filter(|id| *id != self.node.id).collect();
+        let mut live: Vec<NodeId> = self.metadata.read(|image| image.live_brokers().map(|broker| broker.id).collect());
+        live.retain(|id| *id != self.node.id);
         let timeout_ms = u64::try_from(self.node.values().get(key::BROKER_SESSION_TIMEOUT_MS)).unwrap_or(0);
         let now = self.node.socket_clock.monotonic();
         let predecessor = self.metadata.controller.take_predecessor();
@@ -414,7 +407,8 @@ impl ActiveController {
             }
 
             // A broker that stopped cleanly is fenced already.
-            if !controller.metadata.read(|image| image.broker(id).is_none_or(|broker| broker.fenced)) {
+            let is_fenced = controller.metadata.read(|image| image.broker(id).is_none_or(|broker| broker.fenced));
+            if !is_fenced {
                 tracing::warn!(broker = id, "fencing a broker: its port is closed");
             }
 
@@ -457,6 +451,15 @@ impl ActiveController {
                 return;
             }
         }
+    }
+}
+
+/// Returns `unclean.leader.election.enable` for a topic, which defaults to the broker's value.
+fn allows_unclean_election(image: &MetadataImage, broker_values: &ConfigValues, topic: &str) -> bool {
+    let configs = image.configs(ResourceType::Topic, topic);
+    match configs.and_then(|configs| configs.get(topic_key::UNCLEAN_LEADER_ELECTION_ENABLE.name())) {
+        Some(value) => value == "true",
+        None => broker_values.get(key::UNCLEAN_LEADER_ELECTION_ENABLE),
     }
 }
 

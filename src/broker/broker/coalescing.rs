@@ -131,12 +131,13 @@ impl Connection {
 
         // Yield once. Unlike tokio's `yield_now`, this does not leave a deferred wakeup in the runtime.
         let mut has_yielded = false;
-        poll_fn(|context| match std::mem::replace(&mut has_yielded, true) {
-            true => Poll::Ready(()),
-            false => {
-                context.waker().wake_by_ref();
-                Poll::Pending
+        poll_fn(|context| {
+            if has_yielded {
+                return Poll::Ready(());
             }
+            has_yielded = true;
+            context.waker().wake_by_ref();
+            Poll::Pending
         })
         .await;
 

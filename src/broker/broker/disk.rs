@@ -63,24 +63,29 @@ pub(super) async fn monitor_disk_space(
     while node.next_tick().await.is_some() {
         let working = partitions.clone();
         let failures = failures.clone();
-        let measuring = node.shutdown.blocking(move || {
-            working.room.measure();
-            if working.room.was_full() && working.metadata.has_joined() {
-                working.free_space();
-                working.room.measure();
-            }
-            if let Some(partition) = working.room.take_exhaustion().then(|| working.replicas.failed_log()).flatten() {
-                failures
-                    .0
-                    .send_replace(Some(format!("{partition}: a write ran out of disk space and could not be undone")));
-            }
-        });
-        measuring.await;
+        node.shutdown.blocking(move || check_disk_space(&working, &failures)).await;
 
         if disk_space.was_full() && !lifecycle.reports_full() {
             node.shutdown.unless_begun(node.socket_clock.sleep(FULL_DISK_REPORT_DELAY)).await;
         }
         lifecycle.report_full(disk_space.was_full());
+    }
+}
+
+/// Measures the free space, and frees some if the disk is full. Reports a write that could not be undone as a failure.
+fn check_disk_space(partitions: &LocalPartitions, failures: &LogDirFailureChannel) {
+    let disk_space = &partitions.room;
+    disk_space.measure();
+    if disk_space.was_full() && partitions.metadata.has_joined() {
+        partitions.free_space();
+        disk_space.measure();
+    }
+
+    if disk_space.take_exhaustion()
+        && let Some(partition) = partitions.replicas.failed_log()
+    {
+        let failure = format!("{partition}: a write ran out of disk space and could not be undone");
+        failures.0.send_replace(Some(failure));
     }
 }
 
@@ -164,10 +169,9 @@ impl Broker {
                 // This includes a failure from before the broker joined its cluster.
                 let failure = failures.borrow_and_update().clone();
                 if let Some(failure) = failure {
-                    let has_active_peers = |image: &strandline_metadata::MetadataImage| {
-                        image.brokers().any(|broker| broker.id != id && broker.is_active())
-                    };
-                    if controller.read(has_active_peers) {
+                    let has_active_peers =
+                        controller.read(|image| image.brokers().any(|broker| broker.id != id && broker.is_active()));
+                    if has_active_peers {
                         return Some(failure);
                     }
                     tracing::error!(%failure, "a disk failed: this broker keeps running, because no other broker can lead");

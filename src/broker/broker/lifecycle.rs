@@ -150,46 +150,14 @@ impl BrokerLifecycle {
         }
     }
 
+    /// Registers this broker with the controller, retrying until it is accepted or rejected.
     async fn register(&self) -> Result<(), ApiError> {
-        let endpoints = self.node.endpoints.get().cloned().unwrap_or_default();
-        let registration = NewBrokerRegistration::at(self.node.id, endpoints, self.node.directory_id);
-        let request = BrokerRegistrationRequest {
-            broker_id: registration.id,
-            cluster_id: self.node.cluster_id.clone(),
-            incarnation_id: self.incarnation_id,
-            listeners: registration
-                .endpoints
-                .into_iter()
-                .map(|endpoint| Listener {
-                    name: endpoint.name,
-                    host: endpoint.host,
-                    port: endpoint.port,
-                    security_protocol: endpoint.security_protocol,
-                })
-                .collect(),
-            features: registration
-                .features
-                .into_iter()
-                .map(|feature| Feature {
-                    name: feature.name,
-                    min_supported_version: feature.min_supported_version,
-                    max_supported_version: feature.max_supported_version,
-                })
-                .collect(),
-            rack: self.node.rack.clone(),
-            log_dirs: registration.log_dirs,
-            previous_broker_epoch: match self.node.epoch() {
-                -1 => self.replicas.dir().previous_broker_epoch().unwrap_or(-1),
-                epoch => epoch,
-            },
-            has_lost_logs: self.node.epoch() < 0 && self.replicas.has_lost_logs(),
-            is_cordoned: !self.node.properties.get(key::CORDONED_LOG_DIRS).is_empty(),
-            ..Default::default()
-        };
+        let request = self.registration_request();
+        let is_not_controller =
+            |response: &BrokerRegistrationResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
         let mut is_logged = false;
+
         loop {
-            let is_not_controller =
-                |response: &BrokerRegistrationResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
             match self.to_controller.ask_or_report(&request, is_not_controller).await {
                 Ok(response) => match response.error_code {
                     ErrorCode::NONE => {
@@ -207,23 +175,7 @@ impl BrokerLifecycle {
                             );
                         }
                     }
-                    ErrorCode::CLUSTER_AUTHORIZATION_FAILED => {
-                        let (user, listener) = nodes::controller_login(&self.node.properties);
-                        let user = user.map_or_else(
-                            || "the user of its certificate or ticket".to_owned(),
-                            |user| user.to_string(),
-                        );
-                        let message = format!(
-                            "the controller rejected broker {}, which is {user} at listener {listener}: it needs \
-                             CLUSTER_ACTION on the cluster, so add it to super.users",
-                            self.node.id
-                        );
-                        return Err(ApiError::new(response.error_code, message));
-                    }
-                    code => {
-                        let message = format!("the controller rejected broker {}: {code}", self.node.id);
-                        return Err(ApiError::new(code, message));
-                    }
+                    code => return Err(self.registration_error(code)),
                 },
                 Err(code @ ErrorCode::NOT_CONTROLLER) => {
                     return Err(ApiError::new(code, "the broker is stopping"));
@@ -232,6 +184,57 @@ impl BrokerLifecycle {
             }
             self.node.socket_clock.sleep(REGISTRATION_BACKOFF).await;
         }
+    }
+
+    fn registration_request(&self) -> BrokerRegistrationRequest {
+        let endpoints = self.node.endpoints.get().cloned().unwrap_or_default();
+        let registration = NewBrokerRegistration::at(self.node.id, endpoints, self.node.directory_id);
+
+        let listeners = registration.endpoints.into_iter().map(|endpoint| Listener {
+            name: endpoint.name,
+            host: endpoint.host,
+            port: endpoint.port,
+            security_protocol: endpoint.security_protocol,
+        });
+        let features = registration.features.into_iter().map(|feature| Feature {
+            name: feature.name,
+            min_supported_version: feature.min_supported_version,
+            max_supported_version: feature.max_supported_version,
+        });
+        let previous_broker_epoch = match self.node.epoch() {
+            -1 => self.replicas.dir().previous_broker_epoch().unwrap_or(-1),
+            epoch => epoch,
+        };
+
+        BrokerRegistrationRequest {
+            broker_id: registration.id,
+            cluster_id: self.node.cluster_id.clone(),
+            incarnation_id: self.incarnation_id,
+            listeners: listeners.collect(),
+            features: features.collect(),
+            rack: self.node.rack.clone(),
+            log_dirs: registration.log_dirs,
+            previous_broker_epoch,
+            has_lost_logs: self.node.epoch() < 0 && self.replicas.has_lost_logs(),
+            is_cordoned: !self.node.properties.get(key::CORDONED_LOG_DIRS).is_empty(),
+            ..Default::default()
+        }
+    }
+
+    /// Explains why the controller rejected the registration with `code`.
+    fn registration_error(&self, code: ErrorCode) -> ApiError {
+        let id = self.node.id;
+        if code != ErrorCode::CLUSTER_AUTHORIZATION_FAILED {
+            return ApiError::new(code, format!("the controller rejected broker {id}: {code}"));
+        }
+
+        let (user, listener) = nodes::controller_login(&self.node.properties);
+        let user = user.map_or_else(|| "the user of its certificate or ticket".to_owned(), |user| user.to_string());
+        let message = format!(
+            "the controller rejected broker {id}, which is {user} at listener {listener}: it needs CLUSTER_ACTION on \
+             the cluster, so add it to super.users"
+        );
+        ApiError::new(code, message)
     }
 
     /// Sends heartbeats until the broker is unfenced and has applied that change itself.
@@ -285,26 +288,25 @@ impl BrokerLifecycle {
         let sent_at = self.node.socket_clock.monotonic();
         let is_not_controller = |response: &BrokerHeartbeatResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
         let response = self.to_controller.ask_or_report(&request, is_not_controller).await;
-        match response {
-            Ok(response) => match response.error_code {
-                ErrorCode::NONE => {
-                    self.start_repairs(damaged, &response.repairs);
-                    self.update_lease(&response, sent_at, is_local);
-                    self.update_cluster_time(&response);
-                    Ok(response)
-                }
-                ErrorCode::STALE_BROKER_EPOCH | ErrorCode::BROKER_ID_NOT_REGISTERED if !want_shut_down => {
-                    self.node.lease.revoke();
-                    tracing::warn!(
-                        code = %response.error_code,
-                        "the controller does not recognize this registration: registering again"
-                    );
-                    self.register().await?;
-                    Ok(response)
-                }
-                code => Err(ApiError::new(code, format!("a heartbeat was rejected: {code}"))),
-            },
-            Err(code) => Err(ApiError::new(code, "no controller responded to a heartbeat")),
+        let response = response.map_err(|code| ApiError::new(code, "no controller responded to a heartbeat"))?;
+
+        match response.error_code {
+            ErrorCode::NONE => {
+                self.start_repairs(damaged, &response.repairs);
+                self.update_lease(&response, sent_at, is_local);
+                self.update_cluster_time(&response);
+                Ok(response)
+            }
+            ErrorCode::STALE_BROKER_EPOCH | ErrorCode::BROKER_ID_NOT_REGISTERED if !want_shut_down => {
+                self.node.lease.revoke();
+                tracing::warn!(
+                    code = %response.error_code,
+                    "the controller does not recognize this registration: registering again"
+                );
+                self.register().await?;
+                Ok(response)
+            }
+            code => Err(ApiError::new(code, format!("a heartbeat was rejected: {code}"))),
         }
     }
 
@@ -418,12 +420,11 @@ impl BrokerLifecycle {
             let interval_ms = u64::try_from(self.node.values().get(key::BROKER_HEARTBEAT_INTERVAL_MS)).unwrap_or(0);
             // A fenced broker sends heartbeats faster, so that it is unfenced sooner.
             let is_fenced = self.metadata.read(|image| image.broker(self.node.id).is_none_or(|broker| broker.fenced));
-            let interval = if is_fenced { FAST_HEARTBEAT_INTERVAL } else { Duration::from_millis(interval_ms.max(1)) };
-            let interval = if self.is_recovering.load(Ordering::Relaxed) {
-                interval.min(RECOVERY_HEARTBEAT_INTERVAL)
-            } else {
-                interval
-            };
+            let mut interval =
+                if is_fenced { FAST_HEARTBEAT_INTERVAL } else { Duration::from_millis(interval_ms.max(1)) };
+            if self.is_recovering.load(Ordering::Relaxed) {
+                interval = interval.min(RECOVERY_HEARTBEAT_INTERVAL);
+            }
 
             let mut leader = self.metadata.controller.leader();
             leader.mark_unchanged();
@@ -458,38 +459,40 @@ impl BrokerLifecycle {
         }
 
         self.is_leaving.store(true, Ordering::Release);
-        let leaving = async {
-            loop {
-                let result = tokio::select! {
-                    result = self.heartbeat() => result,
-                    () = self.node.socket_clock.sleep(ELECTION_TIMEOUT) => {
-                        tracing::warn!(
-                            "no controller responded within {ELECTION_TIMEOUT:?}: stopping without handing over leadership"
-                        );
-                        return;
-                    }
-                };
-
-                match result {
-                    Ok(response) if response.should_shut_down => return,
-                    Ok(_) => {}
-                    Err(refusal) => {
-                        tracing::warn!(
-                            %refusal,
-                            "the controller rejected the shutdown: stopping without handing over leadership"
-                        );
-                        return;
-                    }
-                }
-                self.node.socket_clock.sleep(FAST_HEARTBEAT_INTERVAL).await;
-            }
-        };
 
         tokio::select! {
-            () = leaving => {}
-            () = self.node.socket_clock.sleep(HANDOVER_TIMEOUT) => {
-                tracing::warn!("no broker took over within {HANDOVER_TIMEOUT:?}: stopping without handing over leadership");
+        () = self.request_shutdown() => {}
+                    () = self.node.socket_clock.sleep(HANDOVER_TIMEOUT) => {
+                        tracing::warn!("no broker took over within {HANDOVER_TIMEOUT:?}: stopping without handing over leadership");
+                    }
+                }
+    }
+
+    /// Sends heartbeats until the controller allows this broker to shut down, rejects a heartbeat or stops responding.
+    async fn request_shutdown(&self) {
+        loop {
+            let result = tokio::select! {
+                result = self.heartbeat() => result,
+                () = self.node.socket_clock.sleep(ELECTION_TIMEOUT) => {
+                    tracing::warn!(
+                        "no controller responded within {ELECTION_TIMEOUT:?}: stopping without handing over leadership"
+                    );
+                    return;
+                }
+            };
+
+            match result {
+                Ok(response) if response.should_shut_down => return,
+                Ok(_) => {}
+                Err(refusal) => {
+                    tracing::warn!(
+                        %refusal,
+                        "the controller rejected the shutdown: stopping without handing over leadership"
+                    );
+                    return;
+                }
             }
+            self.node.socket_clock.sleep(FAST_HEARTBEAT_INTERVAL).await;
         }
     }
 }

@@ -255,31 +255,39 @@ impl MetadataPublisher {
         let mut needs_heartbeat = false;
 
         let specs: Vec<PartitionSpec> = self.metadata.read(|image| {
-            let specs = partitions.into_iter().filter_map(|(id, index)| {
-                let topic = image.topic_by_id(id)?;
-                let partition = topic.partitions.get(usize::try_from(index).ok()?)?;
+            let mut specs = Vec::new();
+            for (topic_id, index) in partitions {
+                let Some(topic) = image.topic_by_id(topic_id) else { continue };
+                let Some(partition) = usize::try_from(index).ok().and_then(|index| topic.partitions.get(index)) else {
+                    continue;
+                };
                 if let Some(internal) = InternalTopic::named(&topic.name) {
                     coordinated.entry(internal.name).or_default().push(index);
                 }
-                let is_affected = if !partition.replicas.contains(&self.node.id) {
-                    // The replica was reassigned, but may still be on this disk.
-                    has_joined && self.partitions.replicas.has(&TopicPartition::new(topic.name.as_str(), index))
-                } else {
+
+                let replicas = &self.partitions.replicas;
+                let id = || TopicPartition::new(topic.name.as_str(), index);
+                let is_affected = if partition.replicas.contains(&self.node.id) {
                     // A partition that this broker leads is opened by the first request for it.
-                    let follows = partition.leader >= 0 && partition.leader != self.node.id;
+                    let is_follower = partition.leader >= 0 && partition.leader != self.node.id;
                     // The controller needs the log end offset for an election.
                     needs_heartbeat |= partition.needs_recovery();
-                    let id = || TopicPartition::new(topic.name.as_str(), index);
-                    let is_compared = partition.needs_recovery() && self.partitions.replicas.has(&id());
-                    let is_open = self.partitions.replicas.get(&topic.name, index).is_some();
+                    let is_candidate = partition.needs_recovery() && replicas.has(&id());
+
+                    let is_open = replicas.get(&topic.name, index).is_some();
                     if partition.leader == self.node.id && !is_open {
-                        self.partitions.replicas.record_election(id(), partition.leader_epoch);
+                        replicas.record_election(id(), partition.leader_epoch);
                     }
-                    follows || is_compared || is_open
+                    is_follower || is_candidate || is_open
+                } else {
+                    // The replica was reassigned, but may still be on this disk.
+                    has_joined && replicas.has(&id())
                 };
-                if is_affected { self.partitions.spec(image, &topic.name, index) } else { None }
-            });
-            specs.collect()
+                if is_affected {
+                    specs.extend(self.partitions.spec(image, &topic.name, index));
+                }
+            }
+            specs
         });
 
         let replicas = self.partitions.replicas.clone();
@@ -350,24 +358,7 @@ impl MetadataPublisher {
         let partitions = match kind {
             ResourceType::Topic => self.partitions.replicas.open_of(name),
             ResourceType::Broker => {
-                let (values, refused) =
-                    self.metadata.read(|image| plan::broker_values(image, &self.node.properties, self.node.id));
-                warn_of_refused(&refused);
-                values.without_effect().for_each(|notice| tracing::info!("{notice}"));
-                self.other_brokers.follow(&values);
-                remote_store::offer_credentials(&self.node, &values);
-                if let Some(store) = &self.object_store {
-                    remote_store::configure(store, &values);
-                }
-                if let Some(remote_segments) = &self.partitions.remote_segments {
-                    remote_segments.configure(&values);
-                }
-                let room = self.partitions.room.clone();
-                let reserve = disk::reserve(&values);
-                self.node.shutdown.blocking(move || room.set_reserve(reserve)).await;
-                self.node.values.send_replace(Arc::new(values));
-                self.partitions.replicas.set_throttle_rates(throttle_rates(&self.node.values()));
-                self.coordinators.group_configs_changed();
+                self.reconfigure_broker().await;
                 self.partitions.until_opened().await;
                 self.partitions.replicas.all_open()
             }
@@ -399,6 +390,31 @@ impl MetadataPublisher {
         if is_any_throttled {
             self.partitions.replicas.throttles_changed();
         }
+    }
+
+    /// Applies the broker's current dynamic configs to every component except the partitions.
+    async fn reconfigure_broker(&self) {
+        let (values, refused) =
+            self.metadata.read(|image| plan::broker_values(image, &self.node.properties, self.node.id));
+        warn_of_refused(&refused);
+        values.without_effect().for_each(|notice| tracing::info!("{notice}"));
+
+        self.other_brokers.follow(&values);
+        remote_store::offer_credentials(&self.node, &values);
+        if let Some(store) = &self.object_store {
+            remote_store::configure(store, &values);
+        }
+        if let Some(remote_segments) = &self.partitions.remote_segments {
+            remote_segments.configure(&values);
+        }
+
+        let disk_space = self.partitions.room.clone();
+        let reserve = disk::reserve(&values);
+        self.node.shutdown.blocking(move || disk_space.set_reserve(reserve)).await;
+
+        self.node.values.send_replace(Arc::new(values));
+        self.partitions.replicas.set_throttle_rates(throttle_rates(&self.node.values()));
+        self.coordinators.group_configs_changed();
     }
 }
 

@@ -153,7 +153,9 @@ impl RequestLogEntry {
             });
         }
 
-        if self.parts.len() == part_count && part != outer && (part.topic.is_some() || part.partition.is_some()) {
+        let has_nested_parts = self.parts.len() != part_count;
+        let is_named = part.topic.is_some() || part.partition.is_some();
+        if !has_nested_parts && part != outer && is_named {
             self.parts.push(part);
         }
     }
@@ -249,7 +251,8 @@ impl RequestLog {
     }
 
     /// Marks a request as done, and merges in its response.
-    pub(crate) fn finish(&self, (count, number): RequestLogEntryId, response: Option<RequestLogEntry>) {
+    pub(crate) fn finish(&self, id: RequestLogEntryId, response: Option<RequestLogEntry>) {
+        let (count, number) = id;
         let mut recording = self.recording.lock();
         let is_current = recording.count == count;
         let at = recording.position(number);

@@ -89,12 +89,13 @@ impl BrokerSnapshot {
         topics: Option<&[String]>,
         earlier: Option<&Path>,
     ) -> Result<Vec<BrokerSnapshotPartition>, StorageError> {
-        let is_wanted = |partition: &&LeaderPartitionSnapshot| is_copied(&partition.id.topic, topics);
-        let write = |partition: &LeaderPartitionSnapshot| {
+        let mut written = Vec::new();
+        for partition in self.0.led.iter().filter(|partition| is_copied(&partition.id.topic, topics)) {
             let name = partition.id.to_string();
             let earlier = earlier.map(|earlier| earlier.join(&name));
             partition.log.write(fs, &dir.join(&name), partition.topic_id, earlier.as_deref())?;
-            Ok(BrokerSnapshotPartition {
+
+            written.push(BrokerSnapshotPartition {
                 topic: partition.id.topic.to_string(),
                 partition: partition.id.partition,
                 leader_epoch: partition.leader_epoch,
@@ -102,9 +103,9 @@ impl BrokerSnapshot {
                 log_end: partition.log.log_end_offset(),
                 cleaned_to: partition.log.cleaned_to(),
                 has_open_transaction: partition.log.has_open_transaction(),
-            })
-        };
-        self.0.led.iter().filter(is_wanted).map(write).collect()
+            });
+        }
+        Ok(written)
     }
 
     /// Returns the non-empty partitions that the broker did not lead.

@@ -89,14 +89,14 @@ impl ObjectStoreCheckpoint {
         metadata: Arc<ClusterMetadata>,
     ) -> ObjectStoreCheckpoint {
         let path = root.join(STORE_CHECKPOINT);
-        let mut seen = RemoteDirChangeTracker::default();
         let text = read_file(fs.as_ref(), &path, MAX_LEN).unwrap_or_else(|error| {
             tracing::warn!(path = %path.display(), %error, "could not read what this broker has seen in the object store");
             None
         });
-        for (topic_id, directory, number) in
-            String::from_utf8_lossy(&text.unwrap_or_default()).lines().filter_map(parse_line)
-        {
+
+        let mut seen = RemoteDirChangeTracker::default();
+        let text = text.unwrap_or_default();
+        for (topic_id, directory, number) in String::from_utf8_lossy(&text).lines().filter_map(parse_line) {
             seen.note(topic_id, directory, number);
         }
 
@@ -163,7 +163,8 @@ impl ObjectStoreCheckpoint {
 
             if let Some((directory, known)) = latest.filter(|(directory, _)| Some(directory.as_str()) != compared) {
                 let objects = self.files.list(&directory).await?;
-                self.compare(&directory, known, objects.iter().filter_map(|object| parse_file_number(object)).max())?;
+                let newest = objects.iter().filter_map(|object| parse_file_number(object)).max();
+                self.compare(&directory, known, newest)?;
             }
 
             self.is_confirmed.store(true, Ordering::Relaxed);

@@ -68,25 +68,27 @@ impl AccessControl {
                 let access = self.clone();
                 let connection = connection.clone();
                 let message = frame.clone();
-                Some(Box::pin(async move {
-                    let progress = match &connection.login {
-                        Some(login) => access.log_in(login, &connection, &message).await,
-                        None => SaslLoginProgress::NoHandshake,
-                    };
-                    // This legacy form of SASL cannot report an error, so the connection is simply closed.
-                    match progress {
-                        SaslLoginProgress::Continue(message) | SaslLoginProgress::LoggedIn { message, .. } => {
-                            ResponseAction::Send(Frame::sized(message.into()))
-                        }
-                        SaslLoginProgress::Refused { cause, .. } => {
-                            ResponseAction::Close(format!("authentication failed: {cause}"))
-                        }
-                        SaslLoginProgress::NoHandshake => {
-                            ResponseAction::Close("a login began without a SaslHandshake".to_owned())
-                        }
-                    }
-                }))
+                Some(Box::pin(async move { access.handle_raw_sasl_message(&connection, &message).await }))
             }
+        }
+    }
+
+    /// Handles a SASL message that is not wrapped in a SaslAuthenticate request. This legacy form cannot report an
+    /// error, so a failure closes the connection.
+    async fn handle_raw_sasl_message(self: Arc<Self>, connection: &Arc<Connection>, message: &Bytes) -> ResponseAction {
+        let progress = match &connection.login {
+            Some(login) => self.log_in(login, connection, message).await,
+            None => SaslLoginProgress::NoHandshake,
+        };
+
+        match progress {
+            SaslLoginProgress::Continue(message) | SaslLoginProgress::LoggedIn { message, .. } => {
+                ResponseAction::Send(Frame::sized(message.into()))
+            }
+            SaslLoginProgress::Refused { cause, .. } => {
+                ResponseAction::Close(format!("authentication failed: {cause}"))
+            }
+            SaslLoginProgress::NoHandshake => ResponseAction::Close("a login began without a SaslHandshake".to_owned()),
         }
     }
 

@@ -121,7 +121,8 @@ impl FollowerFetchSession {
                         entry.target = PartitionFetchTarget { sent, ..target };
                         if !is_same_partition(&entry.found, &found) {
                             // The topic was deleted and recreated, or the partition could not be opened earlier.
-                            (entry.found, entry.target.sent) = (found, None);
+                            entry.found = found;
+                            entry.target.sent = None;
                             entry.watch = start_watch(&self.marks, slot, &entry.found);
                         }
                         self.mark_due(slot);

@@ -55,7 +55,8 @@ pub(crate) async fn wait(partitions: &LocalPartitions, poll: &mut impl DelayedFe
 
     while !is_enough(poll.found()) && !poll.is_overtaken() {
         if poll.found().has_news() && !is_wait_short {
-            (timeout, is_wait_short) = (partitions.node.socket_clock.sleep(OFFSET_UPDATE_WAIT), true);
+            timeout = partitions.node.socket_clock.sleep(OFFSET_UPDATE_WAIT);
+            is_wait_short = true;
         }
 
         tokio::select! {

@@ -54,7 +54,8 @@ impl ClusterMetadata {
             // Names that are taken but may not be in the image: internal topics, and earlier topics in this request.
             let mut reserved_names: Vec<String> =
                 INTERNAL_TOPICS.into_iter().chain([METADATA_TOPIC]).map(Into::into).collect();
-            let made = new_topics.into_iter().map(|mut new_topic| {
+
+            let results = new_topics.into_iter().map(|mut new_topic| {
                 if new_topic.name == METADATA_TOPIC {
                     let message = format!(
                         "'{METADATA_TOPIC}' is reserved for the metadata of the cluster: choose \
@@ -75,13 +76,13 @@ impl ClusterMetadata {
                 }
                 check_partition_dirs(&node, &new_topic.name, &records)?;
 
-                let made = CreatedTopic::from_records(&records, new_topic.configs, validate_only);
-                quota.take(usize::try_from(made.partitions).unwrap_or(0))?;
+                let created = CreatedTopic::from_records(&records, new_topic.configs, validate_only);
+                quota.take(usize::try_from(created.partitions).unwrap_or(0))?;
                 all_records.extend(records);
                 reserved_names.push(new_topic.name);
-                Ok(made)
+                Ok(created)
             });
-            Ok((made.collect(), all_records))
+            Ok((results.collect(), all_records))
         };
 
         self.change_for_client(decide, validate_only).await

@@ -15,18 +15,21 @@ impl ClusterMetadata {
             return;
         }
 
-        let address = |broker: &BrokerImage| {
-            let first = broker.endpoints.first();
-            (broker.id.to_string(), first.map_or_else(String::new, |first| format!("{}:{}", first.host, first.port)))
+        let id_and_address = |broker: &BrokerImage| {
+            let address = broker.endpoints.first().map(|endpoint| format!("{}:{}", endpoint.host, endpoint.port));
+            (broker.id.to_string(), address.unwrap_or_default())
         };
         let (registered, live) = self.read(|image| {
-            (image.brokers().count(), image.live_brokers().map(address).collect::<Vec<(String, String)>>())
+            let live: Vec<(String, String)> = image.live_brokers().map(id_and_address).collect();
+            (image.brokers().count(), live)
         });
 
         samples.add(Metric::Brokers, &[], live.len());
         samples.add(Metric::ActiveBrokers, &[], live.len());
         samples.add(Metric::FencedBrokers, &[], registered - live.len());
-        live.iter().for_each(|(id, address)| samples.add(Metric::BrokerInfo, &[id, address], 1));
+        for (id, address) in &live {
+            samples.add(Metric::BrokerInfo, &[id, address], 1);
+        }
     }
 
     /// Counts the leader elections in new metadata records, if this node is the active controller.

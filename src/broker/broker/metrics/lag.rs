@@ -161,9 +161,9 @@ impl GroupLagCalculator<'_> {
         });
 
         for topic in join_all(requests).await.into_iter().flatten().flat_map(|response| response.topics) {
-            let found = topic.partitions.iter().filter(|partition| partition.error_code.is_none());
-            let end = |index, offset| (TopicPartition::new(&*topic.name, index), offset);
-            ends.extend(found.map(|partition| end(partition.partition_index, partition.offset)));
+            for partition in topic.partitions.iter().filter(|partition| partition.error_code.is_none()) {
+                ends.push((TopicPartition::new(&*topic.name, partition.partition_index), partition.offset));
+            }
         }
 
         for (id, end) in ends {
@@ -179,10 +179,9 @@ impl GroupLagCalculator<'_> {
         for (id, progress) in partitions.iter_mut().filter(|(_, progress)| progress.is_here) {
             // Retention may have removed a record whose timestamp is cached.
             let start = self.partitions.replicas.offsets(id).0;
-            progress
-                .unread
-                .range_mut(..start)
-                .for_each(|(_, unread)| *unread = OldestUnconsumedRecord::NothingBefore(start));
+            for (_, unread) in progress.unread.range_mut(..start) {
+                *unread = OldestUnconsumedRecord::NothingBefore(start);
+            }
 
             let missing = progress.missing();
             if missing.is_empty() {
@@ -230,19 +229,16 @@ impl GroupLagCalculator<'_> {
             }
         }
 
-        offsets_by_leader.retain(|_, offsets_by_leader| !offsets_by_leader.is_empty());
-        let requests = offsets_by_leader
-            .into_iter()
-            .map(|(leader, offsets_by_leader)| self.fetch_batches(leader, offsets_by_leader));
+        offsets_by_leader.retain(|_, offsets| !offsets.is_empty());
+        let requests = offsets_by_leader.into_iter().map(|(leader, offsets)| self.fetch_batches(leader, offsets));
         let results: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
 
         for (id, offset, unread) in results {
-            if let Some(progress) = partitions.get_mut(&id) {
-                let searches = progress
-                    .unread
-                    .values_mut()
-                    .filter(|known| **known == OldestUnconsumedRecord::NothingBefore(offset));
-                searches.for_each(|known| *known = unread);
+            let Some(progress) = partitions.get_mut(&id) else { continue };
+            for cached in progress.unread.values_mut() {
+                if *cached == OldestUnconsumedRecord::NothingBefore(offset) {
+                    *cached = unread;
+                }
             }
         }
     }
@@ -253,7 +249,7 @@ impl GroupLagCalculator<'_> {
         leader: NodeId,
         wanted: Vec<(&TopicPartition, Uuid, Offset)>,
     ) -> Vec<(TopicPartition, Offset, OldestUnconsumedRecord)> {
-        let topic = |(id, topic_id, offset): &(&TopicPartition, Uuid, Offset)| {
+        let topics = wanted.iter().map(|(id, topic_id, offset)| {
             let partition = FetchPartition {
                 partition: id.partition,
                 fetch_offset: *offset,
@@ -261,10 +257,8 @@ impl GroupLagCalculator<'_> {
                 ..Default::default()
             };
             FetchTopic { topic: Str::from(id.topic.as_str()), topic_id: *topic_id, partitions: vec![partition] }
-        };
-
-        let topics = wanted.iter().map(topic).collect();
-        let request = FetchRequest { max_bytes: MAX_BYTES, topics, ..Default::default() };
+        });
+        let request = FetchRequest { max_bytes: MAX_BYTES, topics: topics.collect(), ..Default::default() };
         let Some(response) = self.ask_leader(leader, request).await else { return Vec::new() };
 
         let mut times = Vec::new();

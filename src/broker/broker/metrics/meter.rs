@@ -118,11 +118,11 @@ impl RequestMetricsRecorder {
     }
 
     fn kind(&self) -> usize {
-        match self.is_of_follower.load(Ordering::Relaxed) {
-            true => FOLLOWER_FETCH,
-            // `ApiKey::ALL` is sorted by key.
-            false => ApiKey::ALL.binary_search(&self.api).unwrap_or(usize::MAX),
+        if self.is_of_follower.load(Ordering::Relaxed) {
+            return FOLLOWER_FETCH;
         }
+        // `ApiKey::ALL` is sorted by key.
+        ApiKey::ALL.binary_search(&self.api).unwrap_or(usize::MAX)
     }
 }
 

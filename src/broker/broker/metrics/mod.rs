@@ -195,7 +195,9 @@ fn add_counters(counters: &BrokerCounters, samples: &mut MetricSamples) {
     for (flow, metric) in TOPIC_COUNTER_METRICS {
         // The total has an empty topic label.
         samples.add(metric, &[""], total.get(flow));
-        topics.iter().for_each(|(topic, traffic)| samples.add(metric, &[topic], traffic.get(flow)));
+        for (topic, traffic) in &topics {
+            samples.add(metric, &[topic], traffic.get(flow));
+        }
     }
 
     for (listener, opened, open) in counters.connections.all() {

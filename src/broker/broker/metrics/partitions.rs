@@ -141,11 +141,8 @@ impl LocalPartitions {
 
         if is_controller {
             samples.add(Metric::ClusterTopics, &[], topics.len());
-            samples.add(
-                Metric::ClusterPartitions,
-                &[],
-                topics.iter().map(|topic| topic.partitions.len()).sum::<usize>(),
-            );
+            let partition_count: usize = topics.iter().map(|topic| topic.partitions.len()).sum();
+            samples.add(Metric::ClusterPartitions, &[], partition_count);
             samples.add(Metric::Offline, &[], counts.offline);
             samples.add(Metric::Imbalanced, &[], counts.imbalanced);
         }

@@ -41,7 +41,8 @@ pub(super) fn first_unread(bytes: &[u8], offset: Offset) -> OldestUnconsumedReco
         }
     }
 
-    candidates.first().map_or(OldestUnconsumedRecord::NothingBefore(next_offset), |(first, _)| {
-        OldestUnconsumedRecord::Undecided(first.first_timestamp())
-    })
+    match candidates.first() {
+        Some((first, _)) => OldestUnconsumedRecord::Undecided(first.first_timestamp()),
+        None => OldestUnconsumedRecord::NothingBefore(next_offset),
+    }
 }

@@ -99,8 +99,8 @@ fn spawn_periodic(
     let mut turn = partitions.node.clock.busy();
     shutdown.clone().spawn(async move {
         loop {
-            let interval =
-                Duration::from_millis(u64::try_from(interval_ms(&partitions.node.values())).unwrap_or(u64::MAX));
+            let millis = interval_ms(&partitions.node.values());
+            let interval = Duration::from_millis(u64::try_from(millis).unwrap_or(u64::MAX));
             let next_turn = partitions.node.clock.turn(interval.max(Duration::from_millis(1)));
             drop(turn);
             turn = tokio::select! {

@@ -240,8 +240,8 @@ impl LocalPartitions {
             replicas
                 .remove_deleted(|id, topic_id| metadata.controller.has_deleted(topic_id) && !is_copy(id, topic_id))?;
             replicas.set_strays_aside(|id, topic_id| {
-                metadata
-                    .read(|image| image.topic(&id.topic).is_some_and(|topic| topic_id.is_none_or(|id| id == topic.id)))
+                let current_id = metadata.read(|image| image.topic(&id.topic).map(|topic| topic.id));
+                current_id.is_some_and(|current_id| topic_id.is_none_or(|id| id == current_id))
             })
         });
 

@@ -67,9 +67,10 @@ pub(crate) fn start(
         }),
     });
 
-    let (metadata, known) = (metadata.clone(), metadata.clone());
-    let shortage = move |id: &TopicPartition| known.read(|image| plan::shortage(image, &id.topic, id.partition));
+    let cluster = metadata.clone();
+    let shortage = move |id: &TopicPartition| cluster.read(|image| plan::shortage(image, &id.topic, id.partition));
     replicas.enable_disk_checks(partitions.room.clone(), Box::new(shortage));
+    let metadata = metadata.clone();
     replicas.set_eligibility(Arc::new(move |id, epoch| is_active(&metadata, id, epoch)));
 
     if let Some(requests) = replicas.isr_requests() {
@@ -186,6 +187,8 @@ impl AlterPartitionManager {
             Err(code) => code,
         };
 
-        unanswered.into_values().for_each(|id| self.replicas.isr_answered(&id, Err(code)));
+        for id in unanswered.into_values() {
+            self.replicas.isr_answered(&id, Err(code));
+        }
     }
 }

@@ -92,9 +92,10 @@ impl InterBrokerChannel {
         let address: Arc<str> = format!("{host}:{port}").into();
 
         // A restarted broker may have another address.
-        if let Some(connection) = cached.as_ref().filter(|connection| {
-            connection.is_responsive(self.node.request_timeout()) && *connection.address() == address
-        }) {
+        if let Some(connection) = cached.as_ref()
+            && connection.is_responsive(self.node.request_timeout())
+            && *connection.address() == address
+        {
             return Ok(connection.clone());
         }
 

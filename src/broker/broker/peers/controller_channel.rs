@@ -93,19 +93,18 @@ impl ControllerConnection {
         expected_id: Option<NodeId>,
         options: ConnectionOptions,
     ) -> Result<Arc<Connection>, ControllerRequestError> {
-        let known = || {
-            let known = self.connection.lock().clone();
-            known
-                .filter(|open| open.controller_id == leader.id && open.connection.is_responsive(RESPONSE_TIMEOUT))
-                .map(|open| open.connection)
+        let cached = || {
+            let open = self.connection.lock().clone()?;
+            let is_usable = open.controller_id == leader.id && open.connection.is_responsive(RESPONSE_TIMEOUT);
+            is_usable.then_some(open.connection)
         };
 
-        if let Some(connection) = known() {
+        if let Some(connection) = cached() {
             return Ok(connection);
         }
 
         let _opening = self.opening.lock().await;
-        if let Some(connection) = known() {
+        if let Some(connection) = cached() {
             return Ok(connection);
         }
 
@@ -260,7 +259,9 @@ impl ControllerChannel {
         let frame = encode_request(request, version, 0, Some(&Str::from_static("broker")));
         let frame = frame.map_err(|error| ControllerRequestError::Reply(error.to_string()))?.into_bytes();
 
-        match self.local.answer(frame.slice(SIZE_PREFIX_BYTES..)).ok_or(ControllerRequestError::NoController)?.await {
+        let response =
+            self.local.answer(frame.slice(SIZE_PREFIX_BYTES..)).ok_or(ControllerRequestError::NoController)?;
+        match response.await {
             ResponseAction::Send(frame) | ResponseAction::Mute(Some(frame), _) => {
                 decode_response::<R>(frame.into_bytes().slice(SIZE_PREFIX_BYTES..), version)
                     .map(|(_, response)| response)

@@ -77,15 +77,17 @@ impl SharePartitionManager {
                 let letters =
                     DeadLetterRange { first: next, last: letters.last.min(next + batch_limit - 1), ..letters };
                 let originals = if should_copy { Some(self.read_originals(leader, next).await?) } else { None };
-                let batch;
-                (batch, batch_end) = self.build_dead_letter_batch(leader, letters, originals)?;
+                let (batch, end) = self.build_dead_letter_batch(leader, letters, originals)?;
+                batch_end = end;
                 self.produce(&target, batch).await.map_err(DeadLetterError::Failed)
             };
 
             match written.await {
                 Ok(()) => {
-                    (next, batch_limit, is_too_large, backoff) =
-                        (batch_end, MAX_BATCH_RECORDS.min(2 * batch_limit), false, RETRY_BACKOFF.0);
+                    next = batch_end;
+                    batch_limit = MAX_BATCH_RECORDS.min(2 * batch_limit);
+                    is_too_large = false;
+                    backoff = RETRY_BACKOFF.0;
                     continue;
                 }
                 // Only the topic's leader knows whether the batch is too large, because it may compress the batch.
@@ -135,11 +137,10 @@ impl SharePartitionManager {
             ];
             let configs = configs.map(|(key, value)| (key.to_owned(), value.to_owned())).into_iter().collect();
             let new_topic = CreateTopic { configs, ..CreateTopic::auto_created(name, &broker_values) };
-            match self.to_controller.create_topic(new_topic).await {
-                Err(refusal) if refusal.code != ErrorCode::TOPIC_ALREADY_EXISTS => {
-                    return Err(DeadLetterError::Failed(refusal.code));
-                }
-                _ => {}
+            if let Err(error) = self.to_controller.create_topic(new_topic).await
+                && error.code != ErrorCode::TOPIC_ALREADY_EXISTS
+            {
+                return Err(DeadLetterError::Failed(error.code));
             }
         }
 
@@ -176,9 +177,10 @@ impl SharePartitionManager {
         let fetch = RemoteFetch { offset: first, max_bytes: FULL_BATCH_BYTES, read_committed: false };
         let fetched = remote_segments.fetch(&leader.partition, fetch).await.map_err(DeadLetterError::Failed)?;
         // A slow store returns no records.
-        Some(fetched.records)
-            .filter(|records| !records.is_empty())
-            .ok_or(DeadLetterError::Failed(ErrorCode::REQUEST_TIMED_OUT))
+        if fetched.records.is_empty() {
+            return Err(DeadLetterError::Failed(ErrorCode::REQUEST_TIMED_OUT));
+        }
+        Ok(fetched.records)
     }
 
     /// Builds a batch from the start of the range, and returns it with the next offset to process. Keys and values are
@@ -190,10 +192,8 @@ impl SharePartitionManager {
         originals: Option<Bytes>,
     ) -> Result<(Bytes, Offset), DeadLetterError> {
         let DeadLetterRange { first, last, count, is_rejected } = letters;
-        let message = match is_rejected {
-            true => "Offset rejected by client.",
-            false => "Offset delivery count exceeded the threshold.",
-        };
+        let message =
+            if is_rejected { "Offset rejected by client." } else { "Offset delivery count exceeded the threshold." };
         let now = self.node.clock.now();
         let id = leader.partition.id();
         let partition = id.partition.to_string();

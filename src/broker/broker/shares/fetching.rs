@@ -74,7 +74,8 @@ impl SharePartitionManager {
         let mut queued = QueuedShareFetch { waiter: PartitionWaiter::new(), queues: Vec::new() };
         let mut has_timed_out = fetch.max_wait.is_zero() || fetch.min_bytes == 0;
         loop {
-            let (deliveries, led) = self.try_acquire(fetch, if has_timed_out { 0 } else { fetch.min_bytes }).await;
+            let min_bytes = if has_timed_out { 0 } else { fetch.min_bytes };
+            let (deliveries, leaders) = self.try_acquire(fetch, min_bytes).await;
             if !deliveries.is_empty() && !self.sessions.has(fetch.group_id, &fetch.member) {
                 // The session ended during the fetch. Its release ran before these records were acquired, so release
                 // again.
@@ -86,8 +87,10 @@ impl SharePartitionManager {
             }
 
             let is_first_wait = queued.queues.is_empty();
-            led.iter().for_each(|led| led.wait(&queued.waiter));
-            queued.queues = led;
+            for leader in &leaders {
+                leader.wait(&queued.waiter);
+            }
+            queued.queues = leaders;
             if is_first_wait {
                 // A record may have arrived before the fetch joined the queues.
                 continue;
