@@ -146,6 +146,7 @@ impl PointInTimeRestore {
                 let record = record?;
                 let key = record.key.unwrap_or_default();
                 let value = record.value.map(Bytes::copy_from_slice);
+
                 // Group records other than offset commits are skipped.
                 if let Ok(Some(GroupRecord::Offset { group_id, topic, partition, value })) =
                     GroupRecord::decode(Bytes::copy_from_slice(key), value)
@@ -239,21 +240,22 @@ impl<'a> ClusterSnapshotRecovery<'a> {
 
     /// Closes all logs.
     fn close(self) -> Result<SnapshotRecoveryReport, SnapshotRecoveryError> {
-        let mut settled = SnapshotRecoveryReport {
+        let mut report = SnapshotRecoveryReport {
             next_producer_id: self.next_producer_id,
             aborted: self.aborted,
             notes: self.notes,
             ..SnapshotRecoveryReport::default()
         };
+
         for (partition, mut log) in self.logs {
             log.close_unsynced(self.now)?;
-            if let Some((last, _)) = log.producers().describe().last() {
-                settled.next_producer_id = settled.next_producer_id.max(last.saturating_add(1));
+            if let Some((last_producer_id, _)) = log.producers().describe().last() {
+                report.next_producer_id = report.next_producer_id.max(last_producer_id.saturating_add(1));
             }
-            settled.epochs.extend(log.leader_epochs().latest().map(|epoch| (partition.clone(), epoch)));
-            settled.ends.insert(partition, log.log_end_offset());
+            report.epochs.extend(log.leader_epochs().latest().map(|epoch| (partition.clone(), epoch)));
+            report.ends.insert(partition, log.log_end_offset());
         }
-        Ok(settled)
+        Ok(report)
     }
 
     /// Returns the leader epoch in which records are appended to a partition.
@@ -269,6 +271,7 @@ impl<'a> ClusterSnapshotRecovery<'a> {
             if self.file_cache.fs().stat(&dir).map_err(StorageError::io("reading", &dir))?.is_none() {
                 return Ok(None);
             }
+
             let is_internal = InternalTopic::named(&partition.topic).is_some();
             let options = LogOptions {
                 partition: partition.clone(),
@@ -286,6 +289,7 @@ impl<'a> ClusterSnapshotRecovery<'a> {
                 clean: true,
                 now: self.now,
             };
+
             let (log, _) = Log::open(options)?;
             self.logs.insert(partition.clone(), log);
         }
@@ -303,11 +307,13 @@ impl<'a> ClusterSnapshotRecovery<'a> {
             .image
             .topic(topic.name)
             .map_or_else(Vec::new, |topic| topic.partitions.iter().map(|partition| partition.leader_epoch).collect());
+
         for (index, epoch) in (0..).zip(epochs) {
             let partition = TopicPartition::new(topic.name, index);
             let Some(log) = self.log(&partition)?.filter(|log| log.log_end_offset() > log.log_start_offset()) else {
                 continue;
             };
+
             let reader = log.reader();
             let end = log.log_end_offset();
             let mut machine = C::configured(values);
@@ -327,26 +333,29 @@ impl<'a> ClusterSnapshotRecovery<'a> {
         answer: CoordinatorRpcHandler<C>,
     ) -> Result<(), SnapshotRecoveryError> {
         let now = self.now;
-        let mut steps = vec![machine.on_metadata(self.image, &[], now), machine.on_loaded(epoch, now)];
+        let mut results = vec![machine.on_metadata(self.image, &[], now), machine.on_loaded(epoch, now)];
+
         for _ in 0..MAX_ROUNDS {
-            while let Some(step) = steps.pop() {
-                for write in step.writes {
+            while let Some(result) = results.pop() {
+                for write in result.writes {
                     if !write.is_empty() {
                         self.append::<C>(partition, &write.records, write.transactional)?;
                     }
-                    steps.push(machine.on_written(write.id, Ok(()), now));
+                    results.push(machine.on_written(write.id, Ok(()), now));
                 }
-                for call in step.calls {
+                for call in result.calls {
                     if let Some(answer) = answer(self, call)? {
-                        steps.push(machine.on_answer(answer, now));
+                        results.push(machine.on_answer(answer, now));
                     }
                 }
             }
+
             if !machine.abandon_clients(now) {
                 return Ok(());
             }
-            steps.push(machine.on_time(now));
+            results.push(machine.on_time(now));
         }
+
         let problem = "its clients cannot be removed".to_owned();
         Err(SnapshotRecoveryError::Load { partition: partition.clone(), problem })
     }
@@ -394,16 +403,19 @@ impl<'a> ClusterSnapshotRecovery<'a> {
         as_of: Option<&PointInTimeRestore>,
     ) -> Result<(), SnapshotRecoveryError> {
         let Some(log) = self.log(partition)? else { return Ok(()) };
-        let mut ends = Vec::new();
+
+        let mut markers = Vec::new();
         for (id, entry) in log.producers().describe() {
-            let Some(first) = entry.current_txn_first_offset else { continue };
-            let begun = || match log.reader().read(first, 1, Offset::MAX, true) {
+            let Some(first_offset) = entry.current_txn_first_offset else { continue };
+
+            let begun = || match log.reader().read(first_offset, 1, Offset::MAX, true) {
                 Ok(read) => Ok(Batch::parse(&read.records).ok().map(|batch| batch.base_timestamp())),
                 Err(strandline_log::ReadError::OffsetOutOfRange { .. }) => Ok(None),
                 Err(error) => {
                     Err(SnapshotRecoveryError::Load { partition: partition.clone(), problem: error.to_string() })
                 }
             };
+
             let outcome = as_of.and_then(|as_of| as_of.outcomes.get(&(partition.clone(), id)));
             let committed = match (outcome, as_of.and_then(|as_of| as_of.committed.get(&id))) {
                 // The producer's last commit belongs to this transaction if the marker bumped the producer epoch
@@ -413,14 +425,16 @@ impl<'a> ClusterSnapshotRecovery<'a> {
                 }
                 _ => false,
             };
-            ends.push(CoordinatorEndTxnMarker {
+
+            markers.push(CoordinatorEndTxnMarker {
                 producer: ProducerIdAndEpoch { id, epoch: entry.epoch },
                 committed,
                 coordinator_epoch: entry.coordinator_epoch.max(0),
                 version: 0,
             });
         }
-        ends.into_iter().try_for_each(|end| self.write_marker(partition, end))
+
+        markers.into_iter().try_for_each(|end| self.write_marker(partition, end))
     }
 
     /// Writes a transaction marker to a partition, unless the producer has no open transaction there.
@@ -435,11 +449,13 @@ impl<'a> ClusterSnapshotRecovery<'a> {
         let epoch = self.epoch(partition);
         let Some(log) = self.log(partition)? else { return Ok(()) };
         let producer = log.producers().get(end.producer.id);
-        let Some(first) = producer.and_then(|producer| producer.current_txn_first_offset) else { return Ok(()) };
+        let Some(first_offset) = producer.and_then(|producer| producer.current_txn_first_offset) else { return Ok(()) };
+
         // The marker must not be older than any earlier record: a point-in-time restore keeps everything before a
         // marker that precedes the restore time.
         let newest = log.reader().max_timestamp_offset().map_err(|error| fail(error.to_string()))?;
         let now = newest.map_or(now, |newest| now.max(newest.timestamp));
+
         let batch = shard::marker(&end, now).map_err(|error: BatchError| fail(error.to_string()))?;
         let append_options = AppendOptions {
             origin: AppendOrigin::Coordinator,
@@ -447,8 +463,12 @@ impl<'a> ClusterSnapshotRecovery<'a> {
             transaction_version: end.version,
         };
         log.append(batch, epoch, append_options, now).map_err(|error: AppendError| fail(error.to_string()))?;
+
         if !end.committed {
-            self.aborted.entry(partition.clone()).and_modify(|known| *known = first.min(*known)).or_insert(first);
+            self.aborted
+                .entry(partition.clone())
+                .and_modify(|known| *known = first_offset.min(*known))
+                .or_insert(first_offset);
         }
         Ok(())
     }

@@ -78,6 +78,7 @@ impl GroupCoordinator {
         if self.metadata.node.values().get(key::GROUP_INITIAL_REBALANCE_DELAY_MS) > 0 {
             return;
         }
+
         let clock = &self.metadata.node.socket_clock;
         let started_at = clock.monotonic();
         loop {
@@ -85,6 +86,7 @@ impl GroupCoordinator {
                 shard.group(group_id).filter(|group| group.is_forming()).map(|group| group.members().len())
             });
             let Ok(Some(members)) = forming.await else { return };
+
             let is_expected = self.lookups.clients(group_id, started_at.saturating_sub(LOOKUP_WINDOW)) > members;
             let max_delay = if is_expected { EXPECTED_MEMBER_DELAY } else { DEFAULT_DELAY };
             if clock.monotonic() >= started_at + max_delay {

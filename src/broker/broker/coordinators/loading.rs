@@ -67,6 +67,7 @@ pub(super) fn replay_log<C: Coordinator>(
             }
             continue;
         }
+
         for record in batch.body(MAX_BATCH)?.iter() {
             let record = record?;
             let Some(key) = record.key else { continue };

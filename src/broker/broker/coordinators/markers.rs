@@ -73,6 +73,7 @@ impl TxnMarkerWriter {
     pub(super) async fn deliver(self: &Arc<Self>, marker: &TxnMarker) {
         let TxnMarker { partition, producer, committed, coordinator_epoch, version, .. } = marker.clone();
         let end = CoordinatorEndTxnMarker { producer, committed, coordinator_epoch, version };
+
         loop {
             let leader = self
                 .partitions
@@ -84,6 +85,7 @@ impl TxnMarkerWriter {
                 Some(id) if id == self.node.id => self.write(&partition, end).await,
                 Some(id) => self.send(id, partition.clone(), end).await,
             };
+
             match code {
                 ErrorCode::NONE => return,
                 ErrorCode::INVALID_PRODUCER_EPOCH | ErrorCode::TRANSACTION_COORDINATOR_FENCED => {
@@ -115,7 +117,8 @@ impl TxnMarkerWriter {
     }
 
     async fn append(&self, partition: &TopicPartition, end: CoordinatorEndTxnMarker) -> Result<(), ErrorCode> {
-        let found = self.partitions.find(&partition.topic, partition.partition).await?;
+        let leader = self.partitions.find(&partition.topic, partition.partition).await?;
+
         let now = self.node.clock.now();
         let batch = marker_batch(&end, now).map_err(|_| ErrorCode::UNKNOWN_SERVER_ERROR)?;
         let append_options = AppendOptions {
@@ -123,11 +126,12 @@ impl TxnMarkerWriter {
             guard: TxnVerificationGuard::Open,
             transaction_version: end.version,
         };
-        let appended = found.append_as_leader(batch, append_options, now, true);
+
+        let appended = leader.append_as_leader(batch, append_options, now, true);
         match appended.map_err(|error| error.code())? {
             (_, None) => Ok(()),
             (_, Some(replication)) => tokio::select! {
-                replicated = found.await_replication(replication) => replicated,
+                replicated = leader.await_replication(replication) => replicated,
                 () = self.node.socket_clock.sleep(self.node.request_timeout()) => Err(ErrorCode::REQUEST_TIMED_OUT),
                 () = self.node.shutdown.begun() => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
             },
@@ -144,22 +148,24 @@ impl TxnMarkerWriter {
         let (written, receiver) = oneshot::channel();
         let is_first = {
             let mut by_leader = self.by_leader.lock();
-            let due = by_leader.entry(leader).or_default();
-            due.push(PendingTxnMarker { end, partition, written });
-            due.len() == 1
+            let pending = by_leader.entry(leader).or_default();
+            pending.push(PendingTxnMarker { end, partition, written });
+            pending.len() == 1
         };
+
         if is_first {
             let markers = self.clone();
             self.node.shutdown.spawn(async move {
                 // Yield so that the transaction's other markers can join this request.
                 tokio::task::yield_now().await;
-                let due = markers.by_leader.lock().remove(&leader).unwrap_or_default();
+                let pending = markers.by_leader.lock().remove(&leader).unwrap_or_default();
                 tokio::select! {
-                    () = markers.send_all(leader, due) => {}
+                    () = markers.send_all(leader, pending) => {}
                     () = markers.node.shutdown.begun() => {}
                 }
             });
         }
+
         // The sender is dropped if the request got no response.
         receiver.await.unwrap_or(ErrorCode::NETWORK_EXCEPTION)
     }

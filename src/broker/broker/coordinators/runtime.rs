@@ -95,6 +95,7 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
         self.election(index).ok_or(ErrorCode::NOT_COORDINATOR)?;
         // The metadata image may be stale until the broker has joined the cluster.
         self.partitions.metadata.until_joined().await?;
+
         let slot = {
             let mut slots = self.slots.lock();
             let election = self.election(index).ok_or(ErrorCode::NOT_COORDINATOR)?;
@@ -114,6 +115,7 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
                 }
             }
         };
+
         slot.loaded.get_or_try_init(|| self.load(index, &slot)).await?;
         let shard = slot.shard.get().ok_or(ErrorCode::NOT_COORDINATOR)?;
         if self.election(index) != Some(slot.election) {
@@ -143,18 +145,20 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
     /// this broker was elected to lead.
     pub(super) fn leaders_changed(self: &Arc<Self>, partitions: &[i32]) {
         self.slots.lock().retain(|index, slot| {
-            let stays = self.election(*index) == Some(slot.election);
-            if !stays {
+            let is_current = self.election(*index) == Some(slot.election);
+            if !is_current {
                 // Unload the shard before a request can load its replacement.
                 slot.end();
             }
-            stays
+            is_current
         });
+
         let elected = |index: &i32| self.election(*index).is_some() && !self.is_loaded(*index);
         let elected: Vec<i32> = partitions.iter().copied().filter(elected).collect();
         if elected.is_empty() || !self.partitions.metadata.has_joined() {
             return;
         }
+
         // Mark the clock busy, so that a test that advances it waits until the shards have set their timers.
         let turn = self.partitions.node.clock.busy();
         let runtime = self.clone();
@@ -230,6 +234,7 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
         let now = self.partitions.node.clock.now();
         let partition = self.open(index, slot.election).await?;
         let values = self.partitions.node.values();
+
         let loading = {
             let partition = partition.clone();
             let epoch = slot.election.epoch;
@@ -240,6 +245,7 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
                 Ok(machine)
             })
         };
+
         let machine = loading.await.unwrap_or(Err(CoordinatorLoadError::Ended)).map_err(|error| match error {
             CoordinatorLoadError::NotLed(_) => ErrorCode::NOT_COORDINATOR,
             CoordinatorLoadError::Read(_) | CoordinatorLoadError::Batch(_) | CoordinatorLoadError::Ended => {
@@ -249,6 +255,7 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
                 ErrorCode::COORDINATOR_NOT_AVAILABLE
             }
         })?;
+
         let shard = CoordinatorShard::start(
             &self.partitions.node,
             &self.caller,
@@ -257,6 +264,7 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
             (self.topic.write_timeout)(&values),
         );
         let shard = slot.shard.get_or_init(|| shard);
+
         shard.step(now, |machine, now| machine.on_loaded(slot.election.epoch, now));
         self.apply_metadata(shard, &[]);
         Ok(())

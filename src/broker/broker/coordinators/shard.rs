@@ -100,7 +100,8 @@ impl<C: Coordinator> CoordinatorShard<C> {
         clock: SharedClock,
     ) -> (Arc<CoordinatorShard<C>>, CoordinatorShardChannels<C>) {
         let (written, writes) = mpsc::unbounded_channel();
-        let (calls, called) = mpsc::unbounded_channel();
+        let (calls, call_receiver) = mpsc::unbounded_channel();
+
         let state = Mutex::new(CoordinatorShardState { machine, waiting: HashMap::new(), unreplicated: 0, turn: None });
         let ended = Shutdown::new();
         let deadline = Notify::new();
@@ -114,7 +115,7 @@ impl<C: Coordinator> CoordinatorShard<C> {
             deadline,
             is_failing: AtomicBool::new(false),
         };
-        (Arc::new(shard), CoordinatorShardChannels { writes, calls: called })
+        (Arc::new(shard), CoordinatorShardChannels { writes, calls: call_receiver })
     }
 
     /// Sends a request to the coordinator. The receiver returns an error if the shard is unloaded before it replies.
@@ -172,32 +173,35 @@ impl<C: Coordinator> CoordinatorShard<C> {
         // Mark the clock busy before sending any reply, because the receiver of a reply may advance the clock.
         let turn = self.clock.busy();
         let mut state = self.state.lock();
-        let before = state.machine.next_deadline();
-        let mut steps = vec![work(&mut state, now)];
-        while let Some(step) = steps.pop() {
-            for (token, reply) in step.replies {
+        let previous_deadline = state.machine.next_deadline();
+
+        let mut results = vec![work(&mut state, now)];
+        while let Some(result) = results.pop() {
+            for (token, reply) in result.replies {
                 answer(&mut state, token, reply);
             }
-            for call in step.calls {
+            for call in result.calls {
                 // The receiver is gone once the shard is unloaded.
                 let _ = self.calls.send(call);
             }
-            for write in step.writes {
+
+            for write in result.writes {
                 let id = write.id;
                 let appended = self.append(&state.machine, write, now);
                 match appended {
-                    Ok(None) if state.unreplicated == 0 => steps.push(state.machine.on_written(id, Ok(()), now)),
+                    Ok(None) if state.unreplicated == 0 => results.push(state.machine.on_written(id, Ok(()), now)),
                     Ok(replication) => {
-                        steps.push(state.machine.on_appended(id, now));
+                        results.push(state.machine.on_appended(id, now));
                         state.unreplicated += 1;
                         // The receiver is gone once the shard is unloaded. All requests have been answered by then.
                         let _ = self.written.send((id, replication));
                     }
-                    Err(code) => steps.push(state.machine.on_written(id, Err(code), now)),
+                    Err(code) => results.push(state.machine.on_written(id, Err(code), now)),
                 }
             }
         }
-        if state.machine.next_deadline() != before {
+
+        if state.machine.next_deadline() != previous_deadline {
             state.turn = Some(turn);
             self.deadline.notify_one();
         }
@@ -217,12 +221,14 @@ impl<C: Coordinator> CoordinatorShard<C> {
         if write.is_empty() {
             return Ok(None);
         }
+
         let CoordinatorWrite { records, transactional, .. } = write;
         let (guard, transaction_version) = match transactional {
             Some(TransactionalWrite::Records { guard, .. }) => (guard, 0),
             Some(TransactionalWrite::End(end)) => (TxnVerificationGuard::Open, end.version),
             None => (TxnVerificationGuard::Open, 0),
         };
+
         let encode = |record| machine.encode_for_cluster(record);
         let batch = match transactional {
             Some(TransactionalWrite::End(end)) => marker(&end, now).map_err(CoordinatorBatchError::from),
@@ -235,9 +241,11 @@ impl<C: Coordinator> CoordinatorShard<C> {
             tracing::error!(partition = %self.partition.id(), %error, "could not encode coordinator records");
             ErrorCode::UNKNOWN_SERVER_ERROR
         })?;
+
         let append_options = AppendOptions { origin: AppendOrigin::Coordinator, guard, transaction_version };
         let appended = self.partition.append_as_leader(batch, append_options, now, true);
         let was_failing = transactional.is_none() && self.is_failing.swap(appended.is_err(), Ordering::Relaxed);
+
         appended.map(|(_, replication)| replication).map_err(|error| {
             let code = error.code();
             // Transactional failures are not logged: the producer may be fenced or its transaction may have ended, and
@@ -273,21 +281,24 @@ impl<C: Coordinator> CoordinatorShard<C> {
     ) {
         let mut waiting = VecDeque::new();
         // The number of waiting writes that were already reported as late.
-        let mut late = 0;
+        let mut late_count = 0;
+
         loop {
             if waiting.is_empty() {
                 let Some((id, replication)) = writes.recv().await else { return };
                 waiting.push_back((id, replication, clock.monotonic() + timeout));
             }
             let Some((id, replication, _)) = waiting.front().copied() else { continue };
+
             let mut replicated = pin!(async {
                 match replication {
                     Some(replication) => self.partition.await_replication(replication).await,
                     None => Ok(()),
                 }
             });
+
             let mut result = loop {
-                let next_late = waiting.get(late).copied();
+                let next_late = waiting.get(late_count).copied();
                 let overdue = async {
                     match next_late {
                         Some((id, _, deadline)) => {
@@ -304,17 +315,19 @@ impl<C: Coordinator> CoordinatorShard<C> {
                     }
                     id = overdue => {
                         self.report_late(id, ErrorCode::REQUEST_TIMED_OUT);
-                        late += 1;
+                        late_count += 1;
                     }
                 }
             };
+
             if result == Err(ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND) {
                 // The records are permanently in the log, but on fewer replicas than the topic requires.
                 self.report_late(id, ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND);
                 result = Ok(());
             }
+
             waiting.pop_front();
-            late = late.saturating_sub(1);
+            late_count = late_count.saturating_sub(1);
             self.run(self.clock.now(), |state, now| {
                 state.unreplicated -= 1;
                 state.machine.on_written(id, result, now)
@@ -350,19 +363,20 @@ impl<C: Coordinator> CoordinatorShard<C> {
     async fn run_timer(self: Arc<Self>, shutdown: Shutdown) {
         let mut turn = None;
         loop {
-            let next = {
+            let next_turn = {
                 let mut state = self.state.lock();
-                let next = state.machine.next_deadline().map(|deadline| {
+                let next_turn = state.machine.next_deadline().map(|deadline| {
                     let remaining_ms = u64::try_from(deadline - self.clock.now()).unwrap_or(0);
                     self.clock.turn(Duration::from_millis(remaining_ms))
                 });
                 state.turn = None;
-                next
+                next_turn
             };
             drop(turn);
+
             let due = async {
-                match next {
-                    Some(next) => next.await,
+                match next_turn {
+                    Some(next_turn) => next_turn.await,
                     None => std::future::pending().await,
                 }
             };

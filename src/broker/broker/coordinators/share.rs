@@ -63,9 +63,10 @@ impl CoordinatorRpcDispatcher for ShareCoordinatorShard {
             ShareStateLogRequest::End(key) => (key, None),
             ShareStateLogRequest::Cut(key, offset) => (key, Some(*offset)),
         };
+
         let Ok(index) = state_partition_for(&partitions.metadata, key) else { return ShareStateLogResponse::End(None) };
-        let found = partitions.find(SHARE_STATE.name, index).await;
-        match (found, cut) {
+        let opened = partitions.find(SHARE_STATE.name, index).await;
+        match (opened, cut) {
             (Ok(partition), None) => ShareStateLogResponse::End(Some(partition.log_end_offset())),
             (Ok(partition), Some(offset)) => {
                 if let Err(code) = partition.delete_records(offset) {
@@ -170,6 +171,7 @@ impl ShareStatePersister {
                 let result = response.results.into_iter().flat_map(|topic| topic.partitions).next();
                 let result = result.ok_or(ErrorCode::UNKNOWN_SERVER_ERROR)?;
                 done(Some(result.error_code))?;
+
                 let batches = result.state_batches.iter().filter_map(|batch| {
                     let state = ShareRecordState::from_code(batch.delivery_state)?;
                     let value = DeliveryState { count: batch.delivery_count, state };
@@ -209,6 +211,7 @@ impl ShareStatePersister {
                     delivery_state: batch.value.state.code(),
                     delivery_count: batch.value.count,
                 };
+
                 let partition = write::PartitionData {
                     partition: key.partition,
                     state_epoch,
@@ -218,6 +221,7 @@ impl ShareStatePersister {
                     state_batches: update.batches.iter().map(batch).collect(),
                 };
                 let topic = write::WriteStateData { topic_id: key.topic_id, partitions: vec![partition] };
+
                 let group_id = Str::from(key.group_id.as_str());
                 let response =
                     self.ask(node, &write::WriteShareGroupStateRequest { group_id, topics: vec![topic] }).await?;
@@ -272,6 +276,7 @@ impl ShareStatePersister {
                 let result = response.results.into_iter().flat_map(|topic| topic.partitions).next();
                 let result = result.ok_or(ErrorCode::UNKNOWN_SERVER_ERROR)?;
                 done(Some(result.error_code))?;
+
                 Ok(ShareStateSummary {
                     state_epoch: result.state_epoch,
                     leader_epoch: result.leader_epoch,

@@ -99,10 +99,11 @@ impl ShareGroupRpcDispatcher {
 
     /// Returns the start offset according to `share.auto.offset.reset`.
     pub(crate) async fn first_offset(&self, key: &SharePartitionKey) -> Result<Offset, ErrorCode> {
-        let values = self.partitions.metadata.read(|image| {
+        let reset_policy = self.partitions.metadata.read(|image| {
             plan::group_values(image, &self.partitions.node.values(), &key.group_id).get(share::AUTO_OFFSET_RESET)
         });
-        let timestamp = match values.as_str() {
+
+        let timestamp = match reset_policy.as_str() {
             "earliest" => EARLIEST,
             "latest" => LATEST,
             duration => {
@@ -113,6 +114,7 @@ impl ShareGroupRpcDispatcher {
                 self.partitions.node.clock.now().saturating_sub(age).max(0)
             }
         };
+
         match self.offset_at(key.topic_id, key.partition, timestamp).await? {
             // No record is that recent.
             -1 => self.offset_at(key.topic_id, key.partition, LATEST).await,
@@ -132,15 +134,18 @@ impl ShareGroupRpcDispatcher {
             Some((topic.name.clone(), topic.partitions.get(usize::try_from(index).ok()?)?.leader))
         });
         let Some((name, leader)) = found else { return Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) };
+
         if leader == self.partitions.node.id {
             let offsets = PartitionOffsets::of_leader(&self.partitions, &name, index).await.map_err(to_retriable)?;
             return local_offset_at(&offsets, timestamp).await;
         }
+
         let partition = ListOffsetsPartition { partition_index: index, timestamp, ..Default::default() };
         let topic = ListOffsetsTopic { name: Str::from(name), partitions: vec![partition] };
         let request = ListOffsetsRequest { topics: vec![topic], ..Default::default() };
         let response =
             self.broker_channel.ask(leader, &request).await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?;
+
         let answer = response.topics.into_iter().flat_map(|topic| topic.partitions).next();
         match answer {
             Some(answer) if answer.error_code.is_none() => Ok(answer.offset),

@@ -36,7 +36,8 @@ impl StreamsTopicCreator {
     pub(crate) fn create(self: &Arc<Self>, topics: Vec<CreateTopic>, backoff: Duration) -> Vec<(String, String)> {
         let now = self.to_controller.node.socket_clock.monotonic();
         let mut failures = Vec::new();
-        let mut wanted = Vec::new();
+        let mut to_create = Vec::new();
+
         {
             let mut attempts = self.attempts.lock();
             attempts
@@ -47,16 +48,17 @@ impl StreamsTopicCreator {
                     Some(TopicCreationAttempt::Failed { reason, .. }) => failures.push((topic.name, reason.clone())),
                     None => {
                         attempts.insert(topic.name.clone(), TopicCreationAttempt::Running);
-                        wanted.push(topic);
+                        to_create.push(topic);
                     }
                 }
             }
         }
-        if !wanted.is_empty() {
-            let this = self.clone();
+
+        if !to_create.is_empty() {
+            let creator = self.clone();
             self.to_controller.node.shutdown.spawn(async move {
-                for topic in wanted {
-                    this.to_controller.node.shutdown.unless_begun(this.create_one(topic, backoff)).await;
+                for topic in to_create {
+                    creator.to_controller.node.shutdown.unless_begun(creator.create_one(topic, backoff)).await;
                 }
             });
         }
@@ -71,6 +73,7 @@ impl StreamsTopicCreator {
             Err(refusal) if refusal.code == ErrorCode::TOPIC_ALREADY_EXISTS => None,
             Err(refusal) => Some(refusal.message),
         };
+
         let mut attempts = self.attempts.lock();
         match reason {
             None => drop(attempts.remove(&name)),

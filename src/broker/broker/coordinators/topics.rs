@@ -191,6 +191,7 @@ impl ControllerChannel {
         if self.metadata.read(|image| image.topic(topic.name).is_some()) {
             return Ok(());
         }
+
         let values = self.node.values();
         let (registered, expected) = self.metadata.brokers_for(topic, &values);
         if registered < expected {
@@ -202,14 +203,16 @@ impl ControllerChannel {
             );
             return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
         }
-        let mut wanted = CreateTopic {
+
+        let mut new_topic = CreateTopic {
             name: topic.name.to_owned(),
             partitions: -1,
             replication_factor: -1,
             ..CreateTopic::default()
         };
-        topic.complete(&mut wanted, &values, registered);
-        match self.create_topic(wanted).await {
+        topic.complete(&mut new_topic, &values, registered);
+
+        match self.create_topic(new_topic).await {
             Ok(()) => Ok(()),
             Err(refusal) if refusal.code == ErrorCode::TOPIC_ALREADY_EXISTS => Ok(()),
             Err(refusal) => {
@@ -274,6 +277,7 @@ impl ClusterMetadata {
             if self.read(is_complete) {
                 continue;
             }
+
             let values = values.clone();
             match self.change(move |image: &MetadataImage| topic.add_replicas(image, &values), false).await {
                 Ok(0) => {}

@@ -153,7 +153,8 @@ impl TransactionCoordinator {
         verify_only: bool,
     ) -> Vec<(TopicPartition, ErrorCode)> {
         let partitions = request.partitions.clone();
-        let all = |code| partitions.iter().map(|partition| (partition.clone(), code)).collect();
+        let for_all_partitions = |code| partitions.iter().map(|partition| (partition.clone(), code)).collect();
+
         let is_known = |partition: &TopicPartition| self.metadata.has_partition(&partition.topic, partition.partition);
         if !partitions.iter().all(is_known) {
             let code = |partition: &TopicPartition| match is_known(partition) {
@@ -162,13 +163,15 @@ impl TransactionCoordinator {
             };
             return partitions.iter().map(|partition| (partition.clone(), code(partition))).collect();
         }
+
         let id = request.transactional_id.clone();
         if verify_only {
             let verified = self.read(&id, |shard| shard.verify(&request)).await;
-            return verified.and_then(|verified| verified).unwrap_or_else(all);
+            return verified.and_then(|verified| verified).unwrap_or_else(for_all_partitions);
         }
+
         let joined = self.ask(&id, |shard, token, now| shard.join(token, &request, now)).await;
-        all(joined.map_or_else(|code| code, |AddTxnPartitionsReply(code)| code))
+        for_all_partitions(joined.map_or_else(|code| code, |AddTxnPartitionsReply(code)| code))
     }
 
     /// Returns the partition of `__transaction_state` for a transactional id.

@@ -86,16 +86,18 @@ impl TransactionCoordinator {
     ) -> HashMap<TopicPartition, TxnVerificationResult> {
         let started_at = self.metadata.node.socket_clock.monotonic();
         let mut backoff = RETRY_BACKOFF.0;
+
         loop {
             let mut guards = self.guard_once(transactional_id, mode, &batches).await;
             let is_busy = guards.values().any(|guard| *guard == Err(ErrorCode::CONCURRENT_TRANSACTIONS));
-            let waits = mode == TxnVerificationMode::Added
+            let may_wait = mode == TxnVerificationMode::Added
                 && self.metadata.node.socket_clock.monotonic() < started_at + BUSY_TIMEOUT;
-            if is_busy && waits {
+            if is_busy && may_wait {
                 self.metadata.node.socket_clock.sleep(backoff).await;
                 backoff = RETRY_BACKOFF.1.min(2 * backoff);
                 continue;
             }
+
             for guard in guards.values_mut() {
                 *guard = guard.map_err(|code| mode.produce_refusal(code));
             }
@@ -133,17 +135,20 @@ impl TransactionCoordinator {
                 .map(|(partition, _)| (partition.id().clone(), Ok(TxnVerificationGuard::Unchecked)))
                 .collect();
         }
+
         let now = self.metadata.node.clock.now();
         let begin = |(partition, batch): &(Arc<Partition>, FirstTxnBatch)| {
             let guard = partition.begin_verification(*batch, now).map_err(|error| error.code());
             (partition.id().clone(), guard)
         };
         let mut guards: HashMap<TopicPartition, TxnVerificationResult> = batches.iter().map(begin).collect();
+
         let is_new = |(_, guard): &(&TopicPartition, &TxnVerificationResult)| {
             matches!(guard, Ok(TxnVerificationGuard::Noted(_)))
         };
         let partitions: BTreeSet<TopicPartition> = guards.iter().filter(is_new).map(|(id, _)| id.clone()).collect();
         let Some((_, batch)) = batches.first().filter(|_| !partitions.is_empty()) else { return guards };
+
         let request = AddTxnPartitionsRequest {
             transactional_id: transactional_id.to_owned(),
             producer: ProducerIdAndEpoch { id: batch.producer_id, epoch: batch.epoch },
@@ -165,15 +170,18 @@ impl TransactionCoordinator {
         verify_only: bool,
     ) -> Vec<(TopicPartition, ErrorCode)> {
         let partitions = request.partitions.clone();
-        let all = |code: ErrorCode| partitions.iter().map(|partition| (partition.clone(), code)).collect();
+        let for_all_partitions =
+            |code: ErrorCode| partitions.iter().map(|partition| (partition.clone(), code)).collect();
+
         let leader = self.partition_of(&request.transactional_id).ok().and_then(|index| {
             self.metadata.read(|image| image.partition(TRANSACTIONS.name, index).map(|partition| partition.leader))
         });
         let leader = match leader {
-            None | Some(..0) => return all(ErrorCode::COORDINATOR_NOT_AVAILABLE),
+            None | Some(..0) => return for_all_partitions(ErrorCode::COORDINATOR_NOT_AVAILABLE),
             Some(id) if id == self.metadata.node.id => return self.join(request, verify_only).await,
             Some(id) => id,
         };
+
         let mut topics: Vec<AddPartitionsToTxnTopic> = Vec::new();
         for TopicPartition { topic, partition } in &request.partitions {
             match topics.last_mut().filter(|last| *last.name == **topic) {
@@ -189,17 +197,19 @@ impl TransactionCoordinator {
             verify_only,
             topics,
         };
+
         let request = AddPartitionsToTxnRequest { transactions: vec![transaction], ..Default::default() };
         let response = match self.broker_channel.ask(leader, &request).await {
             Ok(response) => response,
             Err(reason) => {
                 tracing::debug!(leader, %reason, "the transaction coordinator did not respond");
-                return all(ErrorCode::NETWORK_EXCEPTION);
+                return for_all_partitions(ErrorCode::NETWORK_EXCEPTION);
             }
         };
         if response.error_code != ErrorCode::NONE {
-            return all(response.error_code);
+            return for_all_partitions(response.error_code);
         }
+
         let results = response.results_by_transaction.into_iter().flat_map(|result| result.topic_results);
         let results = results.flat_map(|topic| {
             let results = topic.results_by_partition.into_iter();

@@ -119,8 +119,10 @@ impl HealthMonitor {
         let max_age = max_age(&node.values());
         let leadership = metadata.controller.leader().borrow().clone();
         let controller = if leadership.is_us { Some(node.id) } else { leadership.leader.map(|leader| leader.id) };
+
         let disk_hangs = *node.disk_hangs.borrow() || disk::has_hung_write(node, replicas);
         let space = room.last_measured().filter(|_| !disk_hangs);
+
         let CertificateHealthState { presented, refusals, .. } = self.certificates.lock().clone();
         let expiries = presented.iter().filter_map(|(listener, presented)| {
             let first = presented.first_to_expire.as_ref()?;
@@ -149,19 +151,21 @@ impl HealthMonitor {
             certificates: expiries.collect(),
             problems: Vec::new(),
         };
+
         let unreadable = presented.iter().filter_map(|(_, presented)| presented.unreadable.as_ref());
-        let mut lost = replicas.lost_logs();
-        lost.retain(|(id, _)| {
+        let mut lost_logs = replicas.lost_logs();
+        lost_logs.retain(|(id, _)| {
             metadata
                 .read(|image| image.partition(&id.topic, id.partition).is_some_and(|state| state.replicas == [node.id]))
         });
+
         let context = HealthCheckContext {
             standing: self.membership_status(controller.is_some()),
             is_controller_only: self.is_controller_only(),
             max_age_ms: millis(max_age),
             is_full: room.was_full(),
             damaged: replicas.damaged().iter().map(|replica| self.describe_damage(replica)).collect(),
-            lost,
+            lost: lost_logs,
             record_losses: replicas.record_losses(),
             repairing: replicas.repairing(),
             disk_hangs,
@@ -173,6 +177,7 @@ impl HealthMonitor {
             refused_certificate: refusals.into_iter().next(),
             silent_leaders: self.silent_leaders(),
         };
+
         NodeHealth { problems: problems::find(&node_health, &context), ..node_health }
     }
 
@@ -241,17 +246,21 @@ impl HealthMonitor {
     pub(crate) async fn watch(self: Arc<Self>) {
         let node = &self.partitions.node;
         let mut logged = BTreeSet::new();
-        let mut unlisted = 0;
+        let mut ticks_since_listing = 0;
+
         while node.next_tick().await.is_some() {
             let has_strays = !self.strays.lock().is_empty();
-            unlisted = (unlisted + 1) % if has_strays { CHECKS_PER_LISTING.1 } else { CHECKS_PER_LISTING.0 };
-            if unlisted == 0 {
+            ticks_since_listing =
+                (ticks_since_listing + 1) % if has_strays { CHECKS_PER_LISTING.1 } else { CHECKS_PER_LISTING.0 };
+            if ticks_since_listing == 0 {
                 self.count_strays().await;
             }
+
             if !self.listeners.lock().is_empty() {
                 let health = self.clone();
                 node.shutdown.blocking(move || health.refresh_certificates()).await;
             }
+
             // The node must notice that it has caught up even if nothing probes it.
             self.catching_up();
             let mut problems = self.current().problems;
@@ -260,6 +269,7 @@ impl HealthMonitor {
             for problem in problems.iter().filter(|problem| !logged.contains(&problem.cause)) {
                 tracing::warn!(cause = &*problem.cause, "{}", problem.text);
             }
+
             let causes: BTreeSet<Str> = problems.into_iter().map(|problem| problem.cause).collect();
             logged
                 .difference(&causes)
@@ -285,10 +295,12 @@ impl HealthMonitor {
         let presented =
             listeners.into_iter().filter_map(|(name, security)| Some((name, security.tls.as_ref()?.presented()?)));
         let presented: Vec<(Str, ServerCertificates)> = presented.collect();
+
         if presented != self.certificates.lock().presented {
             let node_review = nodes::review_certificates(&node.values(), node.socket_clock.now());
             let mut refusals = node_review.unwrap_or_else(|error| vec![error.0]);
             let mut hosts = self.certificates.lock().hosts.clone();
+
             for (name, certificates) in &presented {
                 refusals.extend(hosts.review(&node.values(), name, certificates));
             }
@@ -301,9 +313,11 @@ impl HealthMonitor {
 pub(crate) fn add_metrics(health: &NodeHealth, samples: &mut MetricSamples) {
     let seconds = |millis: i64| millis as f64 / 1e3;
     samples.add(Metric::Ready, &[], !health.problems.iter().any(|problem| problem.is_severe));
+
     for cause in HealthProblemCause::ALL.map(HealthProblemCause::name) {
         samples.add(Metric::Problem, &[cause], health.problems.iter().any(|problem| *problem.cause == *cause));
     }
+
     samples.add(Metric::QuorumContactAge, &[], seconds(health.contact_age_ms));
     samples.add(Metric::MetadataAge, &[], seconds(health.metadata_age_ms));
     samples.add(Metric::MetadataLag, &[], health.metadata_lag);
@@ -311,6 +325,7 @@ pub(crate) fn add_metrics(health: &NodeHealth, samples: &mut MetricSamples) {
     for voter in health.voters.iter().filter(|voter| voter.silence_ms >= 0) {
         samples.add(Metric::VoterSilence, &[&voter.id.to_string()], seconds(voter.silence_ms));
     }
+
     samples.add(Metric::VolumeReserve, &[&health.log_dir], health.reserve_bytes);
     samples.add(Metric::StrayFolders, &[&health.log_dir], health.stray_folders);
     for CertificateHealth { listener, subject, left_ms } in &health.certificates {

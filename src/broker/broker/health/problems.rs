@@ -160,6 +160,7 @@ fn describe(cause: HealthProblemCause, node_health: &NodeHealth, context: &Healt
     let has_contact = node_health.contact_age_ms <= max_age;
     let is_controller = node_health.controller_id == id;
     let certificate = node_health.certificates.iter().min_by_key(|certificate| certificate.left_ms);
+
     match cause {
         HealthProblemCause::StoreUnreachable => context.store_error.as_ref().map(|error| {
             format!("node {id} cannot write to {dir}, so it acknowledges nothing: check the network and credentials. \
@@ -291,6 +292,7 @@ fn no_quorum(node_health: &NodeHealth, max_age: i64) -> String {
     let (silent, reached): (Vec<_>, Vec<_>) = contacted.partition(|voter| voter.silence_ms > max_age / 2);
     let silent_names = voters(silent.iter().map(|voter_health| voter_health.id));
     let reached_names = voters(reached.iter().map(|voter_health| voter_health.id));
+
     let advice = match (silent.is_empty(), reached.is_empty()) {
         (true, _) => {
             "no controller sends it the metadata log. Check the logs of the voters, and that DNS gives them this \
@@ -307,6 +309,7 @@ fn no_quorum(node_health: &NodeHealth, max_age: i64) -> String {
             )
         }
     };
+
     let id = node_health.node_id;
     let age = node_health.contact_age_ms / 1000;
     format!(

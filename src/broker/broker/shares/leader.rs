@@ -99,16 +99,19 @@ impl SharePartitionLeader {
         let states = &shares.states;
         let LoadedShareState { state_epoch, start, batches } =
             states.until_done(MAX_ATTEMPTS, || states.read(key, leader_epoch)).await?;
+
         let is_decided = start >= 0;
         let start = match is_decided {
             true => start,
             // The coordinator has stored no start offset, so the leader must choose it.
             false => shares.groups.share_calls.first_offset(key).await?,
         };
+
         let configs = shares.states.config_version();
         let values = shares.group_values(&key.group_id);
         let (machine, effects) =
             SharePartition::load(shares.rules(&values), start.max(partition.log_start_offset()), is_decided, batches);
+
         let state =
             ShareLeaderState { machine, waiting: HashMap::new(), read_committed: reads_committed(&values), configs };
         let leader = Arc::new(SharePartitionLeader {
@@ -126,6 +129,7 @@ impl SharePartitionLeader {
             ended: Notify::new(),
             dead_letter_lock: tokio::sync::Mutex::default(),
         });
+
         shares.node.shutdown.spawn(leader.clone().expire_locks(shares.clone()));
         leader.apply_effects(effects);
         Ok(leader)
@@ -211,7 +215,7 @@ impl SharePartitionLeader {
     pub(crate) fn acquire(
         self: &Arc<Self>,
         member: &MemberId,
-        wanted: ShareAcquireLimit,
+        limit: ShareAcquireLimit,
         (min_bytes, max_bytes): (usize, usize),
         remote: Option<RemoteRecordReader>,
     ) -> Result<Option<AcquiredBatches>, ErrorCode> {
@@ -219,19 +223,22 @@ impl SharePartitionLeader {
         if self.has_ended() || self.partition.leader_epoch() != self.leader_epoch {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
+
         self.is_retired.store(false, Ordering::Release);
         self.refresh();
         let log_start = self.partition.log_start_offset();
         if log_start > self.state.lock().machine.start() {
             self.run(|machine, _| machine.on_log_start(log_start));
         }
+
         let Some(shares) = self.shares.upgrade() else { return Ok(None) };
         let (now, mut state) = (shares.node.clock.now(), self.state.lock());
-        let before = state.machine.next_deadline();
+        let previous_deadline = state.machine.next_deadline();
         let mut acquired = None;
+
         for _ in 0..MAX_READS {
             let Some(offset) = state.machine.next_offset() else { break };
-            let from = PartitionReadParams {
+            let read_params = PartitionReadParams {
                 offset,
                 current_leader_epoch: -1,
                 last_fetched_epoch: -1,
@@ -239,24 +246,27 @@ impl SharePartitionLeader {
                 min_one: true,
                 read_committed: state.read_committed,
             };
+
             let (records, has_more, aborted) = match remote.as_ref().filter(|remote| remote.offset == offset) {
                 Some(remote) => (remote.found.records.clone(), true, remote.found.aborted.clone()),
                 None => {
-                    let fetched = self.partition.fetch(from).map_err(|error| error.code())?;
+                    let fetched = self.partition.fetch(read_params).map_err(|error| error.code())?;
                     (fetched.records, fetched.has_more, fetched.aborted)
                 }
             };
             if records.is_empty() || (records.len() < min_bytes && !has_more) {
                 break;
             }
-            let mut reading = ShareFetchBatchIter::new(&records, aborted);
-            let ranges = state.machine.acquire(member, wanted, offset, &mut reading, now);
+
+            let mut batches = ShareFetchBatchIter::new(&records, aborted);
+            let ranges = state.machine.acquire(member, limit, offset, &mut batches, now);
             if let (Some(first), Some(last)) = (ranges.first(), ranges.last()) {
-                acquired = Some(AcquiredBatches { records: reading.slice(first.first, last.last), ranges });
+                acquired = Some(AcquiredBatches { records: batches.slice(first.first, last.last), ranges });
                 break;
             }
         }
-        if state.machine.next_deadline() != before {
+
+        if state.machine.next_deadline() != previous_deadline {
             self.deadline.notify_one();
         }
         Ok(acquired)
@@ -265,6 +275,7 @@ impl SharePartitionLeader {
     /// Reloads the group's configs if they have changed.
     fn refresh(&self) {
         let Some(shares) = self.shares.upgrade() else { return };
+
         let version = shares.states.config_version();
         if self.state.lock().configs != version {
             let values = shares.group_values(&self.key.group_id);
@@ -343,9 +354,11 @@ impl SharePartitionLeader {
                     }
                 }
             }
+
             if !effects.dead_letters.is_empty() {
                 self.spawn_dead_letter_writes(effects.dead_letters);
             }
+
             let Some(change) = effects.write else { break };
             let mut writing = Box::pin(self.clone().store(change));
             // The write often completes immediately.
@@ -364,6 +377,7 @@ impl SharePartitionLeader {
                 }
             }
         }
+
         self.wake_first_waiter();
         self.end_if_retired();
     }
@@ -378,6 +392,7 @@ impl SharePartitionLeader {
         let ShareStateChange { start, done, batches } = change;
         let update = ShareUpdate { leader_epoch: self.leader_epoch, start, done, batches };
         let states = &shares.states;
+
         let written = states.until_done(MAX_ATTEMPTS, || states.write(&self.key, self.state_epoch, &update)).await;
         match written {
             Ok(()) => Ok(()),
@@ -430,16 +445,18 @@ impl SharePartitionLeader {
         let clock = shares.node.clock.clone();
         let shutdown = shares.node.shutdown.clone();
         drop(shares);
+
         let mut turn = None;
         while !self.has_ended() {
-            let next = self.state.lock().machine.next_deadline().map(|deadline| {
+            let next_turn = self.state.lock().machine.next_deadline().map(|deadline| {
                 let remaining_ms = u64::try_from(deadline - clock.now()).unwrap_or(0);
                 clock.turn(Duration::from_millis(remaining_ms))
             });
             drop(turn);
+
             let due = async {
-                match next {
-                    Some(next) => next.await,
+                match next_turn {
+                    Some(next_turn) => next_turn.await,
                     None => std::future::pending().await,
                 }
             };
@@ -519,10 +536,12 @@ impl Iterator for &mut ShareFetchBatchIter<'_> {
         let first = batch.base_offset();
         let last = batch.last_offset();
         self.seen.push((first, last, self.batches.position()));
+
         let is_aborted = batch.is_transactional()
             && self.aborted.iter().any(|txn| {
                 txn.producer_id == batch.producer_id() && txn.first_offset <= first && last <= txn.last_offset
             });
+
         Some(ShareFetchBatchInfo {
             first,
             last,

@@ -30,26 +30,29 @@ impl SharePartitionManager {
     /// Returns whether the member belongs to the share group.
     pub(crate) async fn is_member(&self, group_id: &str, member_id: &str) -> bool {
         let coordinator = self.groups.metadata.read(|image| {
-            let count = i32::try_from(image.topic(OFFSETS.name)?.partitions.len()).ok()?;
-            Some(image.partition(OFFSETS.name, partition_for(group_id, count))?.leader)
+            let partition_count = i32::try_from(image.topic(OFFSETS.name)?.partitions.len()).ok()?;
+            Some(image.partition(OFFSETS.name, partition_for(group_id, partition_count))?.leader)
         });
         let Some(coordinator) = coordinator else { return false };
+
         if coordinator == self.node.id {
-            let has = self.groups.read(group_id, |shard| {
+            let is_member = self.groups.read(group_id, |shard| {
                 shard.share_group(group_id).is_some_and(|group| group.members.contains_key(member_id))
             });
-            return has.await.unwrap_or(true);
+            return is_member.await.unwrap_or(true);
         }
+
         let now = self.node.socket_clock.monotonic();
-        let known = {
-            let known = self.members.known.lock();
-            known.get(group_id).map(|(since, members)| (now.saturating_sub(*since), members.contains(member_id)))
+        let cached = {
+            let cached = self.members.known.lock();
+            cached.get(group_id).map(|(since, members)| (now.saturating_sub(*since), members.contains(member_id)))
         };
-        if let Some((age, is_member)) = known
+        if let Some((age, is_member)) = cached
             && age < if is_member { CACHE_TTL } else { NEGATIVE_CACHE_TTL }
         {
             return is_member;
         }
+
         let request = ShareGroupDescribeRequest { group_ids: vec![Str::from(group_id)], ..Default::default() };
         let Ok(response) = self.broker_channel.ask(coordinator, &request).await else { return true };
         let Some(group) = response.groups.into_iter().next().filter(|group| group.error_code.is_none()) else {
@@ -57,9 +60,10 @@ impl SharePartitionManager {
         };
         let members: HashSet<String> = group.members.into_iter().map(|member| member.member_id.into()).collect();
         let is_member = members.contains(member_id);
-        let mut known = self.members.known.lock();
-        known.retain(|_, (since, _)| now.saturating_sub(*since) < CACHE_TTL);
-        known.insert(group_id.to_owned(), (now, members));
+
+        let mut cached = self.members.known.lock();
+        cached.retain(|_, (since, _)| now.saturating_sub(*since) < CACHE_TTL);
+        cached.insert(group_id.to_owned(), (now, members));
         is_member
     }
 }

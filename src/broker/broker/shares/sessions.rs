@@ -71,25 +71,30 @@ impl ShareSessions {
             if changes.has_acknowledgements {
                 return Err(ErrorCode::INVALID_REQUEST);
             }
-            let count: usize = sessions.values().map(HashMap::len).sum();
+
+            let session_count: usize = sessions.values().map(HashMap::len).sum();
             let is_known = sessions.get(group_id).is_some_and(|members| members.contains_key(member_id));
-            if count >= max_sessions && !is_known {
+            if session_count >= max_sessions && !is_known {
                 return Err(ErrorCode::SHARE_SESSION_LIMIT_REACHED);
             }
+
             let member = MemberId::from(member_id);
             let session =
                 ShareSession { next_epoch: 1, connection, partitions: changes.added.clone(), waiter: Weak::new() };
             sessions.entry(group_id.to_owned()).or_default().insert(member.clone(), session);
             return Ok(ShareFetchContext { member, partitions: changes.added });
         }
+
         let session = sessions.get_mut(group_id).and_then(|members| members.get_key_value(member_id));
         let member = session.map(|(member, _)| member.clone()).ok_or(ErrorCode::SHARE_SESSION_NOT_FOUND)?;
         let session = sessions.get_mut(group_id).and_then(|members| members.get_mut(member_id));
         let session = session.ok_or(ErrorCode::SHARE_SESSION_NOT_FOUND)?;
+
         session.advance_epoch(epoch)?;
         if epoch == LAST {
             return Ok(ShareFetchContext { member, partitions: Vec::new() });
         }
+
         for partition in changes.added {
             if !session.partitions.contains(&partition) {
                 session.partitions.push(partition);
@@ -97,6 +102,7 @@ impl ShareSessions {
         }
         // Remove after adding, because a request also lists a forgotten partition to acknowledge its last records.
         session.partitions.retain(|partition| !changes.forgotten.contains(partition));
+
         // Rotate the partitions so that each gets to be read first.
         if !session.partitions.is_empty() {
             session.partitions.rotate_left(1);

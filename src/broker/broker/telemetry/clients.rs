@@ -138,6 +138,7 @@ impl TelemetryClients {
     pub(super) fn store(&mut self, instance: Uuid, attributes: String, points: Vec<OtlpDataPoint<'_>>) -> usize {
         let Some(client) = self.clients.get_mut(&instance) else { return 0 };
         client.attributes = attributes;
+
         let mut dropped = 0;
         for point in points {
             let OtlpDataPoint { metric, attributes, value, is_delta, is_counter } = point;
@@ -146,20 +147,22 @@ impl TelemetryClients {
             if !value.is_finite() {
                 continue;
             }
-            let has_room = self.values < MAX_VALUES && client.values.len() < MAX_VALUES_PER_CLIENT;
+
+            let has_capacity = self.values < MAX_VALUES && client.values.len() < MAX_VALUES_PER_CLIENT;
             let key = (Box::from(metric), attributes.into_boxed_str());
             match client.values.get_mut(&key) {
-                Some(known) => {
-                    let number = if is_delta { known.number + value } else { value };
-                    *known = ClientMetricValue { number, is_counter };
+                Some(stored) => {
+                    let number = if is_delta { stored.number + value } else { value };
+                    *stored = ClientMetricValue { number, is_counter };
                 }
-                None if has_room && key.0.len() + key.1.len() <= MAX_NAME_BYTES => {
+                None if has_capacity && key.0.len() + key.1.len() <= MAX_NAME_BYTES => {
                     client.values.insert(key, ClientMetricValue { number: value, is_counter });
                     self.values += 1;
                 }
                 None => dropped += 1,
             }
         }
+
         dropped
     }
 
@@ -190,6 +193,7 @@ impl TelemetryClients {
             let Some((_, oldest)) = self.by_age.first().copied() else { break };
             self.forget(oldest);
         }
+
         let client = self.clients.entry(instance).or_insert_with(|| TelemetryClient {
             sender: sender.clone(),
             attributes: String::new(),
@@ -202,17 +206,20 @@ impl TelemetryClients {
             last_error: ErrorCode::NONE,
             forgotten_at: Duration::ZERO,
         });
+
         if client.version != subscriptions.version() {
             client.requested = subscriptions.requested_for(instance, &client.sender);
             (client.version, client.has_ended, client.last_error) = (subscriptions.version(), false, ErrorCode::NONE);
             (client.last_get, client.last_push) = (None, None);
         }
+
         // A client may switch to another connection.
-        let before = std::mem::replace(&mut client.sender.connection, sender.connection);
-        if before != sender.connection {
-            self.connections.remove(&before);
+        let previous_connection = std::mem::replace(&mut client.sender.connection, sender.connection);
+        if previous_connection != sender.connection {
+            self.connections.remove(&previous_connection);
         }
         self.connections.insert(sender.connection, instance);
+
         self.by_age.remove(&(client.forgotten_at, instance));
         client.forgotten_at = now + MIN_IDLE_TIMEOUT.max(3 * client.requested.interval());
         self.by_age.insert((client.forgotten_at, instance));
@@ -242,6 +249,7 @@ impl TelemetryClient {
         if self.has_ended {
             return Err(ErrorCode::INVALID_REQUEST);
         }
+
         // The first push may be early, because a client waits for only a random fraction of the first interval.
         let is_first = self.last_get > self.last_push;
         let is_due = self.last_push.is_none_or(|last| now.saturating_sub(last) >= self.requested.interval());
@@ -250,6 +258,7 @@ impl TelemetryClient {
         } else if !push.is_last {
             return Err(ErrorCode::THROTTLING_QUOTA_EXCEEDED);
         }
+
         match push {
             PushTelemetryHeader { subscription_id, .. } if subscription_id != self.requested.subscription_id => {
                 Err(ErrorCode::UNKNOWN_SUBSCRIPTION_ID)

@@ -96,21 +96,24 @@ impl ClientMetricsManager {
         if instance.is_zero() || instance == Uuid::METADATA_TOPIC {
             return Err(ErrorCode::INVALID_REQUEST);
         }
-        let limit = usize::try_from(self.max_bytes()).unwrap_or(0);
+
+        let max_bytes = usize::try_from(self.max_bytes()).unwrap_or(0);
         let codec = u8::try_from(request.compression_type).ok().and_then(Codec::from_id);
         let push = PushTelemetryHeader {
             instance,
             subscription_id: request.subscription_id,
             is_last: request.terminating,
             is_readable: codec.is_some(),
-            is_small: metrics.len() <= limit,
+            is_small: metrics.len() <= max_bytes,
         };
+
         let subscriptions = self.subscriptions.read().clone();
         self.clients.lock().push(push, sender, &subscriptions, self.metadata.node.socket_clock.monotonic())?;
         if metrics.is_empty() {
             return Ok(());
         }
-        self.store(instance, codec.unwrap_or_default(), metrics, limit * MAX_EXPANSION_FACTOR).map_err(|problem| {
+
+        self.store(instance, codec.unwrap_or_default(), metrics, max_bytes * MAX_EXPANSION_FACTOR).map_err(|problem| {
             tracing::warn!(client_id = sender.client_id, %instance, problem, "rejected client metrics");
             self.clients.lock().refused(instance, ErrorCode::INVALID_RECORD);
             ErrorCode::INVALID_RECORD
@@ -142,17 +145,20 @@ impl ClientMetricsManager {
     pub(super) fn add_metrics(&self, samples: &mut MetricSamples) {
         let mut clients = self.clients.lock();
         let mut count = 0;
+
         for (instance, client) in clients.all(self.metadata.node.socket_clock.monotonic()) {
             count += 1;
             let id = client.sender.client_id.as_str();
             let instance = instance.to_string();
             let software = format!("{} {}", client.sender.software.0, client.sender.software.1);
             samples.add(Metric::ClientInfo, &[id, &instance, software.trim(), &client.attributes], 1);
+
             for ((metric, attributes), value) in &client.values {
-                let row = if value.is_counter { Metric::ClientCounter } else { Metric::ClientGauge };
-                samples.add(row, &[id, &instance, metric, attributes], value.number);
+                let kind = if value.is_counter { Metric::ClientCounter } else { Metric::ClientGauge };
+                samples.add(kind, &[id, &instance, metric, attributes], value.number);
             }
         }
+
         samples.add(Metric::ClientInstances, &[], count);
         samples.add(Metric::ClientValuesLeftOut, &[], self.left_out.get());
     }

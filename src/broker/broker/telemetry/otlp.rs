@@ -45,26 +45,26 @@ pub(super) struct OtlpDataPoint<'a> {
 /// The bytes are not a valid `MetricsData` message. Some points may already have been passed to `each`.
 pub(super) fn read<'a>(
     bytes: &'a [u8],
-    each: &mut dyn FnMut(OtlpDataPoint<'a>),
+    on_point: &mut dyn FnMut(OtlpDataPoint<'a>),
 ) -> Result<OtlpAttributes<'a>, OtlpDecodeError> {
-    let mut client = Vec::new();
+    let mut client_attributes = Vec::new();
     for resource_metrics in submessages(bytes, 1) {
         for field in fields(resource_metrics?) {
             match field? {
-                (1, Field::Bytes(resource)) => client = attributes(resource, 1)?,
+                (1, Field::Bytes(resource)) => client_attributes = attributes(resource, 1)?,
                 (2, Field::Bytes(scope)) => {
                     for metric in submessages(scope, 2) {
-                        read_metric(metric?, each)?;
+                        read_metric(metric?, on_point)?;
                     }
                 }
                 _ => {}
             }
         }
     }
-    Ok(client)
+    Ok(client_attributes)
 }
 
-fn read_metric<'a>(metric: &'a [u8], each: &mut dyn FnMut(OtlpDataPoint<'a>)) -> Result<(), OtlpDecodeError> {
+fn read_metric<'a>(metric: &'a [u8], on_point: &mut dyn FnMut(OtlpDataPoint<'a>)) -> Result<(), OtlpDecodeError> {
     let mut name = "";
     let mut data = None;
     for field in fields(metric) {
@@ -75,6 +75,7 @@ fn read_metric<'a>(metric: &'a [u8], each: &mut dyn FnMut(OtlpDataPoint<'a>)) ->
         }
     }
     let Some((is_sum, data)) = data else { return Ok(()) };
+
     let mut is_delta = false;
     let mut is_monotonic = false;
     for field in fields(data) {
@@ -84,6 +85,7 @@ fn read_metric<'a>(metric: &'a [u8], each: &mut dyn FnMut(OtlpDataPoint<'a>)) ->
             _ => {}
         }
     }
+
     for point in submessages(data, 1) {
         let point = point?;
         let mut value = None;
@@ -94,9 +96,10 @@ fn read_metric<'a>(metric: &'a [u8], each: &mut dyn FnMut(OtlpDataPoint<'a>)) ->
                 _ => {}
             }
         }
+
         if let Some(value) = value {
             let attributes = attributes(point, 7)?;
-            each(OtlpDataPoint { metric: name, attributes, value, is_delta, is_counter: is_monotonic });
+            on_point(OtlpDataPoint { metric: name, attributes, value, is_delta, is_counter: is_monotonic });
         }
     }
     Ok(())

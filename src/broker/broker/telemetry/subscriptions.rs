@@ -81,7 +81,7 @@ pub(super) struct ClientMetricsSubscriptions {
 impl ClientMetricsSubscriptions {
     /// Reads the subscriptions from the metadata. `version` must differ from the previous version.
     pub(super) fn read(image: &MetadataImage, broker: &Arc<ConfigValues>, version: u64) -> ClientMetricsSubscriptions {
-        let subscription = |name: &str| {
+        let read_subscription = |name: &str| {
             let values = plan::client_metrics_values(image, broker, name);
             let patterns = key::patterns(&values);
             // Ignore a subscription with an invalid pattern, rather than letting it match every client.
@@ -93,7 +93,8 @@ impl ClientMetricsSubscriptions {
                 patterns: patterns.ok()?,
             })
         };
-        let all = image.configured(ResourceType::ClientMetrics).filter_map(subscription).collect();
+        let all = image.configured(ResourceType::ClientMetrics).filter_map(read_subscription).collect();
+
         let default = key::INTERVAL_MS.def().default_value();
         let default_interval_ms = interval(default.text().and_then(|text| text.parse().ok()).unwrap_or(i64::MAX));
         ClientMetricsSubscriptions { version, all, default_interval_ms }
@@ -112,17 +113,20 @@ impl ClientMetricsSubscriptions {
                 .iter()
                 .all(|(attribute, pattern)| pattern.is_match(&sender.value(*attribute, instance)))
         };
+
         let mut metrics = Vec::new();
         let mut interval_ms = self.default_interval_ms;
         for subscription in self.all.iter().filter(matches) {
             metrics.extend(subscription.metrics.iter().cloned());
             interval_ms = interval_ms.min(subscription.interval_ms);
         }
+
         metrics.sort_unstable();
         metrics.dedup();
         if metrics.iter().any(|metric| metric == ALL) {
             metrics = vec![ALL.to_owned()];
         }
+
         let crc = crc32c::crc32c(format!("{metrics:?}{interval_ms}").as_bytes());
         let id = u128::from_be_bytes(instance.0);
         let hash = (id ^ id >> 32 ^ id >> 64 ^ id >> 96) as u32;

@@ -85,17 +85,21 @@ impl ClusterSnapshotRecovery<'_> {
         copy: &SnapshotRecoveryInput<'_>,
         values: &ConfigValues,
     ) -> Result<(), SnapshotRecoveryError> {
-        let count = self.count(&OFFSETS);
-        for index in 0..count {
+        let partition_count = self.count(&OFFSETS);
+        for index in 0..partition_count {
             let partition = TopicPartition::new(OFFSETS.name, index);
             let Some(groups) = self.replayed::<GroupCoordinatorShard>(&partition, Offset::MAX, values)? else {
                 continue;
             };
-            let known: BTreeMap<_, _> = groups.committed_offsets().collect();
+
+            let committed_offsets: BTreeMap<_, _> = groups.committed_offsets().collect();
             let is_new = |key: &(String, TopicPartition)| {
-                !known.contains_key(key) && partition_for(&key.0, count) == index && copy.ends.contains_key(&key.1)
+                !committed_offsets.contains_key(key)
+                    && partition_for(&key.0, partition_count) == index
+                    && copy.ends.contains_key(&key.1)
             };
             let later = copy.as_of.into_iter().flat_map(|as_of| &as_of.later).filter(|(key, _)| is_new(key));
+
             let is_lossy = copy.as_of.is_some_and(|as_of| as_of.lossy.contains(&partition));
             let mut lost: BTreeMap<&str, Vec<String>> = BTreeMap::new();
             for ((group, id), _) in later.clone().filter(|_| is_lossy) {
@@ -103,28 +107,29 @@ impl ClusterSnapshotRecovery<'_> {
             }
 
             let later = later.filter_map(|(key, committed)| Some((key, committed.as_ref()?)));
-            let mut changed = Vec::new();
-            for (key, committed) in known.iter().map(|(key, committed)| (key, *committed)).chain(later) {
+            let mut records = Vec::new();
+            for (key, committed) in committed_offsets.iter().map(|(key, committed)| (key, *committed)).chain(later) {
                 let (group, id) = key;
                 let end = self.end(copy, id);
                 let is_job = job_names::is_offset_tag(&committed.metadata);
 
                 if is_job && copy.as_of.is_some_and(|as_of| as_of.precedes_job(group)) {
-                    changed.push(offset_tombstone(group, id));
+                    records.push(offset_tombstone(group, id));
                 } else if committed.offset > end {
                     // An application's metadata describes the original offset, but a job's tag describes the group.
                     let metadata = if is_job { committed.metadata.clone() } else { String::new() };
-                    changed.push(offset_record(group, (id.clone(), end, metadata), self.now));
+                    records.push(offset_record(group, (id.clone(), end, metadata), self.now));
                 } else if let Some(metadata) =
                     done_ranges::limit(&committed.metadata, end.saturating_sub(committed.offset))
                 {
-                    changed.push(offset_record(group, (id.clone(), committed.offset, metadata), self.now));
-                } else if !known.contains_key(key) {
+                    records.push(offset_record(group, (id.clone(), committed.offset, metadata), self.now));
+                } else if !committed_offsets.contains_key(key) {
                     let metadata = committed.metadata.clone();
-                    changed.push(offset_record(group, (id.clone(), committed.offset, metadata), self.now));
+                    records.push(offset_record(group, (id.clone(), committed.offset, metadata), self.now));
                 }
             }
-            self.append_all::<GroupCoordinatorShard>(&partition, &changed)?;
+
+            self.append_all::<GroupCoordinatorShard>(&partition, &records)?;
             self.notes.extend(lost.into_iter().map(|(group, ids)| {
                 format!(
                     "group {group} may skip records of {}, because compaction of {} may have removed its offsets of that \
@@ -149,13 +154,15 @@ impl ClusterSnapshotRecovery<'_> {
             let Some(latest) = self.replayed::<ShareCoordinatorShard>(&partition, Offset::MAX, values)? else {
                 continue;
             };
+
             let cut = copy.as_of.and_then(|as_of| as_of.cuts.get(&partition));
             let has_history = self.logs.get(&partition).is_some_and(|log| log.log_start_offset() == 0);
             let earlier = match cut.filter(|_| has_history) {
                 Some(cut) => self.replayed::<ShareCoordinatorShard>(&partition, *cut, values)?,
                 None => None,
             };
-            let mut changed = Vec::new();
+
+            let mut records = Vec::new();
             for (key, state) in latest.states() {
                 let Some(topic) = self.image.topic_by_id(key.topic_id) else { continue };
                 let id = TopicPartition::new(topic.name.as_str(), key.partition);
@@ -165,6 +172,7 @@ impl ClusterSnapshotRecovery<'_> {
                         "share group {group} keeps its later progress in {id}: its state at that time was deleted"
                     ));
                 }
+
                 let restored_state = earlier.as_ref().and_then(|earlier| earlier.state(key));
                 let end = self.end(copy, &id);
                 if cut.is_some() || state.reaches_beyond(end) {
@@ -173,13 +181,14 @@ impl ClusterSnapshotRecovery<'_> {
                         // The state did not exist at the restore time, and the restored group is at an earlier epoch.
                         snapshot.state_epoch = 0;
                     }
-                    changed.push(share::ShareStateRecord {
+                    records.push(share::ShareStateRecord {
                         key: key.clone(),
                         value: ShareStateRecordValue::Snapshot(snapshot),
                     });
                 }
             }
-            self.append_all::<ShareCoordinatorShard>(&partition, &changed)?;
+
+            self.append_all::<ShareCoordinatorShard>(&partition, &records)?;
         }
         Ok(())
     }
@@ -212,13 +221,19 @@ impl ClusterSnapshotRecovery<'_> {
         for (id, start) in starts {
             let Some(topic_id) = self.image.topic(&id.topic).map(|topic| topic.id) else { continue };
             topics.initialized.entry(topic_id).or_insert_with(|| (id.topic.clone(), [].into())).1.insert(id.partition);
+
             let key = SharePartitionKey { group_id: group.to_owned(), topic_id, partition: id.partition };
             let update = ShareUpdate { leader_epoch: -1, start: *start, done: 0, batches: Vec::new() };
             let snapshot = ShareSnapshot { epoch: 0, state_epoch: 0, created_at: now, written_at: now, update };
-            let text = key.text();
+            let coordinator_key = key.text();
             let value = ShareStateRecordValue::Snapshot(snapshot);
-            self.append_for::<ShareCoordinatorShard>(&SHARE_STATE, &text, &[share::ShareStateRecord { key, value }])?;
+            self.append_for::<ShareCoordinatorShard>(
+                &SHARE_STATE,
+                &coordinator_key,
+                &[share::ShareStateRecord { key, value }],
+            )?;
         }
+
         let records = [
             ShareGroupRecord::Group(Some((1, 0))),
             ShareGroupRecord::Target(Some((1, 0))),
@@ -254,6 +269,7 @@ fn create(
 ) -> Result<(), MetadataImageError> {
     let topic_id = Uuid::random();
     image.apply(&MetadataRecord::Topic(TopicRecord { name: Str::from(topic.name), topic_id }))?;
+
     for partition_id in 0..(topic.partitions)(values) {
         image.apply(&MetadataRecord::Partition(PartitionRecord {
             partition_id,
@@ -265,6 +281,7 @@ fn create(
             ..Default::default()
         }))?;
     }
+
     let mut configs = (topic.configs)(values).into_iter();
     configs.try_for_each(|(name, value)| image.set_config((ResourceType::Topic, topic.name), name, Some(&value)))
 }
@@ -319,6 +336,7 @@ pub fn write_positions(
             create(image, topic, node, values).map_err(|error| fail(error.to_string()))?;
         }
     }
+
     let mut recovery = ClusterSnapshotRecovery::new(fs.clone(), root, image, now);
     for (group, offsets) in &positions.committed {
         let records: Vec<_> = offsets.iter().map(|offset| offset_record(group, offset.clone(), now)).collect();
@@ -327,5 +345,6 @@ pub fn write_positions(
     for (group, starts) in &positions.share_starts {
         recovery.add_share_group(group, starts)?;
     }
+
     Ok(recovery.close()?.ends)
 }
