@@ -303,10 +303,8 @@ impl<'a> ClusterSnapshotRecovery<'a> {
         values: &ConfigValues,
         answer: CoordinatorRpcHandler<C>,
     ) -> Result<(), SnapshotRecoveryError> {
-        let epochs: Vec<LeaderEpoch> = self
-            .image
-            .topic(topic.name)
-            .map_or_else(Vec::new, |topic| topic.partitions.iter().map(|partition| partition.leader_epoch).collect());
+        let Some(topic_image) = self.image.topic(topic.name) else { return Ok(()) };
+        let epochs: Vec<LeaderEpoch> = topic_image.partitions.iter().map(|partition| partition.leader_epoch).collect();
 
         for (index, epoch) in (0..).zip(epochs) {
             let partition = TopicPartition::new(topic.name, index);
@@ -380,16 +378,15 @@ impl<'a> ClusterSnapshotRecovery<'a> {
     fn answer(&mut self, call: TxnCoordinatorRpc) -> Result<TxnCoordinatorRpcResult, SnapshotRecoveryError> {
         Ok(match call {
             TxnCoordinatorRpc::AllocateProducerId => {
+                let producer_id = self.next_producer_id;
                 self.next_producer_id += 1;
-                TxnCoordinatorRpcResult::ProducerId(Ok(self.next_producer_id - 1))
+                TxnCoordinatorRpcResult::ProducerId(Ok(producer_id))
             }
             TxnCoordinatorRpc::Rest(id) => TxnCoordinatorRpcResult::Rested(id),
             TxnCoordinatorRpc::WriteMarker(marker) => {
                 let TxnMarker { partition, producer, committed, coordinator_epoch, version, .. } = marker.clone();
-                self.write_marker(
-                    &partition,
-                    CoordinatorEndTxnMarker { producer, committed, coordinator_epoch, version },
-                )?;
+                let end = CoordinatorEndTxnMarker { producer, committed, coordinator_epoch, version };
+                self.write_marker(&partition, end)?;
                 TxnCoordinatorRpcResult::Marked(marker)
             }
         })
@@ -408,7 +405,7 @@ impl<'a> ClusterSnapshotRecovery<'a> {
         for (id, entry) in log.producers().describe() {
             let Some(first_offset) = entry.current_txn_first_offset else { continue };
 
-            let begun = || match log.reader().read(first_offset, 1, Offset::MAX, true) {
+            let first_timestamp = || match log.reader().read(first_offset, 1, Offset::MAX, true) {
                 Ok(read) => Ok(Batch::parse(&read.records).ok().map(|batch| batch.base_timestamp())),
                 Err(strandline_log::ReadError::OffsetOutOfRange { .. }) => Ok(None),
                 Err(error) => {
@@ -417,11 +414,12 @@ impl<'a> ClusterSnapshotRecovery<'a> {
             };
 
             let outcome = as_of.and_then(|as_of| as_of.outcomes.get(&(partition.clone(), id)));
-            let committed = match (outcome, as_of.and_then(|as_of| as_of.committed.get(&id))) {
+            let last_commit = as_of.and_then(|as_of| as_of.committed.get(&id));
+            let committed = match (outcome, last_commit) {
                 // The producer's last commit belongs to this transaction if the marker bumped the producer epoch
                 // (KIP-890), or if the marker is newer than the transaction's first record.
-                (Some((true, epoch)), Some((at, last_epoch))) if epoch == last_epoch => {
-                    *epoch > entry.epoch || begun()?.is_some_and(|begun| *at > begun)
+                (Some((true, epoch)), Some((committed_at, last_epoch))) if epoch == last_epoch => {
+                    *epoch > entry.epoch || first_timestamp()?.is_some_and(|started_at| *committed_at > started_at)
                 }
                 _ => false,
             };
@@ -465,10 +463,8 @@ impl<'a> ClusterSnapshotRecovery<'a> {
         log.append(batch, epoch, append_options, now).map_err(|error: AppendError| fail(error.to_string()))?;
 
         if !end.committed {
-            self.aborted
-                .entry(partition.clone())
-                .and_modify(|known| *known = first_offset.min(*known))
-                .or_insert(first_offset);
+            let earliest = self.aborted.entry(partition.clone()).or_insert(first_offset);
+            *earliest = first_offset.min(*earliest);
         }
         Ok(())
     }

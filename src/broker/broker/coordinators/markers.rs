@@ -75,10 +75,10 @@ impl TxnMarkerWriter {
         let end = CoordinatorEndTxnMarker { producer, committed, coordinator_epoch, version };
 
         loop {
-            let leader = self
-                .partitions
-                .metadata
-                .read(|image| image.partition(&partition.topic, partition.partition).map(|partition| partition.leader));
+            let leader = self.partitions.metadata.read(|image| {
+                let state = image.partition(&partition.topic, partition.partition)?;
+                Some(state.leader)
+            });
             let code = match leader {
                 None => return,
                 Some(..0) => ErrorCode::LEADER_NOT_AVAILABLE,
@@ -100,9 +100,10 @@ impl TxnMarkerWriter {
 
     /// Appends a marker to a partition that this broker leads, and waits until all in-sync replicas have it.
     pub(crate) async fn write(&self, partition: &TopicPartition, end: CoordinatorEndTxnMarker) -> ErrorCode {
-        let written = match partition.topic == OFFSETS.name {
-            true => self.end_offsets(partition.partition, end).await,
-            false => self.append(partition, end).await,
+        let written = if partition.topic == OFFSETS.name {
+            self.end_offsets(partition.partition, end).await
+        } else {
+            self.append(partition, end).await
         };
         written.err().unwrap_or(ErrorCode::NONE)
     }

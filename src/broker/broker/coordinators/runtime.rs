@@ -96,25 +96,7 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
         // The metadata image may be stale until the broker has joined the cluster.
         self.partitions.metadata.until_joined().await?;
 
-        let slot = {
-            let mut slots = self.slots.lock();
-            let election = self.election(index).ok_or(ErrorCode::NOT_COORDINATOR)?;
-            match slots.get(&index) {
-                Some(slot) if slot.election == election => slot.clone(),
-                _ => {
-                    let slot = Arc::new(CoordinatorShardEntry {
-                        election,
-                        loaded: OnceCell::new(),
-                        shard: OnceLock::new(),
-                        has_logged_failure: AtomicBool::new(false),
-                    });
-                    if let Some(replaced) = slots.insert(index, slot.clone()) {
-                        replaced.end();
-                    }
-                    slot
-                }
-            }
-        };
+        let slot = self.current_slot(index)?;
 
         slot.loaded.get_or_try_init(|| self.load(index, &slot)).await?;
         let shard = slot.shard.get().ok_or(ErrorCode::NOT_COORDINATOR)?;
@@ -123,6 +105,28 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
             return Err(ErrorCode::NOT_COORDINATOR);
         }
         Ok(shard.clone())
+    }
+
+    /// Returns the entry for the partition's current election, and ends the entry of any earlier election.
+    fn current_slot(&self, index: i32) -> Result<Arc<CoordinatorShardEntry<C>>, ErrorCode> {
+        let mut slots = self.slots.lock();
+        let election = self.election(index).ok_or(ErrorCode::NOT_COORDINATOR)?;
+        if let Some(slot) = slots.get(&index)
+            && slot.election == election
+        {
+            return Ok(slot.clone());
+        }
+
+        let slot = Arc::new(CoordinatorShardEntry {
+            election,
+            loaded: OnceCell::new(),
+            shard: OnceLock::new(),
+            has_logged_failure: AtomicBool::new(false),
+        });
+        if let Some(replaced) = slots.insert(index, slot.clone()) {
+            replaced.end();
+        }
+        Ok(slot)
     }
 
     /// Returns the shards of all non-empty partitions that this broker leads.
@@ -153,8 +157,8 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
             is_current
         });
 
-        let elected = |index: &i32| self.election(*index).is_some() && !self.is_loaded(*index);
-        let elected: Vec<i32> = partitions.iter().copied().filter(elected).collect();
+        let needs_loading = |index: &i32| self.election(*index).is_some() && !self.is_loaded(*index);
+        let elected: Vec<i32> = partitions.iter().copied().filter(needs_loading).collect();
         if elected.is_empty() || !self.partitions.metadata.has_joined() {
             return;
         }
@@ -256,13 +260,8 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
             }
         })?;
 
-        let shard = CoordinatorShard::start(
-            &self.partitions.node,
-            &self.caller,
-            machine,
-            partition,
-            (self.topic.write_timeout)(&values),
-        );
+        let write_timeout = (self.topic.write_timeout)(&values);
+        let shard = CoordinatorShard::start(&self.partitions.node, &self.caller, machine, partition, write_timeout);
         let shard = slot.shard.get_or_init(|| shard);
 
         shard.step(now, |machine, now| machine.on_loaded(slot.election.epoch, now));

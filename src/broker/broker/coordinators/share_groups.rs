@@ -42,25 +42,25 @@ impl CoordinatorRpcDispatcher for GroupCoordinatorShard {
     async fn call(caller: Arc<ShareGroupRpcDispatcher>, call: ShareCoordinatorRpc) -> ShareCoordinatorRpcResult {
         match call {
             ShareCoordinatorRpc::Create { group_id, epoch, partitions } => {
-                let created = partitions.into_iter().map(|((topic_id, partition), beginning)| {
-                    let key = SharePartitionKey { group_id: group_id.clone(), topic_id, partition };
-                    let caller = &caller;
-                    async move {
-                        let create = || caller.create(&key, epoch, beginning);
-                        match caller.states.until_done(ATTEMPTS, create).await {
-                            Ok(()) => Some((topic_id, partition)),
-                            Err(code) => {
-                                tracing::warn!(%code, group = key.group_id, partition, "could not create the state of a share group");
-                                None
-                            }
-                        }
-                    }
-                });
-                let created: Vec<Option<(Uuid, i32)>> = futures_util::future::join_all(created).await;
+                let creations = partitions.into_iter().map(|((topic_id, partition), beginning)| {
+let key = SharePartitionKey { group_id: group_id.clone(), topic_id, partition };
+let caller = &caller;
+async move {
+let create = || caller.create(&key, epoch, beginning);
+if let Err(code) = caller.states.until_done(ATTEMPTS, create).await {
+                            tracing::warn!(%code, group = key.group_id, partition, "could not create the state of a share group");
+return None;
+}
+Some((topic_id, partition))
+}
+});
+
+                let created: Vec<Option<(Uuid, i32)>> = futures_util::future::join_all(creations).await;
                 if created.contains(&None) {
                     // Back off, because the coordinator repeats the call for the partitions that failed.
                     caller.partitions.node.socket_clock.sleep(RETRY_BACKOFF).await;
                 }
+
                 let partitions = created.into_iter().flatten().collect();
                 ShareCoordinatorRpcResult::Created { group_id, partitions }
             }
@@ -131,7 +131,8 @@ impl ShareGroupRpcDispatcher {
     ) -> Result<Offset, ErrorCode> {
         let found = self.partitions.metadata.read(|image| {
             let topic = image.topic_by_id(topic_id)?;
-            Some((topic.name.clone(), topic.partitions.get(usize::try_from(index).ok()?)?.leader))
+            let partition = topic.partitions.get(usize::try_from(index).ok()?)?;
+            Some((topic.name.clone(), partition.leader))
         });
         let Some((name, leader)) = found else { return Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) };
 

@@ -157,9 +157,12 @@ impl TransactionCoordinator {
 
         let is_known = |partition: &TopicPartition| self.metadata.has_partition(&partition.topic, partition.partition);
         if !partitions.iter().all(is_known) {
-            let code = |partition: &TopicPartition| match is_known(partition) {
-                true => ErrorCode::OPERATION_NOT_ATTEMPTED,
-                false => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+            let code = |partition: &TopicPartition| {
+                if is_known(partition) {
+                    ErrorCode::OPERATION_NOT_ATTEMPTED
+                } else {
+                    ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
+                }
             };
             return partitions.iter().map(|partition| (partition.clone(), code(partition))).collect();
         }

@@ -210,13 +210,13 @@ impl TransactionCoordinator {
             return for_all_partitions(response.error_code);
         }
 
-        let results = response.results_by_transaction.into_iter().flat_map(|result| result.topic_results);
-        let results = results.flat_map(|topic| {
-            let results = topic.results_by_partition.into_iter();
-            results.map(move |result| {
-                (TopicPartition::new(topic.name.as_str(), result.partition_index), result.partition_error_code)
-            })
-        });
-        results.collect()
+        let mut codes = Vec::new();
+        for topic in response.results_by_transaction.into_iter().flat_map(|result| result.topic_results) {
+            for result in topic.results_by_partition {
+                let partition = TopicPartition::new(topic.name.as_str(), result.partition_index);
+                codes.push((partition, result.partition_error_code));
+            }
+        }
+        codes
     }
 }

@@ -155,8 +155,10 @@ impl HealthMonitor {
         let unreadable = presented.iter().filter_map(|(_, presented)| presented.unreadable.as_ref());
         let mut lost_logs = replicas.lost_logs();
         lost_logs.retain(|(id, _)| {
-            metadata
-                .read(|image| image.partition(&id.topic, id.partition).is_some_and(|state| state.replicas == [node.id]))
+            metadata.read(|image| {
+                let partition = image.partition(&id.topic, id.partition);
+                partition.is_some_and(|partition| partition.replicas == [node.id])
+            })
         });
 
         let context = HealthCheckContext {
@@ -245,13 +247,13 @@ impl HealthMonitor {
     /// it is resolved.
     pub(crate) async fn watch(self: Arc<Self>) {
         let node = &self.partitions.node;
-        let mut logged = BTreeSet::new();
+        let mut logged: BTreeSet<Str> = BTreeSet::new();
         let mut ticks_since_listing = 0;
 
         while node.next_tick().await.is_some() {
             let has_strays = !self.strays.lock().is_empty();
-            ticks_since_listing =
-                (ticks_since_listing + 1) % if has_strays { CHECKS_PER_LISTING.1 } else { CHECKS_PER_LISTING.0 };
+            let listing_interval = if has_strays { CHECKS_PER_LISTING.1 } else { CHECKS_PER_LISTING.0 };
+            ticks_since_listing = (ticks_since_listing + 1) % listing_interval;
             if ticks_since_listing == 0 {
                 self.count_strays().await;
             }
@@ -271,9 +273,9 @@ impl HealthMonitor {
             }
 
             let causes: BTreeSet<Str> = problems.into_iter().map(|problem| problem.cause).collect();
-            logged
-                .difference(&causes)
-                .for_each(|cause| tracing::info!(cause = &**cause, "a health problem was resolved"));
+            for cause in logged.difference(&causes) {
+                tracing::info!(cause = &**cause, "a health problem was resolved");
+            }
             logged = causes;
         }
     }
@@ -291,10 +293,12 @@ impl HealthMonitor {
 
     /// Reloads changed certificates, and validates them with the same checks as at startup.
     fn refresh_certificates(&self) {
-        let (node, listeners) = (&self.partitions.node, self.listeners.lock().clone());
-        let presented =
-            listeners.into_iter().filter_map(|(name, security)| Some((name, security.tls.as_ref()?.presented()?)));
-        let presented: Vec<(Str, ServerCertificates)> = presented.collect();
+        let node = &self.partitions.node;
+        let listeners = self.listeners.lock().clone();
+        let presented: Vec<(Str, ServerCertificates)> = listeners
+            .into_iter()
+            .filter_map(|(name, security)| Some((name, security.tls.as_ref()?.presented()?)))
+            .collect();
 
         if presented != self.certificates.lock().presented {
             let node_review = nodes::review_certificates(&node.values(), node.socket_clock.now());

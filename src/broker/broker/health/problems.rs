@@ -176,14 +176,7 @@ fn describe(cause: HealthProblemCause, node_health: &NodeHealth, context: &Healt
         HealthProblemCause::DiskFull if strandline_config::bucket::is_url(dir) => context.is_full.then(|| {
             format!("the cache disk of node {id} is full, so it rejects records: free up space, or change bucket.cache.dir")
         }),
-        HealthProblemCause::DiskFull => context.is_full.then(|| {
-            let free = node_health.usable_bytes.max(0);
-            let reserve = node_health.reserve_bytes;
-            format!(
-                "the disk of node {id} is full, so it rejects writes ({dir} has {free} bytes free, with a reserve of \
-                 {reserve}): delete topics, shorten their retention.ms, or enlarge the disk"
-            )
-        }),
+        HealthProblemCause::DiskFull => context.is_full.then(|| disk_full(node_health)),
         HealthProblemCause::DiskHangs => context.disk_hangs.then(|| format!("a write to {dir} on node {id} has stalled: check the disk")),
         HealthProblemCause::CertificateExpired => certificate.filter(|expiring| expiring.left_ms <= 0).map(|expiring| {
             format!(
@@ -191,13 +184,7 @@ fn describe(cause: HealthProblemCause, node_health: &NodeHealth, context: &Healt
                 expiring.subject, expiring.listener
             )
         }),
-        HealthProblemCause::NotServing => match context.standing {
-            ClusterMembershipStatus::Active => None,
-            ClusterMembershipStatus::Joining => Some(format!("broker {id} has not joined its cluster yet")),
-            ClusterMembershipStatus::Fenced => Some(format!("broker {id} cannot lead partitions, because it is fenced or stopping")),
-            ClusterMembershipStatus::WithoutLeader => Some(format!("controller {id} does not know the quorum's leader")),
-            ClusterMembershipStatus::Stopping => Some(format!("node {id} is stopping")),
-        },
+        HealthProblemCause::NotServing => not_serving(id, context),
         HealthProblemCause::LogDamaged => context.damaged.first().map(|first| match context.damaged.len() {
             1 => format!("node {id} has a damaged replica of {first}"),
             count => format!("node {id} has {count} damaged replicas, including {first}"),
@@ -214,56 +201,101 @@ fn describe(cause: HealthProblemCause, node_health: &NodeHealth, context: &Healt
                 context.lost.len()
             )
         }),
-        HealthProblemCause::DiskSlow => context.slow_write_ms.map(|millis| {
-            let delayed = match context.is_controller_only {
-                true => "can delay metadata changes and elections",
-                false => "delays every partition with a replica there",
-            };
-            format!(
-                "the disk of node {id} is slow: writes to {dir} repeatedly take about {millis} ms, which {delayed}. \
-                 Check the disk and its load"
-            )
-        }),
+        HealthProblemCause::DiskSlow => disk_slow(node_health, context),
         HealthProblemCause::ClockSkew => clock_skew(id, context),
-        HealthProblemCause::VoterSilent => {
-            let silent: Vec<_> = node_health.voters.iter().filter(|voter| voter.silence_ms > max_age).collect();
-            let min_silence_secs = silent.iter().map(|voter| voter.silence_ms / 1000).min().filter(|_| is_controller)?;
-            let all = node_health.voters.len();
-            let names = voters(silent.iter().map(|voter| voter.id));
-            Some(format!(
-                "controller {id} has had no response from {names} for {min_silence_secs} s, so {} of {all} voters are left: \
-                 start the stopped nodes, or check the network and their DNS records",
-                all - silent.len()
-            ))
-        }
+        HealthProblemCause::VoterSilent if is_controller => silent_voters(node_health, max_age),
+        HealthProblemCause::VoterSilent => None,
         // With stale metadata, a node cannot know whether the leaders are still active.
-        HealthProblemCause::LinkCut => (node_health.is_current && !context.silent_leaders.is_empty()).then(|| {
-            let link = |(leader, silence_ms): &(NodeId, i64)| {
-                format!("broker {id} has had no response from broker {leader} for {} s", silence_ms / 1000)
-            };
-            let links: Vec<String> = context.silent_leaders.iter().map(link).collect();
-            format!("{}, although both are active: check the network between them", links.join(", and "))
-        }),
+        HealthProblemCause::LinkCut => (node_health.is_current && !context.silent_leaders.is_empty()).then(|| cut_links(id, context)),
         HealthProblemCause::TwoVoters => (is_controller && node_health.voters.len() == 2).then(|| {
             "the metadata quorum has 2 voters, and stops if either fails: add a third (`strandline cluster add-voter`), \
              unless a voter is rejoining after the replacement of its disk"
                 .to_owned()
         }),
         HealthProblemCause::StrayFolders => context.strays.describe(id, dir),
-        HealthProblemCause::CertificateExpires => certificate.filter(|expiring| (1..EXPIRY_WARNING_MS).contains(&expiring.left_ms)).map(|expiring| {
-            let left = match expiring.left_ms / DAY {
-                0 => "less than a day".to_owned(),
-                1 => "1 day".to_owned(),
-                days => format!("{days} days"),
-            };
-            format!("the certificate {} of node {id} expires in {left}: renew it", expiring.subject)
-        }),
+        HealthProblemCause::CertificateExpires => certificate_expires(node_health),
         HealthProblemCause::CertificateUnusable => match (&context.unreadable_certificate, &context.refused_certificate) {
             (Some(reason), _) => Some(format!("node {id} is still using its old certificates and would fail to restart: {reason}")),
             (None, Some(reason)) => Some(format!("node {id}: {reason}")),
             (None, None) => None,
         },
     }
+}
+
+fn disk_full(node_health: &NodeHealth) -> String {
+    let id = node_health.node_id;
+    let dir = &node_health.log_dir;
+    let free = node_health.usable_bytes.max(0);
+    let reserve = node_health.reserve_bytes;
+    format!(
+        "the disk of node {id} is full, so it rejects writes ({dir} has {free} bytes free, with a reserve of \
+         {reserve}): delete topics, shorten their retention.ms, or enlarge the disk"
+    )
+}
+
+fn disk_slow(node_health: &NodeHealth, context: &HealthCheckContext) -> Option<String> {
+    let millis = context.slow_write_ms?;
+    let id = node_health.node_id;
+    let dir = &node_health.log_dir;
+
+    let effect = if context.is_controller_only {
+        "can delay metadata changes and elections"
+    } else {
+        "delays every partition with a replica there"
+    };
+    Some(format!(
+        "the disk of node {id} is slow: writes to {dir} repeatedly take about {millis} ms, which {effect}. Check the \
+         disk and its load"
+    ))
+}
+
+fn not_serving(id: NodeId, context: &HealthCheckContext) -> Option<String> {
+    match context.standing {
+        ClusterMembershipStatus::Active => None,
+        ClusterMembershipStatus::Joining => Some(format!("broker {id} has not joined its cluster yet")),
+        ClusterMembershipStatus::Fenced => {
+            Some(format!("broker {id} cannot lead partitions, because it is fenced or stopping"))
+        }
+        ClusterMembershipStatus::WithoutLeader => Some(format!("controller {id} does not know the quorum's leader")),
+        ClusterMembershipStatus::Stopping => Some(format!("node {id} is stopping")),
+    }
+}
+
+fn silent_voters(node_health: &NodeHealth, max_age: i64) -> Option<String> {
+    let silent: Vec<_> = node_health.voters.iter().filter(|voter| voter.silence_ms > max_age).collect();
+    let min_silence_secs = silent.iter().map(|voter| voter.silence_ms / 1000).min()?;
+
+    let id = node_health.node_id;
+    let names = voters(silent.iter().map(|voter| voter.id));
+    let total = node_health.voters.len();
+    let remaining = total - silent.len();
+    Some(format!(
+        "controller {id} has had no response from {names} for {min_silence_secs} s, so {remaining} of {total} voters \
+         are left: start the stopped nodes, or check the network and their DNS records"
+    ))
+}
+
+fn cut_links(id: NodeId, context: &HealthCheckContext) -> String {
+    let mut links = Vec::new();
+    for (leader, silence_ms) in &context.silent_leaders {
+        links.push(format!("broker {id} has had no response from broker {leader} for {} s", silence_ms / 1000));
+    }
+    format!("{}, although both are active: check the network between them", links.join(", and "))
+}
+
+fn certificate_expires(node_health: &NodeHealth) -> Option<String> {
+    let certificate = node_health.certificates.iter().min_by_key(|certificate| certificate.left_ms)?;
+    if !(1..EXPIRY_WARNING_MS).contains(&certificate.left_ms) {
+        return None;
+    }
+
+    let id = node_health.node_id;
+    let remaining = match certificate.left_ms / DAY {
+        0 => "less than a day".to_owned(),
+        1 => "1 day".to_owned(),
+        days => format!("{days} days"),
+    };
+    Some(format!("the certificate {} of node {id} expires in {remaining}: renew it", certificate.subject))
 }
 
 fn clock_skew(id: NodeId, context: &HealthCheckContext) -> Option<String> {

@@ -60,9 +60,10 @@ impl StrayDirectories {
     pub(super) fn describe(&self, id: NodeId, dir: &str) -> Option<String> {
         let mut messages = Vec::new();
         if !self.removable.is_empty() {
-            let paths = match self.has_other_matches {
-                true => list(self.removable.iter().map(|name| format!("{dir}/{name}"))),
-                false => format!("{dir}/*-stray"),
+            let paths = if self.has_other_matches {
+                list(self.removable.iter().map(|name| format!("{dir}/{name}")))
+            } else {
+                format!("{dir}/*-stray")
             };
             messages.push(format!(
                 "node {id} keeps records that belong to no partition in {paths} ({} in all): remove these directories if \

@@ -101,11 +101,8 @@ impl SharePartitionLeader {
             states.until_done(MAX_ATTEMPTS, || states.read(key, leader_epoch)).await?;
 
         let is_decided = start >= 0;
-        let start = match is_decided {
-            true => start,
-            // The coordinator has stored no start offset, so the leader must choose it.
-            false => shares.groups.share_calls.first_offset(key).await?,
-        };
+        // If the coordinator has stored no start offset, the leader must choose it.
+        let start = if is_decided { start } else { shares.groups.share_calls.first_offset(key).await? };
 
         let configs = shares.states.config_version();
         let values = shares.group_values(&key.group_id);
@@ -232,7 +229,8 @@ impl SharePartitionLeader {
         }
 
         let Some(shares) = self.shares.upgrade() else { return Ok(None) };
-        let (now, mut state) = (shares.node.clock.now(), self.state.lock());
+        let now = shares.node.clock.now();
+        let mut state = self.state.lock();
         let previous_deadline = state.machine.next_deadline();
         let mut acquired = None;
 
@@ -282,7 +280,8 @@ impl SharePartitionLeader {
             let rules = shares.rules(&values);
             let mut state = self.state.lock();
             state.machine.set_rules(rules);
-            (state.read_committed, state.configs) = (reads_committed(&values), version);
+            state.read_committed = reads_committed(&values);
+            state.configs = version;
         }
     }
 
@@ -412,13 +411,8 @@ impl SharePartitionLeader {
                 tracing::warn!(%code, group = self.key.group_id, partition = %self.partition.id(), "could not store the state of a share partition");
                 // Back off, because the next write starts immediately and may fail just as fast. After a shutdown, the
                 // next leader resumes from the persisted state.
-                if shares
-                    .node
-                    .shutdown
-                    .unless_begun(shares.node.socket_clock.sleep(FAILED_WRITE_BACKOFF))
-                    .await
-                    .is_none()
-                {
+                let backoff = shares.node.socket_clock.sleep(FAILED_WRITE_BACKOFF);
+                if shares.node.shutdown.unless_begun(backoff).await.is_none() {
                     self.end();
                 }
                 Err(ErrorCode::COORDINATOR_NOT_AVAILABLE)

@@ -209,8 +209,11 @@ impl TelemetryClients {
 
         if client.version != subscriptions.version() {
             client.requested = subscriptions.requested_for(instance, &client.sender);
-            (client.version, client.has_ended, client.last_error) = (subscriptions.version(), false, ErrorCode::NONE);
-            (client.last_get, client.last_push) = (None, None);
+            client.version = subscriptions.version();
+            client.has_ended = false;
+            client.last_error = ErrorCode::NONE;
+            client.last_get = None;
+            client.last_push = None;
         }
 
         // A client may switch to another connection.

@@ -113,25 +113,28 @@ fn attributes<'a>(message: &'a [u8], number: u32) -> Result<OtlpAttributes<'a>, 
         for field in fields(pair?) {
             match field? {
                 (1, Field::Bytes(text)) => key = utf8(text)?,
-                (2, Field::Bytes(any)) => {
-                    for field in fields(any) {
-                        match field? {
-                            (1, Field::Bytes(text)) => value = Cow::Borrowed(utf8(text)?),
-                            (2, Field::Varint(flag)) => value = Cow::Owned((flag != 0).to_string()),
-                            (3, Field::Varint(int)) => {
-                                value = Cow::Owned(i64::from_le_bytes(int.to_le_bytes()).to_string());
-                            }
-                            (4, Field::Fixed64(bits)) => value = Cow::Owned(f64::from_bits(bits).to_string()),
-                            _ => {}
-                        }
-                    }
-                }
+                (2, Field::Bytes(any_value)) => value = any_value_text(any_value)?.unwrap_or(value),
                 _ => {}
             }
         }
         attributes.push((key, value));
     }
     Ok(attributes)
+}
+
+/// Formats an `AnyValue` message as text. Returns `None` if it contains no scalar.
+fn any_value_text(message: &[u8]) -> Result<Option<Cow<'_, str>>, OtlpDecodeError> {
+    let mut value = None;
+    for field in fields(message) {
+        value = Some(match field? {
+            (1, Field::Bytes(text)) => Cow::Borrowed(utf8(text)?),
+            (2, Field::Varint(flag)) => Cow::Owned((flag != 0).to_string()),
+            (3, Field::Varint(int)) => Cow::Owned(i64::from_le_bytes(int.to_le_bytes()).to_string()),
+            (4, Field::Fixed64(bits)) => Cow::Owned(f64::from_bits(bits).to_string()),
+            _ => continue,
+        });
+    }
+    Ok(value)
 }
 
 fn utf8(bytes: &[u8]) -> Result<&str, OtlpDecodeError> {

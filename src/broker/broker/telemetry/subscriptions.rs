@@ -108,10 +108,8 @@ impl ClientMetricsSubscriptions {
     /// Merges all subscriptions that match a client.
     pub(super) fn requested_for(&self, instance: Uuid, sender: &TelemetryClientAttributes) -> RequestedClientMetrics {
         let matches = |subscription: &&ClientMetricsSubscription| {
-            subscription
-                .patterns
-                .iter()
-                .all(|(attribute, pattern)| pattern.is_match(&sender.value(*attribute, instance)))
+            let mut patterns = subscription.patterns.iter();
+            patterns.all(|(attribute, pattern)| pattern.is_match(&sender.value(*attribute, instance)))
         };
 
         let mut metrics = Vec::new();

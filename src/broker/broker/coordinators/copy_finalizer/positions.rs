@@ -118,14 +118,14 @@ impl ClusterSnapshotRecovery<'_> {
                 } else if committed.offset > end {
                     // An application's metadata describes the original offset, but a job's tag describes the group.
                     let metadata = if is_job { committed.metadata.clone() } else { String::new() };
-                    records.push(offset_record(group, (id.clone(), end, metadata), self.now));
+                    records.push(offset_record(group, id.clone(), end, metadata, self.now));
                 } else if let Some(metadata) =
                     done_ranges::limit(&committed.metadata, end.saturating_sub(committed.offset))
                 {
-                    records.push(offset_record(group, (id.clone(), committed.offset, metadata), self.now));
+                    records.push(offset_record(group, id.clone(), committed.offset, metadata, self.now));
                 } else if !committed_offsets.contains_key(key) {
                     let metadata = committed.metadata.clone();
-                    records.push(offset_record(group, (id.clone(), committed.offset, metadata), self.now));
+                    records.push(offset_record(group, id.clone(), committed.offset, metadata, self.now));
                 }
             }
 
@@ -220,7 +220,8 @@ impl ClusterSnapshotRecovery<'_> {
         let now = self.now;
         for (id, start) in starts {
             let Some(topic_id) = self.image.topic(&id.topic).map(|topic| topic.id) else { continue };
-            topics.initialized.entry(topic_id).or_insert_with(|| (id.topic.clone(), [].into())).1.insert(id.partition);
+            let (_, partitions) = topics.initialized.entry(topic_id).or_insert_with(|| (id.topic.clone(), [].into()));
+            partitions.insert(id.partition);
 
             let key = SharePartitionKey { group_id: group.to_owned(), topic_id, partition: id.partition };
             let update = ShareUpdate { leader_epoch: -1, start: *start, done: 0, batches: Vec::new() };
@@ -244,7 +245,7 @@ impl ClusterSnapshotRecovery<'_> {
     }
 }
 
-fn offset_record(group: &str, (id, offset, metadata): (TopicPartition, Offset, String), now: Timestamp) -> GroupRecord {
+fn offset_record(group: &str, id: TopicPartition, offset: Offset, metadata: String, now: Timestamp) -> GroupRecord {
     let value = CommittedOffset {
         offset,
         leader_epoch: -1,
@@ -327,9 +328,8 @@ pub fn write_positions(
     now: Timestamp,
 ) -> Result<CheckpointOffsets, SnapshotRecoveryError> {
     let has_share_groups = !positions.share_starts.is_empty();
-    for (topic, is_needed) in
-        [(&OFFSETS, has_share_groups || !positions.committed.is_empty()), (&SHARE_STATE, has_share_groups)]
-    {
+    let has_groups = has_share_groups || !positions.committed.is_empty();
+    for (topic, is_needed) in [(&OFFSETS, has_groups), (&SHARE_STATE, has_share_groups)] {
         let fail =
             |problem: String| SnapshotRecoveryError::Append { partition: TopicPartition::new(topic.name, 0), problem };
         if is_needed && image.topic(topic.name).is_none() {
@@ -339,7 +339,11 @@ pub fn write_positions(
 
     let mut recovery = ClusterSnapshotRecovery::new(fs.clone(), root, image, now);
     for (group, offsets) in &positions.committed {
-        let records: Vec<_> = offsets.iter().map(|offset| offset_record(group, offset.clone(), now)).collect();
+        let records: Vec<_> = offsets
+            .iter()
+            .cloned()
+            .map(|(id, offset, metadata)| offset_record(group, id, offset, metadata, now))
+            .collect();
         recovery.append_for::<GroupCoordinatorShard>(&OFFSETS, group, &records)?;
     }
     for (group, starts) in &positions.share_starts {
