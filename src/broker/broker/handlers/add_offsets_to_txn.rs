@@ -36,6 +36,7 @@ pub(super) async fn handle(
             joined.first().map_or(ErrorCode::UNKNOWN_SERVER_ERROR, |(_, code)| *code)
         }
     };
+
     let needs_legacy_code = context.version < 2 && code == ErrorCode::PRODUCER_FENCED;
     let error_code = if needs_legacy_code { ErrorCode::INVALID_PRODUCER_EPOCH } else { code };
     ApiHandlerOutcome::Reply(AddOffsetsToTxnResponse { error_code, ..Default::default() })

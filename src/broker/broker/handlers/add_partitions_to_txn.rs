@@ -44,10 +44,12 @@ pub(super) async fn handle(
             ..Default::default()
         });
     }
+
     if !context.authorize(Operation::ClusterAction, AuthorizerResource::CLUSTER) {
         let error_code = ErrorCode::CLUSTER_AUTHORIZATION_FAILED;
         return ApiHandlerOutcome::Reply(AddPartitionsToTxnResponse { error_code, ..Default::default() });
     }
+
     let mut results_by_transaction = Vec::with_capacity(request.transactions.len());
     for transaction in request.transactions {
         let transactional_id = transaction.transactional_id.clone();
@@ -71,10 +73,12 @@ fn authorization_errors(
         }
         () => ErrorCode::OPERATION_NOT_ATTEMPTED,
     };
+
     let codes: Vec<ErrorCode> = transaction.topics.iter().map(|topic| code(&topic.name)).collect();
     if codes.iter().all(|code| *code == ErrorCode::OPERATION_NOT_ATTEMPTED) {
         return None;
     }
+
     let result = |(topic, code): (&AddPartitionsToTxnTopic, ErrorCode)| AddPartitionsToTxnTopicResult {
         name: topic.name.clone(),
         results_by_partition: topic
@@ -104,6 +108,7 @@ async fn join(
         partitions: partitions.collect(),
         version: if context.version >= 4 { 2 } else { 0 },
     };
+
     let mut results: Vec<AddPartitionsToTxnTopicResult> = Vec::new();
     for (TopicPartition { topic, partition }, code) in transactions.join(join, transaction.verify_only).await {
         let needs_legacy_code = context.version < 2 && code == ErrorCode::PRODUCER_FENCED;

@@ -31,6 +31,7 @@ pub(super) async fn handle(
 
 async fn add(metadata: &ClusterMetadata, request: AddRaftVoterRequest) -> Result<(), ApiError> {
     check_cluster(&metadata.node, request.cluster_id.as_ref())?;
+
     let Some(listener) = request.listeners.first().filter(|listener| !listener.host.is_empty() && listener.port > 0)
     else {
         let message = format!("voter {} has no listener: the other voters need its address", request.voter_id);
@@ -40,6 +41,7 @@ async fn add(metadata: &ClusterMetadata, request: AddRaftVoterRequest) -> Result
         let message = format!("the voter's id is {}: it must be at least 0", request.voter_id);
         return Err(ApiError::new(ErrorCode::INVALID_REQUEST, message));
     }
+
     let voter = QuorumNode {
         id: request.voter_id,
         directory_id: request.voter_directory_id,

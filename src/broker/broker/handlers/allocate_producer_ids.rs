@@ -22,6 +22,7 @@ pub(super) async fn handle(
     if !metadata.is_active_controller() {
         return refuse(ErrorCode::NOT_CONTROLLER);
     }
+
     let id = request.broker_id;
     let epoch = request.broker_epoch;
     let decide = move |image: &MetadataImage| {
@@ -32,6 +33,7 @@ pub(super) async fn handle(
         let (first, count, record) = plan::allocate_producer_ids(image, id, epoch);
         Ok(((first, count), vec![record]))
     };
+
     match metadata.change(decide, false).await {
         Ok((first, count)) => ApiHandlerOutcome::Reply(AllocateProducerIdsResponse {
             producer_id_start: first,

@@ -28,6 +28,7 @@ pub(super) async fn handle(
         true => Ok(()),
         false => metadata.change_for_client(move |_: &MetadataImage| Ok(((), records)), request.validate_only).await?,
     };
+
     let results = request.entries.into_iter().zip(planned).map(|(entry, planned)| {
         let refusal = planned.map(drop).and(changed.clone()).err();
         EntryResult {

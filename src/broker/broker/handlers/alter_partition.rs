@@ -28,10 +28,12 @@ pub(super) async fn handle(
     if !metadata.is_active_controller() {
         return refuse(ErrorCode::NOT_CONTROLLER);
     }
+
     let leader = (request.broker_id, request.broker_epoch);
     if metadata.read(|image| image.broker(leader.0).is_none_or(|broker| broker.epoch != leader.1)) {
         return refuse(ErrorCode::STALE_BROKER_EPOCH);
     }
+
     let with_epochs = context.version >= 3;
     let requested: Vec<(Uuid, Vec<PartitionData>)> =
         request.topics.into_iter().map(|topic| (topic.topic_id, topic.partitions)).collect();
@@ -39,6 +41,7 @@ pub(super) async fn handle(
         .iter()
         .map(|(id, partitions)| (*id, partitions.iter().map(|partition| partition.partition_index).collect()))
         .collect();
+
     let decide = move |image: &MetadataImage| {
         let mut records: Vec<MetadataRecord> = Vec::new();
         let mut codes = Vec::new();
@@ -63,6 +66,7 @@ pub(super) async fn handle(
         Ok(codes) => codes,
         Err(refusal) => return refuse(refusal.code),
     };
+
     let mut codes = codes.into_iter();
     let topics = metadata.read(|image| {
         let answered = partition_indexes.into_iter().map(|(topic_id, indexes)| {

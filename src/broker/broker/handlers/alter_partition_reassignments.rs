@@ -29,9 +29,10 @@ pub(super) async fn handle(
 ) -> ControllerHandlerResult<AlterPartitionReassignmentsResponse> {
     let may_change_factor = request.allow_replication_factor_change;
     let requested = request.topics;
+
     let decide = move |image: &MetadataImage| {
         let mut records: Vec<MetadataRecord> = Vec::new();
-        let mut named = HashSet::new();
+        let mut seen = HashSet::new();
         let mut responses = Vec::new();
         for topic in requested {
             let mut partitions = Vec::new();
@@ -43,13 +44,15 @@ pub(super) async fn handle(
                     target: partition.replicas,
                     may_change_factor,
                 };
-                let done = if named.insert((reassignment.topic.clone(), index)) {
+
+                let result = if seen.insert((reassignment.topic.clone(), index)) {
                     plan::reassign(image, &reassignment).map(|granted| records.extend(granted))
                 } else {
                     let message = format!("{}-{index} is named more than once in the request", topic.name);
                     Err(ApiError::new(ErrorCode::INVALID_REQUEST, message))
                 };
-                partitions.push(match done {
+
+                partitions.push(match result {
                     Ok(()) => ReassignablePartitionResponse { partition_index: index, ..Default::default() },
                     Err(refusal) => ReassignablePartitionResponse {
                         partition_index: index,
@@ -62,6 +65,7 @@ pub(super) async fn handle(
         }
         Ok((responses, records))
     };
+
     let response = AlterPartitionReassignmentsResponse {
         allow_replication_factor_change: may_change_factor,
         ..Default::default()

@@ -26,16 +26,17 @@ pub(super) async fn handle(
     request: AlterShareGroupOffsetsRequest,
 ) -> ApiHandlerOutcome<AlterShareGroupOffsetsResponse> {
     let group_id = request.group_id;
-    let mut moved = Vec::new();
+    let mut new_offsets = Vec::new();
     let mut topics = BTreeMap::<Str, (Uuid, Vec<(i32, ErrorCode)>)>::new();
     for topic in request.topics {
         let known = groups
             .metadata
             .read(|image| image.topic(&topic.topic_name).map(|found| (found.id, found.partitions.len())));
-        let (id, count) = known.unwrap_or_default();
+        let (id, partition_count) = known.unwrap_or_default();
         let results = topics.entry(topic.topic_name.clone()).or_insert((id, Vec::new()));
+
         for partition in topic.partitions {
-            let is_known = usize::try_from(partition.partition_index).is_ok_and(|index| index < count);
+            let is_known = usize::try_from(partition.partition_index).is_ok_and(|index| index < partition_count);
             let code = match is_known {
                 true if partition.start_offset < 0 => ErrorCode::INVALID_REQUEST,
                 true => ErrorCode::NONE,
@@ -43,13 +44,19 @@ pub(super) async fn handle(
             };
             results.1.push((partition.partition_index, code));
             if code.is_none() {
-                moved.push(((id, partition.partition_index), topic.topic_name.to_string(), partition.start_offset));
+                new_offsets.push((
+                    (id, partition.partition_index),
+                    topic.topic_name.to_string(),
+                    partition.start_offset,
+                ));
             }
         }
     }
-    if !moved.is_empty() {
-        let ask = groups.ask(&group_id, |shard, token, now| shard.move_share_group(token, &group_id, moved, now));
-        if let Err(error_code) = ask.await.and_then(|ShareOffsetsChangeResult(result)| result) {
+
+    if !new_offsets.is_empty() {
+        let altering =
+            groups.ask(&group_id, |shard, token, now| shard.move_share_group(token, &group_id, new_offsets, now));
+        if let Err(error_code) = altering.await.and_then(|ShareOffsetsChangeResult(result)| result) {
             let error_message = Some(Str::from(error_code.message()));
             return ApiHandlerOutcome::Reply(AlterShareGroupOffsetsResponse {
                 error_code,
@@ -58,6 +65,7 @@ pub(super) async fn handle(
             });
         }
     }
+
     let partition = |(partition_index, error_code): (i32, ErrorCode)| AlterShareGroupOffsetsResponsePartition {
         partition_index,
         error_code,

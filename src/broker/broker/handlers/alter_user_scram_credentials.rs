@@ -33,11 +33,13 @@ pub(super) async fn handle(
         }),
     });
     let changes: Vec<ScramCredentialChange> = deletions.chain(upsertions).collect();
+
     let users: Vec<String> = changes.iter().map(|change| change.user.clone()).collect();
     let results = match metadata.alter_scram(changes).await? {
         Ok(results) => results,
         Err(refusal) => users.into_iter().map(|user| (user, Err(refusal.clone()))).collect(),
     };
+
     let results = results.into_iter().map(|(user, result)| {
         let (error_code, message) = match result {
             Ok(()) => (ErrorCode::NONE, None),

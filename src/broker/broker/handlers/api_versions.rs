@@ -41,6 +41,7 @@ pub(super) async fn handle(
         // Ignore repeated requests: a connection's client library does not change.
         let _ = context.connection.software.set((request.client_software_name, request.client_software_version));
     }
+
     let node = &metadata.node;
     match request.cluster_id {
         None if request.node_id == -1 => {}
@@ -51,6 +52,7 @@ pub(super) async fn handle(
         }
         _ => return refuse(ErrorCode::INVALID_REQUEST),
     }
+
     let (supported, finalized): (Vec<_>, Vec<_>) = metadata.read(|image| {
         let supported = plan::supported_features(image).into_iter().map(|(name, min_version, max_version)| {
             SupportedFeatureKey { name: Str::from(name), min_version, max_version }
@@ -64,10 +66,12 @@ pub(super) async fn handle(
         });
         (supported.collect(), finalized.collect())
     });
+
     let mut api_keys = served(context.connection.listener);
     if metadata.read(|image| image.configured(ResourceType::ClientMetrics).next().is_none()) {
         api_keys.retain(|api| !TELEMETRY.iter().any(|key| key.spec().key == api.api_key));
     }
+
     ApiHandlerOutcome::Reply(ApiVersionsResponse {
         api_keys,
         supported_features: supported,

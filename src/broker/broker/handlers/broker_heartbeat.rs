@@ -30,6 +30,7 @@ pub(super) async fn handle(
     if !active_controller.metadata.is_active_controller() {
         return refuse(ErrorCode::NOT_CONTROLLER);
     }
+
     let id = request.broker_id;
     let node = &active_controller.node;
     let arrived_at = node.socket_clock.monotonic();
@@ -38,6 +39,7 @@ pub(super) async fn handle(
         let cluster_time_ms = active_controller.cluster_time().unwrap_or(0);
         return ApiHandlerOutcome::Reply(BrokerHeartbeatResponse { cluster_time_ms, ..Default::default() });
     }
+
     active_controller.note_contact(id);
     let heartbeat = BrokerHeartbeatState {
         id,
@@ -46,6 +48,7 @@ pub(super) async fn handle(
         want_fence: request.want_fence,
         want_shut_down: request.want_shut_down,
     };
+
     // Most heartbeats change nothing, so they need not queue behind other metadata changes.
     let planned = active_controller.metadata.read(|image| plan::heartbeat(image, &heartbeat));
     let has_changes = matches!(&planned, Ok((_, records)) if !records.is_empty());
@@ -58,6 +61,7 @@ pub(super) async fn handle(
         }
         planned => planned.map(|(status, _)| status),
     };
+
     match result {
         Ok(status) if status.may_stop => {
             tracing::info!(broker = id, "a broker has handed over its partitions and is stopping");
@@ -68,9 +72,11 @@ pub(super) async fn handle(
             if has_changes && !status.is_fenced && !request.want_shut_down {
                 tracing::info!(broker = id, "unfenced a broker");
             }
+
             active_controller.clocks.lock().report(id, request.time_ms, arrived_at);
             active_controller.metadata.has_applied(id, request.current_metadata_offset);
             active_controller.note_heartbeat(id, &context.connection);
+
             let reports = request.damaged_replicas.iter().map(integrity::decode_report).collect();
             let repairs = active_controller.plan_repairs(id, reports).await;
             if !status.is_fenced {
@@ -78,6 +84,7 @@ pub(super) async fn handle(
                 active_controller.recover_partitions((id, heartbeat.epoch), ends).await;
                 active_controller.record_disk_state(id, request.is_full).await;
             }
+
             respond(status, active_controller.cluster_time(), repairs)
         }
         Err(refusal) => refuse(refusal.code),

@@ -38,12 +38,14 @@ pub(super) async fn handle(
         );
         return refuse(ErrorCode::INCONSISTENT_CLUSTER_ID);
     }
+
     let id = request.broker_id;
     active_controller.note_contact(id);
     if let Some(url) = bucket::url(&active_controller.node.properties).filter(|_| id != active_controller.node.id) {
         tracing::warn!(broker = id, "rejected a broker: {}", bucket::only_one_broker(&url));
         return refuse(ErrorCode::INVALID_REGISTRATION);
     }
+
     let registration = NewBrokerRegistration {
         id,
         incarnation_id: request.incarnation_id,
@@ -72,17 +74,19 @@ pub(super) async fn handle(
             })
             .collect(),
     };
+
     let is_alive = active_controller.holds_session(id);
     let decide = move |image: &MetadataImage| {
         let records = plan::register_broker(image, &registration, is_alive)?;
-        let registers =
+        let is_new_registration =
             records.iter().any(|record| matches!(record, strandline_metadata::MetadataRecord::RegisterBroker(_)));
         let epoch = match image.broker(id) {
-            Some(known) if !registers => known.epoch,
+            Some(broker) if !is_new_registration => broker.epoch,
             _ => image.next_broker_epoch(),
         };
         Ok((epoch, records))
     };
+
     match active_controller.metadata.change(decide, false).await {
         Ok(epoch) => {
             active_controller.note_heartbeat(id, &context.connection);

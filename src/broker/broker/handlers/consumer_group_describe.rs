@@ -39,9 +39,11 @@ pub(super) async fn handle(
     let values = groups.metadata.node.values();
     let assignors: Vec<ServerSideAssignor> =
         values.get(key::GROUP_CONSUMER_ASSIGNORS).iter().filter_map(|name| ServerSideAssignor::named(name)).collect();
+
     let get_group = |shard: &GroupCoordinatorShard, group_id: &str| shard.consumer_group(group_id).cloned();
     let may_describe_topics = |group: &_| may_describe_topics(context, group);
     let found = found_groups::find(groups, request.group_ids, "consumer", get_group, may_describe_topics).await;
+
     let described = found.into_iter().map(|(group_id, group)| match group {
         Err((error_code, error_message)) => {
             DescribedGroup { error_code, error_message, group_id, ..Default::default() }

@@ -40,6 +40,7 @@ pub(super) async fn handle(
         let reason = "group.coordinator.rebalance.protocols lacks consumer: set group.protocol=classic";
         return ApiHandlerOutcome::Reply(error_response(HeartbeatError::new(ErrorCode::UNSUPPORTED_VERSION, reason)));
     }
+
     let names = request.subscribed_topic_names.iter().flatten();
     if !names.map(|name| AuthorizerResource::topic(name)).all(|topic| context.authorize(Operation::Describe, topic)) {
         let reason = "The client is not authorized to describe all topics that it subscribes to.";
@@ -48,17 +49,19 @@ pub(super) async fn handle(
             reason,
         )));
     }
+
     let client = (context.client_id(), context.client_host());
     let heartbeat = to_coordinator(request, context.version, client, Uuid::random());
     let group_id = heartbeat.group_id.clone();
     let member_id = Str::from(heartbeat.member_id.as_str());
-    let ask = groups.ask(&group_id, |shard, token, now| {
+
+    let reply = groups.ask(&group_id, |shard, token, now| {
         groups.metadata.read(|image| {
             let may_describe = |name: &str| context.may_in(image, Operation::Describe, AuthorizerResource::topic(name));
             shard.consumer_heartbeat(token, &heartbeat, TopicResolver { image, may_describe: &may_describe }, now)
         })
     });
-    ApiHandlerOutcome::Reply(to_client(ask.await.unwrap_or_else(|code| Err(not_written(code))), member_id))
+    ApiHandlerOutcome::Reply(to_client(reply.await.unwrap_or_else(|code| Err(not_written(code))), member_id))
 }
 
 /// Converts the request to the coordinator's heartbeat type. `fresh_id` is a random id, used if the broker must choose
@@ -98,6 +101,7 @@ pub fn to_client(result: ConsumerHeartbeatResult, member_id: Str) -> ConsumerGro
         Ok(reply) => reply,
         Err(reason) => return error_response(reason),
     };
+
     let topic = |(topic_id, partitions): (Uuid, std::collections::BTreeSet<i32>)| TopicPartitions {
         topic_id,
         partitions: partitions.into_iter().collect(),

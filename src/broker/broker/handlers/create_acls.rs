@@ -30,6 +30,7 @@ pub(super) async fn handle(
         plan::check_acl(&acl).map(|()| acl)
     };
     let acls: Vec<Result<Acl, ApiError>> = request.creations.iter().map(read).collect();
+
     let new: Vec<Acl> = acls.iter().flatten().cloned().collect();
     let created = match new.is_empty() {
         true => Ok(()),
@@ -38,6 +39,7 @@ pub(super) async fn handle(
             access.metadata.change_for_client(decide, false).await?
         }
     };
+
     let results = acls.into_iter().map(|acl| match acl.and(created.clone()) {
         Ok(()) => AclCreationResult::default(),
         Err(refusal) => AclCreationResult { error_code: refusal.code, error_message: Some(Str::from(refusal.message)) },
@@ -52,6 +54,7 @@ fn read(creation: &AclCreation) -> Result<Acl, ApiError> {
             ApiError::new(ErrorCode::INVALID_REQUEST, message)
         })
     }
+
     let AclCreation { resource_type, resource_pattern_type, operation, permission_type, .. } = *creation;
     Ok(Acl {
         kind: known(ResourceKind::from_code(resource_type), resource_type, "the resource type")?,

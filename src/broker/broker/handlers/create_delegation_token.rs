@@ -34,14 +34,16 @@ pub(super) async fn handle(
         }
         None => requester.clone(),
     };
-    let renewer =
+
+    let to_principal =
         |entry: CreatableRenewers| Principal { kind: entry.principal_type.into(), name: entry.principal_name.into() };
     let new_token = NewDelegationToken {
         owner,
         requester,
-        renewers: request.renewers.into_iter().map(renewer).collect(),
+        renewers: request.renewers.into_iter().map(to_principal).collect(),
         max_lifetime: request.max_lifetime_ms,
     };
+
     let text = |text: &str| Str::from(text);
     let mut response = CreateDelegationTokenResponse {
         principal_type: text(&new_token.owner.kind),
@@ -50,11 +52,13 @@ pub(super) async fn handle(
         token_requester_principal_name: text(&new_token.requester.name),
         ..Default::default()
     };
+
     let allowed = context.may_use_tokens().and_then(|()| may_own(context, &new_token));
     let created = match allowed {
         Ok(()) => metadata.create_token(new_token).await?,
         Err(refusal) => Err(refusal),
     };
+
     match created {
         Ok((token, hmac)) => {
             response.issue_timestamp_ms = token.issued;

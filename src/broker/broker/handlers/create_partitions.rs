@@ -25,16 +25,19 @@ pub(super) async fn handle(
 ) -> ControllerHandlerResult<CreatePartitionsResponse> {
     let quota = context.mutation_quota(3);
     let mut results = Vec::with_capacity(request.topics.len());
+
     let mut occurrences: HashMap<&str, usize> = HashMap::with_capacity(request.topics.len());
     request.topics.iter().for_each(|topic| *occurrences.entry(&topic.name).or_default() += 1);
+
     for topic in &request.topics {
         // A name that is listed more than once gets one result.
         let Some(occurrences) = occurrences.remove(topic.name.as_str()) else { continue };
+
         let assignments: Option<Vec<Vec<i32>>> = topic
             .assignments
             .as_ref()
             .map(|list| list.iter().map(|assignment| assignment.broker_ids.clone()).collect());
-        let done = if occurrences > 1 {
+        let result = if occurrences > 1 {
             let message = format!("topic '{}' is named more than once in the request", topic.name);
             Err(strandline_metadata::ApiError::new(ErrorCode::INVALID_REQUEST, message))
         } else {
@@ -42,7 +45,8 @@ pub(super) async fn handle(
                 .create_partitions(&topic.name, topic.count, assignments, quota.clone(), request.validate_only)
                 .await?
         };
-        results.push(match done {
+
+        results.push(match result {
             Ok(()) => CreatePartitionsTopicResult { name: topic.name.clone(), ..Default::default() },
             Err(refusal) => CreatePartitionsTopicResult {
                 name: topic.name.clone(),
@@ -51,6 +55,7 @@ pub(super) async fn handle(
             },
         });
     }
+
     context.mute(quota.pause());
     Ok(ApiHandlerOutcome::Reply(CreatePartitionsResponse { results, ..Default::default() }))
 }

@@ -23,12 +23,18 @@ pub(super) async fn handle(
     _context: &RequestContext,
     request: DeleteAclsRequest,
 ) -> ControllerHandlerResult<DeleteAclsResponse> {
-    let read = |given: DeleteAclsFilter| {
-        let codes = (given.resource_type_filter, given.pattern_type_filter, given.operation, given.permission_type);
-        let texts = [given.resource_name_filter, given.principal_filter, given.host_filter];
+    let read = |requested: DeleteAclsFilter| {
+        let codes = (
+            requested.resource_type_filter,
+            requested.pattern_type_filter,
+            requested.operation,
+            requested.permission_type,
+        );
+        let texts = [requested.resource_name_filter, requested.principal_filter, requested.host_filter];
         check_enabled(access).and_then(|()| filter(codes, texts))
     };
     let filters: Vec<Result<AclFilter, ApiError>> = request.filters.into_iter().map(read).collect();
+
     let valid: Vec<AclFilter> = filters.iter().flatten().cloned().collect();
     let deleted = match valid.is_empty() {
         true => Ok(Vec::new()),
@@ -37,6 +43,7 @@ pub(super) async fn handle(
             access.metadata.change_for_client(decide, false).await?
         }
     };
+
     let mut deleted = deleted.map(Vec::into_iter);
     let results = filters.into_iter().map(|filter| {
         let acls = filter.and_then(|_| match &mut deleted {

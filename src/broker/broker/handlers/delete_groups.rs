@@ -23,6 +23,7 @@ pub(super) async fn handle(
             Some(_) => shard.delete_share_group(token, &group_id, now),
             None => shard.delete_groups(token, &ids),
         });
+
         let error_code = match delete.await {
             Ok(groups) => groups.first().map_or(ErrorCode::NONE, |group| group.error),
             Err(code) => code,

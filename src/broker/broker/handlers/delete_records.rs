@@ -42,17 +42,18 @@ pub(super) async fn handle(
     for topic in request.topics {
         let mut results = Vec::with_capacity(topic.partitions.len());
         for requested in topic.partitions {
-            let done = match partitions.find(&topic.name, requested.partition_index).await {
+            let outcome = match partitions.find(&topic.name, requested.partition_index).await {
                 Err(code) => DeleteRecordsOutcome::Known(Err(code)),
-                Ok(found) => match found.delete_records(requested.offset) {
+                Ok(partition) => match partition.delete_records(requested.offset) {
                     Err(code) => DeleteRecordsOutcome::Known(Err(code)),
-                    Ok(start) => DeleteRecordsOutcome::Waits(found, start),
+                    Ok(start) => DeleteRecordsOutcome::Waits(partition, start),
                 },
             };
-            results.push((requested.partition_index, done));
+            results.push((requested.partition_index, outcome));
         }
         pending.push((topic.name, results));
     }
+
     let wait = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
     let mut timeout = pin!(partitions.node.socket_clock.sleep(wait));
     let stored = tokio::select! {
@@ -60,13 +61,14 @@ pub(super) async fn handle(
         stored = partitions.replicas.store_log_starts() => stored.map_err(|_| ErrorCode::KAFKA_STORAGE_ERROR),
         () = &mut timeout => Err(ErrorCode::REQUEST_TIMED_OUT),
     };
+
     let mut has_timed_out = false;
     let mut topics = Vec::with_capacity(pending.len());
     for (name, pending) in pending {
         let mut results = Vec::with_capacity(pending.len());
-        for (partition_index, done) in pending {
-            let done = match done {
-                DeleteRecordsOutcome::Known(done) => done,
+        for (partition_index, outcome) in pending {
+            let outcome = match outcome {
+                DeleteRecordsOutcome::Known(outcome) => outcome,
                 DeleteRecordsOutcome::Waits(_, start) if stored.is_err() => stored.map(|()| start),
                 DeleteRecordsOutcome::Waits(partition, start) => loop {
                     let waiter = PartitionWaiter::new();
@@ -83,7 +85,8 @@ pub(super) async fn handle(
                     }
                 },
             };
-            let (low_watermark, error_code) = done.map_or_else(|code| (-1, code), |low| (low, ErrorCode::NONE));
+
+            let (low_watermark, error_code) = outcome.map_or_else(|code| (-1, code), |low| (low, ErrorCode::NONE));
             results.push(DeleteRecordsPartitionResult { partition_index, low_watermark, error_code });
         }
         topics.push(DeleteRecordsTopicResult { name, partitions: results });

@@ -25,9 +25,11 @@ pub(super) async fn handle(
     let group_id = request.group_id;
     let id_of = |name: &str| groups.metadata.read(|image| image.topic(name).map(|topic| topic.id));
     let topics: Vec<_> = request.topics.into_iter().map(|topic| (id_of(&topic.topic_name), topic.topic_name)).collect();
-    let known: BTreeSet<_> = topics.iter().filter_map(|(id, _)| *id).collect();
-    let ask = groups.ask(&group_id, |shard, token, now| shard.forget_share_topics(token, &group_id, known, now));
-    if let Err(error_code) = ask.await.and_then(|ShareOffsetsChangeResult(result)| result) {
+    let topic_ids: BTreeSet<_> = topics.iter().filter_map(|(id, _)| *id).collect();
+
+    let deleting =
+        groups.ask(&group_id, |shard, token, now| shard.forget_share_topics(token, &group_id, topic_ids, now));
+    if let Err(error_code) = deleting.await.and_then(|ShareOffsetsChangeResult(result)| result) {
         let error_message = Some(Str::from(error_code.message()));
         return ApiHandlerOutcome::Reply(DeleteShareGroupOffsetsResponse {
             error_code,
@@ -35,6 +37,7 @@ pub(super) async fn handle(
             ..Default::default()
         });
     }
+
     let topic = |(id, topic_name): (Option<_>, Str)| {
         let error_code = if id.is_some() { ErrorCode::NONE } else { ErrorCode::UNKNOWN_TOPIC_OR_PARTITION };
         let error_message = id.is_none().then(|| Str::from(error_code.message()));

@@ -28,25 +28,30 @@ pub(super) async fn handle(
     let by_name = |name: Str| DeleteTopicState { name: Some(name), ..Default::default() };
     let requested: Vec<DeleteTopicState> =
         if context.version >= 6 { request.topics } else { request.topic_names.into_iter().map(by_name).collect() };
+
     let quota = context.mutation_quota(5);
     let mut responses: Vec<_> = requested.iter().map(|topic| resolve(metadata, context, topic)).collect();
-    let found: Vec<_> = responses.iter_mut().filter(|response| response.error_code == ErrorCode::NONE).collect();
-    let ids = found.iter().map(|response| response.topic_id).collect();
+
+    let resolved: Vec<_> = responses.iter_mut().filter(|response| response.error_code == ErrorCode::NONE).collect();
+    let ids = resolved.iter().map(|response| response.topic_id).collect();
     let codes = metadata.delete_topics(ids, quota.clone()).await?;
-    let codes = codes.unwrap_or_else(|refusal| vec![refusal.code; found.len()]);
-    for (response, code) in found.into_iter().zip(codes) {
+    let codes = codes.unwrap_or_else(|refusal| vec![refusal.code; resolved.len()]);
+    for (response, code) in resolved.into_iter().zip(codes) {
         response.error_code = code;
     }
+
     for (response, topic) in responses.iter_mut().zip(&requested) {
         if response.error_code != ErrorCode::NONE {
             *response = failure(topic, response.error_code);
         }
     }
+
     if let Some(bucket) = &metadata.node.bucket {
         metadata.published().await;
         // The metadata is stored, so the topics are deleted even if this fails.
         let _ = bucket.stored().await;
     }
+
     context.mute(quota.pause());
     Ok(ApiHandlerOutcome::Reply(DeleteTopicsResponse { responses, ..Default::default() }))
 }

@@ -37,6 +37,7 @@ pub(super) async fn handle(
             });
         }
     };
+
     let mut resources: BTreeMap<(i8, String, i8), Vec<AclDescription>> = BTreeMap::new();
     access.metadata.read(|image| {
         for (_, acl) in image.acls().entries().filter(|(_, acl)| filter.matches(acl)) {
@@ -44,6 +45,7 @@ pub(super) async fn handle(
             resources.entry(resource).or_default().push(describe(acl));
         }
     });
+
     let resources = resources.into_iter().map(|((resource_type, name, pattern_type), acls)| DescribeAclsResource {
         resource_type,
         resource_name: Str::from(name),
@@ -84,6 +86,7 @@ pub(super) fn filter(
             known => Ok(known),
         }
     }
+
     Ok(AclFilter {
         kind: code(kind, ResourceKind::from_code(kind), "the resource type")?,
         name: name.map(String::from),

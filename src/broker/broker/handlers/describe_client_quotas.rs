@@ -33,6 +33,7 @@ pub(super) async fn handle(
             ..Default::default()
         });
     }
+
     let entries = metadata.read(|image| {
         let selected = image.quotas().entities().filter(|(entity, _)| selects(&request, entity));
         let entry = |(entity, values): (&QuotaEntity, _)| EntryData { entity: describe(entity), values };
@@ -56,6 +57,7 @@ fn check(components: &[ComponentData]) -> Result<(), ApiError> {
             let message = format!("the filter has the entity type {kind:?}: it must be {USER}, {CLIENT_ID} or {IP}");
             return Err(ApiError::new(ErrorCode::UNSUPPORTED_VERSION, message));
         }
+
         match (match_type, match_name) {
             (0, Some(_)) | (1 | 2, None) => {}
             (0, None) => return invalid(format!("the filter of {kind} has match type 0: it must have a name")),
@@ -65,6 +67,7 @@ fn check(components: &[ComponentData]) -> Result<(), ApiError> {
             _ => return invalid(format!("the match type of {kind} is {match_type}: it must be 0, 1 or 2")),
         }
     }
+
     if kinds.contains(IP) && kinds.len() > 1 {
         return invalid(format!("the filter has {IP} and another entity type: {IP} must be alone"));
     }

@@ -53,6 +53,7 @@ pub(super) async fn handle(
             ..Default::default()
         });
     }
+
     let broker: &Arc<Broker> = context.part();
     if served == CONTROLLERS
         && request.include_health
@@ -73,6 +74,7 @@ pub(super) async fn handle(
     if served == CONTROLLERS {
         return ApiHandlerOutcome::Reply(controllers(partitions));
     }
+
     let with_fenced = context.version >= 2 && request.include_fenced_brokers;
     let (brokers, controller_id) = partitions.metadata.read(|image| {
         let with_fenced = with_fenced || partitions.lists_fenced_brokers(image, context.listener());
@@ -88,6 +90,7 @@ pub(super) async fn handle(
         });
         (brokers.collect(), partitions.controller_for_clients(image))
     });
+
     let mut reports = Vec::new();
     if request.include_health && context.may(Operation::Describe, AuthorizerResource::CLUSTER) {
         reports.push(broker.health());
@@ -97,6 +100,7 @@ pub(super) async fn handle(
             reports.extend(health::collect_controller_health(context.part(), &request).await);
         }
     }
+
     ApiHandlerOutcome::Reply(DescribeClusterResponse {
         health: reports,
         cluster_id: node.cluster_id.clone(),
@@ -112,6 +116,7 @@ pub(super) async fn handle(
 fn controllers(partitions: &LocalPartitions) -> DescribeClusterResponse {
     let leadership = partitions.metadata.controller.leader().borrow().clone();
     let leader = if leadership.is_us { Some(partitions.node.id) } else { leadership.leader.map(|leader| leader.id) };
+
     let voters = partitions.metadata.controller.quorum().voters.into_iter().map(|replica| DescribeClusterBroker {
         broker_id: replica.voter.id,
         host: Str::from(replica.voter.host),

@@ -45,6 +45,7 @@ pub(super) async fn handle(
     let unique = request.resources.iter().filter(|resource| {
         seen.insert((resource.resource_type, &resource.resource_name, &resource.configuration_keys))
     });
+
     let results = unique.map(|resource| {
         let mut result = DescribeConfigsResult {
             resource_type: resource.resource_type,
@@ -87,6 +88,7 @@ fn describe(metadata: &ClusterMetadata, resource: &DescribeConfigsResource) -> R
         }
         None => return Err(ApiError::new(ErrorCode::INVALID_REQUEST, unknown_type(resource.resource_type))),
     };
+
     if let Some(keys) = &resource.configuration_keys {
         described.retain(|config| keys.iter().any(|key| *key == *config.def.name));
     }

@@ -37,6 +37,7 @@ pub(super) async fn handle(
             return ApiHandlerOutcome::Reply(DescribeDelegationTokenResponse { error_code, ..Default::default() });
         }
     };
+
     let owners = request.owners.map(|owners| {
         let owners = owners.into_iter();
         owners.map(|owner| Principal { kind: owner.principal_type.into(), name: owner.principal_name.into() }).collect()
@@ -45,6 +46,7 @@ pub(super) async fn handle(
     let is_requested = |token: &DelegationToken| {
         owners.as_ref().is_none_or(|owners| owners.iter().any(|owner| token.is_owner_or_renewer(owner)))
     };
+
     let tokens = metadata.read(|image| {
         let tokens = image.delegation_tokens().iter();
         let tokens = tokens.filter(|token| is_requested(token) && may_describe(context, image, token));
@@ -78,6 +80,7 @@ fn describe(token: &DelegationToken, key: &DelegationTokenSecretKey) -> Describe
         principal_type: text(&principal.kind),
         principal_name: text(&principal.name),
     };
+
     DescribedDelegationToken {
         principal_type: text(&token.owner.kind),
         principal_name: text(&token.owner.name),

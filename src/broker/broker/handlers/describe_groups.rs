@@ -32,6 +32,7 @@ pub(super) async fn handle(
         if !seen.insert(group_id.clone()) {
             continue;
         }
+
         results.push(match groups.read(&group_id, |shard| shard.describe(&group_id)).await {
             Err(error_code) => DescribedGroup { error_code, group_id, ..Default::default() },
             Ok(group) => DescribedGroup {
@@ -55,6 +56,7 @@ fn describe(group: Group, version: i16) -> DescribedGroup {
         member_metadata: member.metadata.clone(),
         member_assignment: member.assignment.clone(),
     });
+
     DescribedGroup {
         error_code,
         error_message: (error_code != ErrorCode::NONE).then(message),

@@ -28,12 +28,14 @@ pub(super) async fn handle(
         .remote_segments
         .as_ref()
         .map(|segments| partitions.node.socket_clock.monotonic() + segments.fetch_wait());
+
     let requested: Vec<(String, Vec<i32>)> = match request.topics {
         None => partitions.metadata.read(|image| {
             image.topics().map(|topic| (topic.name.clone(), (0..topic.partitions.len() as i32).collect())).collect()
         }),
         Some(topics) => topics.into_iter().map(|topic| (topic.topic.to_string(), topic.partitions)).collect(),
     };
+
     let mut topics = Vec::with_capacity(requested.len());
     for (name, indexes) in requested {
         let mut results = Vec::with_capacity(indexes.len());
@@ -61,11 +63,13 @@ pub(super) async fn handle(
                 });
             }
         }
+
         if !results.is_empty() {
             topics.push(DescribeLogDirsTopic { name: Str::from(name), partitions: results });
         }
     }
     topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+
     let volume = partitions.log_dir_volume();
     let result = DescribeLogDirsResult {
         log_dir: Str::from(partitions.absolute_log_dir().display().to_string()),

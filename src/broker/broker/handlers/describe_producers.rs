@@ -22,6 +22,7 @@ pub(super) async fn handle(
             let found = partitions.find(&topic.name, index).await;
             let code = found.as_ref().err().copied().unwrap_or(ErrorCode::NONE);
             let producers = found.map(|found| found.producers()).unwrap_or_default();
+
             let active = producers.into_iter().map(|(producer_id, entry)| ProducerState {
                 producer_id,
                 producer_epoch: i32::from(entry.epoch),

@@ -27,18 +27,20 @@ pub(super) async fn handle(
     _: &RequestContext,
     request: DescribeQuorumRequest,
 ) -> ApiHandlerOutcome<DescribeQuorumResponse> {
-    let leads = controller.leader().borrow().is_us;
-    let view = controller.quorum();
+    let is_leader = controller.leader().borrow().is_us;
+    let status = controller.quorum();
+
     let topics = request.topics.into_iter().map(|topic| {
         let is_metadata = topic.topic_name.as_str() == METADATA_TOPIC;
         let partitions = topic.partitions.iter().map(|partition| match partition.partition_index {
-            0 if is_metadata && leads => describe(&view),
+            0 if is_metadata && is_leader => describe(&status),
             0 if is_metadata => refuse(0, ErrorCode::NOT_LEADER_OR_FOLLOWER),
             other => refuse(other, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
         });
         TopicQuorum { partitions: partitions.collect(), topic_name: topic.topic_name }
     });
-    let nodes = view.voters.iter().map(|replica| Node {
+
+    let nodes = status.voters.iter().map(|replica| Node {
         node_id: replica.voter.id,
         listeners: vec![Listener {
             name: Str::from_static(LISTENER),
@@ -46,6 +48,7 @@ pub(super) async fn handle(
             port: replica.voter.port,
         }],
     });
+
     ApiHandlerOutcome::Reply(DescribeQuorumResponse {
         topics: topics.collect(),
         nodes: nodes.collect(),
@@ -53,7 +56,7 @@ pub(super) async fn handle(
     })
 }
 
-fn describe(view: &QuorumStatus) -> PartitionQuorum {
+fn describe(status: &QuorumStatus) -> PartitionQuorum {
     let replica = |replica: &QuorumReplicaStatus| ReplicaState {
         replica_id: replica.voter.id,
         replica_directory_id: replica.voter.directory_id,
@@ -61,12 +64,13 @@ fn describe(view: &QuorumStatus) -> PartitionQuorum {
         last_fetch_timestamp: replica.last_fetch,
         last_caught_up_timestamp: replica.last_caught_up,
     };
+
     PartitionQuorum {
-        leader_id: view.leader,
-        leader_epoch: view.epoch,
-        high_watermark: view.high_watermark,
-        current_voters: view.voters.iter().map(replica).collect(),
-        observers: view.observers.iter().map(replica).collect(),
+        leader_id: status.leader,
+        leader_epoch: status.epoch,
+        high_watermark: status.high_watermark,
+        current_voters: status.voters.iter().map(replica).collect(),
+        observers: status.observers.iter().map(replica).collect(),
         ..Default::default()
     }
 }

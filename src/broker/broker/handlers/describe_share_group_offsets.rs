@@ -56,6 +56,7 @@ async fn describe(
     if group.is_for_leader {
         return count(context.part(), context, group);
     }
+
     let group_id = group.group_id;
     let known = groups.read(&group_id, |shard| shard.share_group(&group_id).map(|group| group.states.clone())).await;
     let error_code = match &known {
@@ -67,8 +68,9 @@ async fn describe(
         let error_message = Some(Str::from(error_code.message()));
         return DescribeShareGroupOffsetsResponseGroup { group_id, error_code, error_message, ..Default::default() };
     };
+
     let id_of = |name: &str| groups.metadata.read(|image| image.topic(name).map(|topic| topic.id));
-    let named: BTreeMap<Str, (Option<Uuid>, BTreeSet<i32>)> = match group.topics {
+    let requested: BTreeMap<Str, (Option<Uuid>, BTreeSet<i32>)> = match group.topics {
         Some(topics) => topics
             .into_iter()
             .map(|topic| {
@@ -83,14 +85,15 @@ async fn describe(
             .map(|(id, (name, partitions))| (Str::from(name.as_str()), (Some(*id), partitions.clone())))
             .collect(),
     };
-    let topics = named.into_iter().map(|(topic_name, (id, partitions))| {
+
+    let topics = requested.into_iter().map(|(topic_name, (id, partitions))| {
         let group_id = &group_id;
         let states = &states;
         async move {
             let is_allowed = context.may(Operation::Describe, AuthorizerResource::topic(&topic_name));
             let topic_id = id.filter(|_| is_allowed).unwrap_or_default();
             let partitions = partitions.into_iter().map(|partition| async move {
-                let none = DescribeShareGroupOffsetsResponsePartition {
+                let without_offset = DescribeShareGroupOffsetsResponsePartition {
                     partition_index: partition,
                     start_offset: -1,
                     ..Default::default()
@@ -98,29 +101,35 @@ async fn describe(
                 let failed = |error_code: ErrorCode| DescribeShareGroupOffsetsResponsePartition {
                     error_code,
                     error_message: Some(Str::from(error_code.message())),
-                    ..none.clone()
+                    ..without_offset.clone()
                 };
+
                 let has_state =
                     states.initialized.get(&topic_id).is_some_and(|(_, partitions)| partitions.contains(&partition));
                 match id {
                     _ if !is_allowed => failed(ErrorCode::TOPIC_AUTHORIZATION_FAILED),
                     None => failed(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
-                    Some(_) if !has_state => none,
+                    Some(_) if !has_state => without_offset,
                     Some(topic_id) => {
                         let key = SharePartitionKey { group_id: group_id.to_string(), topic_id, partition };
                         match progress(groups, context.part(), &key).await {
-                            Ok((start_offset, leader_epoch, lag)) => {
-                                DescribeShareGroupOffsetsResponsePartition { start_offset, leader_epoch, lag, ..none }
-                            }
+                            Ok((start_offset, leader_epoch, lag)) => DescribeShareGroupOffsetsResponsePartition {
+                                start_offset,
+                                leader_epoch,
+                                lag,
+                                ..without_offset
+                            },
                             Err(code) => failed(code),
                         }
                     }
                 }
             });
+
             let partitions = join_all(partitions).await;
             DescribeShareGroupOffsetsResponseTopic { topic_name, topic_id, partitions }
         }
     });
+
     let topics = join_all(topics).await;
     DescribeShareGroupOffsetsResponseGroup { topics, group_id, ..Default::default() }
 }
@@ -134,12 +143,14 @@ fn count(
 ) -> DescribeShareGroupOffsetsResponseGroup {
     let group_id = group.group_id;
     let metadata = &shares.partitions.metadata;
+
     let named = group.topics.into_iter().flatten();
     let allowed = named.filter(|topic| context.may(Operation::Describe, AuthorizerResource::topic(&topic.topic_name)));
     let topics = allowed.filter_map(|topic| {
         let topic_id = metadata.read(|image| Some(image.topic(&topic.topic_name)?.id))?;
         let leader = |index: i32| metadata.read(|image| Some(image.partition(&topic.topic_name, index)?.leader));
         let led = topic.partitions.iter().copied().filter(|index| leader(*index) == Some(shares.node.id));
+
         let partitions = led.map(|partition| {
             let (locked, given_up) =
                 shares.counts(&SharePartitionKey { group_id: group_id.to_string(), topic_id, partition });

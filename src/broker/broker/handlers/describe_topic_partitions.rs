@@ -39,6 +39,7 @@ pub(super) async fn handle(
     }
     names.sort_unstable();
     names.dedup();
+
     let (first_topic, first_partition) = match &request.cursor {
         Some(cursor) => (cursor.topic_name.clone(), cursor.partition_index),
         None => (Str::default(), 0),
@@ -46,14 +47,16 @@ pub(super) async fn handle(
     let mut remaining = request
         .response_partition_limit
         .clamp(1, metadata.node.values().get(key::MAX_REQUEST_PARTITION_SIZE_LIMIT).max(1));
+
     let mut topics = Vec::new();
     let mut next_cursor = None;
     for name in names.into_iter().filter(|name| *name >= first_topic) {
-        let from = if name == first_topic { first_partition.max(0) } else { 0 };
+        let first_index = if name == first_topic { first_partition.max(0) } else { 0 };
         if remaining == 0 {
-            next_cursor = Some(Cursor { topic_name: name, partition_index: from });
+            next_cursor = Some(Cursor { topic_name: name, partition_index: first_index });
             break;
         }
+
         if !is_for_all && !context.authorize(Operation::Describe, AuthorizerResource::topic(&name)) {
             topics.push(DescribeTopicPartitionsResponseTopic {
                 error_code: ErrorCode::TOPIC_AUTHORIZATION_FAILED,
@@ -63,8 +66,10 @@ pub(super) async fn handle(
             });
             continue;
         }
-        let found = metadata.read(|image| image.topic(&name).map(|topic| describe(image, topic, from, remaining)));
-        let Some((mut topic, more)) = found else {
+
+        let found =
+            metadata.read(|image| image.topic(&name).map(|topic| describe(image, topic, first_index, remaining)));
+        let Some((mut topic, has_more)) = found else {
             topics.push(DescribeTopicPartitionsResponseTopic {
                 error_code: ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
                 is_internal: topic_name::is_internal(&name),
@@ -73,11 +78,12 @@ pub(super) async fn handle(
             });
             continue;
         };
+
         let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
         topic.topic_authorized_operations = context.operations(AuthorizerResource::topic(&name), true);
         topics.push(topic);
-        if more {
-            next_cursor = Some(Cursor { topic_name: name, partition_index: from + count });
+        if has_more {
+            next_cursor = Some(Cursor { topic_name: name, partition_index: first_index + count });
             break;
         }
         remaining -= count;
@@ -89,11 +95,11 @@ pub(super) async fn handle(
 fn describe(
     image: &MetadataImage,
     topic: &TopicImage,
-    from: i32,
+    first_index: i32,
     limit: i32,
 ) -> (DescribeTopicPartitionsResponseTopic, bool) {
     let is_live = |id: NodeId| image.broker(id).is_some_and(|broker| !broker.fenced);
-    let partitions = (0..).zip(&topic.partitions).skip(from as usize).take(limit as usize);
+    let partitions = (0..).zip(&topic.partitions).skip(first_index as usize).take(limit as usize);
     let partitions: Vec<_> = partitions
         .map(|(index, partition)| DescribeTopicPartitionsResponsePartition {
             partition_index: index,
@@ -107,7 +113,8 @@ fn describe(
             offline_replicas: partition.replicas.iter().copied().filter(|id| !is_live(*id)).collect(),
         })
         .collect();
-    let more = from as usize + partitions.len() < topic.partitions.len();
+
+    let has_more = first_index as usize + partitions.len() < topic.partitions.len();
     let described = DescribeTopicPartitionsResponseTopic {
         name: Some(Str::from(topic.name.as_str())),
         topic_id: topic.id,
@@ -115,5 +122,5 @@ fn describe(
         partitions,
         ..Default::default()
     };
-    (described, more)
+    (described, has_more)
 }

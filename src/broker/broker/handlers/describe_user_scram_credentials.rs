@@ -23,33 +23,38 @@ pub(super) async fn handle(
     _context: &RequestContext,
     request: DescribeUserScramCredentialsRequest,
 ) -> ApiHandlerOutcome<DescribeUserScramCredentialsResponse> {
-    let mut known: BTreeMap<String, Vec<CredentialInfo>> = BTreeMap::new();
+    let mut credentials: BTreeMap<String, Vec<CredentialInfo>> = BTreeMap::new();
     metadata.read(|image| {
         for (user, mechanism, credential) in image.scram_users() {
             let iterations = i32::try_from(credential.iterations).unwrap_or(i32::MAX);
-            known.entry(user.to_owned()).or_default().push(CredentialInfo { mechanism, iterations });
+            credentials.entry(user.to_owned()).or_default().push(CredentialInfo { mechanism, iterations });
         }
     });
+
     let names: Vec<String> = request.users.iter().flatten().map(|user| user.name.to_string()).collect();
-    let mut times: BTreeMap<&str, usize> = BTreeMap::new();
-    names.iter().for_each(|name| *times.entry(name).or_default() += 1);
-    let wanted = if names.is_empty() { known.keys().cloned().collect() } else { names.clone() };
-    let mut results: Vec<DescribeUserScramCredentialsResult> = Vec::with_capacity(wanted.len());
-    for user in wanted {
+    let mut occurrences: BTreeMap<&str, usize> = BTreeMap::new();
+    names.iter().for_each(|name| *occurrences.entry(name).or_default() += 1);
+
+    let users = if names.is_empty() { credentials.keys().cloned().collect() } else { names.clone() };
+    let mut results: Vec<DescribeUserScramCredentialsResult> = Vec::with_capacity(users.len());
+    for user in users {
         if results.iter().any(|result| *result.user == *user) {
             continue;
         }
-        let (error_code, message) = if times.get(user.as_str()).is_some_and(|times| *times > 1) {
+
+        let (error_code, message) = if occurrences.get(user.as_str()).is_some_and(|occurrences| *occurrences > 1) {
             let description =
                 format!("Cannot describe SCRAM credentials for the same user twice in a single request: {user}");
             (ErrorCode::DUPLICATE_RESOURCE, Some(description))
-        } else if !known.contains_key(&user) {
+        } else if !credentials.contains_key(&user) {
             let description = format!("Attempt to describe a user credential that does not exist: {user}");
             (ErrorCode::RESOURCE_NOT_FOUND, Some(description))
         } else {
             (ErrorCode::NONE, None)
         };
-        let credential_infos = if message.is_none() { known.remove(&user).unwrap_or_default() } else { Vec::new() };
+
+        let credential_infos =
+            if message.is_none() { credentials.remove(&user).unwrap_or_default() } else { Vec::new() };
         let user = Str::from(user);
         let error_message = message.map(Str::from);
         results.push(DescribeUserScramCredentialsResult { user, error_code, error_message, credential_infos });

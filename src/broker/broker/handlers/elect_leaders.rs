@@ -34,16 +34,19 @@ pub(super) async fn handle(
             }));
         }
     };
+
     let requested = request.topic_partitions;
     let metadata = &active_controller.metadata;
-    let ends = active_controller.log_ends.clone();
+    let log_ends = active_controller.log_ends.clone();
+
     let decide = move |image: &MetadataImage| {
-        let ends = ends.lock();
+        let log_ends = log_ends.lock();
         let mut records: Vec<MetadataRecord> = Vec::new();
         let mut results = Vec::new();
         let mut elect = |topic: &str, partition: i32| {
-            plan::elect_leader(image, topic, partition, election_type, &ends).map(|granted| records.extend(granted))
+            plan::elect_leader(image, topic, partition, election_type, &log_ends).map(|granted| records.extend(granted))
         };
+
         match requested {
             Some(topics) => {
                 for topic in topics {
@@ -66,6 +69,7 @@ pub(super) async fn handle(
         }
         Ok((results, records))
     };
+
     Ok(ApiHandlerOutcome::Reply(match for_client(metadata.change(decide, false).await)? {
         Ok(replica_election_results) => ElectLeadersResponse { replica_election_results, ..Default::default() },
         Err(refusal) => ElectLeadersResponse { error_code: refusal.code, ..Default::default() },

@@ -26,11 +26,13 @@ pub(super) async fn handle(
         committed: request.committed,
         version: if context.version >= 5 { 2 } else { 0 },
     };
-    let answer = transactions.ask(&request.transactional_id, |shard, token, now| shard.end(token, end, now));
-    let reply = match answer.await.and_then(|reply| reply) {
+
+    let ending = transactions.ask(&request.transactional_id, |shard, token, now| shard.end(token, end, now));
+    let reply = match ending.await.and_then(|reply| reply) {
         Ok(ended) => transactions.wait_for_markers(&request.transactional_id).await.map(|()| ended),
-        refused => refused,
+        error => error,
     };
+
     let response = match reply {
         Ok(Some(ProducerIdAndEpoch { id, epoch })) => {
             EndTxnResponse { producer_id: id, producer_epoch: epoch, ..Default::default() }

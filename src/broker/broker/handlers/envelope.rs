@@ -29,6 +29,7 @@ pub(super) async fn handle(
     if !super::is_forwarded_frame(&request.request_data) {
         return refuse(ErrorCode::INVALID_REQUEST);
     }
+
     let address: IpAddr = match request.client_host_address.as_ref() {
         [a, b, c, d] => [*a, *b, *c, *d].into(),
         bytes => match <[u8; 16]>::try_from(bytes) {
@@ -36,6 +37,7 @@ pub(super) async fn handle(
             Err(_) => return refuse(ErrorCode::INVALID_REQUEST),
         },
     };
+
     let client = broker.connect(SocketAddr::new(address, 0), crate::Listener::Client, Str::default());
     if let Some(principal) = request.request_principal {
         match PrincipalData::from_bytes_with_version(principal) {
@@ -46,6 +48,7 @@ pub(super) async fn handle(
             Err(_) => return refuse(ErrorCode::PRINCIPAL_DESERIALIZATION_FAILURE),
         }
     }
+
     let Some(reply) = forwarding::answer_as_controller(broker, &client, request.request_data).await else {
         return refuse(ErrorCode::NOT_CONTROLLER);
     };

@@ -42,29 +42,31 @@ pub(super) async fn handle(
     let sessions: &FollowerFetchSessions = context.part();
     let session_id = request.session_id;
     let epoch = request.session_epoch;
-    let known = session_id != 0 && sessions.has(session_id);
-    if epoch < 0 || (epoch > 0 && !known) {
-        if known {
+    let is_known = session_id != 0 && sessions.has(session_id);
+    if epoch < 0 || (epoch > 0 && !is_known) {
+        if is_known {
             sessions.end(session_id);
         }
         return None;
     }
-    let named = name(partitions, request).await;
+
+    let requested = name(partitions, request).await;
     let now = partitions.node.clock.monotonic();
     let fetch_context = if epoch == 0 {
         sessions.end(session_id);
-        sessions.open(named, now)?
+        sessions.open(requested, now)?
     } else {
         let forgotten = request.forgotten_topics_data.iter();
         let forgotten: Vec<PartitionKey> =
             forgotten.flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic_id, *index))).collect();
-        match sessions.next_context((session_id, epoch), named, &forgotten, now) {
+        match sessions.next_context((session_id, epoch), requested, &forgotten, now) {
             Ok(fetch_context) => fetch_context,
             Err(error_code) => {
                 return Some(ApiHandlerOutcome::Reply(FetchResponse { error_code, ..Default::default() }));
             }
         }
     };
+
     turn.await;
     let mut read_params = FollowerReadParams {
         partitions,
@@ -78,13 +80,14 @@ pub(super) async fn handle(
     };
     read_params.examine_partitions();
     long_poll::wait(partitions, &mut read_params, request.min_bytes, request.max_wait_ms).await;
+
     let found = read_params.found;
     Some(ApiHandlerOutcome::Reply(respond(partitions, context, &fetch_context, found)))
 }
 
 /// Looks up the partitions that a request lists.
 async fn name(partitions: &LocalPartitions, request: &FetchRequest) -> FollowerFetchPartitions {
-    let mut named = Vec::new();
+    let mut requested = Vec::new();
     for topic in &request.topics {
         for partition in &topic.partitions {
             let target = PartitionFetchTarget {
@@ -99,10 +102,10 @@ async fn name(partitions: &LocalPartitions, request: &FetchRequest) -> FollowerF
                 sent: None,
             };
             let found = partitions.find_by_id(topic.topic_id, partition.partition).await;
-            named.push(((topic.topic_id, partition.partition), target, found));
+            requested.push(((topic.topic_id, partition.partition), target, found));
         }
     }
-    named
+    requested
 }
 
 /// The result of one pass over the partitions that need to be examined.
@@ -212,8 +215,9 @@ fn examine_partition(
             return found.replies.push((target.clone(), data));
         }
     };
+
     let remaining_bytes = limit.saturating_sub(found.bytes);
-    let from = PartitionReadParams {
+    let read_params = PartitionReadParams {
         offset: target.fetch_offset,
         current_leader_epoch: target.current_leader_epoch,
         last_fetched_epoch: target.last_fetched_epoch,
@@ -221,33 +225,39 @@ fn examine_partition(
         min_one: found.bytes == 0,
         read_committed: false,
     };
+
     let fetched = match noted.insert(entry.key) {
-        false => partition.fetch_again_as_replica(replica.node, from),
+        false => partition.fetch_again_as_replica(replica.node, read_params),
         true => {
             let replica = FetchRequestReplicaState { log_start_offset: target.log_start_offset, ..replica };
-            partition.fetch_as_replica(replica, from, requested_at)
+            partition.fetch_as_replica(replica, read_params, requested_at)
         }
     };
+
     let is_in_sync = fetched.as_ref().is_ok_and(|fetched| fetched.is_in_sync);
     let has_more = fetched.as_ref().is_ok_and(|fetched| fetched.has_more);
     let mut data = partition_data(target, fetched);
-    let withheld = found.throttling.withhold(partition, replica.node, &mut data, now);
+    let is_withheld = found.throttling.withhold(partition, replica.node, &mut data, now);
     let bytes = data.records.as_ref().map_or(0, |records| records.len());
-    let failed = data.error_code != ErrorCode::NONE || data.diverging_epoch.end_offset >= 0;
+    let has_failed = data.error_code != ErrorCode::NONE || data.diverging_epoch.end_offset >= 0;
     let sent_now = sent(data.high_watermark, data.log_start_offset);
+
     found.bytes += bytes;
     found.traffic.extend(partition.traffic().filter(|_| bytes > 0).map(|traffic| (traffic.clone(), bytes)));
-    found.is_due |= failed || (has_more && !withheld);
+    found.is_due |= has_failed || (has_more && !is_withheld);
     // A new high watermark alone is no reason to respond to a throttled follower.
-    found.has_updates |= !failed && !withheld && target.is_behind(sent_now);
+    found.has_updates |= !has_failed && !is_withheld && target.is_behind(sent_now);
+
     // Examine a partition again if its records were sent, in case the response is lost, or if its records did not fit.
-    let next = match bytes {
-        0 if failed || has_more || remaining_bytes == 0 || !is_in_sync || withheld => PartitionFetchPriority::Due,
+    let priority = match bytes {
+        0 if has_failed || has_more || remaining_bytes == 0 || !is_in_sync || is_withheld => {
+            PartitionFetchPriority::Due
+        }
         0 => PartitionFetchPriority::Idle,
         _ => PartitionFetchPriority::DueLast,
     };
-    found.examined.insert(entry.key, ((!failed).then_some(sent_now), next));
-    if failed || bytes > 0 || target.sent != Some(sent_now) {
+    found.examined.insert(entry.key, ((!has_failed).then_some(sent_now), priority));
+    if has_failed || bytes > 0 || target.sent != Some(sent_now) {
         found.replies.push((target.clone(), data));
     }
 }
@@ -263,6 +273,7 @@ fn respond(
     for (traffic, bytes) in &found.traffic {
         traffic.add(TopicCounterKind::ReplicationOut, *bytes as u64);
     }
+
     let mut responses: Vec<FetchableTopicResponse> = Vec::new();
     let mut node_endpoints = Vec::new();
     for (target, mut data) in found.replies {

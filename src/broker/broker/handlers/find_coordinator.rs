@@ -30,6 +30,7 @@ pub(super) async fn handle(
     let keys = if context.version >= 4 { request.coordinator_keys } else { vec![request.key] };
     let keys: Vec<_> = keys.into_iter().map(|key| (authorize(context, request.key_type, &key).err(), key)).collect();
     let is_denied = keys.iter().all(|(refusal, _)| refusal.is_some());
+
     let topic = match InternalTopic::with_key_type(request.key_type) {
         Some(topic) if is_denied => Ok(topic),
         Some(topic) => to_controller.ensure_internal_topic(topic).await.map(|()| topic).map_err(with_message),
@@ -38,6 +39,7 @@ pub(super) async fn handle(
             Err((ErrorCode::INVALID_REQUEST, Str::from(message)))
         }
     };
+
     let coordinators = keys.into_iter().map(|(refusal, key)| {
         if let Some((error_code, message)) = refusal {
             return Coordinator { key, error_code, error_message: Some(message), ..Default::default() };
@@ -54,9 +56,11 @@ pub(super) async fn handle(
                 ..Default::default()
             };
         }
+
         if request.key_type == OFFSETS.key_type {
             context.part::<GroupCoordinator>().note_lookup(&key, context.connection.id);
         }
+
         let find = |topic| match stale_leader::referred_coordinator(context, topic, &key) {
             Some(successor) => Ok(successor),
             None => to_controller.metadata.coordinator_of(topic, &key, context.listener()).map_err(with_message),
@@ -69,6 +73,7 @@ pub(super) async fn handle(
             }
         }
     });
+
     let mut coordinators: Vec<Coordinator> = coordinators.collect();
     let response = if context.version >= 4 {
         FindCoordinatorResponse { coordinators, ..Default::default() }
@@ -90,6 +95,7 @@ fn authorize(context: &RequestContext, key_type: i8, key: &str) -> Result<(), (E
         }
         _ => (Operation::ClusterAction, AuthorizerResource::CLUSTER, ErrorCode::CLUSTER_AUTHORIZATION_FAILED),
     };
+
     match context.authorize(operation, resource) {
         true => Ok(()),
         false => Err(with_message(code)),

@@ -81,6 +81,7 @@ pub(super) async fn forward(
             if let Some(reply) = answer_as_controller(broker, connection, frame.clone()).await {
                 return reply;
             }
+
             *attempts += 1;
             match broker.to_controller.try_once(&envelope, timeout).await {
                 Ok(response) => match (response.error_code, response.response_data) {
@@ -103,6 +104,7 @@ pub(super) async fn forward(
             broker.to_controller.rest().await;
         }
     };
+
     tokio::select! {
         reply = forwarding => reply,
         () = broker.node.socket_clock.sleep(timeout) => ResponseAction::Close("no controller responded within request.timeout.ms".into()),

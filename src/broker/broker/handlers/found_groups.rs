@@ -25,6 +25,7 @@ pub(super) async fn find<G>(
         if !seen.insert(group_id.clone()) {
             continue;
         }
+
         let group =
             match groups.read(&group_id, |shard| get_group(shard, &group_id).ok_or(shard.has_group(&group_id))).await {
                 Err(error) => Err((error, None)),

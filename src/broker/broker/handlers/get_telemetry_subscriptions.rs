@@ -31,6 +31,7 @@ pub(super) async fn handle(
         Uuid::ZERO => Uuid::random(),
         known => known,
     };
+
     ApiHandlerOutcome::Reply(match telemetry.requested(client_instance_id, &sender) {
         Err(error_code) => GetTelemetrySubscriptionsResponse { error_code, ..Default::default() },
         Ok(requested) => GetTelemetrySubscriptionsResponse {

@@ -30,19 +30,21 @@ pub(super) async fn handle(
     request: IncrementalAlterConfigsRequest,
 ) -> ControllerHandlerResult<IncrementalAlterConfigsResponse> {
     let mut responses = Vec::with_capacity(request.resources.len());
-    let mut named: HashMap<(i8, &str), usize> = HashMap::with_capacity(request.resources.len());
+    let mut occurrences: HashMap<(i8, &str), usize> = HashMap::with_capacity(request.resources.len());
     for resource in &request.resources {
-        *named.entry((resource.resource_type, &resource.resource_name)).or_default() += 1;
+        *occurrences.entry((resource.resource_type, &resource.resource_name)).or_default() += 1;
     }
+
     for resource in &request.resources {
-        let times = named.get(&(resource.resource_type, resource.resource_name.as_str()));
-        let done = if times.is_some_and(|times| *times > 1) {
+        let count = occurrences.get(&(resource.resource_type, resource.resource_name.as_str()));
+        let result = if count.is_some_and(|count| *count > 1) {
             let error_message = format!("'{}' is named more than once in the request", resource.resource_name);
             Err(ApiError::new(ErrorCode::INVALID_REQUEST, error_message))
         } else {
             alter(metadata, context, resource, request.validate_only).await?
         };
-        let (code, message) = match done {
+
+        let (code, message) = match result {
             Ok(()) => (ErrorCode::NONE, None),
             Err(refusal) => (refusal.code, Some(Str::from(refusal.message))),
         };
@@ -80,7 +82,7 @@ async fn alter(
 
 /// Validates logger level changes. A level of `None` deletes the logger's level.
 fn levels(changes: Vec<(String, AlterConfigOp)>) -> Result<Vec<(String, Option<LoggerLevel>)>, ApiError> {
-    let known = log_levels::all();
+    let loggers = log_levels::all();
     let mut levels: Vec<(String, Option<LoggerLevel>)> = Vec::with_capacity(changes.len());
     for (logger, change) in changes {
         let refuse = |code, message: String| Err(ApiError::new(code, message));
@@ -91,8 +93,9 @@ fn levels(changes: Vec<(String, AlterConfigOp)>) -> Result<Vec<(String, Option<L
             let message = format!("the level of logger {logger} is not a list: it can only be set or deleted");
             return refuse(ErrorCode::INVALID_REQUEST, message);
         }
-        if !known.contains_key(&logger) {
-            let message = match known.is_empty() {
+
+        if !loggers.contains_key(&logger) {
+            let message = match loggers.is_empty() {
                 true => "the levels cannot change here, because the program that started this broker sets \
                          them"
                     .to_owned(),
@@ -100,6 +103,7 @@ fn levels(changes: Vec<(String, AlterConfigOp)>) -> Result<Vec<(String, Option<L
             };
             return refuse(ErrorCode::INVALID_CONFIG, message);
         }
+
         let level = match change {
             AlterConfigOp::Set(level) => match LoggerLevel::named(&level) {
                 Ok(level) => Some(level),
@@ -128,6 +132,7 @@ fn changes(
     let mut changes = Vec::with_capacity(resource.configs.len());
     for config in &resource.configs {
         config_references::authorize_change(context, &config.name, config.value.as_deref())?;
+
         let value = || {
             let message = || format!("{} of '{}' has no value", config.name, resource.resource_name);
             config
@@ -136,6 +141,7 @@ fn changes(
                 .map(Str::to_string)
                 .ok_or_else(|| ApiError::new(ErrorCode::INVALID_REQUEST, message()))
         };
+
         let change = match config.config_operation {
             0 => AlterConfigOp::Set(value()?),
             1 => AlterConfigOp::Delete,

@@ -29,6 +29,7 @@ pub(super) async fn handle(
     let refuse = |code: ErrorCode| {
         ApiHandlerOutcome::Reply(InitProducerIdResponse { error_code: code, producer_epoch: -1, ..Default::default() })
     };
+
     match &request.transactional_id {
         Some(id) if !context.authorize(Operation::Write, AuthorizerResource::transactional_id(id)) => {
             return refuse(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
@@ -41,6 +42,7 @@ pub(super) async fn handle(
         }
         _ => {}
     }
+
     let producer = match (request.transactional_id, request.producer_id, request.producer_epoch) {
         (_, -1, epoch) if epoch != -1 => Err(ErrorCode::INVALID_REQUEST),
         (_, id, -1) if id != -1 => Err(ErrorCode::INVALID_REQUEST),
@@ -55,6 +57,7 @@ pub(super) async fn handle(
             answer.await.and_then(|reply| reply)
         }
     };
+
     let response = match producer {
         Ok(ProducerIdAndEpoch { id, epoch }) => {
             InitProducerIdResponse { producer_id: id, producer_epoch: epoch, ..Default::default() }

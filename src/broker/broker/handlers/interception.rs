@@ -45,20 +45,23 @@ fn intercept(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: &Bytes) 
     if is_broker_client_id(client_id) || !api.spec().served.contains(version) {
         return None;
     }
-    let named = content(broker, &mut *decode_any(&header, body).ok()?, version);
-    let fault = broker.request_faults().interrupt(api, client_id, &named.parts);
+
+    let requested = content(broker, &mut *decode_any(&header, body).ok()?, version);
+    let fault = broker.request_faults().interrupt(api, client_id, &requested.parts);
     let entry = broker.request_log().add(RequestLogEntry {
         time: broker.node.socket_clock.now(),
         connection: connection.id,
         client_id: client_id.to_owned(),
         api: api as i16,
         fault: fault.map(|(_, interruption)| interruption.name().to_owned()),
-        ..named
+        ..requested
     });
+
     if let Some((id, TransportFault::HoldRequest | TransportFault::DelayRequest(_))) = fault {
         connection.was_held.store(true, Ordering::Relaxed);
         broker.request_faults().applied(id);
     }
+
     let broker = broker.clone();
     let connection = connection.clone();
     let request = InterceptedRequest { broker, connection, header, entry, fault };
@@ -91,6 +94,7 @@ impl InterceptedRequest {
         let broker = self.broker.clone();
         let connection = self.connection.clone();
         let stopping = || ResponseAction::Close("the broker stops while a fault holds a request".to_owned());
+
         let turn = match connection.was_held.load(Ordering::Relaxed) {
             true => Some(connection.held.lock().await),
             false => None,
@@ -98,14 +102,16 @@ impl InterceptedRequest {
         if turn.is_some() && broker.node.shutdown.unless_begun(self.until_released()).await.is_none() {
             return stopping();
         }
+
         let mut executing = self.begin(frame);
         // The first poll reserves the request's position in its connection's append order.
-        let first = std::future::poll_fn(|context| Poll::Ready(executing.as_mut().poll(context))).await;
+        let first_poll = std::future::poll_fn(|context| Poll::Ready(executing.as_mut().poll(context))).await;
         drop(turn);
-        let reply = match first {
+        let reply = match first_poll {
             Poll::Ready(reply) => reply,
             Poll::Pending => executing.await,
         };
+
         self.record(&reply);
         match self.take_fault() {
             Some((_, TransportFault::LoseResponse)) => {
@@ -138,6 +144,7 @@ impl InterceptedRequest {
         let Some(release) = self.broker.advertised_release().get() else {
             return execute(&self.broker, &self.connection, frame);
         };
+
         let is_known = release.highest(api).is_some_and(|highest| version <= highest);
         let reply = match (api, is_known) {
             (ApiKey::ApiVersions, true) => {

@@ -46,6 +46,7 @@ pub fn to_coordinator(
             // Copy the metadata: it lives as long as the member, and a slice would keep the whole frame alive.
             metadata: Bytes::copy_from_slice(&protocol.metadata),
         };
+
     ClassicJoinRequest {
         group_id: request.group_id.to_string(),
         member_id: request.member_id.to_string(),

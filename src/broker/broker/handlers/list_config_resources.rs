@@ -36,11 +36,13 @@ pub(super) async fn handle(
         let error_code = ErrorCode::UNSUPPORTED_VERSION;
         return ApiHandlerOutcome::Reply(ListConfigResourcesResponse { error_code, ..Default::default() });
     }
+
     let mut config_resources = Vec::new();
     let mut list = |kind: i8, names: Vec<Str>| {
         let resources = names.into_iter().map(|name| ConfigResource { resource_name: name, resource_type: kind });
         config_resources.extend(resources);
     };
+
     if requested.contains(&TOPIC) {
         list(TOPIC, metadata.read(|image| image.topics().map(|topic| Str::from(topic.name.as_str())).collect()));
     }
@@ -57,5 +59,6 @@ pub(super) async fn handle(
             list(kind, metadata.read(ids));
         }
     }
+
     ApiHandlerOutcome::Reply(ListConfigResourcesResponse { config_resources, ..Default::default() })
 }

@@ -27,6 +27,7 @@ pub(super) async fn handle(
         Ok(listed) => listed,
         Err(error_code) => return ApiHandlerOutcome::Reply(ListGroupsResponse { error_code, ..Default::default() }),
     };
+
     let sees_all = context.may(Operation::Describe, AuthorizerResource::CLUSTER);
     let listed = listed
         .into_iter()

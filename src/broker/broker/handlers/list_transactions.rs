@@ -26,6 +26,7 @@ pub(super) async fn handle(
     request: ListTransactionsRequest,
 ) -> ApiHandlerOutcome<ListTransactionsResponse> {
     let refuse = |error_code| ApiHandlerOutcome::Reply(ListTransactionsResponse { error_code, ..Default::default() });
+
     let pattern = request.transactional_id_pattern.filter(|pattern| !pattern.is_empty());
     let pattern = match pattern.map(|pattern| Regex::new(&format!("^(?:{pattern})$"))).transpose() {
         Ok(pattern) => pattern,
@@ -37,10 +38,12 @@ pub(super) async fn handle(
         longer_than_ms: request.duration_filter,
         pattern,
     };
+
     let listed = match transactions.list(&filter).await {
         Ok(listed) => listed,
         Err(code) => return refuse(code),
     };
+
     let may_describe = |id: &str| context.may(Operation::Describe, AuthorizerResource::transactional_id(id));
     let listed = listed.into_iter().filter(|listed| may_describe(&listed.transactional_id));
     let states = listed.map(|listed| TransactionState {

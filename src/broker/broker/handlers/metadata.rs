@@ -80,19 +80,20 @@ pub(super) async fn handle(
     if disk_hangs && !names_known_topics(&partitions.metadata, &request) {
         return ApiHandlerOutcome::Close("the disk is stalled, so this broker's metadata is stale".to_owned());
     }
+
     delay_during_failover(partitions, context).await;
     let mut topics = match request.topics {
         None => all(&partitions.metadata, context),
         Some(topics) if context.version == 0 && topics.is_empty() => all(&partitions.metadata, context),
         Some(topics) => {
-            let mut answers = Vec::with_capacity(topics.len());
-            let mut named = HashSet::with_capacity(topics.len());
+            let mut described = Vec::with_capacity(topics.len());
+            let mut seen = HashSet::with_capacity(topics.len());
             for topic in topics {
                 // As in Apache Kafka, a repeated topic is returned once.
-                if !named.insert((topic.name.clone(), topic.topic_id)) {
+                if !seen.insert((topic.name.clone(), topic.topic_id)) {
                     continue;
                 }
-                answers.push(
+                described.push(
                     describe_or_create_topic(
                         to_controller,
                         topic,
@@ -102,9 +103,10 @@ pub(super) async fn handle(
                     .await,
                 );
             }
-            answers
+            described
         }
     };
+
     // The other brokers list this one until it is fenced. If responses disagree, librdkafka repeatedly removes and adds the
     // broker, which can stall a consumer permanently.
     let omits_itself = disk_hangs && partitions.node.lease.is_fencing_confirmed();
@@ -115,16 +117,19 @@ pub(super) async fn handle(
         let brokers: Vec<_> = listed.filter_map(|broker| address_of(broker, context.listener())).collect();
         (brokers, partitions.controller_for_clients(image))
     });
+
     if brokers.is_empty() {
         return ApiHandlerOutcome::Close(format!(
             "no broker with the listener {} has joined the cluster",
             context.listener()
         ));
     }
+
     for topic in topics.iter_mut().filter(|topic| topic.error_code != ErrorCode::UNKNOWN_TOPIC_ID) {
         let resource = AuthorizerResource::topic(topic.name.as_deref().unwrap_or_default());
         topic.topic_authorized_operations = context.operations(resource, request.include_topic_authorized_operations);
     }
+
     ApiHandlerOutcome::Reply(MetadataResponse {
         cluster_authorized_operations: context
             .operations(AuthorizerResource::CLUSTER, request.include_cluster_authorized_operations),
@@ -196,6 +201,7 @@ async fn describe_or_create_topic(
         topic_id: requested.topic_id,
         ..Default::default()
     };
+
     let metadata = &to_controller.metadata;
     // If a request identifies a topic by id, the Java client sends an empty name, and others send null.
     let by_name = requested.topic_id == Uuid::ZERO;
@@ -214,6 +220,7 @@ async fn describe_or_create_topic(
         }
         return found;
     };
+
     // The response does not reveal whether the topic exists.
     if !context.authorize(Operation::Describe, AuthorizerResource::topic(&name)) {
         return refuse(requested, ErrorCode::TOPIC_AUTHORIZATION_FAILED);
@@ -222,12 +229,14 @@ async fn describe_or_create_topic(
     if may_create && to_controller.hidden_topics.lock().get(&name).is_some_and(|until| now() < *until) {
         return refuse(requested, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     }
+
     if let Some(found) = find(metadata, &name, context) {
         return found;
     }
     if topic_name::validate(&name).is_err() {
         return refuse(requested, ErrorCode::INVALID_TOPIC_EXCEPTION);
     }
+
     if !may_create || !metadata.auto_creates_topics() {
         return refuse(requested, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     }
@@ -236,24 +245,28 @@ async fn describe_or_create_topic(
     {
         return refuse(requested, ErrorCode::TOPIC_AUTHORIZATION_FAILED);
     }
+
     if let Some(internal) = InternalTopic::named(&name) {
         if to_controller.ensure_internal_topic(internal).await.is_err() {
             return refuse(requested, ErrorCode::LEADER_NOT_AVAILABLE);
         }
         return find(metadata, &name, context).unwrap_or_else(|| refuse(requested, ErrorCode::LEADER_NOT_AVAILABLE));
     }
+
     match to_controller.create_topic(CreateTopic::auto_created(&name, &to_controller.node.values())).await {
         // Another client may have created the topic concurrently, which is fine.
         Ok(()) => {}
         Err(refusal) if refusal.code == ErrorCode::TOPIC_ALREADY_EXISTS => {}
         Err(refusal) => return refuse(requested, refusal.code),
     }
+
     if !to_controller.node.values().get(AUTO_CREATE_TOPICS_WAIT) {
-        let (mut hidden, now) = (to_controller.hidden_topics.lock(), now());
-        hidden.retain(|_, until| now < *until);
-        hidden.insert(name, now + NEW_TOPIC_HIDDEN_FOR);
+        let (mut hidden_topics, now) = (to_controller.hidden_topics.lock(), now());
+        hidden_topics.retain(|_, until| now < *until);
+        hidden_topics.insert(name, now + NEW_TOPIC_HIDDEN_FOR);
         return refuse(requested, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     }
+
     let made = find(metadata, &name, context);
     made.unwrap_or_else(|| refuse(requested, ErrorCode::LEADER_NOT_AVAILABLE))
 }
@@ -267,24 +280,27 @@ fn describe(image: &MetadataImage, topic: &TopicImage, context: &RequestContext)
     let omitted = node.disk_hangs.borrow().then_some(node.id);
     let live = |id: NodeId| image.broker(id).filter(|broker| !broker.fenced && Some(id) != omitted);
     let is_live = |id: NodeId| live(id).is_some();
-    let code = |leader: NodeId| match live(leader) {
+
+    let leader_error = |leader: NodeId| match live(leader) {
         None => ErrorCode::LEADER_NOT_AVAILABLE,
         Some(leader) if leader.endpoint(context.listener()).is_some() => ErrorCode::NONE,
         Some(_) if context.version < 6 => ErrorCode::LEADER_NOT_AVAILABLE,
         Some(_) => ErrorCode::LISTENER_NOT_FOUND,
     };
+
     let partition = |(index, partition): (i32, &PartitionImage)| {
         let leader = stale_leader::referred_leader(context, (topic.id, index), partition).unwrap_or(partition.leader);
         MetadataResponsePartition {
             partition_index: index,
-            error_code: code(leader),
-            leader_id: if code(leader).is_none() { leader } else { -1 },
+            error_code: leader_error(leader),
+            leader_id: if leader_error(leader).is_none() { leader } else { -1 },
             leader_epoch: partition.leader_epoch,
             replica_nodes: partition.replicas.clone(),
             isr_nodes: partition.isr.clone(),
             offline_replicas: partition.replicas.iter().copied().filter(|id| !is_live(*id)).collect(),
         }
     };
+
     MetadataResponseTopic {
         name: Some(Str::from(topic.name.as_str())),
         topic_id: topic.id,

@@ -170,6 +170,7 @@ pub(super) fn answer_here(broker: &Arc<Broker>, connection: &Arc<Connection>, fr
         Ok(parts) => parts,
         Err(error) => return close(error.to_string()),
     };
+
     let key = header.api_key;
     let version = header.api_version;
     if key.spec().internal && connection.listener == Listener::Client {
@@ -188,17 +189,19 @@ pub(super) fn answer_here(broker: &Arc<Broker>, connection: &Arc<Connection>, fr
     if connection.listener == Listener::Controller && !is_for_controllers(key) {
         return close(format!("{key} must be sent to a broker: this is a controller's listener"));
     }
+
     let meter = RequestMetricsRecorder::new(&broker.node, connection, key, version);
     let busy = RequestQuotaTimer::new(&broker.access, connection, key, header.client_id.as_deref());
     let context = RequestContext::new(broker, connection, &header, meter.clone(), busy.clone());
-    let answer = dispatch(context, header, body);
-    let answer = match busy {
-        Some(busy) => busy.measure(answer),
-        None => answer,
+
+    let action = dispatch(context, header, body);
+    let action = match busy {
+        Some(busy) => busy.measure(action),
+        None => action,
     };
     match meter {
-        Some(meter) => meter.measure(answer),
-        None => answer,
+        Some(meter) => meter.measure(action),
+        None => action,
     }
 }
 

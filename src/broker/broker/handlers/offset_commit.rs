@@ -28,28 +28,31 @@ pub(super) async fn handle(
 ) -> ApiHandlerOutcome<OffsetCommitResponse> {
     let append_guard = context.connection.append_lock.lock().await;
     let by_id = context.version >= 10;
+
     // The response topics, in request order. The coordinator's results are filled in later.
-    let mut answers: Vec<OffsetCommitResponseTopic> = Vec::with_capacity(request.topics.len());
+    let mut response_topics: Vec<OffsetCommitResponseTopic> = Vec::with_capacity(request.topics.len());
     let mut topics = Vec::new();
     let mut positions: HashMap<(String, i32), (usize, usize)> = HashMap::new();
     for topic in &request.topics {
         let (name, id, missing) = resolve(groups, topic, by_id);
         let mut committed = TopicOffsetCommit { name: name.clone(), topic_id: id, partitions: Vec::new() };
-        let mut answer = OffsetCommitResponseTopic {
+        let mut response_topic = OffsetCommitResponseTopic {
             name: topic.name.clone(),
             topic_id: topic.topic_id,
             partitions: Vec::with_capacity(topic.partitions.len()),
         };
+
         for partition in &topic.partitions {
             let index = partition.partition_index;
-            let known = missing.is_none() && groups.metadata.has_partition(&name, index);
-            let error_code = match (known, missing) {
+            let is_known = missing.is_none() && groups.metadata.has_partition(&name, index);
+            let error_code = match (is_known, missing) {
                 (true, _) => ErrorCode::NONE,
                 (false, Some(code)) => code,
                 (false, None) => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
             };
-            if known {
-                positions.insert((name.clone(), index), (answers.len(), answer.partitions.len()));
+
+            if is_known {
+                positions.insert((name.clone(), index), (response_topics.len(), response_topic.partitions.len()));
                 committed.partitions.push(PartitionOffsetCommit {
                     partition: index,
                     offset: partition.committed_offset,
@@ -57,11 +60,13 @@ pub(super) async fn handle(
                     metadata: partition.committed_metadata.as_ref().map(Str::to_string),
                 });
             }
-            answer.partitions.push(OffsetCommitResponsePartition { partition_index: index, error_code });
+            response_topic.partitions.push(OffsetCommitResponsePartition { partition_index: index, error_code });
         }
-        answers.push(answer);
+
+        response_topics.push(response_topic);
         topics.push(committed);
     }
+
     let group_id = request.group_id.to_string();
     let commit = CommitOffsetsRequest {
         group_id: group_id.clone(),
@@ -72,6 +77,7 @@ pub(super) async fn handle(
         retention_time_ms: request.retention_time_ms,
         topics,
     };
+
     let committing = groups.ask(&group_id, |shard, token, now| {
         // Safe to release: the coordinator stays locked until this commit is appended, so the next commit cannot
         // overtake it.
@@ -79,7 +85,8 @@ pub(super) async fn handle(
         shard.commit(token, commit, now)
     });
     let reply = committing.await;
-    let code_of = |code| match code {
+
+    let code_for_version = |code| match code {
         ErrorCode::GROUP_ID_NOT_FOUND if context.version < 9 => ErrorCode::ILLEGAL_GENERATION,
         code => code,
     };
@@ -88,18 +95,18 @@ pub(super) async fn handle(
             for (name, partitions) in reply.topics {
                 for (partition, code) in partitions {
                     if let Some((topic, position)) = positions.get(&(name.clone(), partition)) {
-                        answers[*topic].partitions[*position].error_code = code_of(code);
+                        response_topics[*topic].partitions[*position].error_code = code_for_version(code);
                     }
                 }
             }
         }
         Err(code) => {
             for (topic, position) in positions.into_values() {
-                answers[topic].partitions[position].error_code = code;
+                response_topics[topic].partitions[position].error_code = code;
             }
         }
     }
-    ApiHandlerOutcome::Reply(OffsetCommitResponse { topics: answers, ..Default::default() })
+    ApiHandlerOutcome::Reply(OffsetCommitResponse { topics: response_topics, ..Default::default() })
 }
 
 /// Returns the name and id of a topic, and the error if there is no such topic.

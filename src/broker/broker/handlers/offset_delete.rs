@@ -18,7 +18,7 @@ pub(super) async fn handle(
     _context: &RequestContext,
     request: OffsetDeleteRequest,
 ) -> ApiHandlerOutcome<OffsetDeleteResponse> {
-    let mut known = Vec::new();
+    let mut to_delete = Vec::new();
     let mut topics = Vec::new();
     for topic in request.topics {
         let indexes = topic.partitions.iter().map(|partition| partition.partition_index);
@@ -29,12 +29,13 @@ pub(super) async fn handle(
             topics.push((topic.name.to_string(), refused));
         }
         if !existing.is_empty() {
-            known.push((topic.name.to_string(), existing));
+            to_delete.push((topic.name.to_string(), existing));
         }
     }
+
     let group_id = request.group_id.to_string();
-    let answer = groups.ask(&group_id, |shard, token, _| shard.delete_offsets(token, &group_id, &known)).await;
-    let error_code = match answer {
+    let result = groups.ask(&group_id, |shard, token, _| shard.delete_offsets(token, &group_id, &to_delete)).await;
+    let error_code = match result {
         Ok(reply) => {
             topics.extend(reply.topics);
             reply.error
@@ -44,6 +45,7 @@ pub(super) async fn handle(
     if error_code != ErrorCode::NONE {
         topics.clear();
     }
+
     let partition = |(index, error_code)| OffsetDeleteResponsePartition { partition_index: index, error_code };
     let topic = |(name, partitions): (String, Vec<(i32, ErrorCode)>)| OffsetDeleteResponseTopic {
         name: Str::from(name),

@@ -52,6 +52,7 @@ async fn one_group(
         let code = ErrorCode::GROUP_AUTHORIZATION_FAILED;
         return error_response::refuse(&mut request, context.version, code).unwrap_or_default();
     }
+
     let may_describe = |name: &str| context.may(Operation::Describe, AuthorizerResource::topic(name));
     let is_for_all = request.topics.is_none();
     let (named, denied) =
@@ -113,6 +114,7 @@ async fn fetch_group(
         let error_code = ErrorCode::GROUP_AUTHORIZATION_FAILED;
         return OffsetFetchResponseGroup { group_id: group.group_id, error_code, ..Default::default() };
     }
+
     let by_id = context.version >= 10;
     let may_describe = |name: &str| context.may(Operation::Describe, AuthorizerResource::topic(name));
     // The rejected topics, with their error codes.
@@ -139,19 +141,21 @@ async fn fetch_group(
             OffsetFetchSelection::Named(named)
         }
     };
+
     let member = group.member_id.as_deref().map(|id| (id, group.member_epoch));
     let fetch = |shard: &GroupCoordinatorShard| {
         shard.check_fetch(&group.group_id, member)?;
         Ok(fetch(shard, &group.group_id, &topics, require_stable))
     };
     let fetched = groups.read(&group.group_id, fetch).await.flatten();
-    let mut answer = OffsetFetchResponseGroup { group_id: group.group_id, ..Default::default() };
+
+    let mut response = OffsetFetchResponseGroup { group_id: group.group_id, ..Default::default() };
     match fetched {
-        Err(code) => answer.error_code = code,
+        Err(code) => response.error_code = code,
         Ok(fetched) => {
             let fetched = fetched.into_iter().filter(|(name, _)| may_describe(name));
-            answer.topics = fetched.filter_map(|topic| response_topic(groups, topic, by_id)).collect();
-            answer.topics.extend(refused.into_iter().map(|(topic, error_code)| {
+            response.topics = fetched.filter_map(|topic| response_topic(groups, topic, by_id)).collect();
+            response.topics.extend(refused.into_iter().map(|(topic, error_code)| {
                 OffsetFetchResponseTopics {
                     name: topic.name,
                     topic_id: topic.topic_id,
@@ -170,7 +174,7 @@ async fn fetch_group(
             }));
         }
     }
-    answer
+    response
 }
 
 /// Builds a topic's response entry. Returns `None` if the response needs a topic id but the topic was deleted.
@@ -184,6 +188,7 @@ fn response_topic(
         (true, None) => return None,
         (_, id) => id.unwrap_or(Uuid::ZERO),
     };
+
     let partition = |(index, offset): (i32, StableCommittedOffset)| {
         let (committed_offset, committed_leader_epoch, metadata, error_code) = response_fields(offset);
         OffsetFetchResponsePartitions {

@@ -33,6 +33,7 @@ pub(super) async fn handle(
                     .map(|()| found.end_offset_for(requested.leader_epoch))
                     .map_err(|error| error.code()),
             };
+
             let (code, (leader_epoch, end_offset)) = match found {
                 Ok(end) => (ErrorCode::NONE, end),
                 Err(code) => (code, (-1, -1)),

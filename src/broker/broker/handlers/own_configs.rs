@@ -39,6 +39,7 @@ pub(super) async fn answer_own_first(
     let Some(SplitAlterConfigsRequest { header, own, rest }) = split(broker.node.id, &frame) else {
         return answer_on_controller(broker, connection, frame).await;
     };
+
     let mut replies = Vec::with_capacity(own.len() + 1);
     for part in own {
         replies.push(match answer_here(broker, connection, part.clone()).await {
@@ -49,6 +50,7 @@ pub(super) async fn answer_own_first(
     if let Some(rest) = rest {
         replies.push(answer_on_controller(broker, connection, rest).await);
     }
+
     // There is at least one part.
     replies.into_iter().reduce(|left, right| merged(&header, left, right)).unwrap_or(ResponseAction::Nothing)
 }
@@ -59,16 +61,19 @@ fn split(node: NodeId, frame: &Bytes) -> Option<SplitAlterConfigsRequest> {
     if !matches!(key, Some(ApiKey::AlterConfigs | ApiKey::IncrementalAlterConfigs)) {
         return None;
     }
+
     let (header, body) = decode_request_header(frame.clone()).ok()?;
     if !header.api_key.spec().served.contains(header.api_version) {
         return None;
     }
     let mut request = decode_any(&header, body).ok()?;
+
     let node = node.to_string();
     let is_logger = |item: &RequestedResourceId| item.kind == Some(LOGGERS);
-    let is_this = |item: &RequestedResourceId| item.kind == Some(BROKER) && item.name.as_deref() == Some(node.as_str());
+    let is_this_broker =
+        |item: &RequestedResourceId| item.kind == Some(BROKER) && item.name.as_deref() == Some(node.as_str());
     let mut own = Vec::new();
-    for is_own in [&is_logger as &dyn Fn(&RequestedResourceId) -> bool, &is_this] {
+    for is_own in [&is_logger as &dyn Fn(&RequestedResourceId) -> bool, &is_this_broker] {
         let part = error_response::remove(&mut *request, header.api_version, "resources", &mut |item| !is_own(item));
         let Some((part, is_all)) = part else { continue };
         own.push(frame_of(&*part, &header)?);
@@ -76,6 +81,7 @@ fn split(node: NodeId, frame: &Bytes) -> Option<SplitAlterConfigsRequest> {
             return Some(SplitAlterConfigsRequest { header, own, rest: None });
         }
     }
+
     if own.is_empty() {
         return None;
     }

@@ -37,30 +37,34 @@ pub(super) fn check(
     if context.allows_all() {
         return Ok(None);
     }
-    for need in api.spec().needs {
-        if need.or.is_some_and(|operation| context.may(operation, AuthorizerResource::CLUSTER)) {
+
+    for required in api.spec().needs {
+        if required.or.is_some_and(|operation| context.may(operation, AuthorizerResource::CLUSTER)) {
             continue;
         }
-        let part = match need.on {
-            RequiredAclResource::Cluster if context.authorize(need.operation, AuthorizerResource::CLUSTER) => continue,
+
+        let part = match required.on {
+            RequiredAclResource::Cluster if context.authorize(required.operation, AuthorizerResource::CLUSTER) => {
+                continue;
+            }
             RequiredAclResource::Cluster => {
                 return Err(refuse(context, api, request, ErrorCode::CLUSTER_AUTHORIZATION_FAILED));
             }
             RequiredAclResource::Group | RequiredAclResource::TransactionalId => {
-                let (field, list, kind) = match need.on {
+                let (field, list, kind) = match required.on {
                     RequiredAclResource::Group => ("group_id", "group", ResourceKind::Group),
                     _ => ("transactional_id", "transactional_id", ResourceKind::TransactionalId),
                 };
                 let code = refusal_code(kind);
                 if let Some(name) = error_response::text(request, context.version, field)
-                    && !context.authorize(need.operation, AuthorizerResource { kind, name: &name })
+                    && !context.authorize(required.operation, AuthorizerResource { kind, name: &name })
                 {
                     return Err(refuse(context, api, request, code));
                 }
                 deny(context, api, request, list, code, &mut |item| {
                     item.name
                         .as_ref()
-                        .is_none_or(|name| context.authorize(need.operation, AuthorizerResource { kind, name }))
+                        .is_none_or(|name| context.authorize(required.operation, AuthorizerResource { kind, name }))
                 })
             }
             RequiredAclResource::Topic => {
@@ -72,11 +76,12 @@ pub(super) fn check(
                     };
                     // The handler reports an unknown id.
                     let name = item.name.as_ref().map(ToString::to_string).or_else(by_id);
-                    name.is_none_or(|name| context.authorize(need.operation, AuthorizerResource::topic(&name)))
+                    name.is_none_or(|name| context.authorize(required.operation, AuthorizerResource::topic(&name)))
                 })
             }
-            RequiredAclResource::Config => deny_configs(context, api, request, *need),
+            RequiredAclResource::Config => deny_configs(context, api, request, *required),
         };
+
         let Some(AccessDeniedResponse { mut response, is_all }) = part else { continue };
         match &mut denied {
             Some(denied) => error_response::merge(&mut **denied, context.version, &mut *response),
@@ -140,6 +145,7 @@ fn deny_configs(
 ) -> Option<AccessDeniedResponse> {
     const TOPIC: i64 = 2;
     const GROUP: i64 = 32;
+
     let mut denied: Option<AccessDeniedResponse> = None;
     for kind in [ResourceKind::Topic, ResourceKind::Group, ResourceKind::Cluster] {
         let part = deny(context, api, request, "resources", refusal_code(kind), &mut |item| {
@@ -151,6 +157,7 @@ fn deny_configs(
             };
             resource.kind != kind || context.authorize(need.operation, resource)
         });
+
         match (&mut denied, part) {
             (Some(denied), Some(mut part)) => {
                 denied.is_all = part.is_all;

@@ -32,14 +32,17 @@ pub(super) fn refused(
     if !broker.request_faults().is_any() || connection.listener != Listener::Client {
         return None;
     }
+
     let (header, body) = decode_request_header(frame.clone()).ok()?;
     if !header.api_key.spec().served.contains(header.api_version) {
         return None;
     }
+
     let client_id = header.client_id.as_deref().unwrap_or_default();
     let Some((id, code)) = broker.request_faults().take(header.api_key, client_id) else {
         return one_topic::refused(broker, connection, &header, frame);
     };
+
     if header.api_key == ApiKey::Metadata {
         return Some(Box::pin(metadata(broker.clone(), connection.clone(), header.api_version, frame.clone(), code)));
     }

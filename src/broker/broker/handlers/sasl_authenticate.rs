@@ -24,10 +24,12 @@ pub(super) async fn handle(
         Some(login) => access.log_in(login, &context.connection, &request.auth_bytes).await,
         None => SaslLoginProgress::NoHandshake,
     };
+
     let refused = |error_code, description: String, reason: String| {
         let error_message = Some(Str::from(description));
         ApiHandlerOutcome::Last(SaslAuthenticateResponse { error_code, error_message, ..Default::default() }, reason)
     };
+
     match progress {
         SaslLoginProgress::Continue(message) => {
             ApiHandlerOutcome::Reply(SaslAuthenticateResponse { auth_bytes: message.into(), ..Default::default() })

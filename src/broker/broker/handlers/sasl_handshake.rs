@@ -26,6 +26,7 @@ pub(super) async fn handle(
             ..Default::default()
         });
     };
+
     let offered = &login.logins().mechanisms;
     let mechanisms = offered.iter().map(|mechanism| Str::from_static(mechanism.name())).collect();
     let chosen = login.handshake(&request.mechanism, context.version, node.socket_clock.monotonic());
@@ -35,6 +36,7 @@ pub(super) async fn handle(
         Err(SaslHandshakeError::AlreadyLoggedIn) => ErrorCode::ILLEGAL_SASL_STATE,
         Err(SaslHandshakeError::Changed) => ErrorCode::SASL_AUTHENTICATION_FAILED,
     };
+
     node.socket_clock.sleep(login.logins().delay).await;
     let reason = format!("authentication with {} was rejected: {error_code}", request.mechanism);
     ApiHandlerOutcome::Last(SaslHandshakeResponse { error_code, mechanisms }, reason)

@@ -36,10 +36,12 @@ pub(super) async fn handle(
         Ok(ids) => ids,
         Err((code, reason)) => return refuse(code, reason),
     };
+
     let epoch = request.share_session_epoch;
     if let Err(code) = shares.sessions.acknowledge(&group_id, &member_id, epoch) {
         return refuse(code, code.message());
     }
+
     let partitions = request
         .topics
         .into_iter()
@@ -70,6 +72,7 @@ pub(super) async fn handle(
         }
         topics.entry(partition.0).or_default().push(data);
     }
+
     let topic = |(topic_id, partitions)| ShareAcknowledgeTopicResponse { topic_id, partitions };
     ApiHandlerOutcome::Reply(ShareAcknowledgeResponse {
         acquisition_lock_timeout_ms: i32::try_from(shares.lock_ms(&group_id)).unwrap_or(i32::MAX),

@@ -47,11 +47,13 @@ pub(super) async fn handle(
         Ok(ids) => ids,
         Err((code, reason)) => return refuse(code, reason),
     };
+
     let limits = [request.max_bytes, request.min_bytes, request.max_records, request.max_wait_ms];
     if request.is_renew_ack && limits != [0; 4] {
         let reason = "maxBytes, minBytes, maxRecords and maxWaitMs must be 0 if isRenewAck is true.";
         return refuse(ErrorCode::INVALID_REQUEST, reason);
     }
+
     let epoch = request.share_session_epoch;
     let partitions =
         || request.topics.iter().flat_map(|topic| topic.partitions.iter().map(|partition| (topic.topic_id, partition)));
@@ -66,8 +68,8 @@ pub(super) async fn handle(
     };
     let max_wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
     let limit = (context.connection.id, shares.max_sessions());
-    let accepted = match shares.sessions.fetch((&group_id, &member_id), epoch, changes, limit) {
-        Ok(accepted) => accepted,
+    let session = match shares.sessions.fetch((&group_id, &member_id), epoch, changes, limit) {
+        Ok(session) => session,
         Err(code) => {
             if code == ErrorCode::SHARE_SESSION_LIMIT_REACHED {
                 shares.node.socket_clock.sleep(max_wait).await;
@@ -75,6 +77,7 @@ pub(super) async fn handle(
             return refuse(code, code.message());
         }
     };
+
     let acknowledgements = partitions().filter(|(_, partition)| !partition.acknowledgement_batches.is_empty());
     let acknowledgements = acknowledgements.map(|(topic, partition)| {
         let batches = partition.acknowledgement_batches.iter();
@@ -87,13 +90,14 @@ pub(super) async fn handle(
     let acknowledgements = acknowledgements.collect();
     let acknowledge =
         shared::acknowledge(shares, context, (&group_id, &member_id), request.is_renew_ack, acknowledgements);
+
     let quota = context.limit(CONSUMER_BYTE_RATE);
     let pause = quota.as_ref().and_then(|quota| context.allow_bytes(quota, 0).err());
     let fetch = ShareFetch {
         group_id: &group_id,
-        member: accepted.member.clone(),
+        member: session.member.clone(),
         epoch,
-        partitions: if request.is_renew_ack || pause.is_some() { &[] } else { &accepted.partitions },
+        partitions: if request.is_renew_ack || pause.is_some() { &[] } else { &session.partitions },
         wanted: ShareAcquireLimit {
             records: request.max_records.into(),
             is_strict: request.share_acquire_mode == 1,
@@ -104,6 +108,7 @@ pub(super) async fn handle(
         max_bytes: usize::try_from(request.max_bytes.min(shares.partitions.fetch_max_bytes())).unwrap_or(0),
         max_wait,
     };
+
     let readable = |partition: &(Uuid, i32)| shared::may_read(shares, context, partition.0);
     let (allowed, denied): (Vec<_>, Vec<_>) = fetch.partitions.iter().copied().partition(readable);
     let is_stale =
@@ -113,6 +118,7 @@ pub(super) async fn handle(
         // Share consumers fetch again immediately after an error.
         shares.node.socket_clock.sleep(max_wait.min(REJECTION_DELAY)).await;
     }
+
     let fetch = ShareFetch { partitions: &allowed, ..fetch };
     // Apply the acknowledgements first, so that this request can acquire the records that they release.
     let acknowledged = acknowledge.await;
@@ -126,10 +132,12 @@ pub(super) async fn handle(
     for partition in stale {
         deliveries.push(ShareFetchPartitionResult { partition, found: Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) });
     }
+
     shares.close(&group_id, &member_id, epoch);
     if let Some(pause) = pause {
         context.mute(pause);
     }
+
     let bytes: usize = deliveries
         .iter()
         .filter_map(|delivery| delivery.found.as_ref().ok())
@@ -138,7 +146,8 @@ pub(super) async fn handle(
     if bytes > 0 {
         context.count_bytes(CONSUMER_BYTE_RATE, bytes);
     }
-    let opened = if epoch == 0 { accepted.partitions.as_slice() } else { &[] };
+
+    let opened = if epoch == 0 { session.partitions.as_slice() } else { &[] };
     ApiHandlerOutcome::Reply(respond(shares, context, (&group_id, opened), deliveries, acknowledged))
 }
 
@@ -161,6 +170,7 @@ fn respond(
 ) -> ShareFetchResponse {
     let mut topics: BTreeMap<Uuid, BTreeMap<i32, PartitionData>> = BTreeMap::new();
     let mut endpoints: Vec<NodeEndpoint> = Vec::new();
+
     let mut leader_hint = |(topic, index): (Uuid, i32), code| {
         let (leader, endpoint) = shared::leader(shares, context, (topic, index), code)?;
         if let Some((host, port, rack)) = endpoint
@@ -170,9 +180,11 @@ fn respond(
         }
         Some(LeaderIdAndEpoch { leader_id: leader.leader_id, leader_epoch: leader.leader_epoch })
     };
+
     for (topic, index) in opened {
         topics.entry(*topic).or_default().entry(*index).or_default().partition_index = *index;
     }
+
     let mut lock_ms = None;
     for ShareFetchPartitionResult { partition, found } in deliveries {
         let data = topics.entry(partition.0).or_default().entry(partition.1).or_default();
@@ -188,6 +200,7 @@ fn respond(
                         traffic.add(TopicCounterKind::BytesOut, acquired.records.len() as u64);
                     }
                 }
+
                 let range = |range: &AcquiredOffsetRange| AcquiredRecords {
                     first_offset: range.first,
                     last_offset: range.last,
@@ -203,6 +216,7 @@ fn respond(
             }
         }
     }
+
     for ShareAcknowledgeResult { partition, result } in acknowledged {
         let data = topics.entry(partition.0).or_default().entry(partition.1).or_default();
         data.partition_index = partition.1;
@@ -211,6 +225,7 @@ fn respond(
             data.acknowledge_error_message = Some(Str::from(code.message()));
         }
     }
+
     let topic = |(topic_id, partitions): (Uuid, BTreeMap<i32, PartitionData>)| ShareFetchableTopicResponse {
         topic_id,
         partitions: partitions.into_values().collect(),

@@ -34,6 +34,7 @@ pub(super) async fn handle(
             reason,
         )));
     }
+
     let heartbeat = ShareHeartbeat {
         group_id: request.group_id.to_string(),
         member_id: request.member_id.to_string(),
@@ -43,14 +44,17 @@ pub(super) async fn handle(
         client_id: context.client_id(),
         client_host: context.client_host(),
     };
-    let ask = groups.ask(&request.group_id, |shard, token, now| {
+
+    let pending = groups.ask(&request.group_id, |shard, token, now| {
         groups.metadata.read(|image| shard.share_heartbeat(token, heartbeat, image, now))
     });
-    let ShareHeartbeatResult(result) = ask.await.unwrap_or_else(|code| ShareHeartbeatResult(Err(not_written(code))));
+    let ShareHeartbeatResult(result) =
+        pending.await.unwrap_or_else(|code| ShareHeartbeatResult(Err(not_written(code))));
     let reply = match result {
         Ok(reply) => reply,
         Err(reason) => return ApiHandlerOutcome::Reply(error_response(reason)),
     };
+
     let topic = |(topic_id, partitions): (Uuid, BTreeSet<i32>)| TopicPartitions {
         topic_id,
         partitions: partitions.into_iter().collect(),

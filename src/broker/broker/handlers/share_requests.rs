@@ -68,11 +68,13 @@ pub(super) async fn acknowledge(
         let result = async {
             let key =
                 SharePartitionKey { group_id: group_id.to_owned(), topic_id: partition.0, partition: partition.1 };
+
             if !may_read(shares, context, partition.0) {
                 return Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED);
             }
             shares.partition(&key).await?;
             let batches = decisions(batches, may_renew).ok_or(ErrorCode::INVALID_REQUEST)?;
+
             match shares.loaded(&key) {
                 // The share partition is not loaded, so the member cannot hold any records.
                 None => Err(ErrorCode::INVALID_RECORD_STATE),

@@ -39,6 +39,7 @@ pub(super) async fn handle(
     let get_group = |shard: &GroupCoordinatorShard, group_id: &str| shard.streams_group(group_id).cloned();
     let may_describe_topics = |group: &_| may_describe_topics(context, group);
     let found = found_groups::find(groups, request.group_ids, "streams", get_group, may_describe_topics).await;
+
     let described = found.into_iter().map(|(group_id, group)| match group {
         Err((error_code, error_message)) => {
             DescribedGroup { error_code, error_message, group_id, ..Default::default() }
@@ -123,6 +124,7 @@ fn subtopology(part: &Subtopology) -> DescribedSubtopology {
         topics.sort_by(|left, right| left.name.cmp(&right.name));
         topics
     };
+
     DescribedSubtopology {
         subtopology_id: part.subtopology_id.clone(),
         source_topics: sorted(&part.source_topics),

@@ -46,23 +46,26 @@ pub(super) async fn handle(
     if let Some(refusal) = request.topology.as_ref().and_then(|topology| check_names(topology, context)) {
         return ApiHandlerOutcome::Reply(error_response(refusal));
     }
+
     let group_id = request.group_id.clone();
     let member_id = request.member_id.clone();
     let heartbeat = match read(request, context) {
         Ok(heartbeat) => heartbeat,
         Err(refusal) => return ApiHandlerOutcome::Reply(error_response(refusal)),
     };
-    let ask = groups.ask(&group_id, |shard, token, now| {
+
+    let pending = groups.ask(&group_id, |shard, token, now| {
         groups.metadata.read(|image| shard.streams_heartbeat(token, &heartbeat, image, now))
     });
     let StreamsHeartbeatResult(result) =
-        ask.await.unwrap_or_else(|code| StreamsHeartbeatResult(Err(not_written(code))));
+        pending.await.unwrap_or_else(|code| StreamsHeartbeatResult(Err(not_written(code))));
     let mut reply = match result {
         Ok(reply) => reply,
         Err(refusal) => return ApiHandlerOutcome::Reply(error_response(refusal)),
     };
     create_missing(groups, context, &mut reply);
-    let number = |number: i64| i32::try_from(number).unwrap_or(i32::MAX);
+
+    let saturating_i32 = |saturating_i32: i64| i32::try_from(saturating_i32).unwrap_or(i32::MAX);
     let (active_tasks, standby_tasks, warmup_tasks) = match &reply.tasks {
         Some(tasks) => (Some(tasks.active.ids()), Some(tasks.standby.ids()), Some(tasks.warmup.ids())),
         None => (None, None, None),
@@ -71,13 +74,14 @@ pub(super) async fn handle(
         status_code: condition.code,
         status_detail: Str::from(condition.text),
     };
+
     ApiHandlerOutcome::Reply(StreamsGroupHeartbeatResponse {
         member_id,
         member_epoch: reply.epoch,
-        heartbeat_interval_ms: number(reply.interval_ms),
-        acceptable_recovery_lag_legacy: number(reply.recovery_lag),
+        heartbeat_interval_ms: saturating_i32(reply.interval_ms),
+        acceptable_recovery_lag_legacy: saturating_i32(reply.recovery_lag),
         acceptable_recovery_lag: reply.recovery_lag,
-        task_offset_interval_ms: number(reply.offset_interval_ms),
+        task_offset_interval_ms: saturating_i32(reply.offset_interval_ms),
         status: Some(reply.conditions.into_iter().map(status).collect()),
         active_tasks,
         standby_tasks,
@@ -101,6 +105,7 @@ fn error_response(HeartbeatError { code, reason }: HeartbeatError) -> StreamsGro
 fn check_names(program: &Topology, context: &RequestContext) -> Option<HeartbeatError> {
     let names = topology::topics(program);
     let invalid = |reason: String| Some(HeartbeatError::new(ErrorCode::STREAMS_INVALID_TOPOLOGY, reason));
+
     let internal: Vec<&str> = names.iter().copied().filter(|name| topic_name::is_internal(name)).collect();
     if !internal.is_empty() {
         return invalid(format!(
@@ -108,10 +113,12 @@ fn check_names(program: &Topology, context: &RequestContext) -> Option<Heartbeat
             internal.join(",")
         ));
     }
-    let wrong: Vec<&str> = names.iter().copied().filter(|name| topic_name::validate(name).is_err()).collect();
-    if !wrong.is_empty() {
-        return invalid(format!("Topic names {} are not valid topic names.", wrong.join(",")));
+
+    let malformed: Vec<&str> = names.iter().copied().filter(|name| topic_name::validate(name).is_err()).collect();
+    if !malformed.is_empty() {
+        return invalid(format!("Topic names {} are not valid topic names.", malformed.join(",")));
     }
+
     let may_describe = |name: &&str| context.authorize(Operation::Describe, AuthorizerResource::topic(name));
     (!names.iter().all(may_describe)).then(|| {
         let reason = "The client is not authorized to describe all topics of its topology.";
@@ -132,6 +139,7 @@ fn read(request: StreamsGroupHeartbeatRequest, context: &RequestContext) -> Resu
             return Err(HeartbeatError::new(ErrorCode::INVALID_REQUEST, reason));
         }
     };
+
     let offsets = |offsets: Vec<TaskOffset>| -> BTreeMap<StreamsTaskId, i64> {
         let task = |offset: TaskOffset| {
             let subtopology: Arc<str> = (*offset.subtopology_id).into();
@@ -139,6 +147,7 @@ fn read(request: StreamsGroupHeartbeatRequest, context: &RequestContext) -> Resu
         };
         offsets.into_iter().map(task).collect()
     };
+
     Ok(StreamsHeartbeat {
         group_id: request.group_id.into(),
         member_id: request.member_id.into(),
@@ -166,6 +175,7 @@ fn create_missing(groups: &GroupCoordinator, context: &RequestContext, reply: &m
     if reply.missing.is_empty() {
         return;
     }
+
     let may_create_any = context.may(Operation::Create, AuthorizerResource::CLUSTER);
     let names = reply.missing.iter().map(|topic| &*topic.name);
     let denied: BTreeSet<&str> = names
@@ -174,6 +184,7 @@ fn create_missing(groups: &GroupCoordinator, context: &RequestContext, reply: &m
     let mut configs = reply.missing.iter().flat_map(|topic| &topic.topic_configs);
     let authorized = configs
         .try_for_each(|config| super::config_references::authorize_new_topic(context, &config.key, &config.value));
+
     let detail = if let Err(error) = authorized {
         format!("; Creation failed: {}.", error.message)
     } else if denied.is_empty() {
@@ -184,6 +195,7 @@ fn create_missing(groups: &GroupCoordinator, context: &RequestContext, reply: &m
             configs: records::map(topic.topic_configs).into_iter().collect(),
             ..CreateTopic::default()
         });
+
         // The backoff has a lower bound, because the heartbeat interval is short while the group waits for its topics.
         let backoff =
             Duration::from_millis(u64::try_from(reply.interval_ms).unwrap_or(0)).max(Duration::from_secs(5)) * 2;
@@ -196,6 +208,7 @@ fn create_missing(groups: &GroupCoordinator, context: &RequestContext, reply: &m
     } else {
         format!("; Unauthorized to CREATE on topics {}.", denied.into_iter().collect::<Vec<_>>().join(", "))
     };
+
     let mut conditions = reply.conditions.iter_mut();
     if let Some(condition) = conditions.find(|condition| condition.code == topology::MISSING_INTERNAL_TOPICS) {
         condition.text.push_str(&detail);

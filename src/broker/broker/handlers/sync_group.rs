@@ -41,6 +41,7 @@ pub fn to_coordinator(request: SyncGroupRequest, version: i16) -> Result<Classic
     if version >= 5 && (request.protocol_type.is_none() || request.protocol_name.is_none()) {
         return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
     }
+
     Ok(ClassicSyncRequest {
         group_id: request.group_id.to_string(),
         generation_id: request.generation_id,

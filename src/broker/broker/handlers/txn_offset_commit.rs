@@ -39,12 +39,13 @@ pub(super) async fn handle(
     let _turn = context.connection.append_lock.lock().await;
     let requested = std::mem::take(&mut request.topics);
     let mut topics = Vec::with_capacity(requested.len());
-    let mut answers = Vec::with_capacity(requested.len());
+    let mut response_topics = Vec::with_capacity(requested.len());
     for topic in requested {
-        let (committed, answer) = known_partitions(&groups.metadata, topic, context.version >= 6);
+        let (committed, response_topic) = known_partitions(&groups.metadata, topic, context.version >= 6);
         topics.push(committed);
-        answers.push(answer);
+        response_topics.push(response_topic);
     }
+
     if topics.iter().any(|topic| !topic.partitions.is_empty()) {
         let names: Vec<String> = topics.iter().map(|topic| topic.name.clone()).collect();
         let committed = commit(groups, context, request, topics).await;
@@ -57,15 +58,16 @@ pub(super) async fn handle(
             }
             Err(_) => HashMap::new(),
         };
-        for (name, answer) in names.into_iter().zip(&mut answers) {
-            for partition in answer.partitions.iter_mut().filter(|partition| partition.error_code.is_none()) {
+
+        for (name, response_topic) in names.into_iter().zip(&mut response_topics) {
+            for partition in response_topic.partitions.iter_mut().filter(|partition| partition.error_code.is_none()) {
                 let known = codes.get(&(name.clone(), partition.partition_index)).copied();
                 let code = known.unwrap_or_else(|| committed.as_ref().err().copied().unwrap_or(ErrorCode::NONE));
                 partition.error_code = code_for_version(context.version, code);
             }
         }
     }
-    ApiHandlerOutcome::Reply(TxnOffsetCommitResponse { topics: answers, ..Default::default() })
+    ApiHandlerOutcome::Reply(TxnOffsetCommitResponse { topics: response_topics, ..Default::default() })
 }
 
 async fn commit(
@@ -80,16 +82,19 @@ async fn commit(
         4 => TxnVerificationMode::Verified,
         _ => TxnVerificationMode::VerifiedInOldTerms,
     };
+
     let index = groups.partition_of(&request.group_id).await?;
     let partition =
         context.part::<LocalPartitions>().find(OFFSETS.name, index).await.map_err(|_| ErrorCode::NOT_COORDINATOR)?;
     if !partition.is_leader() {
         return Err(ErrorCode::NOT_COORDINATOR);
     }
+
     let guard = context
         .part::<TransactionCoordinator>()
         .guard_offsets(&request.transactional_id, mode, partition, producer)
         .await?;
+
     let group_id = request.group_id.to_string();
     let commit = CommitOffsetsRequest {
         group_id: group_id.clone(),
@@ -100,6 +105,7 @@ async fn commit(
         retention_time_ms: -1,
         topics,
     };
+
     let commit = |shard: &mut strandline_coordinator::GroupCoordinatorShard, token, now| {
         shard.commit_in_transaction(token, commit, (producer, guard), now)
     };
@@ -116,18 +122,20 @@ fn known_partitions(
         let found = if by_id { image.topic_by_id(topic.topic_id) } else { image.topic(&topic.name) };
         found.map(|found| (found.name.clone(), found.id))
     });
-    let missing = if by_id { ErrorCode::UNKNOWN_TOPIC_ID } else { ErrorCode::UNKNOWN_TOPIC_OR_PARTITION };
+    let missing_code = if by_id { ErrorCode::UNKNOWN_TOPIC_ID } else { ErrorCode::UNKNOWN_TOPIC_OR_PARTITION };
     let is_missing = found.is_none();
     let (name, topic_id) = found.unwrap_or_else(|| (topic.name.to_string(), Uuid::ZERO));
+
     let mut committed = TopicOffsetCommit { name, topic_id, partitions: Vec::new() };
     let mut partitions = Vec::with_capacity(topic.partitions.len());
     for partition in topic.partitions {
         let index = partition.partition_index;
         let error_code = match is_missing {
-            true => missing,
+            true => missing_code,
             false if !metadata.has_partition(&committed.name, index) => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
             false => ErrorCode::NONE,
         };
+
         partitions.push(TxnOffsetCommitResponsePartition { partition_index: index, error_code });
         if error_code.is_none() {
             committed.partitions.push(PartitionOffsetCommit {

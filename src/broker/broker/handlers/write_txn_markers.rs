@@ -43,12 +43,14 @@ async fn write(transactions: &TransactionCoordinator, marker: WritableTxnMarker)
         coordinator_epoch: marker.coordinator_epoch,
         version: i16::from(marker.transaction_version),
     };
+
     let mut writes = Vec::new();
     for topic in &marker.topics {
         for partition in &topic.partition_indexes {
             writes.push(write_one(transactions, TopicPartition::new(topic.name.as_str(), *partition), end));
         }
     }
+
     let mut results = join_all(writes).await.into_iter();
     let topic = |topic: WritableTxnMarkerTopic| {
         let partitions = results.by_ref().take(topic.partition_indexes.len()).collect();

@@ -19,17 +19,19 @@ pub(super) async fn read(fetch: &mut ConsumerFetch<'_>) {
     let partitions = fetch.read_params.partitions;
     let remote = std::mem::take(&mut fetch.read.remote);
     // Release the bytes that the local pass reserved for each remote read.
-    fetch.read.bytes -= remote.iter().map(|(_, wanted)| wanted.max_bytes).sum::<usize>();
-    let read_one = |(index, wanted): (usize, RemoteFetch)| {
+    fetch.read.bytes -= remote.iter().map(|(_, remote_fetch)| remote_fetch.max_bytes).sum::<usize>();
+
+    let read_one = |(index, remote_fetch): (usize, RemoteFetch)| {
         let partition = fetch.found[index].clone();
         let read = async move {
             // Other brokers of the cluster may have an object store although this one has none.
             let remote_segments = partitions.remote_segments.as_ref().ok_or(ErrorCode::KAFKA_STORAGE_ERROR)?;
-            remote_segments.fetch(&*partition?, wanted).await
+            remote_segments.fetch(&*partition?, remote_fetch).await
         };
         async move { (index, read.await) }
     };
     let mut reads: FuturesUnordered<_> = remote.into_iter().map(read_one).collect();
+
     let mut grace_period = partitions.node.socket_clock.sleep(WAIT_WITH_OTHERS);
     loop {
         tokio::select! {
@@ -41,9 +43,11 @@ pub(super) async fn read(fetch: &mut ConsumerFetch<'_>) {
             () = &mut grace_period => break,
         }
     }
+
     if fetch.read.bytes > 0 || fetch.read.partitions.iter().any(|data| !data.error_code.is_none()) {
         return;
     }
+
     // The response is still empty, so local partitions may use its whole size limit. Each remote read times out after
     // `remote.fetch.max.wait.ms`.
     (fetch.read_params.skips_remote, fetch.read.due) = (true, false);

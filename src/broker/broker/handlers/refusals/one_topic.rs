@@ -37,23 +37,25 @@ pub(super) fn refused(
     frame: &Bytes,
 ) -> Option<ResponseActionFuture> {
     let client_id = header.client_id.as_deref().unwrap_or_default();
-    let due = broker.request_faults().topics(header.api_key, client_id);
-    if due.is_empty() {
+    let faults = broker.request_faults().topics(header.api_key, client_id);
+    if faults.is_empty() {
         return None;
     }
-    let due = due.into_iter().map(|(fault, name, code)| {
+
+    let faults = faults.into_iter().map(|(fault, name, code)| {
         let id = broker.controller().read(|image| image.topic(&name).map(|topic| topic.id));
         InjectedTopicFault { fault, code, topic: TopicNameAndId { name, id } }
     });
-    let due: Vec<InjectedTopicFault> = due.collect();
+    let faults: Vec<InjectedTopicFault> = faults.collect();
+
     if ALTERED.contains(&header.api_key) {
         let (_, body) = decode_request_header(frame.clone()).ok()?;
         if decode_any(header, body).is_ok_and(|mut request| is_from_replica(&mut *request, header.api_version)) {
             return None;
         }
-        return Some(Box::pin(altered(broker.clone(), connection.clone(), header.clone(), frame.clone(), due)));
+        return Some(Box::pin(altered(broker.clone(), connection.clone(), header.clone(), frame.clone(), faults)));
     }
-    due.into_iter().find_map(|due| handle_split(broker, connection, frame, &due))
+    faults.into_iter().find_map(|faults| handle_split(broker, connection, frame, &faults))
 }
 
 /// A fault that applies to a topic.
@@ -69,26 +71,29 @@ fn handle_split(
     broker: &Arc<Broker>,
     connection: &Arc<Connection>,
     frame: &Bytes,
-    due: &InjectedTopicFault,
+    fault: &InjectedTopicFault,
 ) -> Option<ResponseActionFuture> {
     let (header, body) = decode_request_header(frame.clone()).ok()?;
     let request = decode_any(&header, body).ok()?;
-    let (mut part, rest) = error_response::split(&*request, header.api_version, &due.topic)?;
-    let part = refuse_decoded(&header, &mut *part, due.code)?;
+    let (mut refused_part, rest) = error_response::split(&*request, header.api_version, &fault.topic)?;
+    let refused_part = refuse_decoded(&header, &mut *refused_part, fault.code)?;
+
     let rest = match rest {
         Some(rest) => Some(frame_of(&*rest, &header)?),
         None => None,
     };
-    if !broker.request_faults().take_one(due.fault) {
+
+    if !broker.request_faults().take_one(fault.fault) {
         return None;
     }
+
     let rest = rest.map(|rest| execute(broker, connection, rest));
     Some(Box::pin(async move {
         let rest = match rest {
             Some(rest) => rest.await,
-            None => return part,
+            None => return refused_part,
         };
-        merged(&header, part, rest)
+        merged(&header, refused_part, rest)
     }))
 }
 
