@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition};
 use strandline_log::StorageError;
 use strandline_log::fs::FileSystem;
-use strandline_replica::{LeaderPartitionSnapshot, Partition, ReplicaManager, ReplicaManagerSnapshot};
+use strandline_replica::{Partition, ReplicaManager, ReplicaManagerSnapshot};
 
 use super::Broker;
 use super::coordinators::topics::InternalTopic;

@@ -66,12 +66,14 @@ fn authorization_errors(
 ) -> Option<Vec<AddPartitionsToTxnTopicResult>> {
     let id = AuthorizerResource::transactional_id(&transaction.transactional_id);
     let may_use_id = context.authorize(Operation::Write, id);
-    let code = |topic: &Str| match () {
-        () if !may_use_id => ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
-        () if !context.authorize(Operation::Write, AuthorizerResource::topic(topic)) => {
+    let code = |topic: &Str| {
+        if !may_use_id {
+            ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+        } else if !context.authorize(Operation::Write, AuthorizerResource::topic(topic)) {
             ErrorCode::TOPIC_AUTHORIZATION_FAILED
+        } else {
+            ErrorCode::OPERATION_NOT_ATTEMPTED
         }
-        () => ErrorCode::OPERATION_NOT_ATTEMPTED,
     };
 
     let codes: Vec<ErrorCode> = transaction.topics.iter().map(|topic| code(&topic.name)).collect();
@@ -79,18 +81,17 @@ fn authorization_errors(
         return None;
     }
 
-    let result = |(topic, code): (&AddPartitionsToTxnTopic, ErrorCode)| AddPartitionsToTxnTopicResult {
-        name: topic.name.clone(),
-        results_by_partition: topic
-            .partitions
-            .iter()
-            .map(|partition| AddPartitionsToTxnPartitionResult {
-                partition_index: *partition,
-                partition_error_code: code,
-            })
-            .collect(),
-    };
-    Some(transaction.topics.iter().zip(codes).map(result).collect())
+    let results = transaction.topics.iter().zip(codes).map(|(topic, code)| topic_error(topic, code));
+    Some(results.collect())
+}
+
+/// Returns a result in which every partition of `topic` has the error `code`.
+fn topic_error(topic: &AddPartitionsToTxnTopic, code: ErrorCode) -> AddPartitionsToTxnTopicResult {
+    let results = topic
+        .partitions
+        .iter()
+        .map(|index| AddPartitionsToTxnPartitionResult { partition_index: *index, partition_error_code: code });
+    AddPartitionsToTxnTopicResult { name: topic.name.clone(), results_by_partition: results.collect() }
 }
 
 async fn join(

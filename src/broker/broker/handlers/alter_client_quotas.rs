@@ -24,9 +24,10 @@ pub(super) async fn handle(
     let planned: Vec<Result<Vec<MetadataRecord>, ApiError>> =
         request.entries.iter().map(|entry| alter_quotas(&change(entry))).collect();
     let records: Vec<MetadataRecord> = planned.iter().flatten().flatten().cloned().collect();
-    let changed = match records.is_empty() {
-        true => Ok(()),
-        false => metadata.change_for_client(move |_: &MetadataImage| Ok(((), records)), request.validate_only).await?,
+    let changed = if records.is_empty() {
+        Ok(())
+    } else {
+        metadata.change_for_client(move |_: &MetadataImage| Ok(((), records)), request.validate_only).await?
     };
 
     let results = request.entries.into_iter().zip(planned).map(|(entry, planned)| {

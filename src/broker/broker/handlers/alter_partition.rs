@@ -29,8 +29,9 @@ pub(super) async fn handle(
         return refuse(ErrorCode::NOT_CONTROLLER);
     }
 
-    let leader = (request.broker_id, request.broker_epoch);
-    if metadata.read(|image| image.broker(leader.0).is_none_or(|broker| broker.epoch != leader.1)) {
+    let leader_id = request.broker_id;
+    let broker_epoch = request.broker_epoch;
+    if metadata.read(|image| image.broker(leader_id).is_none_or(|broker| broker.epoch != broker_epoch)) {
         return refuse(ErrorCode::STALE_BROKER_EPOCH);
     }
 
@@ -47,7 +48,7 @@ pub(super) async fn handle(
         let mut codes = Vec::new();
         for (topic_id, partitions) in requested {
             for partition in partitions {
-                let alteration = alteration(leader, topic_id, &partition, with_epochs);
+                let alteration = alteration((leader_id, broker_epoch), topic_id, &partition, with_epochs);
                 match check_recovery(&partition, &alteration).and_then(|()| plan::alter_isr(image, &alteration)) {
                     Ok(granted) => {
                         records.extend(granted);
@@ -72,7 +73,7 @@ pub(super) async fn handle(
         let answered = partition_indexes.into_iter().map(|(topic_id, indexes)| {
             let partitions = indexes.into_iter().map(|index| {
                 let code = codes.next().unwrap_or(ErrorCode::UNKNOWN_SERVER_ERROR);
-                result(image, topic_id, index, code, leader.0)
+                result(image, topic_id, index, code, leader_id)
             });
             TopicResult { topic_id, partitions: partitions.collect() }
         });

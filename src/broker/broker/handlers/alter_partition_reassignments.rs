@@ -70,7 +70,8 @@ pub(super) async fn handle(
         allow_replication_factor_change: may_change_factor,
         ..Default::default()
     };
-    Ok(ApiHandlerOutcome::Reply(match for_client(metadata.change(decide, false).await)? {
+    let changed = for_client(metadata.change(decide, false).await)?;
+    Ok(ApiHandlerOutcome::Reply(match changed {
         Ok(responses) => AlterPartitionReassignmentsResponse { responses, ..response },
         Err(refusal) => AlterPartitionReassignmentsResponse {
             error_code: refusal.code,

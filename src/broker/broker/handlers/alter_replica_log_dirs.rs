@@ -23,10 +23,8 @@ pub(super) async fn handle(
     let log_dir = partitions.absolute_log_dir();
     let mut results: Vec<AlterReplicaLogDirTopicResult> = Vec::new();
     for dir in request.dirs {
-        let error_code = match std::path::Path::new(&*dir.path) == log_dir {
-            true => ErrorCode::NONE,
-            false => ErrorCode::LOG_DIR_NOT_FOUND,
-        };
+        let is_known = std::path::Path::new(&*dir.path) == log_dir;
+        let error_code = if is_known { ErrorCode::NONE } else { ErrorCode::LOG_DIR_NOT_FOUND };
         for topic in dir.topics {
             let partitions = topic.partitions.into_iter();
             let partitions =

@@ -33,16 +33,18 @@ pub(super) async fn handle(
             .metadata
             .read(|image| image.topic(&topic.topic_name).map(|found| (found.id, found.partitions.len())));
         let (id, partition_count) = known.unwrap_or_default();
-        let results = topics.entry(topic.topic_name.clone()).or_insert((id, Vec::new()));
+        let (_, results) = topics.entry(topic.topic_name.clone()).or_insert((id, Vec::new()));
 
         for partition in topic.partitions {
             let is_known = usize::try_from(partition.partition_index).is_ok_and(|index| index < partition_count);
-            let code = match is_known {
-                true if partition.start_offset < 0 => ErrorCode::INVALID_REQUEST,
-                true => ErrorCode::NONE,
-                false => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+            let code = if !is_known {
+                ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
+            } else if partition.start_offset < 0 {
+                ErrorCode::INVALID_REQUEST
+            } else {
+                ErrorCode::NONE
             };
-            results.1.push((partition.partition_index, code));
+            results.push((partition.partition_index, code));
             if code.is_none() {
                 new_offsets.push((
                     (id, partition.partition_index),
@@ -66,15 +68,15 @@ pub(super) async fn handle(
         }
     }
 
-    let partition = |(partition_index, error_code): (i32, ErrorCode)| AlterShareGroupOffsetsResponsePartition {
-        partition_index,
-        error_code,
-        error_message: (error_code != ErrorCode::NONE).then(|| Str::from(error_code.message())),
-    };
-    let topic = |(topic_name, (topic_id, partitions)): (Str, (Uuid, Vec<(i32, ErrorCode)>))| {
-        let partitions = partitions.into_iter().map(partition).collect();
-        AlterShareGroupOffsetsResponseTopic { topic_name, topic_id, partitions }
-    };
-    let responses = topics.into_iter().map(topic).collect();
+    let mut responses = Vec::with_capacity(topics.len());
+    for (topic_name, (topic_id, results)) in topics {
+        let partitions =
+            results.into_iter().map(|(partition_index, error_code)| AlterShareGroupOffsetsResponsePartition {
+                partition_index,
+                error_code,
+                error_message: (error_code != ErrorCode::NONE).then(|| Str::from(error_code.message())),
+            });
+        responses.push(AlterShareGroupOffsetsResponseTopic { topic_name, topic_id, partitions: partitions.collect() });
+    }
     ApiHandlerOutcome::Reply(AlterShareGroupOffsetsResponse { responses, ..Default::default() })
 }

@@ -32,12 +32,10 @@ pub(super) async fn handle(
     request: ApiVersionsRequest,
 ) -> ApiHandlerOutcome<ApiVersionsResponse> {
     let refuse = |error_code| ApiHandlerOutcome::Reply(ApiVersionsResponse { error_code, ..Default::default() });
-    if context.version >= 3
-        && !(is_software_name(&request.client_software_name) && is_software_name(&request.client_software_version))
-    {
-        return refuse(ErrorCode::INVALID_REQUEST);
-    }
     if context.version >= 3 {
+        if !is_software_name(&request.client_software_name) || !is_software_name(&request.client_software_version) {
+            return refuse(ErrorCode::INVALID_REQUEST);
+        }
         // Ignore repeated requests: a connection's client library does not change.
         let _ = context.connection.software.set((request.client_software_name, request.client_software_version));
     }

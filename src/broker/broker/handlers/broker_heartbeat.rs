@@ -54,10 +54,8 @@ pub(super) async fn handle(
     let has_changes = matches!(&planned, Ok((_, records)) if !records.is_empty());
     let result = match planned {
         Ok(_) if has_changes => {
-            active_controller
-                .metadata
-                .change(move |image: &MetadataImage| plan::heartbeat(image, &heartbeat), false)
-                .await
+            let decide = move |image: &MetadataImage| plan::heartbeat(image, &heartbeat);
+            active_controller.metadata.change(decide, false).await
         }
         planned => planned.map(|(status, _)| status),
     };

@@ -46,34 +46,7 @@ pub(super) async fn handle(
         return refuse(ErrorCode::INVALID_REGISTRATION);
     }
 
-    let registration = NewBrokerRegistration {
-        id,
-        incarnation_id: request.incarnation_id,
-        endpoints: request
-            .listeners
-            .into_iter()
-            .map(|listener| BrokerEndpoint {
-                name: listener.name,
-                host: listener.host,
-                port: listener.port,
-                security_protocol: listener.security_protocol,
-            })
-            .collect(),
-        rack: request.rack,
-        log_dirs: request.log_dirs,
-        previous_epoch: request.previous_broker_epoch,
-        has_lost_logs: request.has_lost_logs,
-        is_cordoned: request.is_cordoned,
-        features: request
-            .features
-            .into_iter()
-            .map(|feature| BrokerFeature {
-                name: feature.name,
-                min_supported_version: feature.min_supported_version,
-                max_supported_version: feature.max_supported_version,
-            })
-            .collect(),
-    };
+    let registration = to_registration(request);
 
     let is_alive = active_controller.holds_session(id);
     let decide = move |image: &MetadataImage| {
@@ -102,5 +75,31 @@ pub(super) async fn handle(
             tracing::warn!(broker = id, %refusal, "rejected the registration of a broker");
             refuse(refusal.code)
         }
+    }
+}
+
+fn to_registration(request: BrokerRegistrationRequest) -> NewBrokerRegistration {
+    let endpoints = request.listeners.into_iter().map(|listener| BrokerEndpoint {
+        name: listener.name,
+        host: listener.host,
+        port: listener.port,
+        security_protocol: listener.security_protocol,
+    });
+    let features = request.features.into_iter().map(|feature| BrokerFeature {
+        name: feature.name,
+        min_supported_version: feature.min_supported_version,
+        max_supported_version: feature.max_supported_version,
+    });
+
+    NewBrokerRegistration {
+        id: request.broker_id,
+        incarnation_id: request.incarnation_id,
+        endpoints: endpoints.collect(),
+        rack: request.rack,
+        log_dirs: request.log_dirs,
+        previous_epoch: request.previous_broker_epoch,
+        has_lost_logs: request.has_lost_logs,
+        is_cordoned: request.is_cordoned,
+        features: features.collect(),
     }
 }

@@ -8,12 +8,12 @@
 //!   topics         TOPIC_AUTHORIZATION_FAILED if a member subscribes to a topic that the client may not describe
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use strandline_common::ids::Uuid;
 use strandline_config::broker as key;
 use strandline_coordinator::GroupCoordinatorShard;
 use strandline_coordinator::groups::consumer::assignor::ServerSideAssignor;
+use strandline_coordinator::groups::consumer::group::ConsumerGroupMember;
 use strandline_coordinator::groups::consumer::{ConsumerGroup, PartitionsByTopic, target};
 use strandline_metadata::MetadataImage;
 use strandline_protocol::Str;
@@ -62,37 +62,39 @@ fn may_describe_topics(context: &RequestContext, group: &ConsumerGroup) -> bool 
 }
 
 fn describe(group: &ConsumerGroup, image: &MetadataImage, assignors: &[ServerSideAssignor]) -> DescribedGroup {
-    let member =
-        |(id, member): (&String, &Arc<strandline_coordinator::groups::consumer::group::ConsumerGroupMember>)| {
-            let subscription = &member.subscription;
-            let current = &member.current;
-            let mut held = PartitionsByTopic::new();
-            for (topic, partition) in current.assigned.keys().chain(current.revoked.keys()) {
-                held.entry(*topic).or_default().insert(*partition);
-            }
-            let text = |text: &Option<String>| text.as_deref().map(Str::from);
-            Member {
-                member_id: Str::from(id.as_str()),
-                instance_id: text(&subscription.instance_id),
-                rack_id: text(&subscription.rack_id),
-                member_epoch: current.epoch,
-                client_id: Str::from(subscription.client_id.as_str()),
-                client_host: Str::from(subscription.client_host.as_str()),
-                subscribed_topic_names: subscription.topics.iter().map(|name| Str::from(name.as_str())).collect(),
-                subscribed_topic_regex: text(&subscription.expression).or(Some(Str::EMPTY)),
-                assignment: assignment(&held, image),
-                target_assignment: group.target.get(id).map(|target| assignment(target, image)).unwrap_or_default(),
-                member_type: if member.subscription.classic.is_some() { CLASSIC } else { CONSUMER },
-            }
-        };
+    let members = group.members.iter().map(|(id, member)| describe_member(group, id, member, image));
     DescribedGroup {
         group_id: Str::from(group.group_id.as_str()),
         group_state: Str::from(group.state_name()),
         group_epoch: group.epoch,
         assignment_epoch: group.assignment_epoch,
         assignor_name: Str::from(target::assignor(group, assignors).name()),
-        members: group.members.iter().map(member).collect(),
+        members: members.collect(),
         ..Default::default()
+    }
+}
+
+fn describe_member(group: &ConsumerGroup, id: &str, member: &ConsumerGroupMember, image: &MetadataImage) -> Member {
+    let subscription = &member.subscription;
+    let current = &member.current;
+
+    let mut owned = PartitionsByTopic::new();
+    for (topic, partition) in current.assigned.keys().chain(current.revoked.keys()) {
+        owned.entry(*topic).or_default().insert(*partition);
+    }
+
+    Member {
+        member_id: Str::from(id),
+        instance_id: subscription.instance_id.as_deref().map(Str::from),
+        rack_id: subscription.rack_id.as_deref().map(Str::from),
+        member_epoch: current.epoch,
+        client_id: Str::from(subscription.client_id.as_str()),
+        client_host: Str::from(subscription.client_host.as_str()),
+        subscribed_topic_names: subscription.topics.iter().map(|name| Str::from(name.as_str())).collect(),
+        subscribed_topic_regex: Some(subscription.expression.as_deref().map_or(Str::EMPTY, Str::from)),
+        assignment: assignment(&owned, image),
+        target_assignment: group.target.get(id).map(|target| assignment(target, image)).unwrap_or_default(),
+        member_type: if subscription.classic.is_some() { CLASSIC } else { CONSUMER },
     }
 }
 

@@ -29,14 +29,8 @@ pub(super) async fn handle(
     context: &RequestContext,
     request: ConsumerGroupHeartbeatRequest,
 ) -> ApiHandlerOutcome<ConsumerGroupHeartbeatResponse> {
-    if !groups
-        .metadata
-        .node
-        .values()
-        .get(key::GROUP_COORDINATOR_REBALANCE_PROTOCOLS)
-        .iter()
-        .any(|name| name == "consumer")
-    {
+    let protocols = groups.metadata.node.values().get(key::GROUP_COORDINATOR_REBALANCE_PROTOCOLS);
+    if !protocols.iter().any(|name| name == "consumer") {
         let reason = "group.coordinator.rebalance.protocols lacks consumer: set group.protocol=classic";
         return ApiHandlerOutcome::Reply(error_response(HeartbeatError::new(ErrorCode::UNSUPPORTED_VERSION, reason)));
     }
@@ -44,10 +38,8 @@ pub(super) async fn handle(
     let names = request.subscribed_topic_names.iter().flatten();
     if !names.map(|name| AuthorizerResource::topic(name)).all(|topic| context.authorize(Operation::Describe, topic)) {
         let reason = "The client is not authorized to describe all topics that it subscribes to.";
-        return ApiHandlerOutcome::Reply(error_response(HeartbeatError::new(
-            ErrorCode::TOPIC_AUTHORIZATION_FAILED,
-            reason,
-        )));
+        let error = HeartbeatError::new(ErrorCode::TOPIC_AUTHORIZATION_FAILED, reason);
+        return ApiHandlerOutcome::Reply(error_response(error));
     }
 
     let client = (context.client_id(), context.client_host());
@@ -61,7 +53,8 @@ pub(super) async fn handle(
             shard.consumer_heartbeat(token, &heartbeat, TopicResolver { image, may_describe: &may_describe }, now)
         })
     });
-    ApiHandlerOutcome::Reply(to_client(reply.await.unwrap_or_else(|code| Err(not_written(code))), member_id))
+    let result = reply.await.unwrap_or_else(|code| Err(not_written(code)));
+    ApiHandlerOutcome::Reply(to_client(result, member_id))
 }
 
 /// Converts the request to the coordinator's heartbeat type. `fresh_id` is a random id, used if the broker must choose
@@ -72,22 +65,23 @@ pub fn to_coordinator(
     (client_id, client_host): (String, String),
     fresh_id: Uuid,
 ) -> ConsumerHeartbeat {
-    let text = |text: Option<Str>| text.map(String::from);
+    let member_id = match &*request.member_id {
+        // Version 0 clients may let the broker choose their member id.
+        "" if version == 0 && request.member_epoch == 0 => fresh_id.to_string(),
+        id => id.to_owned(),
+    };
     let partitions = |topic: TopicPartitions| topic.partitions.into_iter().map(move |index| (topic.topic_id, index));
+
     ConsumerHeartbeat {
         group_id: request.group_id.to_string(),
-        member_id: match &*request.member_id {
-            // Version 0 clients may let the broker choose their member id.
-            "" if version == 0 && request.member_epoch == 0 => fresh_id.to_string(),
-            id => id.to_owned(),
-        },
+        member_id,
         epoch: request.member_epoch,
-        instance_id: text(request.instance_id),
-        rack_id: text(request.rack_id),
+        instance_id: request.instance_id.map(String::from),
+        rack_id: request.rack_id.map(String::from),
         rebalance_timeout_ms: request.rebalance_timeout_ms,
         topics: request.subscribed_topic_names.map(|names| names.into_iter().map(String::from).collect()),
-        expression: text(request.subscribed_topic_regex),
-        assignor: text(request.server_assignor),
+        expression: request.subscribed_topic_regex.map(String::from),
+        assignor: request.server_assignor.map(String::from),
         owned: request.topic_partitions.map(|topics| topics.into_iter().flat_map(partitions).collect()),
         client_id,
         client_host,
@@ -102,17 +96,17 @@ pub fn to_client(result: ConsumerHeartbeatResult, member_id: Str) -> ConsumerGro
         Err(reason) => return error_response(reason),
     };
 
-    let topic = |(topic_id, partitions): (Uuid, std::collections::BTreeSet<i32>)| TopicPartitions {
-        topic_id,
-        partitions: partitions.into_iter().collect(),
-    };
+    let assignment = reply.assignment.map(|topics| {
+        let topics = topics
+            .into_iter()
+            .map(|(topic_id, partitions)| TopicPartitions { topic_id, partitions: partitions.into_iter().collect() });
+        Assignment { topic_partitions: topics.collect() }
+    });
     ConsumerGroupHeartbeatResponse {
         member_id: Some(member_id),
         member_epoch: reply.epoch,
         heartbeat_interval_ms: i32::try_from(reply.interval_ms).unwrap_or(i32::MAX),
-        assignment: reply
-            .assignment
-            .map(|partitions| Assignment { topic_partitions: partitions.into_iter().map(topic).collect() }),
+        assignment,
         ..Default::default()
     }
 }

@@ -183,9 +183,10 @@ impl RequestContext {
             let principal = self.connection.principal();
             let host = self.connection.peer.ip();
             let AuthorizerResource { kind, name } = resource;
-            match is_allowed {
-                true => tracing::debug!(%principal, %host, %operation, %kind, name, "operation allowed"),
-                false => tracing::info!(%principal, %host, %operation, %kind, name, "operation denied"),
+            if is_allowed {
+                tracing::debug!(%principal, %host, %operation, %kind, name, "operation allowed");
+            } else {
+                tracing::info!(%principal, %host, %operation, %kind, name, "operation denied");
             }
         }
         is_allowed

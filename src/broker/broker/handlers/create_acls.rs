@@ -25,19 +25,18 @@ pub(super) async fn handle(
     _context: &RequestContext,
     request: CreateAclsRequest,
 ) -> ControllerHandlerResult<CreateAclsResponse> {
-    let read = |creation: &AclCreation| {
+    let validate = |creation: &AclCreation| {
         let acl = check_enabled(access).and_then(|()| read(creation))?;
         plan::check_acl(&acl).map(|()| acl)
     };
-    let acls: Vec<Result<Acl, ApiError>> = request.creations.iter().map(read).collect();
+    let acls: Vec<Result<Acl, ApiError>> = request.creations.iter().map(validate).collect();
 
-    let new: Vec<Acl> = acls.iter().flatten().cloned().collect();
-    let created = match new.is_empty() {
-        true => Ok(()),
-        false => {
-            let decide = move |image: &MetadataImage| Ok(((), plan::create_acls(image, &new)));
-            access.metadata.change_for_client(decide, false).await?
-        }
+    let valid: Vec<Acl> = acls.iter().flatten().cloned().collect();
+    let created = if valid.is_empty() {
+        Ok(())
+    } else {
+        let decide = move |image: &MetadataImage| Ok(((), plan::create_acls(image, &valid)));
+        access.metadata.change_for_client(decide, false).await?
     };
 
     let results = acls.into_iter().map(|acl| match acl.and(created.clone()) {

@@ -69,7 +69,9 @@ pub(super) async fn handle(
         }
         Err(refusal) => {
             response.error_code = context.token_refused(&refusal);
-            (response.issue_timestamp_ms, response.expiry_timestamp_ms, response.max_timestamp_ms) = (-1, -1, -1);
+            response.issue_timestamp_ms = -1;
+            response.expiry_timestamp_ms = -1;
+            response.max_timestamp_ms = -1;
         }
     }
     Ok(ApiHandlerOutcome::Reply(response))

@@ -27,7 +27,9 @@ pub(super) async fn handle(
     let mut results = Vec::with_capacity(request.topics.len());
 
     let mut occurrences: HashMap<&str, usize> = HashMap::with_capacity(request.topics.len());
-    request.topics.iter().for_each(|topic| *occurrences.entry(&topic.name).or_default() += 1);
+    for topic in &request.topics {
+        *occurrences.entry(&topic.name).or_default() += 1;
+    }
 
     for topic in &request.topics {
         // A name that is listed more than once gets one result.

@@ -36,12 +36,11 @@ pub(super) async fn handle(
     let filters: Vec<Result<AclFilter, ApiError>> = request.filters.into_iter().map(read).collect();
 
     let valid: Vec<AclFilter> = filters.iter().flatten().cloned().collect();
-    let deleted = match valid.is_empty() {
-        true => Ok(Vec::new()),
-        false => {
-            let decide = move |image: &MetadataImage| Ok(plan::delete_acls(image, &valid));
-            access.metadata.change_for_client(decide, false).await?
-        }
+    let deleted = if valid.is_empty() {
+        Ok(Vec::new())
+    } else {
+        let decide = move |image: &MetadataImage| Ok(plan::delete_acls(image, &valid));
+        access.metadata.change_for_client(decide, false).await?
     };
 
     let mut deleted = deleted.map(Vec::into_iter);

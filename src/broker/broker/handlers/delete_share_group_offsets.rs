@@ -38,11 +38,10 @@ pub(super) async fn handle(
         });
     }
 
-    let topic = |(id, topic_name): (Option<_>, Str)| {
+    let responses = topics.into_iter().map(|(id, topic_name)| {
         let error_code = if id.is_some() { ErrorCode::NONE } else { ErrorCode::UNKNOWN_TOPIC_OR_PARTITION };
         let error_message = id.is_none().then(|| Str::from(error_code.message()));
         DeleteShareGroupOffsetsResponseTopic { topic_name, topic_id: id.unwrap_or_default(), error_code, error_message }
-    };
-    let responses = topics.into_iter().map(topic).collect();
-    ApiHandlerOutcome::Reply(DeleteShareGroupOffsetsResponse { responses, ..Default::default() })
+    });
+    ApiHandlerOutcome::Reply(DeleteShareGroupOffsetsResponse { responses: responses.collect(), ..Default::default() })
 }

@@ -36,12 +36,11 @@ pub(super) async fn handle(
 
     let entries = metadata.read(|image| {
         let selected = image.quotas().entities().filter(|(entity, _)| selects(&request, entity));
-        let entry = |(entity, values): (&QuotaEntity, _)| EntryData { entity: describe(entity), values };
-        let selected = selected.map(|(entity, values)| {
+        let entries = selected.map(|(entity, values)| {
             let values = values.map(|(key, value)| ValueData { key: Str::from(key), value }).collect();
-            entry((entity, values))
+            EntryData { entity: describe(entity), values }
         });
-        selected.collect()
+        entries.collect()
     });
     ApiHandlerOutcome::Reply(DescribeClientQuotasResponse { entries: Some(entries), ..Default::default() })
 }

@@ -54,25 +54,8 @@ pub(super) async fn handle(
         });
     }
 
-    let broker: &Arc<Broker> = context.part();
-    if served == CONTROLLERS
-        && request.include_health
-        && context.may(Operation::ClusterAction, AuthorizerResource::CLUSTER)
-    {
-        // Return the health alone, because listing the voters would block on a hung disk.
-        let health = vec![broker.health()];
-        return ApiHandlerOutcome::Reply(DescribeClusterResponse {
-            endpoint_type: CONTROLLERS,
-            health,
-            ..Default::default()
-        });
-    }
-    if served == CONTROLLERS && !context.authorize(Operation::Alter, AuthorizerResource::CLUSTER) {
-        let error_code = ErrorCode::CLUSTER_AUTHORIZATION_FAILED;
-        return ApiHandlerOutcome::Reply(DescribeClusterResponse { error_code, ..Default::default() });
-    }
     if served == CONTROLLERS {
-        return ApiHandlerOutcome::Reply(controllers(partitions));
+        return ApiHandlerOutcome::Reply(respond_as_controller(partitions, context, request.include_health));
     }
 
     let with_fenced = context.version >= 2 && request.include_fenced_brokers;
@@ -93,6 +76,7 @@ pub(super) async fn handle(
 
     let mut reports = Vec::new();
     if request.include_health && context.may(Operation::Describe, AuthorizerResource::CLUSTER) {
+        let broker: &Arc<Broker> = context.part();
         reports.push(broker.health());
         if with_fenced {
             let request =
@@ -110,6 +94,28 @@ pub(super) async fn handle(
             .operations(AuthorizerResource::CLUSTER, request.include_cluster_authorized_operations),
         ..Default::default()
     })
+}
+
+/// Responds on a controller listener, with either this node's health or the voters.
+fn respond_as_controller(
+    partitions: &LocalPartitions,
+    context: &RequestContext,
+    include_health: bool,
+) -> DescribeClusterResponse {
+    if include_health && context.may(Operation::ClusterAction, AuthorizerResource::CLUSTER) {
+        // Return the health alone, because listing the voters would block on a hung disk.
+        let broker: &Arc<Broker> = context.part();
+        return DescribeClusterResponse {
+            endpoint_type: CONTROLLERS,
+            health: vec![broker.health()],
+            ..Default::default()
+        };
+    }
+
+    if !context.authorize(Operation::Alter, AuthorizerResource::CLUSTER) {
+        return DescribeClusterResponse { error_code: ErrorCode::CLUSTER_AUTHORIZATION_FAILED, ..Default::default() };
+    }
+    controllers(partitions)
 }
 
 /// Returns the voters and their leader.

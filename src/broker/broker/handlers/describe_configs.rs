@@ -152,8 +152,9 @@ fn foreign(metadata: &ClusterMetadata, resource: &DescribeConfigsResource) -> Ve
 /// Replaces a broker config's value with the cluster-wide dynamic default. Returns `None` if there is no such default.
 fn cluster_default(mut config: DescribedConfig) -> Option<DescribedConfig> {
     config.synonyms.retain(|synonym| synonym.source == ConfigSource::DynamicDefaultBroker);
-    let set = config.synonyms.first()?;
-    (config.value, config.source) = (set.value.clone(), set.source);
+    let default = config.synonyms.first()?;
+    config.value = default.value.clone();
+    config.source = default.source;
     Some(config)
 }
 

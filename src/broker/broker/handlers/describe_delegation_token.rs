@@ -38,11 +38,10 @@ pub(super) async fn handle(
         }
     };
 
-    let owners = request.owners.map(|owners| {
+    let owners: Option<Vec<Principal>> = request.owners.map(|owners| {
         let owners = owners.into_iter();
         owners.map(|owner| Principal { kind: owner.principal_type.into(), name: owner.principal_name.into() }).collect()
     });
-    let owners: Option<Vec<Principal>> = owners;
     let is_requested = |token: &DelegationToken| {
         owners.as_ref().is_none_or(|owners| owners.iter().any(|owner| token.is_owner_or_renewer(owner)))
     };

@@ -41,27 +41,24 @@ pub(super) async fn handle(
         let mut results = Vec::with_capacity(indexes.len());
         for index in indexes {
             // A partition that this broker does not host is skipped, as in Apache Kafka.
-            if let Ok(found) = partitions.find(&name, index).await {
-                let remote_size = match partitions.remote_segments.as_ref().zip(deadline).filter(|_| found.is_leader())
-                {
-                    Some((remote_segments, deadline)) => {
-                        remote_segments.remote_size(&found, deadline).await.unwrap_or(-1)
-                    }
-                    None => 0,
-                };
-                results.push(DescribeLogDirsPartition {
-                    partition_index: index,
-                    partition_size: found.size() as i64,
-                    offset_lag: 0,
-                    remote_size,
-                    table_lag_ms: broker
-                        .tables()
-                        .and_then(|tables| tables.lag_ms(found.topic_id()))
-                        .filter(|_| index == 0)
-                        .unwrap_or(-1),
-                    ..Default::default()
-                });
-            }
+            let Ok(partition) = partitions.find(&name, index).await else { continue };
+
+            let remote_size = match partitions.remote_segments.as_ref().zip(deadline) {
+                Some((remote_segments, deadline)) if partition.is_leader() => {
+                    remote_segments.remote_size(&partition, deadline).await.unwrap_or(-1)
+                }
+                _ => 0,
+            };
+            let table_lag_ms = broker.tables().and_then(|tables| tables.lag_ms(partition.topic_id()));
+
+            results.push(DescribeLogDirsPartition {
+                partition_index: index,
+                partition_size: partition.size() as i64,
+                offset_lag: 0,
+                remote_size,
+                table_lag_ms: table_lag_ms.filter(|_| index == 0).unwrap_or(-1),
+                ..Default::default()
+            });
         }
 
         if !results.is_empty() {

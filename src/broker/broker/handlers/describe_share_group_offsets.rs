@@ -59,14 +59,17 @@ async fn describe(
 
     let group_id = group.group_id;
     let known = groups.read(&group_id, |shard| shard.share_group(&group_id).map(|group| group.states.clone())).await;
-    let error_code = match &known {
-        Ok(Some(_)) => ErrorCode::NONE,
-        Ok(None) => ErrorCode::GROUP_ID_NOT_FOUND,
-        Err(code) => *code,
-    };
-    let Ok(Some(states)) = known else {
-        let error_message = Some(Str::from(error_code.message()));
-        return DescribeShareGroupOffsetsResponseGroup { group_id, error_code, error_message, ..Default::default() };
+    let states = match known.and_then(|states| states.ok_or(ErrorCode::GROUP_ID_NOT_FOUND)) {
+        Ok(states) => states,
+        Err(error_code) => {
+            let error_message = Some(Str::from(error_code.message()));
+            return DescribeShareGroupOffsetsResponseGroup {
+                group_id,
+                error_code,
+                error_message,
+                ..Default::default()
+            };
+        }
     };
 
     let id_of = |name: &str| groups.metadata.read(|image| image.topic(name).map(|topic| topic.id));

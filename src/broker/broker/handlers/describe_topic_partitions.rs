@@ -30,9 +30,10 @@ pub(super) async fn handle(
     request: DescribeTopicPartitionsRequest,
 ) -> ApiHandlerOutcome<DescribeTopicPartitionsResponse> {
     let is_for_all = request.topics.is_empty();
-    let mut names: Vec<Str> = match is_for_all {
-        true => metadata.read(|image| image.topics().map(|topic| Str::from(topic.name.as_str())).collect()),
-        false => request.topics.into_iter().map(|topic| topic.name).collect(),
+    let mut names: Vec<Str> = if is_for_all {
+        metadata.read(|image| image.topics().map(|topic| Str::from(topic.name.as_str())).collect())
+    } else {
+        request.topics.into_iter().map(|topic| topic.name).collect()
     };
     if is_for_all {
         names.retain(|name| context.may(Operation::Describe, AuthorizerResource::topic(name)));
@@ -44,9 +45,8 @@ pub(super) async fn handle(
         Some(cursor) => (cursor.topic_name.clone(), cursor.partition_index),
         None => (Str::default(), 0),
     };
-    let mut remaining = request
-        .response_partition_limit
-        .clamp(1, metadata.node.values().get(key::MAX_REQUEST_PARTITION_SIZE_LIMIT).max(1));
+    let max_partitions = metadata.node.values().get(key::MAX_REQUEST_PARTITION_SIZE_LIMIT).max(1);
+    let mut remaining = request.response_partition_limit.clamp(1, max_partitions);
 
     let mut topics = Vec::new();
     let mut next_cursor = None;
@@ -58,24 +58,14 @@ pub(super) async fn handle(
         }
 
         if !is_for_all && !context.authorize(Operation::Describe, AuthorizerResource::topic(&name)) {
-            topics.push(DescribeTopicPartitionsResponseTopic {
-                error_code: ErrorCode::TOPIC_AUTHORIZATION_FAILED,
-                is_internal: topic_name::is_internal(&name),
-                name: Some(name),
-                ..Default::default()
-            });
+            topics.push(topic_error(name, ErrorCode::TOPIC_AUTHORIZATION_FAILED));
             continue;
         }
 
         let found =
             metadata.read(|image| image.topic(&name).map(|topic| describe(image, topic, first_index, remaining)));
         let Some((mut topic, has_more)) = found else {
-            topics.push(DescribeTopicPartitionsResponseTopic {
-                error_code: ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
-                is_internal: topic_name::is_internal(&name),
-                name: Some(name),
-                ..Default::default()
-            });
+            topics.push(topic_error(name, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
             continue;
         };
 
@@ -89,6 +79,15 @@ pub(super) async fn handle(
         remaining -= count;
     }
     ApiHandlerOutcome::Reply(DescribeTopicPartitionsResponse { topics, next_cursor, ..Default::default() })
+}
+
+fn topic_error(name: Str, error_code: ErrorCode) -> DescribeTopicPartitionsResponseTopic {
+    DescribeTopicPartitionsResponseTopic {
+        error_code,
+        is_internal: topic_name::is_internal(&name),
+        name: Some(name),
+        ..Default::default()
+    }
 }
 
 /// Returns at most `limit` partitions of a topic, starting at index `from`, and whether there are more.

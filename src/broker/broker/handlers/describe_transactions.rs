@@ -25,29 +25,35 @@ pub(super) async fn handle(
 ) -> ApiHandlerOutcome<DescribeTransactionsResponse> {
     let mut states = Vec::with_capacity(request.transactional_ids.len());
     for transactional_id in request.transactional_ids {
-        let described = match () {
-            () if transactional_id.is_empty() => Err(ErrorCode::INVALID_REQUEST),
-            () if !context.authorize(Operation::Describe, AuthorizerResource::transactional_id(&transactional_id)) => {
-                Err(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
-            }
-            () => transactions.read(&transactional_id, |shard| shard.describe(&transactional_id)).await,
+        let resource = AuthorizerResource::transactional_id(&transactional_id);
+        let described = if transactional_id.is_empty() {
+            Err(ErrorCode::INVALID_REQUEST)
+        } else if !context.authorize(Operation::Describe, resource) {
+            Err(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
+        } else {
+            transactions.read(&transactional_id, |shard| shard.describe(&transactional_id)).await
         };
-        states.push(match described.and_then(|found| found.ok_or(ErrorCode::TRANSACTIONAL_ID_NOT_FOUND)) {
-            Err(error_code) => TransactionState { error_code, transactional_id, ..Default::default() },
-            Ok(found) => {
-                TransactionState {
-                    error_code: ErrorCode::NONE,
-                    transactional_id,
-                    transaction_state: Str::from_static(found.state.name()),
-                    transaction_timeout_ms: found.timeout_ms,
-                    transaction_start_time_ms: found.started,
-                    producer_id: found.producer.id,
-                    producer_epoch: found.producer.epoch,
-                    topics: topics(found.partitions.into_iter().filter(|partition| {
-                        context.may(Operation::Describe, AuthorizerResource::topic(&partition.topic))
-                    })),
-                }
+        let transaction = match described.and_then(|found| found.ok_or(ErrorCode::TRANSACTIONAL_ID_NOT_FOUND)) {
+            Ok(transaction) => transaction,
+            Err(error_code) => {
+                states.push(TransactionState { error_code, transactional_id, ..Default::default() });
+                continue;
             }
+        };
+
+        let visible_partitions = transaction
+            .partitions
+            .into_iter()
+            .filter(|partition| context.may(Operation::Describe, AuthorizerResource::topic(&partition.topic)));
+        states.push(TransactionState {
+            error_code: ErrorCode::NONE,
+            transactional_id,
+            transaction_state: Str::from_static(transaction.state.name()),
+            transaction_timeout_ms: transaction.timeout_ms,
+            transaction_start_time_ms: transaction.started,
+            producer_id: transaction.producer.id,
+            producer_epoch: transaction.producer.epoch,
+            topics: topics(visible_partitions),
         });
     }
     ApiHandlerOutcome::Reply(DescribeTransactionsResponse { transaction_states: states, ..Default::default() })

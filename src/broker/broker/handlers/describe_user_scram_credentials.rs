@@ -33,7 +33,9 @@ pub(super) async fn handle(
 
     let names: Vec<String> = request.users.iter().flatten().map(|user| user.name.to_string()).collect();
     let mut occurrences: BTreeMap<&str, usize> = BTreeMap::new();
-    names.iter().for_each(|name| *occurrences.entry(name).or_default() += 1);
+    for name in &names {
+        *occurrences.entry(name).or_default() += 1;
+    }
 
     let users = if names.is_empty() { credentials.keys().cloned().collect() } else { names.clone() };
     let mut results: Vec<DescribeUserScramCredentialsResult> = Vec::with_capacity(users.len());
@@ -42,7 +44,7 @@ pub(super) async fn handle(
             continue;
         }
 
-        let (error_code, message) = if occurrences.get(user.as_str()).is_some_and(|occurrences| *occurrences > 1) {
+        let (error_code, message) = if occurrences.get(user.as_str()).is_some_and(|count| *count > 1) {
             let description =
                 format!("Cannot describe SCRAM credentials for the same user twice in a single request: {user}");
             (ErrorCode::DUPLICATE_RESOURCE, Some(description))

@@ -34,8 +34,8 @@ pub(super) fn check(
     request: &mut dyn AnyMessage,
 ) -> Result<(), DynApiHandlerOutcome> {
     let is_disabled = |name| context.part::<ClusterMetadata>().read(|image| plan::served_level(image, name)) == 0;
-    match required_feature(api).is_some_and(is_disabled) {
-        true => Err(permissions::refuse(context, api, request, ErrorCode::UNSUPPORTED_VERSION)),
-        false => Ok(()),
+    if required_feature(api).is_some_and(is_disabled) {
+        return Err(permissions::refuse(context, api, request, ErrorCode::UNSUPPORTED_VERSION));
     }
+    Ok(())
 }

@@ -226,12 +226,12 @@ fn examine_partition(
         read_committed: false,
     };
 
-    let fetched = match noted.insert(entry.key) {
-        false => partition.fetch_again_as_replica(replica.node, read_params),
-        true => {
-            let replica = FetchRequestReplicaState { log_start_offset: target.log_start_offset, ..replica };
-            partition.fetch_as_replica(replica, read_params, requested_at)
-        }
+    let is_first_read = noted.insert(entry.key);
+    let fetched = if is_first_read {
+        let replica = FetchRequestReplicaState { log_start_offset: target.log_start_offset, ..replica };
+        partition.fetch_as_replica(replica, read_params, requested_at)
+    } else {
+        partition.fetch_again_as_replica(replica.node, read_params)
     };
 
     let is_in_sync = fetched.as_ref().is_ok_and(|fetched| fetched.is_in_sync);

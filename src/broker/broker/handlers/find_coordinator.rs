@@ -46,15 +46,7 @@ pub(super) async fn handle(
         }
         if request.key_type == SHARE_STATE.key_type && SharePartitionKey::parse(&key).is_none() {
             let message = Str::from_static("The key of a share partition must be GROUP:TOPIC_ID:PARTITION.");
-            let error_code = ErrorCode::INVALID_REQUEST;
-            return Coordinator {
-                key,
-                node_id: -1,
-                port: -1,
-                error_code,
-                error_message: Some(message),
-                ..Default::default()
-            };
+            return no_coordinator(key, ErrorCode::INVALID_REQUEST, message);
         }
 
         if request.key_type == OFFSETS.key_type {
@@ -67,10 +59,7 @@ pub(super) async fn handle(
         };
         match topic.clone().and_then(find) {
             Ok((node_id, host, port)) => Coordinator { key, node_id, host, port, ..Default::default() },
-            Err((error_code, message)) => {
-                let error_message = Some(message);
-                Coordinator { key, node_id: -1, port: -1, error_code, error_message, ..Default::default() }
-            }
+            Err((error_code, message)) => no_coordinator(key, error_code, message),
         }
     });
 
@@ -85,6 +74,10 @@ pub(super) async fn handle(
     ApiHandlerOutcome::Reply(response)
 }
 
+fn no_coordinator(key: Str, error_code: ErrorCode, message: Str) -> Coordinator {
+    Coordinator { key, node_id: -1, port: -1, error_code, error_message: Some(message), ..Default::default() }
+}
+
 /// Checks that the client may look up the coordinator of `key`.
 fn authorize(context: &RequestContext, key_type: i8, key: &str) -> Result<(), (ErrorCode, Str)> {
     let (operation, resource, code) = match key_type {
@@ -96,10 +89,7 @@ fn authorize(context: &RequestContext, key_type: i8, key: &str) -> Result<(), (E
         _ => (Operation::ClusterAction, AuthorizerResource::CLUSTER, ErrorCode::CLUSTER_AUTHORIZATION_FAILED),
     };
 
-    match context.authorize(operation, resource) {
-        true => Ok(()),
-        false => Err(with_message(code)),
-    }
+    if context.authorize(operation, resource) { Ok(()) } else { Err(with_message(code)) }
 }
 
 /// Returns an error code with its default message.

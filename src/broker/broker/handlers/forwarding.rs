@@ -60,21 +60,8 @@ pub(super) async fn forward(
     attempts: &mut u32,
 ) -> ResponseAction {
     let timeout = broker.node.request_timeout();
-    let address = match connection.peer.ip() {
-        std::net::IpAddr::V4(address) => Bytes::copy_from_slice(&address.octets()),
-        std::net::IpAddr::V6(address) => Bytes::copy_from_slice(&address.octets()),
-    };
-    let principal = connection.principal();
-    let principal = PrincipalData {
-        kind: Str::from(principal.kind.as_str()),
-        name: Str::from(principal.name.as_str()),
-        token_authenticated: connection.is_delegated(),
-    };
-    let envelope = EnvelopeRequest {
-        request_data: frame.clone(),
-        request_principal: principal.to_bytes_with_version(0).ok(),
-        client_host_address: address,
-    };
+    let envelope = envelope_for(connection, frame.clone());
+
     let forwarding = async {
         loop {
             *attempts += u32::from(broker.metadata.is_active_controller());
@@ -87,10 +74,8 @@ pub(super) async fn forward(
                 Ok(response) => match (response.error_code, response.response_data) {
                     (ErrorCode::NONE, Some(reply)) => {
                         // The controller charges the client's quota, but only this broker can mute the connection.
-                        let pause = match broker.access.has_quotas() {
-                            true => throttled::read(&frame, &reply),
-                            false => Duration::ZERO,
-                        };
+                        let pause =
+                            if broker.access.has_quotas() { throttled::read(&frame, &reply) } else { Duration::ZERO };
                         return match pause {
                             Duration::ZERO => ResponseAction::Send(Frame::sized(reply)),
                             pause => ResponseAction::Mute(Some(Frame::sized(reply)), pause),
@@ -109,5 +94,26 @@ pub(super) async fn forward(
         reply = forwarding => reply,
         () = broker.node.socket_clock.sleep(timeout) => ResponseAction::Close("no controller responded within request.timeout.ms".into()),
         () = broker.node.shutdown.begun() => ResponseAction::Close("the broker is stopping".to_owned()),
+    }
+}
+
+/// Wraps a client's request together with the client's address and principal.
+fn envelope_for(connection: &Connection, frame: Bytes) -> EnvelopeRequest {
+    let address = match connection.peer.ip() {
+        std::net::IpAddr::V4(address) => Bytes::copy_from_slice(&address.octets()),
+        std::net::IpAddr::V6(address) => Bytes::copy_from_slice(&address.octets()),
+    };
+
+    let principal = connection.principal();
+    let principal = PrincipalData {
+        kind: Str::from(principal.kind.as_str()),
+        name: Str::from(principal.name.as_str()),
+        token_authenticated: connection.is_delegated(),
+    };
+
+    EnvelopeRequest {
+        request_data: frame,
+        request_principal: principal.to_bytes_with_version(0).ok(),
+        client_host_address: address,
     }
 }

@@ -26,22 +26,23 @@ pub(super) async fn find<G>(
             continue;
         }
 
-        let group =
-            match groups.read(&group_id, |shard| get_group(shard, &group_id).ok_or(shard.has_group(&group_id))).await {
-                Err(error) => Err((error, None)),
-                Ok(Err(exists)) => {
-                    let message = match exists {
-                        true => format!("Group {group_id} is not a {kind} group."),
-                        false => format!("Group {group_id} not found."),
-                    };
-                    Err((ErrorCode::GROUP_ID_NOT_FOUND, Some(Str::from(message))))
-                }
-                Ok(Ok(group)) if !may_describe_topics(&group) => {
-                    let message = "The group has topics that the client is not authorized to describe.";
-                    Err((ErrorCode::TOPIC_AUTHORIZATION_FAILED, Some(Str::from_static(message))))
-                }
-                Ok(Ok(group)) => Ok(group),
-            };
+        let lookup = groups.read(&group_id, |shard| get_group(shard, &group_id).ok_or(shard.has_group(&group_id)));
+        let group = match lookup.await {
+            Err(error) => Err((error, None)),
+            Ok(Err(exists)) => {
+                let message = if exists {
+                    format!("Group {group_id} is not a {kind} group.")
+                } else {
+                    format!("Group {group_id} not found.")
+                };
+                Err((ErrorCode::GROUP_ID_NOT_FOUND, Some(Str::from(message))))
+            }
+            Ok(Ok(group)) if !may_describe_topics(&group) => {
+                let message = "The group has topics that the client is not authorized to describe.";
+                Err((ErrorCode::TOPIC_AUTHORIZATION_FAILED, Some(Str::from_static(message))))
+            }
+            Ok(Ok(group)) => Ok(group),
+        };
         found.push((group_id, group));
     }
     found

@@ -95,11 +95,10 @@ fn levels(changes: Vec<(String, AlterConfigOp)>) -> Result<Vec<(String, Option<L
         }
 
         if !loggers.contains_key(&logger) {
-            let message = match loggers.is_empty() {
-                true => "the levels cannot change here, because the program that started this broker sets \
-                         them"
-                    .to_owned(),
-                false => format!("there is no logger {logger}: DescribeConfigs lists all of them"),
+            let message = if loggers.is_empty() {
+                "the levels cannot change here, because the program that started this broker sets them".to_owned()
+            } else {
+                format!("there is no logger {logger}: DescribeConfigs lists all of them")
             };
             return refuse(ErrorCode::INVALID_CONFIG, message);
         }
@@ -133,13 +132,12 @@ fn changes(
     for config in &resource.configs {
         config_references::authorize_change(context, &config.name, config.value.as_deref())?;
 
-        let value = || {
-            let message = || format!("{} of '{}' has no value", config.name, resource.resource_name);
-            config
-                .value
-                .as_ref()
-                .map(Str::to_string)
-                .ok_or_else(|| ApiError::new(ErrorCode::INVALID_REQUEST, message()))
+        let value = || match &config.value {
+            Some(value) => Ok(value.to_string()),
+            None => {
+                let message = format!("{} of '{}' has no value", config.name, resource.resource_name);
+                Err(ApiError::new(ErrorCode::INVALID_REQUEST, message))
+            }
         };
 
         let change = match config.config_operation {

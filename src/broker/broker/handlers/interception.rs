@@ -95,10 +95,7 @@ impl InterceptedRequest {
         let connection = self.connection.clone();
         let stopping = || ResponseAction::Close("the broker stops while a fault holds a request".to_owned());
 
-        let turn = match connection.was_held.load(Ordering::Relaxed) {
-            true => Some(connection.held.lock().await),
-            false => None,
-        };
+        let turn = if connection.was_held.load(Ordering::Relaxed) { Some(connection.held.lock().await) } else { None };
         if turn.is_some() && broker.node.shutdown.unless_begun(self.until_released()).await.is_none() {
             return stopping();
         }

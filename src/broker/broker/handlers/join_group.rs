@@ -40,12 +40,11 @@ pub fn to_coordinator(
     (client_id, client_host): (String, String),
     fresh_id: Uuid,
 ) -> ClassicJoinRequest {
-    let protocol =
-        |protocol: strandline_protocol::messages::join_group::JoinGroupRequestProtocol| ClassicMemberProtocol {
-            name: protocol.name.to_string(),
-            // Copy the metadata: it lives as long as the member, and a slice would keep the whole frame alive.
-            metadata: Bytes::copy_from_slice(&protocol.metadata),
-        };
+    let protocols = request.protocols.into_iter().map(|protocol| ClassicMemberProtocol {
+        name: protocol.name.to_string(),
+        // Copy the metadata: it lives as long as the member, and a slice would keep the whole frame alive.
+        metadata: Bytes::copy_from_slice(&protocol.metadata),
+    });
 
     ClassicJoinRequest {
         group_id: request.group_id.to_string(),
@@ -56,7 +55,7 @@ pub fn to_coordinator(
         session_timeout_ms: request.session_timeout_ms,
         rebalance_timeout_ms: request.rebalance_timeout_ms,
         protocol_type: request.protocol_type.to_string(),
-        protocols: request.protocols.into_iter().map(protocol).collect(),
+        protocols: protocols.collect(),
         reason: request.reason.map(String::from),
         fresh_id,
         requires_known_member_id: version >= 4,
@@ -71,6 +70,12 @@ pub fn to_client(reply: JoinGroupReply, version: i16) -> JoinGroupResponse {
         (None, ..7) => Some(Str::default()),
         (name, _) => name.map(Str::from),
     };
+    let members = reply.members.into_iter().map(|member| JoinGroupResponseMember {
+        member_id: Str::from(member.member_id),
+        group_instance_id: member.group_instance_id.map(Str::from),
+        metadata: member.metadata,
+    });
+
     JoinGroupResponse {
         error_code: reply.error,
         generation_id: reply.generation_id,
@@ -79,15 +84,7 @@ pub fn to_client(reply: JoinGroupReply, version: i16) -> JoinGroupResponse {
         leader: Str::from(reply.leader),
         skip_assignment: reply.skip_assignment,
         member_id: Str::from(reply.member_id),
-        members: reply
-            .members
-            .into_iter()
-            .map(|member| JoinGroupResponseMember {
-                member_id: Str::from(member.member_id),
-                group_instance_id: member.group_instance_id.map(Str::from),
-                metadata: member.metadata,
-            })
-            .collect(),
+        members: members.collect(),
         ..Default::default()
     }
 }

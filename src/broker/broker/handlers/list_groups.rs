@@ -20,9 +20,8 @@ pub(super) async fn handle(
     context: &RequestContext,
     request: ListGroupsRequest,
 ) -> ApiHandlerOutcome<ListGroupsResponse> {
-    let words = |words: Vec<Str>| words.into_iter().map(String::from).collect::<Vec<_>>();
-    let states = words(request.states_filter);
-    let types = words(request.types_filter);
+    let states: Vec<String> = request.states_filter.into_iter().map(String::from).collect();
+    let types: Vec<String> = request.types_filter.into_iter().map(String::from).collect();
     let listed = match groups.list(&states, &types).await {
         Ok(listed) => listed,
         Err(error_code) => return ApiHandlerOutcome::Reply(ListGroupsResponse { error_code, ..Default::default() }),

@@ -93,15 +93,8 @@ pub(super) async fn handle(
                 if !seen.insert((topic.name.clone(), topic.topic_id)) {
                     continue;
                 }
-                described.push(
-                    describe_or_create_topic(
-                        to_controller,
-                        topic,
-                        request.allow_auto_topic_creation || context.version < 4,
-                        context,
-                    )
-                    .await,
-                );
+                let may_create = request.allow_auto_topic_creation || context.version < 4;
+                described.push(describe_or_create_topic(to_controller, topic, may_create, context).await);
             }
             described
         }
@@ -194,31 +187,11 @@ async fn describe_or_create_topic(
     may_create: bool,
     context: &RequestContext,
 ) -> MetadataResponseTopic {
-    let refuse = |requested: MetadataRequestTopic, code: ErrorCode| MetadataResponseTopic {
-        error_code: code,
-        is_internal: requested.name.as_deref().is_some_and(topic_name::is_internal),
-        name: requested.name,
-        topic_id: requested.topic_id,
-        ..Default::default()
-    };
-
     let metadata = &to_controller.metadata;
     // If a request identifies a topic by id, the Java client sends an empty name, and others send null.
     let by_name = requested.topic_id == Uuid::ZERO;
     let Some(name) = requested.name.clone().filter(|_| by_name) else {
-        let found =
-            metadata.read(|image| image.topic_by_id(requested.topic_id).map(|topic| describe(image, topic, context)));
-        let found = found.unwrap_or_else(|| refuse(requested, ErrorCode::UNKNOWN_TOPIC_ID));
-        let is_denied = found.error_code != ErrorCode::UNKNOWN_TOPIC_ID
-            && !context
-                .authorize(Operation::Describe, AuthorizerResource::topic(found.name.as_deref().unwrap_or_default()));
-        if is_denied {
-            let error_code = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
-            // Before version 12 the name may not be null.
-            let name = (context.version < 12).then(Str::default);
-            return MetadataResponseTopic { error_code, name, topic_id: found.topic_id, ..Default::default() };
-        }
-        return found;
+        return describe_by_id(metadata, requested, context);
     };
 
     // The response does not reveal whether the topic exists.
@@ -261,14 +234,43 @@ async fn describe_or_create_topic(
     }
 
     if !to_controller.node.values().get(AUTO_CREATE_TOPICS_WAIT) {
-        let (mut hidden_topics, now) = (to_controller.hidden_topics.lock(), now());
+        let mut hidden_topics = to_controller.hidden_topics.lock();
+        let now = now();
         hidden_topics.retain(|_, until| now < *until);
         hidden_topics.insert(name, now + NEW_TOPIC_HIDDEN_FOR);
         return refuse(requested, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     }
 
-    let made = find(metadata, &name, context);
-    made.unwrap_or_else(|| refuse(requested, ErrorCode::LEADER_NOT_AVAILABLE))
+    find(metadata, &name, context).unwrap_or_else(|| refuse(requested, ErrorCode::LEADER_NOT_AVAILABLE))
+}
+
+fn describe_by_id(
+    metadata: &ClusterMetadata,
+    requested: MetadataRequestTopic,
+    context: &RequestContext,
+) -> MetadataResponseTopic {
+    let found =
+        metadata.read(|image| image.topic_by_id(requested.topic_id).map(|topic| describe(image, topic, context)));
+    let Some(topic) = found else { return refuse(requested, ErrorCode::UNKNOWN_TOPIC_ID) };
+
+    let resource = AuthorizerResource::topic(topic.name.as_deref().unwrap_or_default());
+    if !context.authorize(Operation::Describe, resource) {
+        let error_code = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
+        // Before version 12 the name may not be null.
+        let name = (context.version < 12).then(Str::default);
+        return MetadataResponseTopic { error_code, name, topic_id: topic.topic_id, ..Default::default() };
+    }
+    topic
+}
+
+fn refuse(requested: MetadataRequestTopic, error_code: ErrorCode) -> MetadataResponseTopic {
+    MetadataResponseTopic {
+        error_code,
+        is_internal: requested.name.as_deref().is_some_and(topic_name::is_internal),
+        name: requested.name,
+        topic_id: requested.topic_id,
+        ..Default::default()
+    }
 }
 
 fn find(metadata: &ClusterMetadata, name: &str, context: &RequestContext) -> Option<MetadataResponseTopic> {
@@ -288,7 +290,7 @@ fn describe(image: &MetadataImage, topic: &TopicImage, context: &RequestContext)
         Some(_) => ErrorCode::LISTENER_NOT_FOUND,
     };
 
-    let partition = |(index, partition): (i32, &PartitionImage)| {
+    let describe_partition = |(index, partition): (i32, &PartitionImage)| {
         let leader = stale_leader::referred_leader(context, (topic.id, index), partition).unwrap_or(partition.leader);
         MetadataResponsePartition {
             partition_index: index,
@@ -305,7 +307,7 @@ fn describe(image: &MetadataImage, topic: &TopicImage, context: &RequestContext)
         name: Some(Str::from(topic.name.as_str())),
         topic_id: topic.id,
         is_internal: topic_name::is_internal(&topic.name),
-        partitions: (0..).zip(&topic.partitions).map(partition).collect(),
+        partitions: (0..).zip(&topic.partitions).map(describe_partition).collect(),
         ..Default::default()
     }
 }

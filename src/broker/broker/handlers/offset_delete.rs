@@ -46,11 +46,11 @@ pub(super) async fn handle(
         topics.clear();
     }
 
-    let partition = |(index, error_code)| OffsetDeleteResponsePartition { partition_index: index, error_code };
-    let topic = |(name, partitions): (String, Vec<(i32, ErrorCode)>)| OffsetDeleteResponseTopic {
-        name: Str::from(name),
-        partitions: partitions.into_iter().map(partition).collect(),
-    };
-    let topics = topics.into_iter().map(topic).collect();
-    ApiHandlerOutcome::Reply(OffsetDeleteResponse { error_code, topics, ..Default::default() })
+    let topics = topics.into_iter().map(|(name, results): (String, Vec<(i32, ErrorCode)>)| {
+        let partitions = results
+            .into_iter()
+            .map(|(partition_index, error_code)| OffsetDeleteResponsePartition { partition_index, error_code });
+        OffsetDeleteResponseTopic { name: Str::from(name), partitions: partitions.collect() }
+    });
+    ApiHandlerOutcome::Reply(OffsetDeleteResponse { error_code, topics: topics.collect(), ..Default::default() })
 }

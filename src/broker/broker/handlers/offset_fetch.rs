@@ -55,53 +55,46 @@ async fn one_group(
 
     let may_describe = |name: &str| context.may(Operation::Describe, AuthorizerResource::topic(name));
     let is_for_all = request.topics.is_none();
-    let (named, denied) =
-        request.topics.take().unwrap_or_default().into_iter().partition(|topic| may_describe(&topic.name));
-    request.topics = (!is_for_all).then_some(named);
-    let denied: Vec<OffsetFetchRequestTopic> = denied;
-    let denied = denied.into_iter().map(|topic| OffsetFetchResponseTopic {
-        name: topic.name,
-        partitions: topic
-            .partition_indexes
-            .into_iter()
-            .map(|partition_index| OffsetFetchResponsePartition {
-                partition_index,
-                metadata: Some(Str::default()),
-                error_code: ErrorCode::TOPIC_AUTHORIZATION_FAILED,
-                ..Default::default()
-            })
-            .collect(),
-    });
-    let named = |topics: Vec<OffsetFetchRequestTopic>| {
-        let topics = topics.into_iter().map(|topic| (topic.name.to_string(), Uuid::ZERO, topic.partition_indexes));
+    let requested = request.topics.take().unwrap_or_default();
+    let (allowed, denied): (Vec<_>, Vec<_>) = requested.into_iter().partition(|topic| may_describe(&topic.name));
+    let selection = if is_for_all {
+        OffsetFetchSelection::All
+    } else {
+        let topics = allowed.into_iter().map(|topic| (topic.name.to_string(), Uuid::ZERO, topic.partition_indexes));
         OffsetFetchSelection::Named(topics.collect())
     };
-    let topics = request.topics.map_or(OffsetFetchSelection::All, named);
+
     let group_id = &request.group_id;
     let require_stable = request.require_stable;
-    match groups.read(group_id, |shard| fetch(shard, group_id, &topics, require_stable)).await {
-        Err(error_code) => OffsetFetchResponse { error_code, ..Default::default() },
-        Ok(fetched) => {
-            let fetched = fetched.into_iter().filter(|(name, _)| may_describe(name));
-            let topics = fetched.map(|(name, partitions)| OffsetFetchResponseTopic {
-                name: Str::from(name),
-                partitions: partitions
-                    .into_iter()
-                    .map(|(index, offset)| {
-                        let (committed_offset, committed_leader_epoch, metadata, error_code) = response_fields(offset);
-                        OffsetFetchResponsePartition {
-                            partition_index: index,
-                            committed_offset,
-                            committed_leader_epoch,
-                            metadata,
-                            error_code,
-                        }
-                    })
-                    .collect(),
-            });
-            OffsetFetchResponse { topics: topics.chain(denied).collect(), ..Default::default() }
-        }
-    }
+    let fetched = match groups.read(group_id, |shard| fetch(shard, group_id, &selection, require_stable)).await {
+        Ok(fetched) => fetched,
+        Err(error_code) => return OffsetFetchResponse { error_code, ..Default::default() },
+    };
+
+    let visible = fetched.into_iter().filter(|(name, _)| may_describe(name));
+    let topics = visible.map(legacy_response_topic).chain(denied.into_iter().map(legacy_denied_topic));
+    OffsetFetchResponse { topics: topics.collect(), ..Default::default() }
+}
+
+/// Converts a topic's offsets for a request that names a single group.
+fn legacy_response_topic(offsets: StableTopicOffsets) -> OffsetFetchResponseTopic {
+    let (name, partitions) = offsets;
+    let partitions = partitions.into_iter().map(|(partition_index, offset)| {
+        let (committed_offset, committed_leader_epoch, metadata, error_code) = response_fields(offset);
+        OffsetFetchResponsePartition { partition_index, committed_offset, committed_leader_epoch, metadata, error_code }
+    });
+    OffsetFetchResponseTopic { name: Str::from(name), partitions: partitions.collect() }
+}
+
+/// Rejects a topic that the client may not describe, in a request that names a single group.
+fn legacy_denied_topic(topic: OffsetFetchRequestTopic) -> OffsetFetchResponseTopic {
+    let partitions = topic.partition_indexes.into_iter().map(|partition_index| OffsetFetchResponsePartition {
+        partition_index,
+        metadata: Some(Str::default()),
+        error_code: ErrorCode::TOPIC_AUTHORIZATION_FAILED,
+        ..Default::default()
+    });
+    OffsetFetchResponseTopic { name: topic.name, partitions: partitions.collect() }
 }
 
 async fn fetch_group(
@@ -124,11 +117,12 @@ async fn fetch_group(
         Some(topics) => {
             let mut named = Vec::with_capacity(topics.len());
             for topic in topics {
-                let found = match by_id {
-                    false => Some((topic.name.to_string(), Uuid::ZERO)),
-                    true => groups
+                let found = if by_id {
+                    groups
                         .metadata
-                        .read(|image| image.topic_by_id(topic.topic_id).map(|found| (found.name.clone(), found.id))),
+                        .read(|image| image.topic_by_id(topic.topic_id).map(|found| (found.name.clone(), found.id)))
+                } else {
+                    Some((topic.name.to_string(), Uuid::ZERO))
                 };
                 match found {
                     None => refused.push((topic, ErrorCode::UNKNOWN_TOPIC_ID)),
@@ -150,29 +144,26 @@ async fn fetch_group(
     let fetched = groups.read(&group.group_id, fetch).await.flatten();
 
     let mut response = OffsetFetchResponseGroup { group_id: group.group_id, ..Default::default() };
-    match fetched {
-        Err(code) => response.error_code = code,
-        Ok(fetched) => {
-            let fetched = fetched.into_iter().filter(|(name, _)| may_describe(name));
-            response.topics = fetched.filter_map(|topic| response_topic(groups, topic, by_id)).collect();
-            response.topics.extend(refused.into_iter().map(|(topic, error_code)| {
-                OffsetFetchResponseTopics {
-                    name: topic.name,
-                    topic_id: topic.topic_id,
-                    partitions: topic
-                        .partition_indexes
-                        .into_iter()
-                        .map(|index| OffsetFetchResponsePartitions {
-                            partition_index: index,
-                            committed_offset: -1,
-                            metadata: Some(Str::default()),
-                            error_code,
-                            ..Default::default()
-                        })
-                        .collect(),
-                }
-            }));
-        }
+    let fetched = match fetched {
+        Ok(fetched) => fetched,
+        Err(error_code) => return OffsetFetchResponseGroup { error_code, ..response },
+    };
+
+    let visible = fetched.into_iter().filter(|(name, _)| may_describe(name));
+    response.topics = visible.filter_map(|topic| response_topic(groups, topic, by_id)).collect();
+    for (topic, error_code) in refused {
+        let partitions = topic.partition_indexes.into_iter().map(|partition_index| OffsetFetchResponsePartitions {
+            partition_index,
+            committed_offset: -1,
+            metadata: Some(Str::default()),
+            error_code,
+            ..Default::default()
+        });
+        response.topics.push(OffsetFetchResponseTopics {
+            name: topic.name,
+            topic_id: topic.topic_id,
+            partitions: partitions.collect(),
+        });
     }
     response
 }
@@ -180,27 +171,27 @@ async fn fetch_group(
 /// Builds a topic's response entry. Returns `None` if the response needs a topic id but the topic was deleted.
 fn response_topic(
     groups: &GroupCoordinator,
-    (name, partitions): StableTopicOffsets,
+    offsets: StableTopicOffsets,
     by_id: bool,
 ) -> Option<OffsetFetchResponseTopics> {
+    let (name, partitions) = offsets;
     let id = groups.metadata.read(|image| image.topic(&name).map(|topic| topic.id));
     let topic_id = match (by_id, id) {
         (true, None) => return None,
         (_, id) => id.unwrap_or(Uuid::ZERO),
     };
 
-    let partition = |(index, offset): (i32, StableCommittedOffset)| {
+    let partitions = partitions.into_iter().map(|(partition_index, offset)| {
         let (committed_offset, committed_leader_epoch, metadata, error_code) = response_fields(offset);
         OffsetFetchResponsePartitions {
-            partition_index: index,
+            partition_index,
             committed_offset,
             committed_leader_epoch,
             metadata,
             error_code,
         }
-    };
-    let partitions = partitions.into_iter().map(partition).collect();
-    Some(OffsetFetchResponseTopics { name: Str::from(name), topic_id, partitions })
+    });
+    Some(OffsetFetchResponseTopics { name: Str::from(name), topic_id, partitions: partitions.collect() })
 }
 
 /// A committed offset, or the error if it is part of an open transaction.

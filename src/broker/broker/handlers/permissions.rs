@@ -70,9 +70,8 @@ pub(super) fn check(
             RequiredAclResource::Topic => {
                 deny(context, api, request, "topic", ErrorCode::TOPIC_AUTHORIZATION_FAILED, &mut |item| {
                     let by_id = || {
-                        context
-                            .part::<ClusterMetadata>()
-                            .read(|image| image.topic_by_id(item.id?).map(|topic| topic.name.clone()))
+                        let metadata = context.part::<ClusterMetadata>();
+                        metadata.read(|image| image.topic_by_id(item.id?).map(|topic| topic.name.clone()))
                     };
                     // The handler reports an unknown id.
                     let name = item.name.as_ref().map(ToString::to_string).or_else(by_id);

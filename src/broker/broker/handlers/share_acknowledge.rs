@@ -55,7 +55,8 @@ pub(super) async fn handle(
     let results = acknowledge(shares, context, (&group_id, &member_id), request.is_renew_ack, batches).await;
     shares.close(&group_id, &member_id, epoch);
 
-    let (mut topics, mut endpoints): (BTreeMap<Uuid, Vec<PartitionData>>, Vec<NodeEndpoint>) = Default::default();
+    let mut topics: BTreeMap<Uuid, Vec<PartitionData>> = BTreeMap::new();
+    let mut endpoints: Vec<NodeEndpoint> = Vec::new();
     for ShareAcknowledgeResult { partition, result } in results {
         let mut data = PartitionData { partition_index: partition.1, ..Default::default() };
         if let Err(code) = result {

@@ -55,17 +55,7 @@ pub(super) async fn handle(
     }
 
     let epoch = request.share_session_epoch;
-    let partitions =
-        || request.topics.iter().flat_map(|topic| topic.partitions.iter().map(|partition| (topic.topic_id, partition)));
-    let changes = ShareSessionChanges {
-        added: partitions().map(|(topic, partition)| (topic, partition.partition_index)).collect(),
-        forgotten: request
-            .forgotten_topics_data
-            .iter()
-            .flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic_id, *index)))
-            .collect(),
-        has_acknowledgements: partitions().any(|(_, partition)| !partition.acknowledgement_batches.is_empty()),
-    };
+    let changes = session_changes(&request);
     let max_wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
     let limit = (context.connection.id, shares.max_sessions());
     let session = match shares.sessions.fetch((&group_id, &member_id), epoch, changes, limit) {
@@ -78,16 +68,7 @@ pub(super) async fn handle(
         }
     };
 
-    let acknowledgements = partitions().filter(|(_, partition)| !partition.acknowledgement_batches.is_empty());
-    let acknowledgements = acknowledgements.map(|(topic, partition)| {
-        let batches = partition.acknowledgement_batches.iter();
-        let batches = batches.map(|batch| {
-            let decisions = batch.acknowledge_types.iter().copied().map(AcknowledgeType::from_code);
-            (batch.first_offset, batch.last_offset, decisions.collect())
-        });
-        ((topic, partition.partition_index), batches.collect())
-    });
-    let acknowledgements = acknowledgements.collect();
+    let acknowledgements = acknowledgements(&request);
     let acknowledge =
         shared::acknowledge(shares, context, (&group_id, &member_id), request.is_renew_ack, acknowledgements);
 
@@ -123,12 +104,9 @@ pub(super) async fn handle(
     // Apply the acknowledgements first, so that this request can acquire the records that they release.
     let acknowledged = acknowledge.await;
     let mut deliveries = shares.fetch(&fetch).await;
-    deliveries.extend(
-        denied.into_iter().map(|partition| ShareFetchPartitionResult {
-            partition,
-            found: Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED),
-        }),
-    );
+    for partition in denied {
+        deliveries.push(ShareFetchPartitionResult { partition, found: Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED) });
+    }
     for partition in stale {
         deliveries.push(ShareFetchPartitionResult { partition, found: Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) });
     }
@@ -138,17 +116,47 @@ pub(super) async fn handle(
         context.mute(pause);
     }
 
-    let bytes: usize = deliveries
-        .iter()
-        .filter_map(|delivery| delivery.found.as_ref().ok())
-        .map(|acquired| acquired.records.len())
-        .sum();
+    let acquired = deliveries.iter().filter_map(|delivery| delivery.found.as_ref().ok());
+    let bytes: usize = acquired.map(|batches| batches.records.len()).sum();
     if bytes > 0 {
         context.count_bytes(CONSUMER_BYTE_RATE, bytes);
     }
 
     let opened = if epoch == 0 { session.partitions.as_slice() } else { &[] };
-    ApiHandlerOutcome::Reply(respond(shares, context, (&group_id, opened), deliveries, acknowledged))
+    ApiHandlerOutcome::Reply(respond(shares, context, &group_id, opened, deliveries, acknowledged))
+}
+
+/// Returns the partitions that a request adds to its session and removes from it.
+fn session_changes(request: &ShareFetchRequest) -> ShareSessionChanges {
+    let mut added = Vec::new();
+    let mut has_acknowledgements = false;
+    for topic in &request.topics {
+        for partition in &topic.partitions {
+            added.push((topic.topic_id, partition.partition_index));
+            has_acknowledgements |= !partition.acknowledgement_batches.is_empty();
+        }
+    }
+
+    let forgotten = request
+        .forgotten_topics_data
+        .iter()
+        .flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic_id, *index)));
+    ShareSessionChanges { added, forgotten: forgotten.collect(), has_acknowledgements }
+}
+
+/// Returns the acknowledged offset ranges of each partition that has any.
+fn acknowledgements(request: &ShareFetchRequest) -> Vec<((Uuid, i32), shared::AcknowledgedRanges)> {
+    let mut by_partition = Vec::new();
+    for topic in &request.topics {
+        for partition in topic.partitions.iter().filter(|partition| !partition.acknowledgement_batches.is_empty()) {
+            let ranges = partition.acknowledgement_batches.iter().map(|batch| {
+                let decisions = batch.acknowledge_types.iter().copied().map(AcknowledgeType::from_code);
+                (batch.first_offset, batch.last_offset, decisions.collect())
+            });
+            by_partition.push(((topic.topic_id, partition.partition_index), ranges.collect()));
+        }
+    }
+    by_partition
 }
 
 fn refuse(error_code: ErrorCode, reason: impl Into<String>) -> ApiHandlerOutcome<ShareFetchResponse> {
@@ -164,7 +172,8 @@ fn refuse(error_code: ErrorCode, reason: impl Into<String>) -> ApiHandlerOutcome
 fn respond(
     shares: &SharePartitionManager,
     context: &RequestContext,
-    (group_id, opened): (&str, &[(Uuid, i32)]),
+    group_id: &str,
+    opened: &[(Uuid, i32)],
     deliveries: Vec<ShareFetchPartitionResult>,
     acknowledged: Vec<ShareAcknowledgeResult>,
 ) -> ShareFetchResponse {
@@ -187,12 +196,12 @@ fn respond(
 
     let mut lock_ms = None;
     for ShareFetchPartitionResult { partition, found } in deliveries {
-        let data = topics.entry(partition.0).or_default().entry(partition.1).or_default();
-        data.partition_index = partition.1;
+        let (topic_id, index) = partition;
+        let data = topics.entry(topic_id).or_default().entry(index).or_default();
+        data.partition_index = index;
         match found {
             Ok(acquired) => {
-                let key =
-                    SharePartitionKey { group_id: group_id.to_owned(), topic_id: partition.0, partition: partition.1 };
+                let key = SharePartitionKey { group_id: group_id.to_owned(), topic_id, partition: index };
                 if let Some(share_partition) = shares.loaded(&key) {
                     lock_ms = Some(share_partition.lock_ms());
                     if let Some(traffic) = share_partition.partition.traffic().filter(|_| context.meter.is_some()) {
@@ -217,23 +226,23 @@ fn respond(
         }
     }
 
-    for ShareAcknowledgeResult { partition, result } in acknowledged {
-        let data = topics.entry(partition.0).or_default().entry(partition.1).or_default();
-        data.partition_index = partition.1;
+    for ShareAcknowledgeResult { partition: (topic_id, index), result } in acknowledged {
+        let data = topics.entry(topic_id).or_default().entry(index).or_default();
+        data.partition_index = index;
         if let Err(code) = result {
             data.acknowledge_error_code = code;
             data.acknowledge_error_message = Some(Str::from(code.message()));
         }
     }
 
-    let topic = |(topic_id, partitions): (Uuid, BTreeMap<i32, PartitionData>)| ShareFetchableTopicResponse {
+    let responses = topics.into_iter().map(|(topic_id, partitions)| ShareFetchableTopicResponse {
         topic_id,
         partitions: partitions.into_values().collect(),
-    };
+    });
     let lock_ms = lock_ms.unwrap_or_else(|| shares.lock_ms(group_id));
     ShareFetchResponse {
         acquisition_lock_timeout_ms: i32::try_from(lock_ms).unwrap_or(i32::MAX),
-        responses: topics.into_iter().map(topic).collect(),
+        responses: responses.collect(),
         node_endpoints: endpoints,
         ..Default::default()
     }

@@ -6,8 +6,6 @@
 //!   other types   GROUP_ID_NOT_FOUND for a group that is not a share group
 //!   topics        TOPIC_AUTHORIZATION_FAILED if a member subscribes to a topic that the client may not describe
 
-use std::sync::Arc;
-
 use strandline_coordinator::GroupCoordinatorShard;
 use strandline_coordinator::groups::share::group::ShareMember;
 use strandline_coordinator::groups::share::{ShareGroup, assignor};
@@ -51,34 +49,37 @@ fn may_describe_topics(context: &RequestContext, group: &ShareGroup) -> bool {
 }
 
 fn describe(group: &ShareGroup, image: &MetadataImage) -> DescribedGroup {
-    let member = |(id, member): (&String, &Arc<ShareMember>)| {
-        let subscriber = &member.subscriber;
-        let current = &member.current;
-        // Deleted topics are omitted.
-        let topics = current.assigned.iter().filter_map(|(topic_id, partitions)| {
-            Some(TopicPartitions {
-                topic_id: *topic_id,
-                topic_name: Str::from(image.topic_by_id(*topic_id)?.name.as_str()),
-                partitions: partitions.iter().copied().collect(),
-            })
-        });
-        Member {
-            member_id: Str::from(id.as_str()),
-            rack_id: subscriber.rack_id.as_deref().map(Str::from),
-            member_epoch: current.epoch,
-            client_id: Str::from(subscriber.client_id.as_str()),
-            client_host: Str::from(subscriber.client_host.as_str()),
-            subscribed_topic_names: subscriber.topics.iter().map(|name| Str::from(name.as_str())).collect(),
-            assignment: Assignment { topic_partitions: topics.collect() },
-        }
-    };
     DescribedGroup {
         group_id: Str::from(group.group_id.as_str()),
         group_state: Str::from(if group.members.is_empty() { "Empty" } else { "Stable" }),
         group_epoch: group.epoch,
         assignment_epoch: group.assignment_epoch,
         assignor_name: Str::from(assignor::NAME),
-        members: group.members.iter().map(member).collect(),
+        members: group.members.iter().map(|(id, member)| describe_member(id, member, image)).collect(),
         ..Default::default()
+    }
+}
+
+fn describe_member(id: &str, member: &ShareMember, image: &MetadataImage) -> Member {
+    let subscriber = &member.subscriber;
+    let current = &member.current;
+
+    // Deleted topics are omitted.
+    let topics = current.assigned.iter().filter_map(|(topic_id, partitions)| {
+        Some(TopicPartitions {
+            topic_id: *topic_id,
+            topic_name: Str::from(image.topic_by_id(*topic_id)?.name.as_str()),
+            partitions: partitions.iter().copied().collect(),
+        })
+    });
+
+    Member {
+        member_id: Str::from(id),
+        rack_id: subscriber.rack_id.as_deref().map(Str::from),
+        member_epoch: current.epoch,
+        client_id: Str::from(subscriber.client_id.as_str()),
+        client_host: Str::from(subscriber.client_host.as_str()),
+        subscribed_topic_names: subscriber.topics.iter().map(|name| Str::from(name.as_str())).collect(),
+        assignment: Assignment { topic_partitions: topics.collect() },
     }
 }

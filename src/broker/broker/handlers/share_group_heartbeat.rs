@@ -6,9 +6,6 @@
 //!   topics        TOPIC_AUTHORIZATION_FAILED if the client may not describe a topic that it subscribes to
 //!   other rules   in the coordinator: `coordinator/groups/share/heartbeat.rs`
 
-use std::collections::BTreeSet;
-
-use strandline_common::ids::Uuid;
 use strandline_coordinator::groups::consumer::heartbeat::{HeartbeatError, not_written};
 use strandline_coordinator::groups::share::heartbeat::{ShareHeartbeat, ShareHeartbeatResult};
 use strandline_protocol::acl::Operation;
@@ -29,10 +26,8 @@ pub(super) async fn handle(
     let names = request.subscribed_topic_names.iter().flatten();
     if !names.map(|name| AuthorizerResource::topic(name)).all(|topic| context.authorize(Operation::Describe, topic)) {
         let reason = "The client is not authorized to describe all topics that it subscribes to.";
-        return ApiHandlerOutcome::Reply(error_response(HeartbeatError::new(
-            ErrorCode::TOPIC_AUTHORIZATION_FAILED,
-            reason,
-        )));
+        let error = HeartbeatError::new(ErrorCode::TOPIC_AUTHORIZATION_FAILED, reason);
+        return ApiHandlerOutcome::Reply(error_response(error));
     }
 
     let heartbeat = ShareHeartbeat {
@@ -55,17 +50,17 @@ pub(super) async fn handle(
         Err(reason) => return ApiHandlerOutcome::Reply(error_response(reason)),
     };
 
-    let topic = |(topic_id, partitions): (Uuid, BTreeSet<i32>)| TopicPartitions {
-        topic_id,
-        partitions: partitions.into_iter().collect(),
-    };
+    let assignment = reply.assignment.map(|topics| {
+        let topics = topics
+            .into_iter()
+            .map(|(topic_id, partitions)| TopicPartitions { topic_id, partitions: partitions.into_iter().collect() });
+        Assignment { topic_partitions: topics.collect() }
+    });
     ApiHandlerOutcome::Reply(ShareGroupHeartbeatResponse {
         member_id: Some(request.member_id),
         member_epoch: reply.epoch,
         heartbeat_interval_ms: i32::try_from(reply.interval_ms).unwrap_or(i32::MAX),
-        assignment: reply
-            .assignment
-            .map(|partitions| Assignment { topic_partitions: partitions.into_iter().map(topic).collect() }),
+        assignment,
         ..Default::default()
     })
 }

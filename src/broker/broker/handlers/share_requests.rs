@@ -19,7 +19,7 @@ use crate::shares::SharePartitionManager;
 const MAX_MEMBER_ID_LEN: usize = 36;
 
 /// Offset ranges as (first, last, acknowledge types). `None` is an unknown acknowledge type.
-type AcknowledgedRanges = Vec<(Offset, Offset, Vec<Option<AcknowledgeType>>)>;
+pub(super) type AcknowledgedRanges = Vec<(Offset, Offset, Vec<Option<AcknowledgeType>>)>;
 
 /// The result of the acknowledgements for one partition.
 #[derive(Debug)]

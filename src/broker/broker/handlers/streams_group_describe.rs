@@ -8,7 +8,6 @@
 //!   topics         TOPIC_AUTHORIZATION_FAILED if the topology contains a topic that the client may not describe
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use strandline_coordinator::GroupCoordinatorShard;
 use strandline_coordinator::groups::streams::group::{StreamsMember, TaskRestoreProgress};
@@ -60,42 +59,6 @@ fn may_describe_topics(context: &RequestContext, group: &StreamsGroup) -> bool {
 }
 
 fn describe(group: &StreamsGroup) -> DescribedGroup {
-    let member = |(id, member): (&String, &Arc<StreamsMember>)| {
-        let thread = &member.thread;
-        let current = &member.current;
-        let text = |text: &Option<String>| text.as_deref().map(Str::from);
-        let held = [&current.assigned, &current.revoked];
-        let all = |tasks: Vec<&StreamsTaskId>| {
-            let mut tasks = tasks;
-            tasks.sort();
-            tasks.dedup();
-            ids(tasks.into_iter())
-        };
-        let restored =
-            group.soft.restored.get(id).map(|restored| TaskRestoreProgress::clone(restored)).unwrap_or_default();
-        Member {
-            member_id: Str::from(id.as_str()),
-            member_epoch: current.epoch,
-            instance_id: text(&thread.instance_id),
-            rack_id: text(&thread.rack_id),
-            client_id: Str::from(thread.client_id.as_str()),
-            client_host: Str::from(thread.client_host.as_str()),
-            topology_epoch: thread.topology_epoch,
-            process_id: Str::from(thread.process_id.as_str()),
-            user_endpoint: thread.endpoint.as_ref().map(records::endpoint),
-            client_tags: records::pairs(&thread.tags),
-            task_offsets: offsets(&restored.offsets),
-            task_end_offsets: offsets(&restored.ends),
-            // The assignment includes tasks that are still being revoked.
-            assignment: Assignment {
-                active_tasks: all(held.iter().flat_map(|held| held.active.keys()).collect()),
-                standby_tasks: all(held.iter().flat_map(|held| held.standby.iter()).collect()),
-                warmup_tasks: all(held.iter().flat_map(|held| held.warmup.iter()).collect()),
-            },
-            target_assignment: group.target.get(id).map(|target| assignment(target)).unwrap_or_default(),
-            is_classic: false,
-        }
-    };
     DescribedGroup {
         group_id: Str::from(group.group_id.as_str()),
         group_state: Str::from(group.state_name()),
@@ -107,9 +70,46 @@ fn describe(group: &StreamsGroup) -> DescribedGroup {
             subtopologies: matches!(group.soft.layout.as_deref(), Some(Ok(_)))
                 .then(|| topology.subtopologies.iter().map(subtopology).collect()),
         }),
-        members: group.members.iter().map(member).collect(),
+        members: group.members.iter().map(|(id, member)| describe_member(group, id, member)).collect(),
         assignor_name: Some(Str::from_static(ASSIGNOR)),
         ..Default::default()
+    }
+}
+
+fn describe_member(group: &StreamsGroup, id: &str, member: &StreamsMember) -> Member {
+    let thread = &member.thread;
+    let current = &member.current;
+    let restored = group.soft.restored.get(id).map(|restored| TaskRestoreProgress::clone(restored)).unwrap_or_default();
+
+    // The assignment includes tasks that are still being revoked.
+    let owned = [&current.assigned, &current.revoked];
+    let sorted_ids = |mut tasks: Vec<&StreamsTaskId>| {
+        tasks.sort();
+        tasks.dedup();
+        ids(tasks.into_iter())
+    };
+    let current_assignment = Assignment {
+        active_tasks: sorted_ids(owned.iter().flat_map(|tasks| tasks.active.keys()).collect()),
+        standby_tasks: sorted_ids(owned.iter().flat_map(|tasks| tasks.standby.iter()).collect()),
+        warmup_tasks: sorted_ids(owned.iter().flat_map(|tasks| tasks.warmup.iter()).collect()),
+    };
+
+    Member {
+        member_id: Str::from(id),
+        member_epoch: current.epoch,
+        instance_id: thread.instance_id.as_deref().map(Str::from),
+        rack_id: thread.rack_id.as_deref().map(Str::from),
+        client_id: Str::from(thread.client_id.as_str()),
+        client_host: Str::from(thread.client_host.as_str()),
+        topology_epoch: thread.topology_epoch,
+        process_id: Str::from(thread.process_id.as_str()),
+        user_endpoint: thread.endpoint.as_ref().map(records::endpoint),
+        client_tags: records::pairs(&thread.tags),
+        task_offsets: offsets(&restored.offsets),
+        task_end_offsets: offsets(&restored.ends),
+        assignment: current_assignment,
+        target_assignment: group.target.get(id).map(|target| assignment(target)).unwrap_or_default(),
+        is_classic: false,
     }
 }
 

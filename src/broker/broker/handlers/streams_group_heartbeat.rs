@@ -201,10 +201,10 @@ fn create_missing(groups: &GroupCoordinator, context: &RequestContext, reply: &m
             Duration::from_millis(u64::try_from(reply.interval_ms).unwrap_or(0)).max(Duration::from_secs(5)) * 2;
         let failures = groups.program_topics.create(topics.collect(), backoff);
         let failures: Vec<String> = failures.iter().map(|(name, reason)| format!("{name} ({reason})")).collect();
-        match failures.is_empty() {
-            true => return,
-            false => format!("; Creation failed: {}.", topology::summarize_names(failures.iter().map(String::as_str))),
+        if failures.is_empty() {
+            return;
         }
+        format!("; Creation failed: {}.", topology::summarize_names(failures.iter().map(String::as_str)))
     } else {
         format!("; Unauthorized to CREATE on topics {}.", denied.into_iter().collect::<Vec<_>>().join(", "))
     };

@@ -49,20 +49,17 @@ pub(super) async fn handle(
     if topics.iter().any(|topic| !topic.partitions.is_empty()) {
         let names: Vec<String> = topics.iter().map(|topic| topic.name.clone()).collect();
         let committed = commit(groups, context, request, topics).await;
-        let codes: HashMap<(String, i32), ErrorCode> = match &committed {
-            Ok(reply) => {
-                let all = reply.topics.iter().flat_map(|(name, partitions)| {
-                    partitions.iter().map(move |(partition, code)| ((name.clone(), *partition), *code))
-                });
-                all.collect()
+        let mut codes: HashMap<(String, i32), ErrorCode> = HashMap::new();
+        if let Ok(reply) = &committed {
+            for (name, partitions) in &reply.topics {
+                codes.extend(partitions.iter().map(|(partition, code)| ((name.clone(), *partition), *code)));
             }
-            Err(_) => HashMap::new(),
-        };
+        }
+        let default_code = committed.err().unwrap_or(ErrorCode::NONE);
 
         for (name, response_topic) in names.into_iter().zip(&mut response_topics) {
             for partition in response_topic.partitions.iter_mut().filter(|partition| partition.error_code.is_none()) {
-                let known = codes.get(&(name.clone(), partition.partition_index)).copied();
-                let code = known.unwrap_or_else(|| committed.as_ref().err().copied().unwrap_or(ErrorCode::NONE));
+                let code = codes.get(&(name.clone(), partition.partition_index)).copied().unwrap_or(default_code);
                 partition.error_code = code_for_version(context.version, code);
             }
         }
@@ -130,10 +127,12 @@ fn known_partitions(
     let mut partitions = Vec::with_capacity(topic.partitions.len());
     for partition in topic.partitions {
         let index = partition.partition_index;
-        let error_code = match is_missing {
-            true => missing_code,
-            false if !metadata.has_partition(&committed.name, index) => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
-            false => ErrorCode::NONE,
+        let error_code = if is_missing {
+            missing_code
+        } else if !metadata.has_partition(&committed.name, index) {
+            ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
+        } else {
+            ErrorCode::NONE
         };
 
         partitions.push(TxnOffsetCommitResponsePartition { partition_index: index, error_code });

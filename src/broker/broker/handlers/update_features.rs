@@ -23,13 +23,15 @@ pub(super) async fn handle(
     context: &RequestContext,
     request: UpdateFeaturesRequest,
 ) -> ControllerHandlerResult<UpdateFeaturesResponse> {
-    let update = |update: &FeatureUpdateKey| FeatureUpdate {
+    let updates = request.feature_updates.iter().map(|update| FeatureUpdate {
         name: update.feature.to_string(),
         level: update.max_version_level,
         upgrade_type: UpgradeType::from_code(update.upgrade_type),
-    };
-    let updates: Vec<FeatureUpdate> = request.feature_updates.iter().map(update).collect();
-    Ok(ApiHandlerOutcome::Reply(match metadata.update_features(updates, request.validate_only).await? {
+    });
+    let updates: Vec<FeatureUpdate> = updates.collect();
+    let updated = metadata.update_features(updates, request.validate_only).await?;
+
+    Ok(ApiHandlerOutcome::Reply(match updated {
         Ok(()) => {
             let result = |update: &FeatureUpdateKey| UpdatableFeatureResult {
                 feature: update.feature.clone(),

@@ -50,13 +50,16 @@ pub(super) async fn read(fetch: &mut ConsumerFetch<'_>) {
 
     // The response is still empty, so local partitions may use its whole size limit. Each remote read times out after
     // `remote.fetch.max.wait.ms`.
-    (fetch.read_params.skips_remote, fetch.read.due) = (true, false);
+    fetch.read_params.skips_remote = true;
+    fetch.read.due = false;
     let found = tokio::select! {
         biased;
         found = reads.next() => found,
         () = long_poll::wait(partitions, fetch, 1, i32::MAX) => None,
     };
-    found.into_iter().for_each(|found| add(fetch, found));
+    if let Some(found) = found {
+        add(fetch, found);
+    }
 }
 
 fn add(fetch: &mut ConsumerFetch<'_>, (index, found): RemoteReadResult) {

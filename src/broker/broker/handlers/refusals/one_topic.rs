@@ -55,7 +55,7 @@ pub(super) fn refused(
         }
         return Some(Box::pin(altered(broker.clone(), connection.clone(), header.clone(), frame.clone(), faults)));
     }
-    faults.into_iter().find_map(|faults| handle_split(broker, connection, frame, &faults))
+    faults.into_iter().find_map(|fault| handle_split(broker, connection, frame, &fault))
 }
 
 /// A fault that applies to a topic.
