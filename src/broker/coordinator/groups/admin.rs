@@ -88,6 +88,7 @@ pub(crate) fn describe(group_id: &str, group: Option<&ClassicGroup>) -> Describe
             members: Vec::new(),
         };
     };
+
     let protocol = group.protocol_name().filter(|_| group.state() == ClassicGroupState::Stable);
     let members = group.members().values().map(|member| DescribedMember {
         member_id: member.member_id.clone(),
@@ -97,6 +98,7 @@ pub(crate) fn describe(group_id: &str, group: Option<&ClassicGroup>) -> Describe
         metadata: protocol.map(|name| member.metadata(name)).unwrap_or_default(),
         assignment: member.assignment.clone(),
     });
+
     DescribedGroup {
         error: ErrorCode::NONE,
         group_id: group_id.to_owned(),

@@ -127,6 +127,7 @@ impl GroupOperations for ClassicGroup {
         if request.generation_id < 0 && state == ClassicGroupState::Empty {
             return Ok(());
         }
+
         if request.generation_id >= 0 || !request.member_id.is_empty() || request.group_instance_id.is_some() {
             self.check_member(&request.member_id, request.group_instance_id.as_deref())?;
             if request.generation_id != self.generation_id() {
@@ -135,6 +136,7 @@ impl GroupOperations for ClassicGroup {
         } else if state != ClassicGroupState::Empty && !is_transactional {
             return Err(ErrorCode::UNKNOWN_MEMBER_ID);
         }
+
         if state == ClassicGroupState::CompletingRebalance && !is_transactional {
             Err(ErrorCode::REBALANCE_IN_PROGRESS)
         } else {

@@ -155,6 +155,7 @@ impl OffsetStore {
             topics.entry(topic.to_owned()).or_default().insert(partition, value.clone());
             return;
         }
+
         let Some(topics) = self.groups.get_mut(group_id) else { return };
         if let Some(partitions) = topics.get_mut(topic) {
             partitions.remove(&partition);
@@ -246,14 +247,17 @@ impl OffsetStore {
                         // A recreated topic has a new ID, and the offsets of the old topic do not apply to it.
                         topic_id.is_zero() || offset.topic_id.is_zero() || offset.topic_id == *topic_id
                     };
-                    let fetched = |p: &i32| (*p, self.read(group_id, name, *p).filter(matches_topic_id).cloned());
+                    let fetched = |partition: &i32| {
+                        (*partition, self.read(group_id, name, *partition).filter(matches_topic_id).cloned())
+                    };
                     (name.clone(), partitions.iter().map(fetched).collect())
                 })
                 .collect(),
             OffsetFetchSelection::All => {
                 let all = self.read_all(group_id).into_iter();
                 all.map(|(name, partitions)| {
-                    let partitions = partitions.into_iter().map(|(p, offset)| (p, Some(offset.clone())));
+                    let partitions =
+                        partitions.into_iter().map(|(partition, offset)| (partition, Some(offset.clone())));
                     (name.to_owned(), partitions.collect())
                 })
                 .collect()
@@ -288,18 +292,20 @@ impl OffsetStore {
         if let Err(error) = group.check_delete_offsets() {
             return (DeleteOffsetsReply { error, topics: Vec::new() }, Vec::new());
         }
+
         let mut records = Vec::new();
         let mut reply = DeleteOffsetsReply { error: ErrorCode::NONE, topics: Vec::new() };
         for (topic, partitions) in topics {
-            let subscribed = group.subscribes_to(topic);
-            let error = if subscribed { ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC } else { ErrorCode::NONE };
+            let is_subscribed = group.subscribes_to(topic);
+            let error = if is_subscribed { ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC } else { ErrorCode::NONE };
             for partition in partitions {
                 let is_known = self.get(group.id(), topic, *partition).is_some()
                     || pending.contains(group.id(), topic, *partition);
-                if !subscribed && is_known {
+                if !is_subscribed && is_known {
                     records.push(GroupRecord::offset(group.id(), topic, *partition, None));
                 }
             }
+
             reply.topics.push((topic.clone(), partitions.iter().map(|partition| (*partition, error)).collect()));
         }
         (reply, records)
@@ -319,25 +325,27 @@ impl OffsetStore {
         if expiry == OffsetExpirationCondition::Never {
             return (Vec::new(), false);
         }
+
         let mut records = Vec::new();
-        let mut nothing_left = !has_pending;
+        let mut is_nothing_left = !has_pending;
         for (topic, partitions) in topics {
-            let subscribed = group.subscribes_to(topic);
+            let is_subscribed = group.subscribes_to(topic);
             for (partition, offset) in partitions {
                 let since =
                     if let OffsetExpirationCondition::Since(time) = expiry { time } else { offset.commit_timestamp };
-                let expired = match offset.expire_timestamp {
+                let is_expired = match offset.expire_timestamp {
                     Some(time) => now >= time,
                     None => now.saturating_sub(since) >= retention_ms,
                 };
-                if expired && !subscribed && !pending.contains(group.id(), topic, *partition) {
+
+                if is_expired && !is_subscribed && !pending.contains(group.id(), topic, *partition) {
                     records.push(GroupRecord::offset(group.id(), topic, *partition, None));
                 } else {
-                    nothing_left = false;
+                    is_nothing_left = false;
                 }
             }
         }
-        (records, nothing_left)
+        (records, is_nothing_left)
     }
 }
 
@@ -345,9 +353,10 @@ impl OffsetStore {
 pub(crate) fn commit(
     request: CommitOffsetsRequest,
     now: Timestamp,
-    metadata_max: usize,
+    max_metadata_len: usize,
 ) -> (CommitOffsetsReply, Vec<GroupRecord>) {
     let expire_timestamp = (request.retention_time_ms != -1).then(|| now.saturating_add(request.retention_time_ms));
+
     let mut records = Vec::new();
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
@@ -355,10 +364,11 @@ pub(crate) fn commit(
         for partition in topic.partitions {
             let metadata = partition.metadata.unwrap_or_default();
             // A string has no more UTF-16 units than UTF-8 bytes, so only long strings need to be counted.
-            if metadata.len() > metadata_max && metadata.encode_utf16().count() > metadata_max {
+            if metadata.len() > max_metadata_len && metadata.encode_utf16().count() > max_metadata_len {
                 errors.push((partition.partition, ErrorCode::OFFSET_METADATA_TOO_LARGE));
                 continue;
             }
+
             let value = CommittedOffset {
                 offset: partition.offset,
                 leader_epoch: partition.leader_epoch,

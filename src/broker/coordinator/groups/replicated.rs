@@ -48,11 +48,11 @@ impl LastReplicatedOffsetCommits {
         if self.offsets.is_empty() {
             return;
         }
-        let place = offset_key(group_id, topic, partition);
-        if let Some(value) = self.offsets.get_mut(&place) {
+        let key = offset_key(group_id, topic, partition);
+        if let Some(value) = self.offsets.get_mut(&key) {
             value.offset = offset.cloned();
             if value.changed_by == changed_by {
-                self.offsets.remove(&place);
+                self.offsets.remove(&key);
             }
         }
     }

@@ -111,6 +111,7 @@ impl ClassicGroup {
         group.protocol_type = Some(snapshot.protocol_type.clone()).filter(|kind| !kind.is_empty());
         group.protocol_name.clone_from(&snapshot.protocol_name);
         group.leader_id.clone_from(&snapshot.leader_id);
+
         for member in &snapshot.members {
             let name = snapshot.protocol_name.clone().unwrap_or_default();
             group.add(ClassicGroupMember {
@@ -131,6 +132,7 @@ impl ClassicGroup {
                 is_new: false,
             });
         }
+
         group.subscribed_topics = group.compute_subscribed_topics();
         group
     }
@@ -152,6 +154,7 @@ impl ClassicGroup {
                 None => member.assignment.clone(),
             },
         };
+
         ClassicGroupSnapshot {
             protocol_type: self.protocol_type.clone().unwrap_or_default(),
             generation_id: self.generation_id,
@@ -334,10 +337,12 @@ impl ClassicGroup {
             .map(|protocol| protocol.name.as_str())
             .filter(|name| others.iter().all(|member| member.protocols.iter().any(|known| known.name == *name)))
             .collect();
+
         let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
         for vote in self.members.values().filter_map(|member| member.vote(&candidates)) {
             *votes.entry(vote).or_default() += 1;
         }
+
         let max_votes = votes.values().copied().max()?;
         votes.into_iter().find(|(_, count)| *count == max_votes).map(|(name, _)| name.to_owned())
     }
@@ -368,6 +373,7 @@ fn subscription_topics(mut bytes: Bytes) -> Option<Vec<String>> {
     if count > bytes.len() / 2 {
         return None;
     }
+
     let mut topics = Vec::with_capacity(count);
     for _ in 0..count {
         let length = usize::try_from(bytes.try_get_i16().ok()?).ok()?;

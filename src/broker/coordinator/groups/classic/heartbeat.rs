@@ -33,6 +33,7 @@ pub(crate) fn heartbeat(
     if request.generation_id != group.generation_id {
         return ErrorCode::ILLEGAL_GENERATION;
     }
+
     match group.state {
         ClassicGroupState::Empty | ClassicGroupState::Dead => ErrorCode::UNKNOWN_MEMBER_ID,
         ClassicGroupState::PreparingRebalance => {

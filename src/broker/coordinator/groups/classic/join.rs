@@ -133,6 +133,7 @@ pub(crate) fn join(
         cx.reply(token, JoinGroupReply::error("", ErrorCode::GROUP_MAX_SIZE_REACHED));
         return super::rebalance::complete_if_all_joined(group, cx);
     }
+
     if group.state == ClassicGroupState::Dead {
         let reply = JoinGroupReply::error(&request.member_id, ErrorCode::COORDINATOR_NOT_AVAILABLE);
         return cx.reply(token, reply);
@@ -141,6 +142,7 @@ pub(crate) fn join(
         let reply = JoinGroupReply::error(&request.member_id, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         return cx.reply(token, reply);
     }
+
     if is_new { join_new(group, cx, token, request) } else { join_known(group, cx, token, request) }
 }
 
@@ -180,9 +182,11 @@ fn join_known(
         }
         return add_member(group, cx, token, request, member_id);
     }
+
     if let Err(error) = group.check_member(&member_id, request.group_instance_id.as_deref()) {
         return cx.reply(token, JoinGroupReply::error(&member_id, error));
     }
+
     let same_protocols = group.members.get(&member_id).is_some_and(|member| member.protocols == request.protocols);
     match group.state {
         ClassicGroupState::PreparingRebalance => rejoin(group, cx, token, request),
@@ -222,6 +226,7 @@ pub(super) fn join_reply(group: &ClassicGroup, member_id: &str) -> JoinGroupRepl
         group_instance_id: member.group_instance_id.clone(),
         metadata: member.metadata(protocol),
     };
+
     JoinGroupReply {
         error: ErrorCode::NONE,
         generation_id: group.generation_id,
@@ -247,6 +252,7 @@ fn add_member(
     if group.members.is_empty() {
         group.protocol_type = Some(request.protocol_type.clone());
     }
+
     group.add(ClassicGroupMember {
         member_id: member_id.clone(),
         group_instance_id: request.group_instance_id,
@@ -260,6 +266,7 @@ fn add_member(
         awaiting_sync: None,
         is_new: true,
     });
+
     // A new member sends no heartbeats while it waits, so only this timeout detects that its client is gone. A live
     // client retries the request.
     cx.expect_within(group, &member_id, NEW_MEMBER_JOIN_TIMEOUT_MS);
@@ -305,6 +312,7 @@ fn replace_static(
     let Some(predecessor) = group.members.remove(old_id) else {
         return cx.reply(token, JoinGroupReply::error("", ErrorCode::UNKNOWN_MEMBER_ID));
     };
+
     // Fence the predecessor, in case its client is still running with the same `group.instance.id`.
     if let Some(waiting) = predecessor.awaiting_join {
         cx.reply(waiting, JoinGroupReply::error(old_id, ErrorCode::FENCED_INSTANCE_ID));
@@ -314,6 +322,7 @@ fn replace_static(
     }
     cx.forget_session(group, old_id);
     group.pending_sync.remove(old_id);
+
     let predecessor = ClassicGroupMember { awaiting_join: None, awaiting_sync: None, ..predecessor };
     let successor = ClassicGroupMember { member_id: new_id.clone(), is_new: false, ..predecessor.clone() };
     group.members.insert(new_id.clone(), successor);
@@ -323,15 +332,18 @@ fn replace_static(
     if previous_leader.as_deref() == Some(old_id) {
         group.leader_id = Some(new_id.clone());
     }
+
     let supports_skipping = request.supports_skipping_assignment;
     update_member(group, cx, token, &new_id, request);
     cx.expect_heartbeat(group, &new_id);
+
     match group.state {
         ClassicGroupState::Stable if group.protocol_name == group.select_protocol() => {
             let record = GroupRecord::group(&group.group_id, group.snapshot(None));
             if let Some(member) = group.members.get_mut(&new_id) {
                 member.awaiting_join = None;
             }
+
             let mut success = join_reply(group, &new_id);
             if supports_skipping {
                 success.skip_assignment = group.is_leader(&new_id);
@@ -341,6 +353,7 @@ fn replace_static(
                 success.leader = previous_leader.clone().unwrap_or_default();
                 success.members = Vec::new();
             }
+
             let replaced = StaticMemberReplacement {
                 group_id: group.group_id.clone(),
                 new_member_id: new_id,
@@ -370,6 +383,7 @@ pub(crate) fn replaced(
     let Err(error) = result else {
         return cx.reply(token, replaced.success);
     };
+
     if let Some(group) = group
         && group.members.remove(&replaced.new_member_id).is_some()
     {
@@ -384,6 +398,7 @@ pub(crate) fn replaced(
         group.members.insert(old_id.clone(), replaced.predecessor);
         cx.expect_heartbeat(group, &old_id);
     }
+
     let mut reply = JoinGroupReply::error("", crate::result::write_error(error));
     reply.generation_id = replaced.success.generation_id;
     reply.protocol_type = replaced.success.protocol_type;

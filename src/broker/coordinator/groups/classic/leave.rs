@@ -71,6 +71,7 @@ pub(crate) fn leave(
         let reply = LeaveGroupReply { error: ErrorCode::COORDINATOR_NOT_AVAILABLE, members: Vec::new() };
         return cx.reply(token, reply);
     }
+
     let mut members = Vec::with_capacity(request.members.len());
     for member in request.members {
         let error = match leave_one(group, cx, &member) {
@@ -83,9 +84,10 @@ pub(crate) fn leave(
             error,
         });
     }
-    let somebody_left = members.iter().any(|member| member.error == ErrorCode::NONE);
+
+    let has_any_left = members.iter().any(|member| member.error == ErrorCode::NONE);
     cx.reply(token, LeaveGroupReply { error: ErrorCode::NONE, members });
-    if somebody_left {
+    if has_any_left {
         match group.state {
             ClassicGroupState::Stable | ClassicGroupState::CompletingRebalance => prepare(group, cx),
             ClassicGroupState::PreparingRebalance => complete_if_all_joined(group, cx),

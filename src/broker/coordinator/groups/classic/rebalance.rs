@@ -25,6 +25,7 @@ pub(crate) fn prepare(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>
     }
     group.pending_sync.clear();
     cx.timers.cancel(&sync_key(group));
+
     let is_first = group.state == ClassicGroupState::Empty;
     group.transition(ClassicGroupState::PreparingRebalance, cx.now);
     if is_first {
@@ -53,6 +54,7 @@ pub(crate) fn on_join_timeout(group: &mut ClassicGroup, cx: &mut ClassicGroupCon
     if group.state != ClassicGroupState::PreparingRebalance {
         return;
     }
+
     if let Some(wait) = &mut group.initial_wait
         && wait.member_added
         && wait.remaining_ms != 0
@@ -64,30 +66,35 @@ pub(crate) fn on_join_timeout(group: &mut ClassicGroup, cx: &mut ClassicGroupCon
         cx.timers.set(join_key(group), cx.now.saturating_add(delay_ms));
         return;
     }
+
     complete(group, cx);
 }
 
 /// Ends the join phase. Dynamic members that did not join are removed, and the others form the next generation.
 fn complete(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
     cx.timers.cancel(&join_key(group));
-    let missing: Vec<String> = group
+
+    let absent_ids: Vec<String> = group
         .members
         .values()
         .filter(|member| member.awaiting_join.is_none() && member.group_instance_id.is_none())
         .map(|member| member.member_id.clone())
         .collect();
-    for member_id in missing {
+    for member_id in absent_ids {
         group.remove(&member_id);
         cx.forget_session(group, &member_id);
     }
+
     if !group.members.is_empty() && !group.elect_joined_leader() {
         // Only static members are left, and none has joined. Wait until they join or their sessions expire.
         group.initial_wait = None;
         return await_joins(group, cx);
     }
+
     group.initial_wait = None;
     group.generation_id = group.generation_id.wrapping_add(1);
     group.pending_sync.clear();
+
     if group.members.is_empty() {
         group.protocol_name = None;
         group.subscribed_topics = group.compute_subscribed_topics();
@@ -95,9 +102,11 @@ fn complete(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
         let record = GroupRecord::group(&group.group_id, group.snapshot(None));
         return cx.write(vec![record], GroupPostWriteActions::GroupEmptied);
     }
+
     group.protocol_name = group.select_protocol();
     group.subscribed_topics = group.compute_subscribed_topics();
     group.transition(ClassicGroupState::CompletingRebalance, cx.now);
+
     let ids: Vec<String> = group.members.keys().cloned().collect();
     for member_id in ids {
         let reply = join_reply(group, &member_id);
@@ -110,6 +119,7 @@ fn complete(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
         cx.expect_heartbeat(group, &member_id);
         group.pending_sync.insert(member_id);
     }
+
     cx.timers.set(sync_key(group), cx.now.saturating_add(group.rebalance_timeout_ms()));
 }
 

@@ -90,16 +90,18 @@ pub(crate) fn sync(
     if let Err(error) = checked {
         return cx.reply(token, SyncGroupReply::error(error));
     }
+
     match group.state {
         ClassicGroupState::CompletingRebalance => {
             forget_pending_sync(group, cx, &request.member_id);
-            let earlier =
+            let superseded =
                 group.members.get_mut(&request.member_id).and_then(|member| member.awaiting_sync.replace(token));
             // As with JoinGroup, respond to the superseded request even though its client is gone, so that the pending
             // request is released.
-            if let Some(earlier) = earlier {
-                cx.reply(earlier, SyncGroupReply::error(ErrorCode::REBALANCE_IN_PROGRESS));
+            if let Some(superseded) = superseded {
+                cx.reply(superseded, SyncGroupReply::error(ErrorCode::REBALANCE_IN_PROGRESS));
             }
+
             if group.is_leader(&request.member_id) {
                 let assignments: BTreeMap<String, Bytes> = request.assignments.into_iter().collect();
                 let record = GroupRecord::group(&group.group_id, group.snapshot(Some(&assignments)));
@@ -176,6 +178,7 @@ pub(super) fn propagate_assignment(
             ErrorCode::NONE => assigned(group, assignment.clone()),
             error => SyncGroupReply::error(error),
         };
+
         let Some(member) = group.members.get_mut(&member_id) else { continue };
         member.assignment = assignment;
         if let Some(token) = member.awaiting_sync.take() {

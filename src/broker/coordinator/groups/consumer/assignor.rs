@@ -72,9 +72,11 @@ fn range(
 ) -> BTreeMap<String, PartitionsByTopic> {
     let mut assigned: BTreeMap<String, PartitionsByTopic> =
         members.keys().map(|id| (id.clone(), PartitionsByTopic::new())).collect();
+
     let mut order: Vec<(&String, &ConsumerAssignorMember)> = members.iter().collect();
     // Static members sort first, so that their partitions do not depend on member IDs, which change on every restart.
     order.sort_by_key(|(id, member)| (member.instance_id.is_none(), member.instance_id.clone(), (*id).clone()));
+
     for (topic, count) in topics {
         let subscribers: Vec<&String> =
             order.iter().filter(|(_, member)| member.topics.contains(topic)).map(|(id, _)| *id).collect();
@@ -82,15 +84,16 @@ fn range(
         if members == 0 {
             continue;
         }
+
         let per_member = count / members;
         let remainder = count % members;
-        let mut next = 0;
+        let mut start = 0;
         for (index, id) in (0..).zip(subscribers) {
-            let end = next + per_member + i32::from(index < remainder);
-            if let Some(partitions) = assigned.get_mut(id).filter(|_| end > next) {
-                partitions.insert(*topic, (next..end).collect());
+            let end = start + per_member + i32::from(index < remainder);
+            if let Some(partitions) = assigned.get_mut(id).filter(|_| end > start) {
+                partitions.insert(*topic, (start..end).collect());
             }
-            next = end;
+            start = end;
         }
     }
     assigned
@@ -134,18 +137,20 @@ fn uniform(
         assigned: members.keys().map(|id| (id.as_str(), PartitionsByTopic::new())).collect(),
         loads: members.keys().map(|id| (id.as_str(), 0)).collect(),
     };
-    let mut free: BTreeMap<Uuid, BTreeSet<i32>> =
+
+    let mut unassigned: BTreeMap<Uuid, BTreeSet<i32>> =
         topics.iter().map(|(id, count)| (*id, (0..*count).collect())).collect();
     for (id, member) in members {
         for (topic, partitions) in member.owned.iter().filter(|(topic, _)| member.topics.contains(topic)) {
             for partition in partitions {
                 // Two members cannot keep the same partition.
-                if free.get_mut(topic).is_some_and(|free| free.remove(partition)) {
+                if unassigned.get_mut(topic).is_some_and(|unassigned| unassigned.remove(partition)) {
                     loads.give(id, *topic, *partition);
                 }
             }
         }
     }
+
     let subscribers = |topic: &Uuid| -> Vec<&str> {
         members.iter().filter(|(_, member)| member.topics.contains(topic)).map(|(id, _)| id.as_str()).collect()
     };
@@ -156,8 +161,9 @@ fn uniform(
         let count = usize::try_from(topics[topic]).unwrap_or(0);
         std::cmp::Reverse(count * members.len() / subscribers.len())
     });
+
     for (topic, subscribers) in &order {
-        for partition in free.remove(topic).unwrap_or_default() {
+        for partition in unassigned.remove(topic).unwrap_or_default() {
             if let Some(member) = subscribers.iter().copied().min_by_key(|id| loads.load(id)) {
                 loads.give(member, *topic, partition);
             }

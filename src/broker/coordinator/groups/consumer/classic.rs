@@ -46,6 +46,7 @@ pub fn as_heartbeat(request: &ClassicJoinRequest, image: &MetadataImage) -> Resu
     let metadata = request.protocols.first().map(|protocol| protocol.metadata.clone()).unwrap_or_default();
     let (_, subscription): (_, Subscription) = embedded::read(metadata)?;
     let name = request.group_instance_id.as_deref().unwrap_or(&request.client_id);
+
     Ok(ConsumerHeartbeat {
         group_id: request.group_id.clone(),
         member_id: match &*request.member_id {
@@ -87,13 +88,15 @@ pub fn join(
     if !is_allowed || !supports(&change.group, id, &request.protocol_type, &request.protocols) {
         return reject(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
     }
+
     let has_no_id = request.member_id.is_empty();
     if has_no_id && request.group_instance_id.is_none() && request.requires_known_member_id {
         return Err((ErrorCode::MEMBER_ID_REQUIRED, id.clone()));
     }
+
     let predecessor = request.group_instance_id.as_deref().and_then(|instance| change.group.static_member(instance));
     let predecessor = predecessor.map(|(id, member)| (id.clone(), ConsumerGroupMember::clone(member)));
-    let before = match predecessor {
+    let previous = match predecessor {
         Some((holder, member)) if holder != *id => match has_no_id {
             true => take_over(change, &holder, member, id),
             false => return reject(ErrorCode::FENCED_INSTANCE_ID),
@@ -102,12 +105,13 @@ pub fn join(
         _ => match change.group.members.get(id) {
             Some(member) => ConsumerGroupMember::clone(member),
             None => {
-                check_size(&change.group, config).map_err(|full| (full.code, request.member_id.clone()))?;
+                check_size(&change.group, config).map_err(|error| (error.code, request.member_id.clone()))?;
                 ConsumerGroupMember::default()
             }
         },
     };
-    let current = advance(change, heartbeat, &before, view, config, now);
+
+    let current = advance(change, heartbeat, &previous, view, config, now);
     Ok(JoinGroupReply {
         error: ErrorCode::NONE,
         generation_id: current.epoch,
@@ -161,6 +165,7 @@ pub fn sync(group: &ConsumerGroup, request: &ClassicSyncRequest, image: &Metadat
         Ok(found) => found,
         Err(error) => return SyncGroupReply::error(error),
     };
+
     let protocol = classic.protocols.first();
     let name = protocol.map(|protocol| protocol.name.clone());
     let differs =
@@ -169,10 +174,12 @@ pub fn sync(group: &ConsumerGroup, request: &ClassicSyncRequest, image: &Metadat
     {
         return SyncGroupReply::error(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
     }
+
     // A member that must revoke partitions stays at its old epoch, and needs this response to find out which ones.
     if member.current.epoch < group.assignment_epoch && member.current.state != MemberReconciliationState::Unrevoked {
         return SyncGroupReply::error(ErrorCode::REBALANCE_IN_PROGRESS);
     }
+
     let name_of = |id| image.topic_by_id(id).map(|topic| topic.name.clone());
     SyncGroupReply {
         error: ErrorCode::NONE,
@@ -226,7 +233,7 @@ pub fn leave(
     members: Vec<LeavingMember>,
     now: Timestamp,
 ) -> Vec<LeaveGroupMemberResult> {
-    let mut left = Vec::with_capacity(members.len());
+    let mut results = Vec::with_capacity(members.len());
     for LeavingMember { member_id, group_instance_id, .. } in members {
         let holder = group_instance_id.as_deref().map(|instance| change.group.static_member(instance));
         let holder = holder.map(|found| found.map(|(id, _)| id.clone()));
@@ -237,14 +244,15 @@ pub fn leave(
             (_, id) if change.group.members.contains_key(id) => Ok(id.to_owned()),
             _ => Err(ErrorCode::UNKNOWN_MEMBER_ID),
         };
+
         if let Ok(id) = &found {
             change.remove(id, now);
         }
-        left.push(LeaveGroupMemberResult {
+        results.push(LeaveGroupMemberResult {
             member_id,
             group_instance_id,
             error: found.err().unwrap_or(ErrorCode::NONE),
         });
     }
-    left
+    results
 }

@@ -68,6 +68,7 @@ impl ConsumerGroupConfig {
         let policy = values.get(key::GROUP_CONSUMER_MIGRATION_POLICY);
         let allows =
             |direction: &str| ["bidirectional", direction].iter().any(|name| policy.eq_ignore_ascii_case(name));
+
         ConsumerGroupConfig {
             session_timeout_ms: within(values.get(key::GROUP_CONSUMER_SESSION_TIMEOUT_MS), session),
             heartbeat_interval_ms: within(values.get(key::GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS), heartbeat),
@@ -91,6 +92,7 @@ impl ConsumerGroupConfig {
             let set = overrides.get(key.name()).and_then(|text| text.trim().parse().ok());
             set.map_or(broker_default, |value| within(value, limits))
         };
+
         ConsumerGroupConfig {
             session_timeout_ms: value(group::CONSUMER_SESSION_TIMEOUT_MS, session, self.session_timeout_ms),
             heartbeat_interval_ms: value(group::CONSUMER_HEARTBEAT_INTERVAL_MS, heartbeat, self.heartbeat_interval_ms),
@@ -204,10 +206,12 @@ impl TopicMetadataSnapshot {
         now: Timestamp,
     ) -> Result<TopicMetadataSnapshot, HeartbeatError> {
         let mut matches = BTreeMap::new();
+
         let is_fresh = |expression: &&String| {
             let matches = group.expressions.get(*expression);
             matches.is_some_and(|matches| now - matches.since < EXPRESSION_AGE_MS)
         };
+
         let requested = request.expression.as_ref().filter(|expression| !expression.is_empty());
         let expressions: BTreeSet<&String> = group.expressions.keys().chain(requested).collect();
         for expression in expressions.into_iter().filter(|expression| !is_fresh(expression)) {
@@ -216,10 +220,12 @@ impl TopicMetadataSnapshot {
                 let reason = format!("SubscribedTopicRegex `{expression}` is not a valid regular expression: {error}");
                 HeartbeatError::new(ErrorCode::INVALID_REGULAR_EXPRESSION, reason)
             })?;
+
             let names = image.topics().map(|topic| topic.name.as_str()).filter(|name| pattern.is_match(name));
             let names = names.filter(|name| may_describe(name));
             matches.insert(expression.clone(), names.map(str::to_owned).collect());
         }
+
         Ok(TopicMetadataSnapshot::with_matches(image, group, request, matches))
     }
 
@@ -273,19 +279,22 @@ pub fn heartbeat(
 pub(super) fn advance(
     change: &mut ConsumerGroupChange,
     request: &ConsumerHeartbeat,
-    before: &ConsumerGroupMember,
+    previous: &ConsumerGroupMember,
     view: &TopicMetadataSnapshot,
     config: &ConsumerGroupConfig,
     now: Timestamp,
 ) -> ConsumerMemberAssignment {
-    let is_new_epoch = subscribe(change, request, before, view, now);
+    let is_new_epoch = subscribe(change, request, previous, view, now);
     refresh_topics(change, view, is_new_epoch, now);
+
     if target::due_at(&change.group, config.assignment_interval_ms).is_some_and(|due| due <= now) {
         target::assign(change, &config.assignors, now);
     }
-    if only_changes_subscription(request, before) {
-        return before.current.clone();
+
+    if only_changes_subscription(request, previous) {
+        return previous.current.clone();
     }
+
     let id = &request.member_id;
     let member = change.group.members.get(id).cloned().unwrap_or_default();
     let current = reconcile::next(&change.group, id, &member, request.owned.as_ref());
@@ -328,6 +337,7 @@ fn interval(group: &ConsumerGroup, config: &ConsumerGroupConfig, now: Timestamp)
 pub(crate) fn check(request: &ConsumerHeartbeat, config: &ConsumerGroupConfig) -> Result<(), HeartbeatError> {
     let invalid = |reason: &str| Err(HeartbeatError::new(ErrorCode::INVALID_REQUEST, reason));
     let is_blank = |text: &Option<String>| text.as_ref().is_some_and(|text| text.trim().is_empty());
+
     if request.group_id.trim().is_empty() {
         return invalid("GroupId can't be empty.");
     }
@@ -340,6 +350,7 @@ pub(crate) fn check(request: &ConsumerHeartbeat, config: &ConsumerGroupConfig) -
     if is_blank(&request.rack_id) {
         return invalid("RackId can't be empty.");
     }
+
     if request.epoch == 0 {
         if request.rebalance_timeout_ms == -1 {
             return invalid("RebalanceTimeoutMs must be provided in first request.");
@@ -351,12 +362,14 @@ pub(crate) fn check(request: &ConsumerHeartbeat, config: &ConsumerGroupConfig) -
             return invalid("Either SubscribedTopicNames or SubscribedTopicRegex must be non-null when (re-)joining.");
         }
     }
+
     if request.epoch < STATIC_MEMBER_LEAVE_EPOCH {
         return invalid("MemberEpoch is invalid: it must be at least -2.");
     }
     if request.epoch == STATIC_MEMBER_LEAVE_EPOCH && request.instance_id.is_none() {
         return invalid("InstanceId can't be null.");
     }
+
     if let Some(name) = &request.assignor
         && ServerSideAssignor::named(name).is_none_or(|assignor| !config.assignors.contains(&assignor))
     {
@@ -384,18 +397,19 @@ fn find(
     config: &ConsumerGroupConfig,
 ) -> Result<ConsumerGroupMember, HeartbeatError> {
     let id = &request.member_id;
-    let joins = request.epoch == 0;
-    let unknown = || {
+    let is_joining = request.epoch == 0;
+    let unknown_member = || {
         HeartbeatError::new(
             ErrorCode::UNKNOWN_MEMBER_ID,
             format!("Member {id} is not a member of group {}.", request.group_id),
         )
     };
+
     let predecessor = request.instance_id.as_deref().and_then(|instance| change.group.static_member(instance));
     let predecessor = predecessor.map(|(id, member)| (id.clone(), ConsumerGroupMember::clone(member)));
     match (predecessor, &request.instance_id) {
         (Some((holder, member)), Some(instance)) if holder != *id => {
-            if !joins {
+            if !is_joining {
                 let reason = format!("Static member {id} with instance id {instance} was fenced by member {holder}.");
                 return Err(HeartbeatError::new(ErrorCode::FENCED_INSTANCE_ID, reason));
             }
@@ -409,16 +423,18 @@ fn find(
             }
             return Ok(take_over(change, &holder, member, id));
         }
-        (None, Some(_)) if !joins => return Err(unknown()),
+        (None, Some(_)) if !is_joining => return Err(unknown_member()),
         _ => {}
     }
+
     let Some(member) = change.group.members.get(id) else {
-        if !joins {
-            return Err(unknown());
+        if !is_joining {
+            return Err(unknown_member());
         }
         check_size(&change.group, config)?;
         return Ok(ConsumerGroupMember::default());
     };
+
     let epoch = member.current.epoch;
     let previous = member.current.previous_epoch;
     let has_lost_response = request.epoch == previous
@@ -426,9 +442,10 @@ fn find(
             .owned
             .as_ref()
             .is_some_and(|owned| owned.iter().all(|partition| member.current.assigned.contains_key(partition)));
-    if joins || request.epoch == epoch || has_lost_response {
+    if is_joining || request.epoch == epoch || has_lost_response {
         return Ok(ConsumerGroupMember::clone(member));
     }
+
     let reason = format!(
         "The consumer group member has epoch {} and the one known by the group coordinator is {epoch}. The member must \
          abandon all its partitions and rejoin.",
@@ -457,11 +474,11 @@ pub(super) fn take_over(
 fn subscribe(
     change: &mut ConsumerGroupChange,
     request: &ConsumerHeartbeat,
-    before: &ConsumerGroupMember,
+    previous: &ConsumerGroupMember,
     view: &TopicMetadataSnapshot,
     now: Timestamp,
 ) -> bool {
-    let old = &before.subscription;
+    let old = &previous.subscription;
     let preferred = target::preferred(&change.group);
     let new = ConsumerMemberMetadata {
         instance_id: request.instance_id.clone().or_else(|| old.instance_id.clone()),
@@ -480,17 +497,20 @@ fn subscribe(
         assignor: request.assignor.clone().or_else(|| old.assignor.clone()),
         classic: request.classic.clone(),
     };
+
     let is_new = !change.group.members.contains_key(&request.member_id);
     let mut affects_assignment = is_new || new.topics != old.topics || new.expression != old.expression;
     if is_new || new != *old {
         change.write(ConsumerGroupRecord::Member(request.member_id.clone(), Some(new)));
         change.delete_unused_expressions();
     }
+
     for (expression, topics) in &view.matches {
         let is_used = |member: &Arc<ConsumerGroupMember>| member.subscription.expression.as_ref() == Some(expression);
         if !change.group.members.values().any(is_used) {
             continue;
         }
+
         let matches = ResolvedTopicRegex { topics: topics.clone(), since: now };
         let known = change.group.expressions.get(expression).map(|known| &known.topics);
         if known == Some(topics) {
@@ -501,6 +521,7 @@ fn subscribe(
             change.write(ConsumerGroupRecord::Expression(expression.clone(), Some(matches)));
         }
     }
+
     affects_assignment || preferred != target::preferred(&change.group)
 }
 
@@ -528,6 +549,7 @@ fn leave(
         Err(error) if error.code != ErrorCode::FENCED_MEMBER_EPOCH => return Err(error),
         _ => change.group.members.get(&request.member_id).cloned().unwrap_or_default(),
     };
+
     if request.epoch == LEAVE_GROUP_EPOCH {
         change.remove(&request.member_id, now);
     } else {
@@ -538,6 +560,7 @@ fn leave(
         };
         change.write(ConsumerGroupRecord::Current(request.member_id.clone(), Some(current)));
     }
+
     let interval_ms = config.heartbeat_interval_ms;
     Ok(ConsumerHeartbeatReply { epoch: request.epoch, interval_ms, assignment: None })
 }

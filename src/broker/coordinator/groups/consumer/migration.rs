@@ -47,6 +47,7 @@ pub fn upgrade(
     if classic.members().len() >= config.max_size {
         return reject("There are more of them than group.consumer.max.size allows.");
     }
+
     let mut members = BTreeMap::new();
     for member in classic.members().values() {
         match converted(classic, member, image) {
@@ -57,6 +58,7 @@ pub fn upgrade(
             }
         };
     }
+
     let mut change = ConsumerGroupChange::new(&ConsumerGroup::new(id));
     let epoch = classic.generation_id().max(1);
     let names: BTreeSet<&String> = members.values().flat_map(|member| &member.subscription.topics).collect();
@@ -66,14 +68,17 @@ pub fn upgrade(
         Some((name.clone(), SubscribedTopic { id: topic.id, partitions }))
     });
     let topics: BTreeMap<String, SubscribedTopic> = topics.collect();
+
     change.write(ConsumerGroupRecord::Group(Some((epoch, metadata_hash(&topics)))));
     change.group.topics = topics.into();
     change.group.changed_at = now;
+
     for (id, member) in members {
         change.write(ConsumerGroupRecord::Member(id.clone(), Some(member.subscription)));
         change.write(ConsumerGroupRecord::TargetMember(id.clone(), Some(by_topic(&member.current))));
         change.write(ConsumerGroupRecord::Current(id, Some(member.current)));
     }
+
     // Use timestamp 0, so that the assignment interval does not delay the new member's assignment.
     change.write(ConsumerGroupRecord::Target(Some((epoch, 0))));
     Ok(change)
@@ -91,6 +96,7 @@ fn converted(
         None => member.protocols.first()?,
     };
     let (_, subscription): (_, embedded::Subscription) = embedded::read(protocol.metadata.clone()).ok()?;
+
     let assigned = match member.assignment.is_empty() {
         // The member has joined but has not received an assignment yet.
         true => Vec::new(),
@@ -102,6 +108,7 @@ fn converted(
             assignment.assigned_partitions
         }
     };
+
     let epoch = group.generation_id().max(1);
     Some(ConsumerGroupMember {
         subscription: ConsumerMemberMetadata {
@@ -144,9 +151,11 @@ pub fn downgrade(
     if members.is_empty() || members.len() > max_size || !config.may_downgrade || !knows_topics(group) {
         return None;
     }
+
     let is_common =
         |name: &str| members.iter().all(|(.., other)| other.protocols.iter().any(|known| known.name == name));
     let protocol = members.first()?.2.protocols.iter().map(|protocol| &protocol.name).find(|name| is_common(name))?;
+
     let name_of = |id: Uuid| group.topics.iter().find(|(_, topic)| topic.id == id).map(|(name, _)| name.clone());
     let member = |(id, member, classic): &(&String, &ConsumerGroupMember, &ClassicProtocolMetadata)| {
         let ConsumerMemberMetadata { instance_id, client_id, client_host, rebalance_timeout_ms, .. } =
@@ -163,6 +172,7 @@ pub fn downgrade(
             assignment: assignment(member, protocol, name_of),
         }
     };
+
     let snapshot = ClassicGroupSnapshot {
         protocol_type: "consumer".to_owned(),
         generation_id: group.epoch,

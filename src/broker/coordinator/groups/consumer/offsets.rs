@@ -31,9 +31,10 @@ impl GroupOperations for ConsumerGroup {
         if request.generation_id < 0 && (self.members.is_empty() || (is_transactional && is_anonymous)) {
             return Ok(());
         }
+
         let member = self.members.get(&request.member_id).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
         let current = &member.current;
-        let stale = match member.subscription.classic {
+        let stale_error = match member.subscription.classic {
             Some(_) => ErrorCode::ILLEGAL_GENERATION,
             None if !request.knows_member_epochs => return Err(ErrorCode::UNSUPPORTED_VERSION),
             None => ErrorCode::STALE_MEMBER_EPOCH,
@@ -41,6 +42,7 @@ impl GroupOperations for ConsumerGroup {
         if request.generation_id == current.epoch {
             return Ok(());
         }
+
         let has_held = |topic_id, partition| {
             let since = current.assigned.get(&(topic_id, partition)).or(current.revoked.get(&(topic_id, partition)));
             since.is_some_and(|since| *since <= request.generation_id)
@@ -52,10 +54,11 @@ impl GroupOperations for ConsumerGroup {
             };
             topic.partitions.iter().all(|partition| has_held(topic_id, partition.partition))
         });
+
         if (0..current.epoch).contains(&request.generation_id) && has_held_all {
             return Ok(());
         }
-        Err(stale)
+        Err(stale_error)
     }
 
     fn check_fetch(&self, member_id: &str, epoch: i32) -> Result<(), ErrorCode> {

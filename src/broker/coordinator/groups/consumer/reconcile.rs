@@ -68,8 +68,12 @@ fn towards_target(
         .filter(|(topic, _)| topics.contains(topic))
         .flat_map(|(topic, partitions)| partitions.iter().map(|partition| (*topic, *partition)))
         .collect();
-    let (mut assigned, revoked): (BTreeMap<_, _>, BTreeMap<_, _>) =
-        current.assigned.iter().map(|(partition, epoch)| (*partition, *epoch)).partition(|(p, _)| target.contains(p));
+
+    let (mut assigned, revoked): (BTreeMap<_, _>, BTreeMap<_, _>) = current
+        .assigned
+        .iter()
+        .map(|(partition, epoch)| (*partition, *epoch))
+        .partition(|(partition, _)| target.contains(partition));
     // If the member reported its owned partitions, it has already revoked any that are not listed.
     let must_revoke = revoked.keys().any(|lost| owned.is_none_or(|owned| owned.contains(lost)));
     if must_revoke {
@@ -83,6 +87,7 @@ fn towards_target(
             revoked,
         };
     }
+
     let mut state = MemberReconciliationState::Stable;
     for partition in target {
         match group.holder(partition) {
@@ -92,6 +97,7 @@ fn towards_target(
             }
         }
     }
+
     let previous_epoch = match current.epoch == group.assignment_epoch {
         true => current.previous_epoch,
         false => current.epoch,

@@ -241,6 +241,7 @@ pub(crate) fn encode(
 ) -> Result<(i16, Bytes, Option<Bytes>), EncodeError> {
     let group = || group_key(group_id);
     let part = |id: &str| member_key(group_id, id);
+
     Ok(match record {
         ConsumerGroupRecord::Group(value) => {
             let value = value.map(|(epoch, metadata_hash)| GroupValue { epoch, metadata_hash });
@@ -290,19 +291,20 @@ pub(crate) fn decode(
     if !is_consumer_key(kind) {
         return Ok(None);
     }
-    let (group_id, part) = ids_of(key, !matches!(kind, GROUP | TARGET))?;
+
+    let (group_id, id) = ids_of(key, !matches!(kind, GROUP | TARGET))?;
     let record = match kind {
         GROUP => {
             ConsumerGroupRecord::Group(value_of::<GroupValue>(value)?.map(|value| (value.epoch, value.metadata_hash)))
         }
         TARGET => ConsumerGroupRecord::Target(target_of(value)?),
-        MEMBER => ConsumerGroupRecord::Member(part, value_of::<MemberValue>(value)?.map(subscription)),
+        MEMBER => ConsumerGroupRecord::Member(id, value_of::<MemberValue>(value)?.map(subscription)),
         TARGET_MEMBER => {
             let topics = value_of::<TargetMemberValue>(value)?.map(|value| {
                 let topics = value.topic_partitions.into_iter();
                 topics.map(|topic| (topic.topic_id, topic.partitions.into_iter().collect())).collect()
             });
-            ConsumerGroupRecord::TargetMember(part, topics)
+            ConsumerGroupRecord::TargetMember(id, topics)
         }
         CURRENT => {
             let current = value_of::<CurrentValue>(value)?.map(|value| ConsumerMemberAssignment {
@@ -315,16 +317,17 @@ pub(crate) fn decode(
                 assigned: with_epochs(&value.assigned_partitions, value.member_epoch),
                 revoked: with_epochs(&value.partitions_pending_revocation, value.member_epoch),
             });
-            ConsumerGroupRecord::Current(part, current)
+            ConsumerGroupRecord::Current(id, current)
         }
         _ => {
             let matches = value_of::<ExpressionValue>(value)?.map(|value| ResolvedTopicRegex {
                 topics: value.topics.into_iter().map(String::from).collect(),
                 since: value.timestamp,
             });
-            ConsumerGroupRecord::Expression(part, matches)
+            ConsumerGroupRecord::Expression(id, matches)
         }
     };
+
     Ok(Some((group_id, record)))
 }
 

@@ -24,6 +24,7 @@ pub fn metadata_hash(topics: &BTreeMap<String, SubscribedTopic>) -> i64 {
     if topics.is_empty() {
         return 0;
     }
+
     // FNV-1a. The hash is persisted, so it must be stable across versions.
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
     let mut add = |bytes: &[u8]| {
@@ -31,6 +32,7 @@ pub fn metadata_hash(topics: &BTreeMap<String, SubscribedTopic>) -> i64 {
             hash = (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
         }
     };
+
     for (name, topic) in topics {
         add(name.as_bytes());
         add(&[0]);
@@ -63,7 +65,7 @@ pub fn assignor(group: &ConsumerGroup, known: &[ServerSideAssignor]) -> ServerSi
 }
 
 /// Computes the target assignment for the group's epoch.
-pub fn assign(change: &mut ConsumerGroupChange, known: &[ServerSideAssignor], now: Timestamp) {
+pub fn assign(change: &mut ConsumerGroupChange, assignors: &[ServerSideAssignor], now: Timestamp) {
     let group = &change.group;
     let ids = |names: &mut dyn Iterator<Item = &str>| -> BTreeSet<_> {
         names.filter_map(|name| group.topics.get(name)).map(|topic| topic.id).collect()
@@ -78,7 +80,8 @@ pub fn assign(change: &mut ConsumerGroupChange, known: &[ServerSideAssignor], no
     };
     let members: BTreeMap<String, ConsumerAssignorMember> = group.members.iter().map(subscriber).collect();
     let topics = group.topics.values().map(|topic| (topic.id, topic.partitions)).collect();
-    for (id, partitions) in assignor(group, known).assign(&members, &topics) {
+
+    for (id, partitions) in assignor(group, assignors).assign(&members, &topics) {
         if change.group.target.get(&id).is_none_or(|target| **target != partitions) {
             change.write(ConsumerGroupRecord::TargetMember(id, Some(partitions)));
         }

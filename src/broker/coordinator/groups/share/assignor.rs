@@ -41,12 +41,14 @@ fn assign_up_to(
 ) -> BTreeMap<String, PartitionsByTopic> {
     let mut assigned: BTreeMap<String, PartitionsByTopic> =
         members.keys().map(|id| (id.clone(), PartitionsByTopic::new())).collect();
+
     let mut topics = members.values().map(|member| &member.topics);
     let first = topics.next();
     let pools: Vec<Vec<(Uuid, i32)>> = match topics.all(|topics| Some(topics) == first) {
         true => vec![flat(partitions.iter())],
         false => partitions.iter().map(|topic| flat([topic].into_iter())).collect(),
     };
+
     for mut pool in pools {
         pool.retain(|(topic, _)| members.values().any(|member| member.topics.contains(topic)));
         let Some((topic, _)) = pool.first() else { continue };
@@ -72,19 +74,25 @@ fn assign_pool<'a>(
     if readers.is_empty() || pool.is_empty() {
         return Vec::new();
     }
-    let members_each =
+
+    let members_per_partition =
         (readers.len() * max_per_member / pool.len()).min(readers.len()).max(readers.len().div_ceil(pool.len()));
-    let slots = pool.len() * members_each;
+    let slots = pool.len() * members_per_partition;
     let base_quota = slots / readers.len();
     let with_one_more = slots % readers.len();
-    let mut users: BTreeMap<(Uuid, i32), usize> = pool.iter().map(|partition| (*partition, 0)).collect();
+
+    let mut member_counts: BTreeMap<(Uuid, i32), usize> = pool.iter().map(|partition| (*partition, 0)).collect();
     let mut held: Vec<BTreeSet<(Uuid, i32)>> = vec![BTreeSet::new(); readers.len()];
     // Members keep their partitions up to their quota. The first `with_one_more` members to exceed it may keep one
     // extra.
     let mut extra_slots = with_one_more;
     for (held, (_, reader)) in held.iter_mut().zip(readers) {
         for partition in flat(reader.owned.iter()) {
-            let Some(users) = users.get_mut(&partition).filter(|users| **users < members_each) else { continue };
+            let Some(member_counts) =
+                member_counts.get_mut(&partition).filter(|member_counts| **member_counts < members_per_partition)
+            else {
+                continue;
+            };
             if held.len() >= base_quota && (held.len() > base_quota || extra_slots == 0) {
                 continue;
             }
@@ -92,11 +100,12 @@ fn assign_pool<'a>(
                 extra_slots -= 1;
             }
             held.insert(partition);
-            *users += 1;
+            *member_counts += 1;
         }
     }
-    for (partition, users) in &users {
-        for _ in *users..members_each {
+
+    for (partition, member_counts) in &member_counts {
+        for _ in *member_counts..members_per_partition {
             // Pick the least loaded member that does not already have this partition.
             let next = held.iter_mut().filter(|held| !held.contains(partition)).min_by_key(|held| held.len());
             if let Some(held) = next {
@@ -104,6 +113,7 @@ fn assign_pool<'a>(
             }
         }
     }
+
     // The result may still be uneven, because a member cannot take the same partition twice. Move partitions to balance
     // it.
     let largest = |held: &[BTreeSet<(Uuid, i32)>]| (0..held.len()).max_by_key(|index| held[*index].len());
@@ -115,6 +125,7 @@ fn assign_pool<'a>(
         held[from].remove(&partition);
         held[to].insert(partition);
     }
+
     let member_pairs = |((id, _), held): (&(&'a String, &ShareAssignorMember), BTreeSet<(Uuid, i32)>)| {
         let id = *id;
         held.into_iter().map(move |partition| (id, partition)).collect::<Vec<_>>()

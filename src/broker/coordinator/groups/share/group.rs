@@ -217,14 +217,17 @@ impl ShareGroupChange {
         if self.group.assignment_due_at(interval_ms).is_none_or(|due| due > now) {
             return;
         }
+
         let reader = |(id, member): (&String, &Arc<ShareMember>)| {
             let owned = self.group.target.get(id).map(|target| PartitionsByTopic::clone(target)).unwrap_or_default();
             (id.clone(), ShareAssignorMember { topics: self.group.topics_of(member), owned })
         };
         let readers: BTreeMap<String, ShareAssignorMember> = self.group.members.iter().map(reader).collect();
+
         let states = &self.group.states;
         let with_state = states.initialized.iter().filter(|(topic, _)| !states.deleting.contains_key(topic));
         let partitions = with_state.map(|(topic, (_, partitions))| (*topic, partitions.clone())).collect();
+
         for (id, partitions) in assignor::assign(&readers, &partitions) {
             if self.group.target.get(&id).is_none_or(|target| **target != partitions) {
                 self.write(ShareGroupRecord::TargetMember(id, Some(partitions)));
@@ -237,7 +240,8 @@ impl ShareGroupChange {
     pub fn advance(&mut self, member_id: &str) {
         let Some(member) = self.group.members.get(member_id) else { return };
         let epoch = self.group.assignment_epoch;
-        let known = &member.current;
+        let previous = &member.current;
+
         let mut assigned =
             self.group.target.get(member_id).map(|target| PartitionsByTopic::clone(target)).unwrap_or_default();
         if epoch != self.group.epoch {
@@ -247,8 +251,9 @@ impl ShareGroupChange {
                 names.filter_map(|name| self.group.topics.get(name)).map(|topic| topic.id).collect();
             assigned.retain(|topic, _| subscribed.contains(topic));
         }
-        if known.epoch != epoch || known.assigned != assigned {
-            let previous_epoch = if known.epoch == epoch { known.previous_epoch } else { known.epoch };
+
+        if previous.epoch != epoch || previous.assigned != assigned {
+            let previous_epoch = if previous.epoch == epoch { previous.previous_epoch } else { previous.epoch };
             let current = ShareMemberAssignment { epoch, previous_epoch, assigned };
             self.write(ShareGroupRecord::Current(member_id.to_owned(), Some(current)));
         }

@@ -109,10 +109,11 @@ pub fn heartbeat(
     now: Timestamp,
 ) -> Result<ShareHeartbeatReply, HeartbeatError> {
     check(request)?;
+
     let id = &request.member_id;
-    let before = change.group.members.get(id).cloned();
+    let previous = change.group.members.get(id).cloned();
     let interval_ms = config.times.heartbeat_ms;
-    match &before {
+    match &previous {
         None if request.epoch != 0 => {
             let reason = format!("Member {id} is not a member of group {}.", request.group_id);
             return Err(HeartbeatError::new(ErrorCode::UNKNOWN_MEMBER_ID, reason));
@@ -136,25 +137,29 @@ pub fn heartbeat(
         }
         _ => {}
     }
-    let before = before.map(|member| (*member).clone()).unwrap_or_default();
-    let old = &before.subscriber;
+
+    let previous = previous.map(|member| (*member).clone()).unwrap_or_default();
+    let old = &previous.subscriber;
     let new = ShareMemberMetadata {
         rack_id: request.rack_id.clone().or_else(|| old.rack_id.clone()),
         client_id: request.client_id.clone(),
         client_host: request.client_host.clone(),
         topics: request.topics.clone().unwrap_or_else(|| old.topics.clone()),
     };
+
     let is_new = !change.group.members.contains_key(id);
     let affects_assignment = is_new || new.topics != old.topics;
     if is_new || new != *old {
         change.write(ShareGroupRecord::Member(id.clone(), Some(new)));
     }
+
     refresh_topics(change, sizes, affects_assignment);
     change.assign(config.times.assignment_ms, now);
     change.advance(id);
+
     let current = change.group.members.get(id).map(|member| member.current.clone()).unwrap_or_default();
     let sends_assignment =
-        request.epoch == 0 || request.topics.is_some() || current.assigned != before.current.assigned;
+        request.epoch == 0 || request.topics.is_some() || current.assigned != previous.current.assigned;
     Ok(ShareHeartbeatReply {
         epoch: current.epoch,
         interval_ms,
@@ -200,6 +205,7 @@ fn check(request: &ShareHeartbeat) -> Result<(), HeartbeatError> {
     if request.rack_id.as_ref().is_some_and(|rack| rack.trim().is_empty()) {
         return invalid("RackId can't be empty.");
     }
+
     if request.epoch == 0 && request.topics.as_ref().is_none_or(BTreeSet::is_empty) {
         return invalid("SubscribedTopicNames must be set in first request.");
     }

@@ -159,6 +159,7 @@ impl ShareGroupRecord {
 pub(crate) fn encode(group_id: &str, record: &ShareGroupRecord) -> Result<(i16, Bytes, Option<Bytes>), EncodeError> {
     let group = || group_key(group_id);
     let member = |id: &str| member_key(group_id, id);
+
     Ok(match record {
         ShareGroupRecord::Group(value) => {
             let value = value.map(|(epoch, metadata_hash)| GroupValue { epoch, metadata_hash });
@@ -218,6 +219,7 @@ pub(crate) fn decode(
     if !is_member_key && !matches!(kind, GROUP | TARGET | STATES) {
         return Ok(None);
     }
+
     let (group_id, id) = ids_of(key, is_member_key)?;
     let record = match kind {
         GROUP => {
@@ -258,6 +260,7 @@ pub(crate) fn decode(
             ShareGroupRecord::States(states)
         }
     };
+
     Ok(Some((group_id, record)))
 }
 

@@ -92,12 +92,14 @@ impl ShareStatePartitionMetadata {
             });
             return Some(ShareCoordinatorRpc::Delete { partitions: partitions.collect(), group_id });
         }
+
         let start_position = |topic: &Uuid, partition: i32| match resets.get(&(*topic, partition)) {
             Some(offset) => ShareStartPosition::Moved(*offset),
             // Partitions were added to the topic. Start them at offset 0, so that no record is skipped.
             None if self.initialized.contains_key(topic) => ShareStartPosition::Offset(0),
             None => ShareStartPosition::Reset,
         };
+
         let topic = |(topic, (_, partitions)): (&Uuid, &(String, BTreeSet<i32>))| {
             let topic = *topic;
             partitions.iter().map(|index| ((topic, *index), start_position(&topic, *index))).collect::<Vec<_>>()
@@ -148,6 +150,7 @@ impl ShareGroupChange {
                 }
             }
         }
+
         if self.set_states(states) {
             self.begin_epoch();
         }

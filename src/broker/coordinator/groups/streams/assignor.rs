@@ -134,6 +134,7 @@ impl<'a> TaskAssignmentBuilder<'a> {
                 states.entry(task).or_default().push((false, *offset, id));
             }
         }
+
         states
             .values_mut()
             .for_each(|with| with.sort_by_key(|(has_standby, offset, _)| Reverse((*has_standby, *offset))));
@@ -198,6 +199,7 @@ impl<'a> TaskAssignmentBuilder<'a> {
             if !is_active && self.process_has(member.process, task) {
                 continue;
             }
+
             let load = self.load(member.process);
             let count = member.count();
             let is_better =
@@ -206,6 +208,7 @@ impl<'a> TaskAssignmentBuilder<'a> {
                 best = Some((load, count, id));
             }
         }
+
         let best = best.map(|(.., id)| id).filter(|id| self.has_room(id));
         best.map(|id| self.give(id, task, is_active)).is_some()
     }
@@ -220,6 +223,7 @@ impl<'a> TaskAssignmentBuilder<'a> {
                 least_loaded = Some((load, process));
             }
         }
+
         let Some((_, process)) = least_loaded else {
             return tracing::warn!(
                 subtopology = &*task.subtopology,
@@ -227,6 +231,7 @@ impl<'a> TaskAssignmentBuilder<'a> {
                 "a task gets no further standby task: more processes would be needed"
             );
         };
+
         let threads = self.members.iter().filter(|(_, member)| member.process == process);
         if let Some(id) = threads.min_by_key(|(_, member)| member.count()).map(|(id, _)| *id) {
             self.give(id, task, is_active);

@@ -189,10 +189,12 @@ impl GroupOperations for StreamsGroup {
         if request.generation_id < 0 && (self.members.is_empty() || (is_transactional && is_anonymous)) {
             return Ok(());
         }
+
         let member = self.members.get(&request.member_id).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
         if !request.knows_member_epochs {
             return Err(ErrorCode::UNSUPPORTED_VERSION);
         }
+
         let epoch = request.generation_id;
         let has_run_all = || {
             let mut partitions = request
@@ -312,13 +314,15 @@ impl StreamsGroupChange {
             )
         });
         let members: BTreeMap<String, super::assignor::StreamsAssignorMember> = members.collect();
-        let none = ConfiguredTopology::default();
-        let layout = self.group.layout().unwrap_or(&none);
+
+        let empty_layout = ConfiguredTopology::default();
+        let layout = self.group.layout().unwrap_or(&empty_layout);
         for (id, tasks) in super::assignor::assign(&members, &layout.tasks, &layout.stateful, standbys) {
             if self.group.target.get(&id).is_none_or(|target| **target != tasks) {
                 self.write(StreamsGroupRecord::TargetMember(id, Some(tasks)));
             }
         }
+
         self.group.soft.first_assignment_at = None;
         self.write(StreamsGroupRecord::Target(Some((self.group.epoch.number, now))));
     }

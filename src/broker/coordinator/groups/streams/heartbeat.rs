@@ -183,10 +183,12 @@ pub fn heartbeat(
     if request.epoch < 0 {
         return leave(change, request, config, now);
     }
+
     let id = &request.member_id;
     let was_empty = change.group.members.is_empty();
-    let before = find(change, request, config)?;
-    let mut affects_assignment = update_member(change, request, &before);
+    let previous = find(change, request, config)?;
+    let mut affects_assignment = update_member(change, request, &previous);
+
     let mut conditions = Vec::new();
     if let Some(topology) = &request.topology {
         conditions.extend(register_topology(change, topology)?);
@@ -194,9 +196,11 @@ pub fn heartbeat(
     affects_assignment |= lay_out(change, sizes)?;
     check_tasks(&change.group, request.owned.as_ref())?;
     report(change, request);
+
     if was_empty && config.initial_delay_ms > 0 {
         change.group.soft.first_assignment_at = Some(now.saturating_add(config.initial_delay_ms));
     }
+
     let configs = config.assignment_configs();
     let validated = validated_topology(&change.group);
     let hash = topics_hash(change, sizes);
@@ -208,22 +212,26 @@ pub fn heartbeat(
             (epoch.validated_topology, epoch.metadata_hash, epoch.configs) = (validated, hash, configs);
         });
     }
+
     match change.group.assignment_due_at(config.times.assignment_ms) {
         // Report the delay only to members without tasks. The others keep running theirs.
-        Some(due) if due > now && before.current.assigned.is_empty() => conditions.push(delayed(&change.group)),
+        Some(due) if due > now && previous.current.assigned.is_empty() => conditions.push(delayed(&change.group)),
         Some(due) if due > now => {}
         Some(_) => change.assign(config.standbys, now),
         None => {}
     }
+
     let member = change.group.members.get(id).cloned().unwrap_or_default();
     let current = reconcile::next(&change.group, id, &member, request.owned.as_ref());
     if current != member.current {
         change.write(StreamsGroupRecord::Current(id.clone(), Some(current.clone())));
     }
-    let has_changed = !current.assigned.has_same_tasks(&before.current.assigned);
-    if member.thread.endpoint != before.thread.endpoint || (has_changed && member.thread.endpoint.is_some()) {
+
+    let has_changed = !current.assigned.has_same_tasks(&previous.current.assigned);
+    if member.thread.endpoint != previous.thread.endpoint || (has_changed && member.thread.endpoint.is_some()) {
         change.group.soft.endpoint_epoch += 1;
     }
+
     let group = &change.group;
     conditions.extend(statuses(group, &member.thread, request, config));
     let sends_tasks = request.epoch == 0 || has_changed || request.owned.is_some();
@@ -268,6 +276,7 @@ fn interval(group: &StreamsGroup, config: &StreamsGroupConfig, now: Timestamp) -
 fn check(request: &StreamsHeartbeat) -> Result<(), HeartbeatError> {
     let invalid = |reason: &str| Err(HeartbeatError::new(ErrorCode::INVALID_REQUEST, reason));
     let is_blank = |text: &Option<String>| text.as_ref().is_some_and(|text| text.trim().is_empty());
+
     if request.member_id.trim().is_empty() {
         return invalid("MemberId can't be empty.");
     }
@@ -280,6 +289,7 @@ fn check(request: &StreamsHeartbeat) -> Result<(), HeartbeatError> {
     if is_blank(&request.rack_id) {
         return invalid("RackId can't be empty.");
     }
+
     if request.epoch == 0 {
         if request.rebalance_timeout_ms == -1 {
             return invalid("RebalanceTimeoutMs must be provided in first request.");
@@ -304,6 +314,7 @@ fn check(request: &StreamsHeartbeat) -> Result<(), HeartbeatError> {
     } else if request.topology.is_some() {
         return invalid("Topology can only be provided when (re-)joining.");
     }
+
     if request.epoch < STATIC_MEMBER_LEAVE_EPOCH {
         return invalid("MemberEpoch is invalid: it must be at least -2.");
     }
@@ -321,13 +332,14 @@ fn find(
     config: &StreamsGroupConfig,
 ) -> Result<StreamsMember, HeartbeatError> {
     let id = &request.member_id;
-    let joins = request.epoch == 0;
+    let is_joining = request.epoch == 0;
+
     let predecessor = request.instance_id.as_deref().and_then(|instance| change.group.static_member(instance));
     let predecessor = predecessor.map(|(id, member)| (id.clone(), StreamsMember::clone(member)));
     if let (Some((holder, member)), Some(instance)) = (predecessor, &request.instance_id)
         && holder != *id
     {
-        if !joins {
+        if !is_joining {
             let reason = format!("Static member {id} with instance id {instance} was fenced by member {holder}.");
             return Err(HeartbeatError::new(ErrorCode::FENCED_INSTANCE_ID, reason));
         }
@@ -340,8 +352,9 @@ fn find(
         }
         return Ok(take_over(change, &holder, member, id));
     }
+
     let Some(member) = change.group.members.get(id) else {
-        if !joins {
+        if !is_joining {
             let reason = format!("Member {id} is not a member of group {}.", request.group_id);
             return Err(HeartbeatError::new(ErrorCode::UNKNOWN_MEMBER_ID, reason));
         }
@@ -351,6 +364,7 @@ fn find(
         }
         return Ok(StreamsMember::default());
     };
+
     let StreamsMemberAssignment { epoch, previous_epoch, assigned, .. } = &member.current;
     let has_lost_response = request.epoch == *previous_epoch
         && request.owned.as_ref().is_some_and(|owned| {
@@ -358,9 +372,10 @@ fn find(
                 && owned.standby.is_subset(&assigned.standby)
                 && owned.warmup.is_subset(&assigned.warmup)
         });
-    if joins || request.epoch == *epoch || has_lost_response {
+    if is_joining || request.epoch == *epoch || has_lost_response {
         return Ok(StreamsMember::clone(member));
     }
+
     let reason = format!(
         "The streams group member has epoch {} and the one known by the group coordinator is {epoch}. The member must \
          abandon all its tasks and rejoin.",
@@ -383,8 +398,8 @@ fn take_over(change: &mut StreamsGroupChange, holder: &str, member: StreamsMembe
 }
 
 /// Updates the member's metadata. Returns whether the group needs a new epoch.
-fn update_member(change: &mut StreamsGroupChange, request: &StreamsHeartbeat, before: &StreamsMember) -> bool {
-    let old = &before.thread;
+fn update_member(change: &mut StreamsGroupChange, request: &StreamsHeartbeat, previous: &StreamsMember) -> bool {
+    let old = &previous.thread;
     let new = StreamsMemberMetadata {
         instance_id: request.instance_id.clone().or_else(|| old.instance_id.clone()),
         rack_id: request.rack_id.clone().or_else(|| old.rack_id.clone()),
@@ -404,6 +419,7 @@ fn update_member(change: &mut StreamsGroupChange, request: &StreamsHeartbeat, be
         },
         tags: request.tags.clone().unwrap_or_else(|| old.tags.clone()),
     };
+
     let is_new = !change.group.members.contains_key(&request.member_id);
     let assignment_inputs = |thread: &StreamsMemberMetadata| {
         let StreamsMemberMetadata { rack_id, tags, process_id, topology_epoch, .. } = thread.clone();
@@ -411,6 +427,7 @@ fn update_member(change: &mut StreamsGroupChange, request: &StreamsHeartbeat, be
     };
     let needs_epoch = is_new
         || if new.instance_id.is_some() { assignment_inputs(&new) != assignment_inputs(old) } else { new != *old };
+
     if is_new || new != *old {
         change.write(StreamsGroupRecord::Member(request.member_id.clone(), Some(new)));
     }
@@ -423,17 +440,17 @@ fn register_topology(
     change: &mut StreamsGroupChange,
     topology: &Topology,
 ) -> Result<Option<TopologyStatus>, HeartbeatError> {
-    let own = topology::sorted(topology.clone());
+    let requested = topology::sorted(topology.clone());
     match change.group.topology.as_deref() {
-        None => change.write(StreamsGroupRecord::Topology(Some(own))),
-        Some(known) if known.epoch > own.epoch => {
+        None => change.write(StreamsGroupRecord::Topology(Some(requested))),
+        Some(current) if current.epoch > requested.epoch => {
             let text = format!(
                 "The member's topology epoch {} is behind the group's topology epoch {}.",
-                own.epoch, known.epoch
+                requested.epoch, current.epoch
             );
             return Ok(Some(TopologyStatus { code: topology::STALE_TOPOLOGY, text }));
         }
-        Some(known) if topology::sorted(known.clone()) != own => {
+        Some(current) if topology::sorted(current.clone()) != requested => {
             let reason = "The topology differs from that of the group. To run a changed program, use another \
                           application.id, or delete the group.";
             return Err(HeartbeatError::new(ErrorCode::INVALID_REQUEST, reason));
@@ -537,16 +554,18 @@ fn statuses(
         Some(Err(condition)) => conditions.push(condition.clone()),
         _ => {}
     }
+
     if let Some(member) = &group.soft.shutdown_by {
         let text = format!(
             "Streams group member {member} encountered a fatal error and requested a shutdown for the entire application."
         );
         conditions.push(TopologyStatus { code: topology::SHUTDOWN_APPLICATION, text });
     }
-    let missing: BTreeSet<&str> =
+
+    let missing_tags: BTreeSet<&str> =
         config.tags.iter().map(String::as_str).filter(|tag| !thread.tags.contains_key(*tag)).collect();
-    if request.knows_tags && !missing.is_empty() {
-        let names = missing.into_iter().collect::<Vec<_>>().join(", ");
+    if request.knows_tags && !missing_tags.is_empty() {
+        let names = missing_tags.into_iter().collect::<Vec<_>>().join(", ");
         let text = format!(
             "Missing required client tags for rack-aware standby assignment: [{names}]. Configure them via \
              'client.tag.<tagKey>' in your Streams config."
@@ -568,6 +587,7 @@ fn leave(
         Err(error) if error.code != ErrorCode::FENCED_MEMBER_EPOCH => return Err(error),
         _ => {}
     }
+
     let id = &request.member_id;
     if request.shuts_down {
         change.group.soft.shutdown_by = Some(id.clone());
@@ -580,6 +600,7 @@ fn leave(
         let current = StreamsMemberAssignment { epoch, previous_epoch, ..member.current.clone() };
         change.write(StreamsGroupRecord::Current(id.clone(), Some(current)));
     }
+
     Ok(StreamsHeartbeatReply {
         epoch: request.epoch,
         interval_ms: config.times.heartbeat_ms,

@@ -36,8 +36,9 @@ fn towards_target(
 ) -> StreamsMemberAssignment {
     let current = &member.current;
     let held = &member.current.assigned;
-    let none = StreamsTaskAssignment::default();
-    let target = group.target.get(member_id).map_or(&none, |target| &**target);
+    let no_tasks = StreamsTaskAssignment::default();
+    let target = group.target.get(member_id).map_or(&no_tasks, |target| &**target);
+
     let is_kept = |task: &&StreamsTaskId| target.standby.contains(*task) || target.active.contains(*task);
     let mut assigned = OwnedStreamsTasks {
         active: held.active.iter().filter(|(task, _)| target.active.contains(*task)).map(copied).collect(),
@@ -50,6 +51,7 @@ fn towards_target(
         standby: held.standby.iter().filter(|task| !is_kept(task)).cloned().collect(),
         warmup: held.warmup.iter().filter(|task| !target.warmup.contains(*task)).cloned().collect(),
     };
+
     // A demoted active task becomes a standby immediately, because its state is already local.
     assigned.standby.extend(revoked.active.keys().filter(|task| target.standby.contains(*task)).cloned());
     if !revoked.is_empty() && owned.is_none_or(|owned| revoked.overlaps(owned)) {
@@ -63,6 +65,7 @@ fn towards_target(
             revoked,
         };
     }
+
     let others = || group.members.iter().filter(|(id, _)| *id != member_id).map(|(_, other)| other);
     let has_active = |other: &StreamsMember, task: &StreamsTaskId| {
         other.current.assigned.active.contains_key(task) || other.current.revoked.active.contains_key(task)
@@ -73,6 +76,7 @@ fn towards_target(
             .any(|held| held.standby.contains(task) || held.warmup.contains(task))
     };
     let shares_disk = |other: &StreamsMember| other.thread.process_id == member.thread.process_id;
+
     let mut state = StreamsMemberState::Stable;
     for task in target.active.iter().filter(|task| !held.active.contains_key(*task)) {
         match others().any(|other| has_active(other, task) || (shares_disk(other) && has_copy(other, task))) {
@@ -85,12 +89,14 @@ fn towards_target(
             }
         }
     }
+
     for task in target.standby.iter().filter(|task| !held.standby.contains(*task)) {
         match others().any(|other| shares_disk(other) && (has_active(other, task) || has_copy(other, task))) {
             true => state = StreamsMemberState::Unreleased,
             false => drop(assigned.standby.insert(task.clone())),
         }
     }
+
     let previous_epoch = if current.epoch == group.assignment_epoch { current.previous_epoch } else { current.epoch };
     StreamsMemberAssignment {
         epoch: group.assignment_epoch,
