@@ -36,9 +36,12 @@ pub(super) fn member_key(group_id: &str, member_id: &str) -> Result<Bytes, Encod
 
 /// Decodes the group ID and member ID from a key. The member ID is empty unless `is_member_key` is set.
 pub(super) fn ids_of(key: Bytes, is_member_key: bool) -> Result<(String, String), DecodeError> {
-    match is_member_key {
-        true => MemberKey::from_bytes(key, 0).map(|key| (key.group_id.into(), key.member_id.into())),
-        false => Ok((GroupKey::from_bytes(key, 0)?.group_id.into(), String::new())),
+    if is_member_key {
+        let key = MemberKey::from_bytes(key, 0)?;
+        Ok((key.group_id.into(), key.member_id.into()))
+    } else {
+        let key = GroupKey::from_bytes(key, 0)?;
+        Ok((key.group_id.into(), String::new()))
     }
 }
 

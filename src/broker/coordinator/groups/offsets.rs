@@ -331,8 +331,10 @@ impl OffsetStore {
         for (topic, partitions) in topics {
             let is_subscribed = group.subscribes_to(topic);
             for (partition, offset) in partitions {
-                let since =
-                    if let OffsetExpirationCondition::Since(time) = expiry { time } else { offset.commit_timestamp };
+                let since = match expiry {
+                    OffsetExpirationCondition::Since(time) => time,
+                    _ => offset.commit_timestamp,
+                };
                 let is_expired = match offset.expire_timestamp {
                     Some(time) => now >= time,
                     None => now.saturating_sub(since) >= retention_ms,

@@ -33,9 +33,9 @@ impl LastReplicatedOffsetCommits {
         offset: Option<&CommittedOffset>,
         changed_by: CoordinatorWriteId,
     ) {
-        let value = self.offsets.entry(offset_key(group_id, topic, partition));
-        value.or_insert_with(|| LastReplicatedOffsetCommit { offset: offset.cloned(), changed_by }).changed_by =
-            changed_by;
+        let entry = self.offsets.entry(offset_key(group_id, topic, partition));
+        let commit = entry.or_insert_with(|| LastReplicatedOffsetCommit { offset: offset.cloned(), changed_by });
+        commit.changed_by = changed_by;
     }
 
     /// Records that the write `changed_by` has reached all in-sync replicas.

@@ -141,7 +141,7 @@ impl ClassicGroup {
     /// assignments, and members missing from it get an empty assignment.
     pub(crate) fn snapshot(&self, assignments: Option<&BTreeMap<String, Bytes>>) -> ClassicGroupSnapshot {
         let protocol = self.protocol_name.as_deref().unwrap_or_default();
-        let member = |member: &ClassicGroupMember| ClassicMemberSnapshot {
+        let member_snapshot = |member: &ClassicGroupMember| ClassicMemberSnapshot {
             member_id: member.member_id.clone(),
             group_instance_id: member.group_instance_id.clone(),
             client_id: member.client_id.clone(),
@@ -161,7 +161,7 @@ impl ClassicGroup {
             protocol_name: self.protocol_name.clone(),
             leader_id: self.leader_id.clone(),
             state_since: self.state_since.unwrap_or(-1),
-            members: self.members.values().map(member).collect(),
+            members: self.members.values().map(member_snapshot).collect(),
         }
     }
 
@@ -326,17 +326,13 @@ impl ClassicGroup {
 
     /// Selects a protocol by vote among those that all members support. Ties go to the first name in sort order.
     pub(super) fn select_protocol(&self) -> Option<String> {
-        let (first, rest) = {
-            let mut members = self.members.values();
-            (members.next()?, members)
-        };
-        let others: Vec<&ClassicGroupMember> = rest.collect();
-        let candidates: Vec<&str> = first
-            .protocols
-            .iter()
-            .map(|protocol| protocol.name.as_str())
-            .filter(|name| others.iter().all(|member| member.protocols.iter().any(|known| known.name == *name)))
-            .collect();
+        let mut members = self.members.values();
+        let first = members.next()?;
+        let others: Vec<&ClassicGroupMember> = members.collect();
+        let is_common =
+            |name: &str| others.iter().all(|member| member.protocols.iter().any(|protocol| protocol.name == name));
+        let names = first.protocols.iter().map(|protocol| protocol.name.as_str());
+        let candidates: Vec<&str> = names.filter(|name| is_common(name)).collect();
 
         let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
         for vote in self.members.values().filter_map(|member| member.vote(&candidates)) {

@@ -221,7 +221,7 @@ fn rejoin(
 /// Builds a member's JoinGroup response for the current generation.
 pub(super) fn join_reply(group: &ClassicGroup, member_id: &str) -> JoinGroupReply {
     let protocol = group.protocol_name.as_deref().unwrap_or_default();
-    let member = |member: &ClassicGroupMember| JoinGroupReplyMember {
+    let reply_member = |member: &ClassicGroupMember| JoinGroupReplyMember {
         member_id: member.member_id.clone(),
         group_instance_id: member.group_instance_id.clone(),
         metadata: member.metadata(protocol),
@@ -235,7 +235,11 @@ pub(super) fn join_reply(group: &ClassicGroup, member_id: &str) -> JoinGroupRepl
         leader: group.leader_id.clone().unwrap_or_default(),
         skip_assignment: false,
         member_id: member_id.to_owned(),
-        members: if group.is_leader(member_id) { group.members.values().map(member).collect() } else { Vec::new() },
+        members: if group.is_leader(member_id) {
+            group.members.values().map(reply_member).collect()
+        } else {
+            Vec::new()
+        },
     }
 }
 

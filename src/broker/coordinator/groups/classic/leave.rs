@@ -74,10 +74,7 @@ pub(crate) fn leave(
 
     let mut members = Vec::with_capacity(request.members.len());
     for member in request.members {
-        let error = match leave_one(group, cx, &member) {
-            Ok(()) => ErrorCode::NONE,
-            Err(error) => error,
-        };
+        let error = leave_one(group, cx, &member).err().unwrap_or(ErrorCode::NONE);
         members.push(LeaveGroupMemberResult {
             member_id: member.member_id,
             group_instance_id: member.group_instance_id,

@@ -107,10 +107,8 @@ pub(crate) fn sync(
                 let record = GroupRecord::group(&group.group_id, group.snapshot(Some(&assignments)));
                 let group_id = group.group_id.clone();
                 let generation_id = group.generation_id;
-                cx.write(
-                    vec![record],
-                    GroupPostWriteActions::AssignmentReceived { group_id, generation_id, assignments },
-                );
+                let action = GroupPostWriteActions::AssignmentReceived { group_id, generation_id, assignments };
+                cx.write(vec![record], action);
             }
         }
         ClassicGroupState::Stable => {

@@ -80,13 +80,13 @@ fn range(
     for (topic, count) in topics {
         let subscribers: Vec<&String> =
             order.iter().filter(|(_, member)| member.topics.contains(topic)).map(|(id, _)| *id).collect();
-        let Ok(members) = i32::try_from(subscribers.len()) else { continue };
-        if members == 0 {
+        let Ok(subscriber_count) = i32::try_from(subscribers.len()) else { continue };
+        if subscriber_count == 0 {
             continue;
         }
 
-        let per_member = count / members;
-        let remainder = count % members;
+        let per_member = count / subscriber_count;
+        let remainder = count % subscriber_count;
         let mut start = 0;
         for (index, id) in (0..).zip(subscribers) {
             let end = start + per_member + i32::from(index < remainder);
@@ -169,27 +169,38 @@ fn uniform(
             }
         }
     }
+
     for _ in 0..ROUNDS {
         let mut has_moved = false;
         for (topic, subscribers) in &order {
-            loop {
-                let least_loaded = subscribers.iter().copied().min_by_key(|id| loads.load(id));
-                let owners = subscribers.iter().copied().filter(|id| loads.owns(id, *topic));
-                let most_loaded = owners.max_by_key(|id| loads.load(id));
-                let (Some(least_loaded), Some(most_loaded)) = (least_loaded, most_loaded) else { break };
-                if loads.load(most_loaded) <= loads.load(least_loaded) + 1 {
-                    break;
-                }
-                let Some(partition) = loads.take(most_loaded, *topic) else { break };
-                loads.give(least_loaded, *topic, partition);
-                has_moved = true;
-            }
+            has_moved |= balance_topic(&mut loads, *topic, subscribers);
         }
         if !has_moved {
             break;
         }
     }
+
     loads.assigned.into_iter().map(|(id, partitions)| (id.to_owned(), partitions)).collect()
+}
+
+/// Moves partitions of `topic` from its most loaded subscribers to its least loaded ones, until their loads differ by at
+/// most one. Returns whether any partition moved.
+fn balance_topic<'a>(loads: &mut MembersByPartitionCount<'a>, topic: Uuid, subscribers: &[&'a str]) -> bool {
+    let mut has_moved = false;
+    loop {
+        let least_loaded = subscribers.iter().copied().min_by_key(|id| loads.load(id));
+        let owners = subscribers.iter().copied().filter(|id| loads.owns(id, topic));
+        let most_loaded = owners.max_by_key(|id| loads.load(id));
+        let (Some(least_loaded), Some(most_loaded)) = (least_loaded, most_loaded) else { break };
+        if loads.load(most_loaded) <= loads.load(least_loaded) + 1 {
+            break;
+        }
+
+        let Some(partition) = loads.take(most_loaded, topic) else { break };
+        loads.give(least_loaded, topic, partition);
+        has_moved = true;
+    }
+    has_moved
 }
 
 #[cfg(test)]

@@ -97,10 +97,8 @@ pub fn join(
     let predecessor = request.group_instance_id.as_deref().and_then(|instance| change.group.static_member(instance));
     let predecessor = predecessor.map(|(id, member)| (id.clone(), ConsumerGroupMember::clone(member)));
     let previous = match predecessor {
-        Some((holder, member)) if holder != *id => match has_no_id {
-            true => take_over(change, &holder, member, id),
-            false => return reject(ErrorCode::FENCED_INSTANCE_ID),
-        },
+        Some((holder, _)) if holder != *id && !has_no_id => return reject(ErrorCode::FENCED_INSTANCE_ID),
+        Some((holder, member)) if holder != *id => take_over(change, &holder, member, id),
         None if request.group_instance_id.is_some() && !has_no_id => return reject(ErrorCode::UNKNOWN_MEMBER_ID),
         _ => match change.group.members.get(id) {
             Some(member) => ConsumerGroupMember::clone(member),

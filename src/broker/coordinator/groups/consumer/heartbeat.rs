@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use strandline_common::ids::Timestamp;
+use strandline_common::ids::{Timestamp, Uuid};
 use strandline_config::IntMs;
 use strandline_config::{ConfigValues, Key, broker as key, group};
 use strandline_metadata::MetadataImage;
@@ -106,7 +106,8 @@ impl ConsumerGroupConfig {
     }
 }
 
-fn within(value: i64, (min, max): (i64, i64)) -> i64 {
+fn within(value: i64, limits: (i64, i64)) -> i64 {
+    let (min, max) = limits;
     value.min(max).max(min)
 }
 
@@ -399,10 +400,8 @@ fn find(
     let id = &request.member_id;
     let is_joining = request.epoch == 0;
     let unknown_member = || {
-        HeartbeatError::new(
-            ErrorCode::UNKNOWN_MEMBER_ID,
-            format!("Member {id} is not a member of group {}.", request.group_id),
-        )
+        let reason = format!("Member {id} is not a member of group {}.", request.group_id);
+        HeartbeatError::new(ErrorCode::UNKNOWN_MEMBER_ID, reason)
     };
 
     let predecessor = request.instance_id.as_deref().and_then(|instance| change.group.static_member(instance));
@@ -436,12 +435,9 @@ fn find(
     };
 
     let epoch = member.current.epoch;
-    let previous = member.current.previous_epoch;
-    let has_lost_response = request.epoch == previous
-        && request
-            .owned
-            .as_ref()
-            .is_some_and(|owned| owned.iter().all(|partition| member.current.assigned.contains_key(partition)));
+    let is_assigned = |partition: &(Uuid, i32)| member.current.assigned.contains_key(partition);
+    let has_lost_response = request.epoch == member.current.previous_epoch
+        && request.owned.as_ref().is_some_and(|owned| owned.iter().all(is_assigned));
     if is_joining || request.epoch == epoch || has_lost_response {
         return Ok(ConsumerGroupMember::clone(member));
     }
@@ -543,12 +539,13 @@ fn leave(
     config: &ConsumerGroupConfig,
     now: Timestamp,
 ) -> ConsumerHeartbeatResult {
-    let member = find(change, request, config);
-    let member = match member {
-        // Ignore FENCED_MEMBER_EPOCH, because a leave request does not carry the member's epoch.
-        Err(error) if error.code != ErrorCode::FENCED_MEMBER_EPOCH => return Err(error),
-        _ => change.group.members.get(&request.member_id).cloned().unwrap_or_default(),
-    };
+    // Ignore FENCED_MEMBER_EPOCH, because a leave request does not carry the member's epoch.
+    if let Err(error) = find(change, request, config)
+        && error.code != ErrorCode::FENCED_MEMBER_EPOCH
+    {
+        return Err(error);
+    }
+    let member = change.group.members.get(&request.member_id).cloned().unwrap_or_default();
 
     if request.epoch == LEAVE_GROUP_EPOCH {
         change.remove(&request.member_id, now);

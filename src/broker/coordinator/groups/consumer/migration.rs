@@ -50,13 +50,10 @@ pub fn upgrade(
 
     let mut members = BTreeMap::new();
     for member in classic.members().values() {
-        match converted(classic, member, image) {
-            Some(converted_member) => members.insert(member.member_id.clone(), converted_member),
-            None => {
-                let reason = "The assignor of a member adds data of its own to the assignment: stop them first.";
-                return reject(reason);
-            }
+        let Some(converted_member) = converted(classic, member, image) else {
+            return reject("The assignor of a member adds data of its own to the assignment: stop them first.");
         };
+        members.insert(member.member_id.clone(), converted_member);
     }
 
     let mut change = ConsumerGroupChange::new(&ConsumerGroup::new(id));
@@ -97,16 +94,15 @@ fn converted(
     };
     let (_, subscription): (_, embedded::Subscription) = embedded::read(protocol.metadata.clone()).ok()?;
 
-    let assigned = match member.assignment.is_empty() {
+    let assigned = if member.assignment.is_empty() {
         // The member has joined but has not received an assignment yet.
-        true => Vec::new(),
-        false => {
-            let (_, assignment): (_, embedded::Assignment) = embedded::read(member.assignment.clone()).ok()?;
-            if assignment.user_data.is_some_and(|data| !data.is_empty()) {
-                return None;
-            }
-            assignment.assigned_partitions
+        Vec::new()
+    } else {
+        let (_, assignment): (_, embedded::Assignment) = embedded::read(member.assignment.clone()).ok()?;
+        if assignment.user_data.is_some_and(|data| !data.is_empty()) {
+            return None;
         }
+        assignment.assigned_partitions
     };
 
     let epoch = group.generation_id().max(1);
@@ -154,10 +150,11 @@ pub fn downgrade(
 
     let is_common =
         |name: &str| members.iter().all(|(.., other)| other.protocols.iter().any(|known| known.name == name));
-    let protocol = members.first()?.2.protocols.iter().map(|protocol| &protocol.name).find(|name| is_common(name))?;
+    let (.., first_member) = members.first()?;
+    let protocol = first_member.protocols.iter().map(|protocol| &protocol.name).find(|name| is_common(name))?;
 
     let name_of = |id: Uuid| group.topics.iter().find(|(_, topic)| topic.id == id).map(|(name, _)| name.clone());
-    let member = |(id, member, classic): &(&String, &ConsumerGroupMember, &ClassicProtocolMetadata)| {
+    let member_snapshot = |(id, member, classic): &(&String, &ConsumerGroupMember, &ClassicProtocolMetadata)| {
         let ConsumerMemberMetadata { instance_id, client_id, client_host, rebalance_timeout_ms, .. } =
             &member.subscription;
         let protocol = classic.protocols.iter().find(|known| known.name == *protocol);
@@ -179,7 +176,7 @@ pub fn downgrade(
         protocol_name: Some(protocol.clone()),
         leader_id: None,
         state_since: now,
-        members: members.iter().map(member).collect(),
+        members: members.iter().map(member_snapshot).collect(),
     };
     Some(ClassicGroup::from_snapshot(&group.group_id, &snapshot))
 }

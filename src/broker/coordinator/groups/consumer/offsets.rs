@@ -48,9 +48,10 @@ impl GroupOperations for ConsumerGroup {
             since.is_some_and(|since| *since <= request.generation_id)
         };
         let has_held_all = request.topics.iter().all(|topic| {
-            let topic_id = match topic.topic_id.is_zero() {
-                true => self.topics.get(&topic.name).map_or(topic.topic_id, |known| known.id),
-                false => topic.topic_id,
+            let topic_id = if topic.topic_id.is_zero() {
+                self.topics.get(&topic.name).map_or(topic.topic_id, |known| known.id)
+            } else {
+                topic.topic_id
             };
             topic.partitions.iter().all(|partition| has_held(topic_id, partition.partition))
         });

@@ -77,11 +77,9 @@ fn towards_target(
     // If the member reported its owned partitions, it has already revoked any that are not listed.
     let must_revoke = revoked.keys().any(|lost| owned.is_none_or(|owned| owned.contains(lost)));
     if must_revoke {
-        let epoch = current.epoch;
-        let previous_epoch = current.epoch;
         return ConsumerMemberAssignment {
-            epoch,
-            previous_epoch,
+            epoch: current.epoch,
+            previous_epoch: current.epoch,
             state: MemberReconciliationState::Unrevoked,
             assigned,
             revoked,
@@ -98,10 +96,7 @@ fn towards_target(
         }
     }
 
-    let previous_epoch = match current.epoch == group.assignment_epoch {
-        true => current.previous_epoch,
-        false => current.epoch,
-    };
+    let previous_epoch = if current.epoch == group.assignment_epoch { current.previous_epoch } else { current.epoch };
     ConsumerMemberAssignment {
         epoch: group.assignment_epoch,
         previous_epoch,

@@ -332,6 +332,14 @@ pub(crate) fn decode(
 }
 
 fn member_value(value: &ConsumerMemberMetadata) -> MemberValue {
+    let classic_member_metadata = value.classic.as_ref().map(|member| {
+        let protocols = member.protocols.iter().map(|protocol| ClassicProtocolValue {
+            name: protocol.name.as_str().into(),
+            metadata: protocol.metadata.clone(),
+        });
+        ClassicMemberValue { session_timeout_ms: member.session_timeout_ms, supported_protocols: protocols.collect() }
+    });
+
     let text = |text: &Option<String>| text.as_deref().map(Str::from);
     MemberValue {
         instance_id: text(&value.instance_id),
@@ -342,21 +350,19 @@ fn member_value(value: &ConsumerMemberMetadata) -> MemberValue {
         subscribed_topic_regex: text(&value.expression),
         rebalance_timeout_ms: value.rebalance_timeout_ms,
         server_assignor: text(&value.assignor),
-        classic_member_metadata: value.classic.as_ref().map(|member| ClassicMemberValue {
-            session_timeout_ms: member.session_timeout_ms,
-            supported_protocols: member
-                .protocols
-                .iter()
-                .map(|protocol| ClassicProtocolValue {
-                    name: protocol.name.as_str().into(),
-                    metadata: protocol.metadata.clone(),
-                })
-                .collect(),
-        }),
+        classic_member_metadata,
     }
 }
 
 fn subscription(value: MemberValue) -> ConsumerMemberMetadata {
+    let classic = value.classic_member_metadata.map(|member| {
+        let protocols = member
+            .supported_protocols
+            .into_iter()
+            .map(|protocol| ClassicMemberProtocol { name: protocol.name.into(), metadata: protocol.metadata });
+        ClassicProtocolMetadata { session_timeout_ms: member.session_timeout_ms, protocols: protocols.collect() }
+    });
+
     ConsumerMemberMetadata {
         instance_id: value.instance_id.map(String::from),
         rack_id: value.rack_id.map(String::from),
@@ -366,14 +372,7 @@ fn subscription(value: MemberValue) -> ConsumerMemberMetadata {
         expression: value.subscribed_topic_regex.map(String::from),
         rebalance_timeout_ms: value.rebalance_timeout_ms,
         assignor: value.server_assignor.map(String::from),
-        classic: value.classic_member_metadata.map(|member| ClassicProtocolMetadata {
-            session_timeout_ms: member.session_timeout_ms,
-            protocols: member
-                .supported_protocols
-                .into_iter()
-                .map(|protocol| ClassicMemberProtocol { name: protocol.name.into(), metadata: protocol.metadata })
-                .collect(),
-        }),
+        classic,
     }
 }
 

@@ -3,8 +3,7 @@
 //! A new target is computed when the group epoch is ahead of the assignment epoch, at most once per
 //! `group.consumer.assignment.interval.ms`. If the interval delays the computation, a coordinator timer runs it later.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::BTreeMap;
 
 use strandline_common::ids::Timestamp;
 
@@ -67,18 +66,16 @@ pub fn assignor(group: &ConsumerGroup, known: &[ServerSideAssignor]) -> ServerSi
 /// Computes the target assignment for the group's epoch.
 pub fn assign(change: &mut ConsumerGroupChange, assignors: &[ServerSideAssignor], now: Timestamp) {
     let group = &change.group;
-    let ids = |names: &mut dyn Iterator<Item = &str>| -> BTreeSet<_> {
-        names.filter_map(|name| group.topics.get(name)).map(|topic| topic.id).collect()
-    };
-    let subscriber = |(id, member): (&String, &Arc<super::group::ConsumerGroupMember>)| {
-        let member = ConsumerAssignorMember {
+    let mut members = BTreeMap::new();
+    for (id, member) in &group.members {
+        let topics = group.subscribed(&member.subscription).filter_map(|name| group.topics.get(name));
+        let subscriber = ConsumerAssignorMember {
             instance_id: member.subscription.instance_id.clone(),
-            topics: ids(&mut group.subscribed(&member.subscription)),
+            topics: topics.map(|topic| topic.id).collect(),
             owned: group.target.get(id).map(|target| PartitionsByTopic::clone(target)).unwrap_or_default(),
         };
-        (id.clone(), member)
-    };
-    let members: BTreeMap<String, ConsumerAssignorMember> = group.members.iter().map(subscriber).collect();
+        members.insert(id.clone(), subscriber);
+    }
     let topics = group.topics.values().map(|topic| (topic.id, topic.partitions)).collect();
 
     for (id, partitions) in assignor(group, assignors).assign(&members, &topics) {

@@ -44,9 +44,11 @@ fn assign_up_to(
 
     let mut topics = members.values().map(|member| &member.topics);
     let first = topics.next();
-    let pools: Vec<Vec<(Uuid, i32)>> = match topics.all(|topics| Some(topics) == first) {
-        true => vec![flat(partitions.iter())],
-        false => partitions.iter().map(|topic| flat([topic].into_iter())).collect(),
+    let has_uniform_subscriptions = topics.all(|topics| Some(topics) == first);
+    let pools: Vec<Vec<(Uuid, i32)>> = if has_uniform_subscriptions {
+        vec![flat(partitions.iter())]
+    } else {
+        partitions.iter().map(|topic| flat([topic].into_iter())).collect()
     };
 
     for mut pool in pools {
@@ -88,9 +90,7 @@ fn assign_pool<'a>(
     let mut extra_slots = with_one_more;
     for (held, (_, reader)) in held.iter_mut().zip(readers) {
         for partition in flat(reader.owned.iter()) {
-            let Some(member_counts) =
-                member_counts.get_mut(&partition).filter(|member_counts| **member_counts < members_per_partition)
-            else {
+            let Some(count) = member_counts.get_mut(&partition).filter(|count| **count < members_per_partition) else {
                 continue;
             };
             if held.len() >= base_quota && (held.len() > base_quota || extra_slots == 0) {
@@ -100,12 +100,12 @@ fn assign_pool<'a>(
                 extra_slots -= 1;
             }
             held.insert(partition);
-            *member_counts += 1;
+            *count += 1;
         }
     }
 
-    for (partition, member_counts) in &member_counts {
-        for _ in *member_counts..members_per_partition {
+    for (partition, count) in &member_counts {
+        for _ in *count..members_per_partition {
             // Pick the least loaded member that does not already have this partition.
             let next = held.iter_mut().filter(|held| !held.contains(partition)).min_by_key(|held| held.len());
             if let Some(held) = next {
@@ -126,11 +126,11 @@ fn assign_pool<'a>(
         held[to].insert(partition);
     }
 
-    let member_pairs = |((id, _), held): (&(&'a String, &ShareAssignorMember), BTreeSet<(Uuid, i32)>)| {
-        let id = *id;
-        held.into_iter().map(move |partition| (id, partition)).collect::<Vec<_>>()
-    };
-    readers.iter().zip(held).flat_map(member_pairs).collect()
+    let mut pairs = Vec::new();
+    for ((id, _), partitions) in readers.iter().zip(held) {
+        pairs.extend(partitions.into_iter().map(|partition| (*id, partition)));
+    }
+    pairs
 }
 
 #[cfg(test)]

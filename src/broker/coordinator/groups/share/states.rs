@@ -100,11 +100,10 @@ impl ShareStatePartitionMetadata {
             None => ShareStartPosition::Reset,
         };
 
-        let topic = |(topic, (_, partitions)): (&Uuid, &(String, BTreeSet<i32>))| {
-            let topic = *topic;
-            partitions.iter().map(|index| ((topic, *index), start_position(&topic, *index))).collect::<Vec<_>>()
-        };
-        let partitions: BTreeMap<(Uuid, i32), ShareStartPosition> = self.initializing.iter().flat_map(topic).collect();
+        let mut partitions = BTreeMap::new();
+        for (topic, (_, indexes)) in &self.initializing {
+            partitions.extend(indexes.iter().map(|index| ((*topic, *index), start_position(topic, *index))));
+        }
         (!partitions.is_empty()).then_some(ShareCoordinatorRpc::Create { group_id, epoch, partitions })
     }
 }
@@ -137,7 +136,8 @@ impl ShareGroupChange {
                     let Some((name, waiting)) = states.initializing.get_mut(topic) else { continue };
                     if waiting.remove(index) {
                         let name = name.clone();
-                        states.initialized.entry(*topic).or_insert((name, BTreeSet::new())).1.insert(*index);
+                        let (_, initialized) = states.initialized.entry(*topic).or_insert((name, BTreeSet::new()));
+                        initialized.insert(*index);
                     }
                 }
                 states.initializing.retain(|_, (_, partitions)| !partitions.is_empty());

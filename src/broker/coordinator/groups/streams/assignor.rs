@@ -49,7 +49,9 @@ pub fn assign(
     let mut unassigned: Vec<&StreamsTaskId> =
         unassigned.into_iter().filter(|task| !builder.assign_by_local_state(task, true)).collect();
     unassigned.sort();
-    unassigned.into_iter().for_each(|task| builder.assign_to_least_loaded(task, true));
+    for task in unassigned {
+        builder.assign_to_least_loaded(task, true);
+    }
 
     let stateful_tasks = tasks.iter().rev().filter(|task| stateful.contains(&task.subtopology));
     let stateful_tasks: Vec<&StreamsTaskId> = stateful_tasks.collect();
@@ -82,7 +84,8 @@ impl StreamsTaskQuota {
     /// Recomputes the quota for the other members if a member with `count` tasks has just reached it.
     fn reached(&mut self, count: usize) {
         if count == self.each && self.members > 0 {
-            (self.tasks, self.members) = (self.tasks.saturating_sub(count), self.members - 1);
+            self.tasks = self.tasks.saturating_sub(count);
+            self.members -= 1;
             self.each = self.tasks.div_ceil(self.members.max(1));
         }
     }
@@ -135,21 +138,16 @@ impl<'a> TaskAssignmentBuilder<'a> {
             }
         }
 
-        states
-            .values_mut()
-            .for_each(|with| with.sort_by_key(|(has_standby, offset, _)| Reverse((*has_standby, *offset))));
-        let given = |(id, member): (&'a String, &'a StreamsAssignorMember)| {
-            (
-                id.as_str(),
-                StreamsMemberTasks { process: member.process.as_str(), tasks: StreamsTaskAssignment::default() },
-            )
-        };
-        TaskAssignmentBuilder {
-            members: members.iter().map(given).collect(),
-            owners,
-            states,
-            share: StreamsTaskQuota::default(),
+        for holders in states.values_mut() {
+            holders.sort_by_key(|(has_standby, offset, _)| Reverse((*has_standby, *offset)));
         }
+
+        let members = members.iter().map(|(id, member)| {
+            let tasks =
+                StreamsMemberTasks { process: member.process.as_str(), tasks: StreamsTaskAssignment::default() };
+            (id.as_str(), tasks)
+        });
+        TaskAssignmentBuilder { members: members.collect(), owners, states, share: StreamsTaskQuota::default() }
     }
 
     /// Returns a process's load as a fraction: its number of tasks and its number of threads.
@@ -209,8 +207,9 @@ impl<'a> TaskAssignmentBuilder<'a> {
             }
         }
 
-        let best = best.map(|(.., id)| id).filter(|id| self.has_room(id));
-        best.map(|id| self.give(id, task, is_active)).is_some()
+        let Some(id) = best.map(|(.., id)| id).filter(|id| self.has_room(id)) else { return false };
+        self.give(id, task, is_active);
+        true
     }
 
     /// Assigns a task to the least loaded member. A standby task is skipped if every process already has that task.
@@ -240,8 +239,10 @@ impl<'a> TaskAssignmentBuilder<'a> {
 }
 
 /// Returns whether the first load, in tasks per thread, is lower than the second.
-fn is_less((tasks, threads): (usize, usize), (others, other_threads): (usize, usize)) -> bool {
-    tasks * other_threads < others * threads
+fn is_less(load: (usize, usize), other_load: (usize, usize)) -> bool {
+    let (tasks, threads) = load;
+    let (other_tasks, other_threads) = other_load;
+    tasks * other_threads < other_tasks * threads
 }
 
 #[cfg(test)]

@@ -197,11 +197,9 @@ impl GroupOperations for StreamsGroup {
 
         let epoch = request.generation_id;
         let has_run_all = || {
-            let mut partitions = request
-                .topics
-                .iter()
-                .flat_map(|topic| topic.partitions.iter().map(|partition| (&topic.name, partition.partition)));
-            partitions.all(|(topic, partition)| self.has_run(member, topic, partition, epoch))
+            request.topics.iter().all(|topic| {
+                topic.partitions.iter().all(|partition| self.has_run(member, &topic.name, partition.partition, epoch))
+            })
         };
         if epoch == member.current.epoch || ((0..member.current.epoch).contains(&epoch) && has_run_all()) {
             return Ok(());
@@ -303,17 +301,15 @@ impl StreamsGroupChange {
 
     /// Computes the target assignment for the group epoch. If the topology cannot run, no tasks are assigned.
     pub fn assign(&mut self, standbys: usize, now: Timestamp) {
-        let members = self.group.members.iter().map(|(id, member)| {
+        let mut members = BTreeMap::new();
+        for (id, member) in &self.group.members {
+            let process = member.thread.process_id.clone();
             let owned =
                 self.group.target.get(id).map(|target| StreamsTaskAssignment::clone(target)).unwrap_or_default();
             let restored =
                 self.group.soft.restored.get(id).map(|restored| restored.offsets.clone()).unwrap_or_default();
-            (
-                id.clone(),
-                super::assignor::StreamsAssignorMember { process: member.thread.process_id.clone(), owned, restored },
-            )
-        });
-        let members: BTreeMap<String, super::assignor::StreamsAssignorMember> = members.collect();
+            members.insert(id.clone(), super::assignor::StreamsAssignorMember { process, owned, restored });
+        }
 
         let empty_layout = ConfiguredTopology::default();
         let layout = self.group.layout().unwrap_or(&empty_layout);

@@ -204,12 +204,15 @@ pub fn heartbeat(
     let configs = config.assignment_configs();
     let validated = validated_topology(&change.group);
     let hash = topics_hash(change, sizes);
-    let known = &change.group.epoch;
-    if affects_assignment
-        || (known.validated_topology, known.metadata_hash, &known.configs) != (validated, hash, &configs)
-    {
+    let current_epoch = &change.group.epoch;
+    let has_new_inputs = current_epoch.validated_topology != validated
+        || current_epoch.metadata_hash != hash
+        || current_epoch.configs != configs;
+    if affects_assignment || has_new_inputs {
         change.begin_epoch(now, |epoch| {
-            (epoch.validated_topology, epoch.metadata_hash, epoch.configs) = (validated, hash, configs);
+            epoch.validated_topology = validated;
+            epoch.metadata_hash = hash;
+            epoch.configs = configs;
         });
     }
 
@@ -425,8 +428,9 @@ fn update_member(change: &mut StreamsGroupChange, request: &StreamsHeartbeat, pr
         let StreamsMemberMetadata { rack_id, tags, process_id, topology_epoch, .. } = thread.clone();
         (rack_id, tags, process_id, topology_epoch)
     };
-    let needs_epoch = is_new
-        || if new.instance_id.is_some() { assignment_inputs(&new) != assignment_inputs(old) } else { new != *old };
+    let has_changed =
+        if new.instance_id.is_some() { assignment_inputs(&new) != assignment_inputs(old) } else { new != *old };
+    let needs_epoch = is_new || has_changed;
 
     if is_new || new != *old {
         change.write(StreamsGroupRecord::Member(request.member_id.clone(), Some(new)));
@@ -582,10 +586,11 @@ fn leave(
     config: &StreamsGroupConfig,
     now: Timestamp,
 ) -> Result<StreamsHeartbeatReply, HeartbeatError> {
-    match find(change, request, config) {
-        // Ignore FENCED_MEMBER_EPOCH, because a leave request does not carry the member's epoch.
-        Err(error) if error.code != ErrorCode::FENCED_MEMBER_EPOCH => return Err(error),
-        _ => {}
+    // Ignore FENCED_MEMBER_EPOCH, because a leave request does not carry the member's epoch.
+    if let Err(error) = find(change, request, config)
+        && error.code != ErrorCode::FENCED_MEMBER_EPOCH
+    {
+        return Err(error);
     }
 
     let id = &request.member_id;

@@ -55,11 +55,9 @@ fn towards_target(
     // A demoted active task becomes a standby immediately, because its state is already local.
     assigned.standby.extend(revoked.active.keys().filter(|task| target.standby.contains(*task)).cloned());
     if !revoked.is_empty() && owned.is_none_or(|owned| revoked.overlaps(owned)) {
-        let epoch = current.epoch;
-        let previous_epoch = current.epoch;
         return StreamsMemberAssignment {
-            epoch,
-            previous_epoch,
+            epoch: current.epoch,
+            previous_epoch: current.epoch,
             state: StreamsMemberState::Unrevoked,
             assigned,
             revoked,
@@ -79,21 +77,23 @@ fn towards_target(
 
     let mut state = StreamsMemberState::Stable;
     for task in target.active.iter().filter(|task| !held.active.contains_key(*task)) {
-        match others().any(|other| has_active(other, task) || (shares_disk(other) && has_copy(other, task))) {
-            true => state = StreamsMemberState::Unreleased,
-            false => {
-                assigned.active.insert(task.clone(), group.assignment_epoch);
-                if !target.standby.contains(task) {
-                    assigned.standby.remove(task);
-                }
-            }
+        let is_held = others().any(|other| has_active(other, task) || (shares_disk(other) && has_copy(other, task)));
+        if is_held {
+            state = StreamsMemberState::Unreleased;
+            continue;
+        }
+        assigned.active.insert(task.clone(), group.assignment_epoch);
+        if !target.standby.contains(task) {
+            assigned.standby.remove(task);
         }
     }
 
     for task in target.standby.iter().filter(|task| !held.standby.contains(*task)) {
-        match others().any(|other| shares_disk(other) && (has_active(other, task) || has_copy(other, task))) {
-            true => state = StreamsMemberState::Unreleased,
-            false => drop(assigned.standby.insert(task.clone())),
+        let is_held = others().any(|other| shares_disk(other) && (has_active(other, task) || has_copy(other, task)));
+        if is_held {
+            state = StreamsMemberState::Unreleased;
+        } else {
+            assigned.standby.insert(task.clone());
         }
     }
 
