@@ -236,6 +236,7 @@ impl GroupRecord {
     pub fn decode(mut key: Bytes, value: Option<Bytes>) -> Result<Option<GroupRecord>, CoordinatorRecordError> {
         let length = key.len();
         let kind = key.try_get_i16().map_err(|_| CoordinatorRecordError::ShortKey(length))?;
+
         match kind {
             OFFSET_KEY_LEGACY | OFFSET_KEY => {
                 let key = OffsetCommitKey::from_bytes(key, 0)?;
@@ -316,6 +317,7 @@ fn encode_group(value: &ClassicGroupSnapshot) -> Result<Bytes, EncodeError> {
         subscription: member.subscription.clone(),
         assignment: member.assignment.clone(),
     };
+
     let message = GroupMetadataValue {
         protocol_type: value.protocol_type.as_str().into(),
         generation: value.generation_id,
@@ -330,6 +332,7 @@ fn encode_group(value: &ClassicGroupSnapshot) -> Result<Bytes, EncodeError> {
 fn decode_group(mut value: Bytes) -> Result<ClassicGroupSnapshot, CoordinatorRecordError> {
     let version = version_of(&mut value)?;
     let message = GroupMetadataValue::from_bytes(value, version)?;
+
     // The record's bytes are slices of a memory-mapped segment. Copy them, so that they do not keep the segment mapped.
     let member = |member: MemberMetadata| ClassicMemberSnapshot {
         member_id: member.member_id.into(),
@@ -341,6 +344,7 @@ fn decode_group(mut value: Bytes) -> Result<ClassicGroupSnapshot, CoordinatorRec
         subscription: Bytes::copy_from_slice(&member.subscription),
         assignment: Bytes::copy_from_slice(&member.assignment),
     };
+
     Ok(ClassicGroupSnapshot {
         protocol_type: message.protocol_type.into(),
         generation_id: message.generation,

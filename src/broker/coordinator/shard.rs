@@ -242,15 +242,17 @@ impl GroupCoordinatorShard {
         let reject = |step: &mut GroupCoordinatorResult, error| {
             step.reply(token, JoinGroupReply::error(&request.member_id, error));
         };
+
         if request.group_id.is_empty() {
             reject(&mut step, ErrorCode::INVALID_GROUP_ID);
             return step;
         }
-        let session = i64::from(request.session_timeout_ms);
-        if !(self.config.min_session_timeout_ms..=self.config.max_session_timeout_ms).contains(&session) {
+        let session_timeout_ms = i64::from(request.session_timeout_ms);
+        if !(self.config.min_session_timeout_ms..=self.config.max_session_timeout_ms).contains(&session_timeout_ms) {
             reject(&mut step, ErrorCode::INVALID_SESSION_TIMEOUT);
             return step;
         }
+
         let group_id = request.group_id.clone();
         let mut tombstones = Vec::new();
         match self.groups.get(&group_id).map(|group| (group, group.kind())) {
@@ -264,6 +266,7 @@ impl GroupCoordinatorShard {
             }
             _ => {}
         }
+
         let is_new = !self.groups.contains_key(&group_id) || !tombstones.is_empty();
         if is_new {
             if !request.member_id.is_empty() {
@@ -272,6 +275,7 @@ impl GroupCoordinatorShard {
             }
             self.groups.insert(group_id.clone(), Group::Classic(ClassicGroup::new(&group_id, now)));
         }
+
         self.with_group(&group_id, now, &mut step, |group, cx| join::join(group, cx, token, request));
         if is_new && let Some(Group::Classic(group)) = self.groups.get(&group_id) {
             // The group must be in the log before any client gets a reply about it.
@@ -389,16 +393,18 @@ impl GroupCoordinatorShard {
             step.reply(token, CommitOffsetsReply::error(&request.topics, error));
             return step;
         }
+
         let (reply, records) = offsets::commit(request, now, self.config.offset_metadata_max);
         if records.is_empty() {
             step.reply(token, reply);
             return step;
         }
+
         let reply = Some((token.id(), reply.into()));
-        let after =
+        let action =
             GroupPostWriteActions::TransactionalOffsets { reply, producer: producer.id, records: records.clone() };
         let transactional = Some(TransactionalWrite::Records { producer, guard });
-        self.writes.begin_transactional(&mut step, records, transactional, after);
+        self.writes.begin_transactional(&mut step, records, transactional, action);
         step
     }
 
@@ -560,6 +566,7 @@ impl GroupCoordinatorShard {
         let mut step = GroupCoordinatorResult::default();
         let mut records = Vec::new();
         let mut reply = Vec::new();
+
         for group_id in group_ids {
             let group = self.groups.get(group_id).map(Group::kind).ok_or(ErrorCode::GROUP_ID_NOT_FOUND);
             let deleted = group.and_then(|group| group.check_delete().map(|()| group.tombstones()));
@@ -574,6 +581,7 @@ impl GroupCoordinatorShard {
                 error: deleted.err().unwrap_or(ErrorCode::NONE),
             });
         }
+
         self.apply_when_written(&mut step, token, reply, records);
         step
     }

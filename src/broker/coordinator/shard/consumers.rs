@@ -84,21 +84,22 @@ impl GroupCoordinatorShard {
         now: Timestamp,
     ) -> Result<(ConsumerGroupChange, Vec<GroupRecord>), HeartbeatError> {
         let group_id = &request.group_id;
-        let missing = |reason: String| HeartbeatError::new(ErrorCode::GROUP_ID_NOT_FOUND, reason);
-        let joins = request.epoch == 0;
+        let not_found = |reason: String| HeartbeatError::new(ErrorCode::GROUP_ID_NOT_FOUND, reason);
+        let is_joining = request.epoch == 0;
+
         match self.groups.get(group_id) {
             Some(Group::Consumer(group)) => Ok((ConsumerGroupChange::new(group), Vec::new())),
-            Some(Group::Classic(group)) if !group.is_empty() && joins => {
-                let change = migration::upgrade(group, image, &self.config.consumer, now).map_err(missing)?;
+            Some(Group::Classic(group)) if !group.is_empty() && is_joining => {
+                let change = migration::upgrade(group, image, &self.config.consumer, now).map_err(not_found)?;
                 Ok((change, group.tombstones()))
             }
             Some(Group::Classic(group)) if !group.is_empty() => {
-                Err(missing(format!("Group {group_id} is a classic group, and the member has not joined it.")))
+                Err(not_found(format!("Group {group_id} is a classic group, and the member has not joined it.")))
             }
             Some(group) if !group.kind().is_empty() => {
-                Err(missing(format!("Group {group_id} is a {} group.", group.kind().type_name())))
+                Err(not_found(format!("Group {group_id} is a {} group.", group.kind().type_name())))
             }
-            _ if !joins => Err(missing(format!("Group {group_id} not found."))),
+            _ if !is_joining => Err(not_found(format!("Group {group_id} not found."))),
             empty => {
                 let tombstones = empty.map(|group| group.kind().tombstones()).unwrap_or_default();
                 Ok((ConsumerGroupChange::new(&ConsumerGroup::new(group_id)), tombstones))
@@ -129,6 +130,7 @@ impl GroupCoordinatorShard {
             // Only consumer subscriptions can be decoded.
             let inconsistent = |_| rejection(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
             let heartbeat = classic::as_heartbeat(request, image).map_err(inconsistent)?;
+
             // Only ConsumerGroupHeartbeat refreshes regular expressions, because it checks the Describe permission.
             let view = TopicMetadataSnapshot::with_matches(image, group, &heartbeat, BTreeMap::new());
             let mut change = ConsumerGroupChange::new(group);
@@ -136,6 +138,7 @@ impl GroupCoordinatorShard {
             let reply = classic::join(&mut change, request, &heartbeat, &view, config, now)?;
             Ok((change, reply, heartbeat.member_id))
         });
+
         match joined {
             Ok((change, reply, member_id)) => {
                 let reply = Some((token.id(), reply.into()));
@@ -167,14 +170,16 @@ impl GroupCoordinatorShard {
         if !matches!(error, ErrorCode::NONE | ErrorCode::REBALANCE_IN_PROGRESS) {
             return Some(error);
         }
+
         let member = group.members.get(&request.member_id);
-        let timeout = member.map_or(0, |member| member.subscription.rebalance_timeout_ms);
+        let timeout_ms = member.map_or(0, |member| member.subscription.rebalance_timeout_ms);
         if error == ErrorCode::REBALANCE_IN_PROGRESS {
             let group_id = request.group_id.clone();
             let member_id = request.member_id.clone();
             let key = CoordinatorTimerKey::Revocation { group_id, member_id, epoch: request.generation_id };
-            self.timers.set_once(key, now.saturating_add(i64::from(timeout.max(0))));
+            self.timers.set_once(key, now.saturating_add(i64::from(timeout_ms.max(0))));
         }
+
         self.restart_classic_session(&request.group_id, &request.member_id, now);
         Some(error)
     }
@@ -229,6 +234,7 @@ impl GroupCoordinatorShard {
     ) {
         let Some(group) = self.consumer_group(group_id) else { return };
         let mut change = ConsumerGroupChange::new(group);
+
         match key {
             CoordinatorTimerKey::Session { member_id, .. } if group.members.contains_key(member_id) => {
                 tracing::info!(group = group_id, member = member_id, "removing a member whose session has expired");
@@ -252,6 +258,7 @@ impl GroupCoordinatorShard {
             }
             _ => return,
         }
+
         // Rearm the timer, so that the change is retried if the write fails.
         self.timers.set(key.clone(), now.saturating_add(RETRY_MS));
         self.write_change(change, Vec::new(), None, None, step, now);
@@ -270,13 +277,14 @@ impl GroupCoordinatorShard {
         let ConsumerGroupChange { group, records } = change;
         let group_id = group.group_id.clone();
         let member = member.map(str::to_owned);
+
         if records.is_empty() {
-            let waits = group.changed_by.is_some_and(|change| self.writes.is_pending(change));
+            let has_pending_write = group.changed_by.is_some_and(|change| self.writes.is_pending(change));
             let changed = PendingConsumerGroupChange { group: Group::Consumer(group), member, rebalances: false };
             self.change_group(changed, None, step, now);
             return match reply {
                 // The reply depends on an earlier change that is not replicated yet, so wait for that write.
-                Some(_) if waits => self.writes.begin(
+                Some(_) if has_pending_write => self.writes.begin(
                     step,
                     Vec::new(),
                     GroupPostWriteActions::RecordsApplied { reply, records: Vec::new() },
@@ -284,8 +292,10 @@ impl GroupCoordinatorShard {
                 reply => step.replies.extend(reply),
             };
         }
-        let own = records.into_iter().map(|record| GroupRecord::Consumer { group_id: group_id.clone(), record });
-        let mut records: Vec<GroupRecord> = tombstones.into_iter().chain(own).collect();
+
+        let group_records =
+            records.into_iter().map(|record| GroupRecord::Consumer { group_id: group_id.clone(), record });
+        let mut records: Vec<GroupRecord> = tombstones.into_iter().chain(group_records).collect();
         let changed = match migration::downgrade(&group, &self.config.consumer, self.config.max_size, now) {
             Some(classic) => {
                 tracing::info!(group = group_id, "a consumer group changes to the classic protocol");
@@ -296,6 +306,7 @@ impl GroupCoordinatorShard {
             }
             None => PendingConsumerGroupChange { group: Group::Consumer(group), member, rebalances: false },
         };
+
         self.writes.begin(
             step,
             records,
@@ -322,10 +333,12 @@ impl GroupCoordinatorShard {
                 self.with_group(&group_id, now, step, |old, cx| {
                     rebalance::fail_waiting_requests(old, cx, ErrorCode::REBALANCE_IN_PROGRESS);
                 });
+
                 if was_classic {
                     tracing::info!(group = group_id, "a classic group changes to the consumer protocol");
                     self.timers.cancel_group(&group_id);
                 }
+
                 self.set_consumer_timers(&group, member.as_deref(), now);
                 self.groups.insert(group_id.clone(), Group::Consumer(group));
                 if was_classic {
@@ -351,15 +364,17 @@ impl GroupCoordinatorShard {
     /// Updates the timers of a changed group. `member` is the member that just sent a heartbeat.
     fn set_consumer_timers(&mut self, group: &ConsumerGroup, member: Option<&str>, now: Timestamp) {
         let group_id = group.group_id.clone();
-        let before = self.consumer_group(&group_id);
+        let previous = self.consumer_group(&group_id);
+
         if let Some(id) = member {
-            let old = before.and_then(|group| group.members.get(id)).map(|member| &member.current);
+            let old = previous.and_then(|group| group.members.get(id)).map(|member| &member.current);
             let new = group.members.get(id).map(|member| &member.current);
             let session = CoordinatorTimerKey::Session { group_id: group_id.clone(), member_id: id.to_owned() };
             // Restart the revocation timeout whenever the member's assignment changes and it still has partitions to
             // revoke.
-            let revokes = new.filter(|new| new.state == MemberReconciliationState::Unrevoked && old != Some(new));
-            let revokes = revokes.map(|current| current.epoch);
+            let revoking = new.filter(|new| new.state == MemberReconciliationState::Unrevoked && old != Some(new));
+            let revoking = revoking.map(|current| current.epoch);
+
             match new.map(|current| current.epoch) {
                 None => self.timers.cancel(&session),
                 // The session timer keeps running from the last regular heartbeat.
@@ -369,13 +384,15 @@ impl GroupCoordinatorShard {
                     self.timers.set(session, now.saturating_add(session_ms));
                 }
             }
-            if let Some(epoch) = revokes {
-                let timeout = group.members.get(id).map_or(0, |member| member.subscription.rebalance_timeout_ms);
+
+            if let Some(epoch) = revoking {
+                let timeout_ms = group.members.get(id).map_or(0, |member| member.subscription.rebalance_timeout_ms);
                 let key =
                     CoordinatorTimerKey::Revocation { group_id: group_id.clone(), member_id: id.to_owned(), epoch };
-                self.timers.set(key, now.saturating_add(i64::from(timeout.max(0))));
+                self.timers.set(key, now.saturating_add(i64::from(timeout_ms.max(0))));
             }
         }
+
         let assignment_interval_ms = self.config_of(&group_id).assignment_interval_ms;
         let key = CoordinatorTimerKey::Assignment { group_id };
         match target::due_at(group, assignment_interval_ms) {
@@ -404,12 +421,14 @@ impl GroupCoordinatorShard {
             }
             return;
         }
+
         if let Some(Group::Consumer(group)) = self.groups.get_mut(group_id) {
             return group.apply(record);
         }
         if record.is_tombstone() {
             return;
         }
+
         // After compaction, any record may be the first of its group.
         let mut group = ConsumerGroup::new(group_id);
         group.apply(record);

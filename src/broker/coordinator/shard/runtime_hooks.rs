@@ -72,6 +72,7 @@ impl Coordinator for GroupCoordinatorShard {
 
     fn on_loaded(&mut self, _: LeaderEpoch, now: Timestamp) -> GroupCoordinatorResult {
         self.next_expiry = Some(now.saturating_add(self.config.offsets_retention_check_interval_ms));
+
         let ids: Vec<String> = self.groups.keys().cloned().collect();
         let mut step = GroupCoordinatorResult::default();
         for group_id in ids {
@@ -87,6 +88,7 @@ impl Coordinator for GroupCoordinatorShard {
                 }
             });
         }
+
         self.on_shares_loaded(&mut step, now);
         self.restart_streams(now);
         step
@@ -96,8 +98,10 @@ impl Coordinator for GroupCoordinatorShard {
         // The release that added share groups also switched to Kafka's member state numbering.
         let is_upgraded = plan::supported_by_all(image, plan::SHARE_FEATURE, 1);
         self.state_codes = if is_upgraded { MemberStateEncoding::Kafka } else { MemberStateEncoding::FromOne };
+
         let own = |id: &str| Some((id.to_owned(), self.config.consumer.with(image.configs(ResourceType::Group, id)?)));
         self.configured = image.configured(ResourceType::Group).filter_map(own).collect();
+
         let mut step = GroupCoordinatorResult::default();
         let is_deleted = |name: &str, topic_id: Uuid| match topic_id.is_zero() {
             // Older records have no topic ID, so match by name.
@@ -107,10 +111,12 @@ impl Coordinator for GroupCoordinatorShard {
         let mut records = self.offsets.delete_topics(is_deleted);
         records.extend(self.pending.delete_topics(is_deleted));
         self.apply_in_batches(&mut step, records);
+
         let own = |id: &str| Some((id.to_owned(), self.config.share.with(image.configs(ResourceType::Group, id)?)));
         self.configured_shares = image.configured(ResourceType::Group).filter_map(own).collect();
         let own = |id: &str| Some((id.to_owned(), self.config.streams.with(image.configs(ResourceType::Group, id)?)));
         self.configured_streams = image.configured(ResourceType::Group).filter_map(own).collect();
+
         self.forget_deleted_topics(image, &mut step, now);
         step
     }
@@ -190,6 +196,7 @@ impl Coordinator for GroupCoordinatorShard {
                 }
             }
         }
+
         if self.next_expiry.is_some_and(|expiry| expiry <= now) {
             self.next_expiry = Some(now.saturating_add(self.config.offsets_retention_check_interval_ms));
             self.expire(now, &mut step);
@@ -219,8 +226,8 @@ impl Coordinator for GroupCoordinatorShard {
             ) => {
                 return self.on_written(id, Err(error), now);
             }
-            Some(after) => {
-                let replies = after.take_replies().into_iter();
+            Some(action) => {
+                let replies = action.take_replies().into_iter();
                 step.replies.extend(replies.map(|(token, reply)| (token, reply.failed(error))));
             }
             None => {}
@@ -235,11 +242,12 @@ impl Coordinator for GroupCoordinatorShard {
         now: Timestamp,
     ) -> GroupCoordinatorResult {
         let mut step = GroupCoordinatorResult::default();
-        let Some(mut after) = self.writes.remove(id) else { return step };
+        let Some(mut action) = self.writes.remove(id) else { return step };
         if result.is_ok() {
-            after = self.take_effect(after, None, &mut step, now);
+            action = self.take_effect(action, None, &mut step, now);
         }
-        match after {
+
+        match action {
             GroupPostWriteActions::AssignmentReceived { group_id, generation_id, assignments } => {
                 self.with_group(&group_id, now, &mut step, |group, cx| {
                     sync::written(group, cx, generation_id, &assignments, result);
@@ -276,7 +284,8 @@ impl Coordinator for GroupCoordinatorShard {
             }
             _ => {}
         }
-        step.replies.extend(after.take_replies());
+
+        step.replies.extend(action.take_replies());
         if let Err(error) = result {
             let replies = std::mem::take(&mut step.replies).into_iter();
             step.replies = replies.map(|(token, reply)| (token, reply.failed(error))).collect();
@@ -290,12 +299,12 @@ impl GroupCoordinatorShard {
     /// replication.
     fn take_effect(
         &mut self,
-        after: GroupPostWriteActions,
+        action: GroupPostWriteActions,
         unreplicated: Option<CoordinatorWriteId>,
         step: &mut GroupCoordinatorResult,
         now: Timestamp,
     ) -> GroupPostWriteActions {
-        match after {
+        match action {
             GroupPostWriteActions::ApplyRecords { reply, records } => {
                 for record in &records {
                     if let (Some(id), GroupRecord::Offset { group_id, topic, partition, .. }) = (unreplicated, record) {
@@ -321,7 +330,7 @@ impl GroupCoordinatorShard {
                 self.change_share(*changed, unreplicated, now);
                 GroupPostWriteActions::ShareGroupChanged { changed: None, then }
             }
-            after => after,
+            action => action,
         }
     }
 }

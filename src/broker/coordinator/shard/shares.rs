@@ -186,6 +186,7 @@ impl GroupCoordinatorShard {
             // The group has another type, or no longer exists.
             _ => return no_such_group(group_id, event, step),
         };
+
         let mut change = ShareGroupChange::new(&group);
         let is_empty = group.members.is_empty();
         match event {
@@ -288,9 +289,10 @@ impl GroupCoordinatorShard {
     ) {
         let ShareGroupChange { group, records } = change;
         let group_id = group.group_id.clone();
-        let waits = group.changed_by.is_some_and(|change| self.writes.is_pending(change));
+        let has_pending_write = group.changed_by.is_some_and(|change| self.writes.is_pending(change));
         let changed = PendingShareGroupChange { group, member };
         let then = ShareGroupPostWriteActions { group_id: group_id.clone(), reply, wait };
+
         if !records.is_empty() {
             let record = |record| GroupRecord::Share { group_id: group_id.clone(), record };
             let records: Vec<GroupRecord> = records.into_iter().map(record).collect();
@@ -300,8 +302,9 @@ impl GroupCoordinatorShard {
                 GroupPostWriteActions::ShareGroupChanged { changed: Some(Box::new(changed)), then },
             );
         }
+
         self.change_share(changed, None, now);
-        match waits {
+        match has_pending_write {
             // The reply depends on an earlier change that is not replicated yet, so wait for that write.
             true => {
                 self.writes.begin(step, Vec::new(), GroupPostWriteActions::ShareGroupChanged { changed: None, then })
@@ -339,11 +342,13 @@ impl GroupCoordinatorShard {
                 .replies
                 .extend(reply.map(|(token, reply)| (token, reply.failed(error))).into_iter().chain(wait));
         }
+
         step.replies.extend(reply);
         if matches!(wait, Some(DeferredShareGroupReply::Assignment(..))) {
             let key = CoordinatorTimerKey::Assignment { group_id: group_id.clone() };
             self.timers.set_once(key, now.saturating_add(MAX_WAIT_MS));
         }
+
         self.shares.waits.entry(group_id.clone()).or_default().extend(wait);
         self.call_for_states(&group_id, step);
         self.send_ready_share_replies(&group_id, step);
@@ -354,6 +359,7 @@ impl GroupCoordinatorShard {
         let config = self.share_config(&group_id);
         let session_ms = config.times.session_ms;
         let interval_ms = config.times.assignment_ms;
+
         if let Some(id) = member {
             let key = CoordinatorTimerKey::Session { group_id: group_id.clone(), member_id: id.to_owned() };
             match group.members.contains_key(id) {
@@ -361,6 +367,7 @@ impl GroupCoordinatorShard {
                 false => self.timers.cancel(&key),
             }
         }
+
         let key = CoordinatorTimerKey::Assignment { group_id };
         if let Some(due) = group.assignment_due_at(interval_ms) {
             self.timers.set(key, due.max(now));
@@ -401,7 +408,8 @@ impl GroupCoordinatorShard {
     fn send_ready_share_replies(&mut self, group_id: &str, step: &mut GroupCoordinatorResult) {
         let Some(waits) = self.shares.waits.remove(group_id) else { return };
         let Some(group) = self.share_group(group_id).cloned() else { return };
-        let mut left = Vec::new();
+
+        let mut still_waiting = Vec::new();
         for wait in waits {
             let is_initializing = |(topic, index): &(Uuid, i32)| {
                 group.states.initializing.get(topic).is_some_and(|(_, partitions)| partitions.contains(index))
@@ -430,11 +438,12 @@ impl GroupCoordinatorShard {
                     let records = if error.is_none() { group.tombstones() } else { Vec::new() };
                     self.apply_when_written(step, token, reply, records);
                 }
-                wait => left.push(wait),
+                wait => still_waiting.push(wait),
             }
         }
-        if !left.is_empty() {
-            self.shares.waits.insert(group_id.to_owned(), left);
+
+        if !still_waiting.is_empty() {
+            self.shares.waits.insert(group_id.to_owned(), still_waiting);
         }
     }
 
@@ -490,6 +499,7 @@ impl GroupCoordinatorShard {
             }
             return;
         }
+
         if let Some(Group::Share(group)) = self.groups.get_mut(group_id) {
             return group.apply(record);
         }

@@ -58,6 +58,7 @@ impl GroupCoordinatorShard {
                 return step;
             }
         };
+
         let topologies = group.topology.as_deref().into_iter().chain(&request.topology);
         let sizes = sizes(image, topologies.flat_map(topology::topics));
         let mut change = StreamsGroupChange::new(&group);
@@ -66,6 +67,7 @@ impl GroupCoordinatorShard {
             step.reply(token, StreamsHeartbeatResult(result));
             return step;
         }
+
         let reply = Some((token.id(), StreamsHeartbeatResult(result).into()));
         self.write_streams(change, tombstones, Some(request.member_id.clone()), reply, &mut step, now);
         step
@@ -105,6 +107,7 @@ impl GroupCoordinatorShard {
     ) {
         let Some(group) = self.streams_group(group_id) else { return };
         let mut change = StreamsGroupChange::new(group);
+
         match key {
             CoordinatorTimerKey::Session { member_id, .. } if group.members.contains_key(member_id) => {
                 tracing::info!(group = group_id, member = member_id, "removing a member whose session has expired");
@@ -126,6 +129,7 @@ impl GroupCoordinatorShard {
             }
             _ => return,
         }
+
         // Rearm the timer, so that the change is retried if the write fails.
         self.timers.set(key.clone(), now.saturating_add(RETRY_MS));
         self.write_streams(change, Vec::new(), None, None, step, now);
@@ -143,21 +147,24 @@ impl GroupCoordinatorShard {
     ) {
         let StreamsGroupChange { group, records } = change;
         let group_id = group.group_id.clone();
-        let waits = group.soft.changed_by.is_some_and(|change| self.writes.is_pending(change));
+        let has_pending_write = group.soft.changed_by.is_some_and(|change| self.writes.is_pending(change));
         let changed = PendingStreamsGroupChange { group, member };
+
         if !records.is_empty() {
-            let own = records.into_iter().map(|record| GroupRecord::Streams { group_id: group_id.clone(), record });
-            let records: Vec<GroupRecord> = tombstones.into_iter().chain(own).collect();
+            let group_records =
+                records.into_iter().map(|record| GroupRecord::Streams { group_id: group_id.clone(), record });
+            let records: Vec<GroupRecord> = tombstones.into_iter().chain(group_records).collect();
             return self.writes.begin(
                 step,
                 records,
                 GroupPostWriteActions::StreamsGroupChanged { reply, changed: Box::new(changed) },
             );
         }
+
         self.change_streams(changed, None, now);
         match reply {
             // The reply depends on an earlier change that is not replicated yet, so wait for that write.
-            Some(_) if waits => self.writes.begin(
+            Some(_) if has_pending_write => self.writes.begin(
                 step,
                 Vec::new(),
                 GroupPostWriteActions::RecordsApplied { reply, records: Vec::new() },
@@ -189,13 +196,16 @@ impl GroupCoordinatorShard {
         let times = &self.streams_config(&group_id).times;
         let session_ms = times.session_ms;
         let interval_ms = times.assignment_ms;
+
         if let Some(id) = member {
-            let before = self.streams_group(&group_id).and_then(|group| group.members.get(id)).map(|old| &old.current);
+            let previous =
+                self.streams_group(&group_id).and_then(|group| group.members.get(id)).map(|old| &old.current);
             let new = group.members.get(id);
             // Restart the revocation timeout whenever the member's assignment changes and it still has tasks to revoke.
-            let revokes =
-                new.filter(|new| new.current.state == StreamsMemberState::Unrevoked && before != Some(&new.current));
-            let revokes = revokes.map(|new| (new.current.epoch, new.thread.rebalance_timeout_ms));
+            let revoking =
+                new.filter(|new| new.current.state == StreamsMemberState::Unrevoked && previous != Some(&new.current));
+            let revoking = revoking.map(|new| (new.current.epoch, new.thread.rebalance_timeout_ms));
+
             let key = CoordinatorTimerKey::Session { group_id: group_id.clone(), member_id: id.to_owned() };
             match new.map(|new| new.current.epoch) {
                 None => self.timers.cancel(&key),
@@ -203,12 +213,14 @@ impl GroupCoordinatorShard {
                 Some(STATIC_MEMBER_LEAVE_EPOCH) => {}
                 Some(_) => self.timers.set(key, now.saturating_add(session_ms)),
             }
-            if let Some((epoch, timeout)) = revokes {
+
+            if let Some((epoch, timeout_ms)) = revoking {
                 let key =
                     CoordinatorTimerKey::Revocation { group_id: group_id.clone(), member_id: id.to_owned(), epoch };
-                self.timers.set(key, now.saturating_add(i64::from(timeout.max(0))));
+                self.timers.set(key, now.saturating_add(i64::from(timeout_ms.max(0))));
             }
         }
+
         let key = CoordinatorTimerKey::Assignment { group_id };
         match group.assignment_due_at(interval_ms) {
             Some(due) => self.timers.set(key, due.max(now)),
@@ -248,6 +260,7 @@ impl GroupCoordinatorShard {
             }
             return group.apply(record);
         }
+
         if !record.is_tombstone() {
             // After compaction, any record may be the first of its group.
             let mut group = StreamsGroup::new(group_id);

@@ -113,6 +113,7 @@ impl ShareStateRecord {
     pub fn encode(&self) -> Result<(Bytes, Option<Bytes>), EncodeError> {
         let SharePartitionKey { group_id, topic_id, partition } = &self.key;
         let key = StateKey { group_id: group_id.as_str().into(), topic_id: *topic_id, partition: *partition };
+
         let (kind, value) = match &self.value {
             ShareStateRecordValue::Snapshot(snapshot) => {
                 let value = SnapshotValue {
@@ -139,6 +140,7 @@ impl ShareStateRecord {
             }
             ShareStateRecordValue::Deleted => (SNAPSHOT, None),
         };
+
         let key = key.to_bytes(0)?;
         let mut bytes = BytesMut::with_capacity(2 + key.len());
         bytes.put_i16(kind);
@@ -153,8 +155,10 @@ impl ShareStateRecord {
         if !matches!(kind, SNAPSHOT | UPDATE) {
             return Ok(None);
         }
+
         let StateKey { group_id, topic_id, partition } = StateKey::from_bytes(key, 0)?;
         let key = SharePartitionKey { group_id: group_id.into(), topic_id, partition };
+
         let value = match (kind, value) {
             (_, None) => ShareStateRecordValue::Deleted,
             (SNAPSHOT, Some(value)) => {

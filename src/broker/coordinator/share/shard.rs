@@ -124,8 +124,8 @@ impl ShareCoordinatorShard {
     ) -> ShareCoordinatorResult {
         let mut step = ShareCoordinatorResult::default();
         let known = self.states.get(&key);
-        let (leader_epoch, newest) = self.fences.get(&key).copied().unwrap_or((-1, -1));
-        if state_epoch < newest {
+        let (leader_epoch, newest_state_epoch) = self.fences.get(&key).copied().unwrap_or((-1, -1));
+        if state_epoch < newest_state_epoch {
             step.reply(token, ShareStateChangeResult(Err(ErrorCode::FENCED_STATE_EPOCH)));
             return step;
         }
@@ -134,9 +134,11 @@ impl ShareCoordinatorShard {
             step.reply(token, ShareStateChangeResult(Ok(())));
             return step;
         }
+
         let update = ShareUpdate { leader_epoch, start, done: if start < 0 { -1 } else { 0 }, batches: Vec::new() };
         let epoch = known.map_or(0, |known| known.snapshot_epoch + 1);
         let snapshot = ShareSnapshot { epoch, state_epoch, created_at: now, written_at: now, update };
+
         self.fences.insert(key.clone(), (leader_epoch, state_epoch));
         let record = ShareStateRecord { key, value: ShareStateRecordValue::Snapshot(snapshot) };
         self.write(&mut step, vec![record.clone()], ShareStatePostWriteActions::Change(Some(token.id()), vec![record]));
@@ -155,6 +157,7 @@ impl ShareCoordinatorShard {
             step.reply(token, ShareStateReadResult(Err(ErrorCode::INVALID_REQUEST)));
             return step;
         };
+
         let fence = self.fences.entry(key.clone()).or_insert((-1, state.state_epoch));
         if leader_epoch < fence.0 {
             step.reply(token, ShareStateReadResult(Err(ErrorCode::FENCED_LEADER_EPOCH)));
@@ -164,6 +167,7 @@ impl ShareCoordinatorShard {
             step.reply(token, ShareStateReadResult(Ok(state.clone())));
             return step;
         }
+
         // Fence earlier leaders. Their last writes precede this record, so the reply includes them.
         fence.0 = leader_epoch;
         let update = ShareUpdate { leader_epoch, start: state.start, done: state.done, batches: Vec::new() };
@@ -186,6 +190,7 @@ impl ShareCoordinatorShard {
             step.reply(token, ShareStateChangeResult(Err(ErrorCode::INVALID_REQUEST)));
             return step;
         };
+
         let fence = self.fences.entry(key.clone()).or_insert((state.leader_epoch, state.state_epoch));
         let fencing_error = match (update.leader_epoch < fence.0, state_epoch < fence.1) {
             (true, _) => Some(ErrorCode::FENCED_LEADER_EPOCH),
@@ -196,6 +201,7 @@ impl ShareCoordinatorShard {
             step.reply(token, ShareStateChangeResult(Err(code)));
             return step;
         }
+
         fence.0 = update.leader_epoch;
         // A snapshot must include all earlier updates, so write one only if none is in flight.
         let value = match state.updates >= self.updates_per_snapshot && !self.pending.contains_key(&key) {
@@ -206,6 +212,7 @@ impl ShareCoordinatorShard {
             }
             false => ShareStateRecordValue::Update(state.snapshot_epoch, update),
         };
+
         let record = ShareStateRecord { key, value };
         self.write(&mut step, vec![record.clone()], ShareStatePostWriteActions::Change(Some(token.id()), vec![record]));
         step
@@ -265,6 +272,7 @@ impl ShareCoordinatorShard {
             }
             ShareStateRecordValue::Update(_, update) => self.states.entry(key.clone()).or_default().apply(update),
         }
+
         if let (
             ShareStatePruningPhase::Writing { missing, .. },
             ShareStateRecordValue::Snapshot(_) | ShareStateRecordValue::Deleted,

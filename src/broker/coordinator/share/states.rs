@@ -69,12 +69,13 @@ impl DeliveryStatesByOffset {
     pub fn merge(&mut self, batches: impl IntoIterator<Item = ShareStateBatch>) {
         for ShareStateBatch { first, last, value } in batches.into_iter().filter(|batch| batch.first <= batch.last) {
             let mut next = first;
-            let known: Vec<OffsetRun<DeliveryState>> = self
+            let overlapping: Vec<OffsetRun<DeliveryState>> = self
                 .runs
                 .within(first, last)
                 .map(|run| OffsetRun { first: run.first, last: run.last, value: *run.value })
                 .collect();
-            for run in known {
+
+            for run in overlapping {
                 if next < run.first {
                     self.runs.set(next, run.first - 1, value);
                 }

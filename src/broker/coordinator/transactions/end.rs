@@ -50,6 +50,7 @@ pub(super) fn decide(
     if request.transactional_id.is_empty() {
         return reject(ErrorCode::INVALID_REQUEST);
     }
+
     let raises_epoch = request.version >= RAISES_EPOCH;
     let (transaction, is_changing) = match context.known {
         TxnMetadataLookupResult::Never => return reject(ErrorCode::INVALID_PRODUCER_ID_MAPPING),
@@ -58,24 +59,27 @@ pub(super) fn decide(
         TxnMetadataLookupResult::Changing(Some(transaction)) => (transaction, true),
         TxnMetadataLookupResult::Settled(transaction) => (transaction, false),
     };
+
     let producer = transaction.producer;
-    let given = request.producer;
+    let requested = request.producer;
     // Detect a retry after a lost response. If the original request exhausted the epochs, the retry carries the
     // previous producer ID.
     let is_complete = matches!(transaction.state, TransactionState::CompleteCommit | TransactionState::CompleteAbort);
-    let is_next = given.id == producer.id && i32::from(given.epoch) + 1 == i32::from(producer.epoch);
+    let is_next = requested.id == producer.id && i32::from(requested.epoch) + 1 == i32::from(producer.epoch);
     let is_rotated =
-        given == ProducerIdAndEpoch { id: transaction.previous_id, epoch: LAST_EPOCH } && producer.epoch == 0;
+        requested == ProducerIdAndEpoch { id: transaction.previous_id, epoch: LAST_EPOCH } && producer.epoch == 0;
     let is_retry = raises_epoch && is_complete && (is_next || is_rotated);
-    if given.id != producer.id && !is_retry {
+
+    if requested.id != producer.id && !is_retry {
         return reject(ErrorCode::INVALID_PRODUCER_ID_MAPPING);
     }
-    if given.epoch != producer.epoch && !is_retry {
+    if requested.epoch != producer.epoch && !is_retry {
         return reject(ErrorCode::PRODUCER_FENCED);
     }
     if is_changing {
         return reject(ErrorCode::CONCURRENT_TRANSACTIONS);
     }
+
     let is_same_outcome = match transaction.state {
         TransactionState::CompleteCommit => request.committed,
         TransactionState::CompleteAbort => !request.committed,
@@ -88,6 +92,7 @@ pub(super) fn decide(
         _ if raises_epoch && !is_retry && !request.committed => {}
         _ => return reject(ErrorCode::INVALID_TXN_STATE),
     }
+
     let outcome = TransactionOutcome { committed: request.committed, version: request.version, by_coordinator: false };
     match end(transaction, outcome, context) {
         Some(next) => {

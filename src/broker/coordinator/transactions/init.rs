@@ -45,6 +45,7 @@ pub(super) fn decide(
     if timeout_ms <= 0 || i64::from(timeout_ms) > max_timeout_ms {
         return TxnRequestDecision::Reply(Err(ErrorCode::INVALID_TRANSACTION_TIMEOUT));
     }
+
     let transaction = match context.known {
         TxnMetadataLookupResult::Changing(_) => {
             return TxnRequestDecision::Reply(Err(ErrorCode::CONCURRENT_TRANSACTIONS));
@@ -57,10 +58,11 @@ pub(super) fn decide(
             return TxnRequestDecision::Change(Box::new(transaction), reply);
         }
     };
+
     let producer = transaction.producer;
     // Also accept the previous producer ID, in case the response with its replacement was lost.
-    let is_known = |given: ProducerIdAndEpoch| {
-        given.id == producer.id || given.id == transaction.previous_id && given.epoch >= LAST_EPOCH
+    let is_known = |requested: ProducerIdAndEpoch| {
+        requested.id == producer.id || requested.id == transaction.previous_id && requested.epoch >= LAST_EPOCH
     };
     if !current.is_none_or(is_known) {
         return TxnRequestDecision::Reply(Err(ErrorCode::PRODUCER_FENCED));
@@ -68,18 +70,20 @@ pub(super) fn decide(
     if transaction.state == TransactionState::Ongoing {
         return abort(transaction, context, Err(ErrorCode::CONCURRENT_TRANSACTIONS));
     }
-    let (next, last_epoch) = match current.map(|given| given.epoch) {
-        given if given.is_none_or(|epoch| epoch == producer.epoch) => {
+
+    let (next, last_epoch) = match current.map(|requested| requested.epoch) {
+        requested if requested.is_none_or(|epoch| epoch == producer.epoch) => {
             let next = match (transaction.is_exhausted(), context.fresh) {
                 (false, _) => ProducerIdAndEpoch { epoch: producer.epoch + 1, ..producer },
                 (true, Some(id)) => ProducerIdAndEpoch { id, epoch: 0 },
                 (true, None) => return TxnRequestDecision::NeedsId,
             };
-            (next, if given.is_some() { producer.epoch } else { -1 })
+            (next, if requested.is_some() { producer.epoch } else { -1 })
         }
         Some(epoch) if epoch == transaction.last_epoch => (producer, epoch),
         _ => return TxnRequestDecision::Reply(Err(ErrorCode::PRODUCER_FENCED)),
     };
+
     let renewed = transaction.renewed(next, last_epoch, timeout_ms, context.now);
     TxnRequestDecision::Change(Box::new(renewed), Ok(next))
 }

@@ -48,12 +48,14 @@ pub(super) fn decide(
         TxnMetadataLookupResult::Changing(_) => return reply(ErrorCode::CONCURRENT_TRANSACTIONS),
         TxnMetadataLookupResult::Settled(transaction) => transaction,
     };
+
     if let Err(code) = check_producer(transaction, request.producer) {
         return reply(code);
     }
     if transaction.state == TransactionState::Ongoing && request.partitions.is_subset(&transaction.partitions) {
         return reply(ErrorCode::NONE);
     }
+
     let next = transaction.joined(&request.partitions, request.version, context.now);
     TxnRequestDecision::Change(Box::new(next), AddTxnPartitionsReply(ErrorCode::NONE))
 }
@@ -66,11 +68,13 @@ pub(super) fn verify(
     if request.transactional_id.is_empty() {
         return Err(ErrorCode::INVALID_REQUEST);
     }
+
     let transaction = known.ok_or(ErrorCode::INVALID_PRODUCER_ID_MAPPING)?;
     check_producer(transaction, request.producer)?;
     if transaction.state.is_prepared() {
         return Err(ErrorCode::CONCURRENT_TRANSACTIONS);
     }
+
     let code = |partition: &TopicPartition| match transaction.partitions.contains(partition) {
         true => ErrorCode::NONE,
         false => ErrorCode::TRANSACTION_ABORTABLE,

@@ -83,14 +83,17 @@ impl TransactionRecord {
             return Ok(None);
         }
         let id = TransactionLogKey::from_bytes(key, 0)?.transactional_id.into();
+
         let Some(mut value) = value else { return Ok(Some((id, None))) };
         let length = value.len();
         let version = value.try_get_i16().map_err(|_| CoordinatorRecordError::ShortValue(length))?;
         if !TransactionLogValue::VERSIONS.contains(version) {
             return Ok(None);
         }
+
         let value = TransactionLogValue::from_bytes(value, version)?;
         let Some(state) = TransactionState::from_code(value.transaction_status) else { return Ok(None) };
+
         let topics = value.transaction_partitions.into_iter().flatten();
         let partitions = topics.flat_map(|PartitionsSchema { topic, partition_ids }| {
             partition_ids.into_iter().map(move |partition| TopicPartition::new(topic.as_str(), partition))
@@ -117,6 +120,7 @@ fn encode(value: &TransactionMetadata, version: i16) -> Result<Bytes, EncodeErro
         topics.entry(topic).or_default().push(*partition);
     }
     let schema = |(topic, partition_ids): (&str, Vec<i32>)| PartitionsSchema { topic: Str::from(topic), partition_ids };
+
     let message = TransactionLogValue {
         producer_id: value.producer.id,
         previous_producer_id: value.previous_id,

@@ -308,8 +308,8 @@ impl TxnCoordinatorShard {
         let mut step = TxnCoordinatorResult::default();
         let is_done = match &request {
             ProducerIdRequest::Init(token, init) => {
-                let situation = self.request_context(&init.transactional_id, now);
-                let decision = init::decide(&situation, init, self.config.max_timeout_ms);
+                let context = self.request_context(&init.transactional_id, now);
+                let decision = init::decide(&context, init, self.config.max_timeout_ms);
                 self.execute(&mut step, &init.transactional_id, Some(*token), decision)
             }
             ProducerIdRequest::End(token, end) => {
@@ -328,6 +328,7 @@ impl TxnCoordinatorShard {
                 _ => true,
             },
         };
+
         if !is_done {
             self.waiting.push_back(request);
             step.calls.push(TxnCoordinatorRpc::AllocateProducerId);
@@ -432,10 +433,12 @@ impl TxnCoordinatorShard {
         if !transaction.state.is_prepared() {
             return;
         }
+
         if unmarked.is_empty() {
             let complete = transaction.completed(now);
             return self.write(step, vec![(id.to_owned(), Some(complete))], None);
         }
+
         let marker = |partition: &TopicPartition| {
             TxnCoordinatorRpc::WriteMarker(TxnMarker {
                 transactional_id: id.to_owned(),

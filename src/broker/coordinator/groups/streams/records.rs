@@ -207,6 +207,7 @@ impl StreamsGroupRecord {
 pub(crate) fn encode(group_id: &str, record: &StreamsGroupRecord) -> Result<(i16, Bytes, Option<Bytes>), EncodeError> {
     let group = || group_key(group_id);
     let member = |id: &str| member_key(group_id, id);
+
     Ok(match record {
         StreamsGroupRecord::Group(value) => {
             let value = value.as_ref().map(|value| GroupValue {
@@ -275,6 +276,7 @@ pub(crate) fn decode(
     if !is_member_key && !matches!(kind, GROUP | TARGET | TOPOLOGY) {
         return Ok(None);
     }
+
     let (group_id, id) = ids_of(key, is_member_key)?;
     let record = match kind {
         GROUP => StreamsGroupRecord::Group(value_of::<GroupValue>(value)?.map(|value| GroupEpochMetadata {
@@ -326,6 +328,7 @@ pub(crate) fn decode(
             StreamsGroupRecord::Topology(topology)
         }
     };
+
     Ok(Some((group_id, record)))
 }
 

@@ -106,6 +106,7 @@ pub fn lay_out(
 ) -> Result<Result<ConfiguredTopology, TopologyStatus>, HeartbeatError> {
     let existing = |name: &str| sizes.get(name).copied().flatten().map(|topic| topic.partitions);
     let subtopologies = &topology.subtopologies;
+
     let missing: BTreeSet<&str> = subtopologies
         .iter()
         .flat_map(|subtopology| &subtopology.source_topics)
@@ -116,7 +117,8 @@ pub fn lay_out(
         let text = format!("Source topics {} are missing.", summarize_names(missing.into_iter()));
         return Ok(Err(TopologyStatus { code: MISSING_SOURCE_TOPICS, text }));
     }
-    let mut decided = repartition_counts(subtopologies, &existing)?;
+
+    let mut partition_counts = repartition_counts(subtopologies, &existing)?;
     for subtopology in subtopologies {
         for group in &subtopology.copartition_groups {
             let at = |index: &i16, names: &[&str]| {
@@ -130,37 +132,42 @@ pub fn lay_out(
                 named.chain(group.repartition_source_topics.iter().map(|index| at(index, &internal))).collect();
             let names =
                 names.ok_or_else(|| invalid("A copartition group names a topic that its subtopology lacks."))?;
-            if let Err(text) = copartition(&names, subtopologies, &existing, &mut decided) {
+            if let Err(text) = copartition(&names, subtopologies, &existing, &mut partition_counts) {
                 return Ok(Err(TopologyStatus { code: INCORRECTLY_PARTITIONED_TOPICS, text }));
             }
         }
     }
+
     let mut layout = ConfiguredTopology::default();
     let mut internal: BTreeMap<&str, TopicInfo> = BTreeMap::new();
     for subtopology in subtopologies {
-        let counts = sources(subtopology).filter_map(|name| existing(name).or_else(|| decided.get(name).copied()));
+        let counts =
+            sources(subtopology).filter_map(|name| existing(name).or_else(|| partition_counts.get(name).copied()));
         let tasks = counts
             .max()
             .ok_or_else(|| invalid(format!("Subtopology {} has no source topic.", subtopology.subtopology_id)))?;
+
         let id: Arc<str> = (*subtopology.subtopology_id).into();
         if !subtopology.state_changelog_topics.is_empty() {
             layout.stateful.insert(id.clone());
         }
         layout.tasks.insert(id, tasks);
+
         for topic in &subtopology.repartition_source_topics {
-            let partitions = decided.get(&*topic.name).copied().unwrap_or(topic.partitions);
+            let partitions = partition_counts.get(&*topic.name).copied().unwrap_or(topic.partitions);
             internal.insert(&topic.name, TopicInfo { partitions, ..topic.clone() });
         }
         for topic in &subtopology.state_changelog_topics {
             internal.insert(&topic.name, TopicInfo { partitions: tasks, ..topic.clone() });
         }
     }
+
     for (name, topic) in internal {
         match existing(name) {
             None => layout.missing.push(topic),
-            Some(found) if found != topic.partitions => {
+            Some(actual) if actual != topic.partitions => {
                 let text = format!(
-                    "Existing topic {name} has different number of partitions: expected {}, found {found}",
+                    "Existing topic {name} has different number of partitions: expected {}, found {actual}",
                     topic.partitions
                 );
                 return Ok(Err(TopologyStatus { code: INCORRECTLY_PARTITIONED_TOPICS, text }));
@@ -176,32 +183,36 @@ fn repartition_counts(
     subtopologies: &[Subtopology],
     existing: &impl Fn(&str) -> Option<i32>,
 ) -> Result<BTreeMap<String, i32>, HeartbeatError> {
-    let mut decided: BTreeMap<String, i32> = BTreeMap::new();
+    let mut partition_counts: BTreeMap<String, i32> = BTreeMap::new();
     for topic in subtopologies
         .iter()
         .flat_map(|subtopology| &subtopology.repartition_source_topics)
         .filter(|topic| topic.partitions != 0)
     {
-        decided.insert(topic.name.to_string(), topic.partitions);
+        partition_counts.insert(topic.name.to_string(), topic.partitions);
     }
+
     loop {
         let mut is_complete = true;
         let mut has_progress = false;
         for subtopology in subtopologies {
-            let internal =
-                subtopology.repartition_source_topics.iter().filter_map(|topic| decided.get(&*topic.name).copied());
+            let internal = subtopology
+                .repartition_source_topics
+                .iter()
+                .filter_map(|topic| partition_counts.get(&*topic.name).copied());
             let count = internal.chain(subtopology.source_topics.iter().filter_map(|name| existing(name))).max();
             for sink in &subtopology.repartition_sink_topics {
                 match count {
-                    _ if decided.contains_key(&**sink) => {}
+                    _ if partition_counts.contains_key(&**sink) => {}
                     Some(count) => {
-                        decided.insert(sink.to_string(), count);
+                        partition_counts.insert(sink.to_string(), count);
                         has_progress = true;
                     }
                     None => is_complete = false,
                 }
             }
         }
+
         if is_complete {
             break;
         }
@@ -209,10 +220,11 @@ fn repartition_counts(
             return Err(invalid("The numbers of partitions of the repartition topics depend on each other."));
         }
     }
+
     let mut sources = subtopologies.iter().flat_map(|subtopology| &subtopology.repartition_source_topics);
-    match sources.find(|topic| !decided.contains_key(&*topic.name)) {
+    match sources.find(|topic| !partition_counts.contains_key(&*topic.name)) {
         Some(topic) => Err(invalid(format!("No subtopology writes to the repartition topic {}.", topic.name))),
-        None => Ok(decided),
+        None => Ok(partition_counts),
     }
 }
 
@@ -221,34 +233,37 @@ fn copartition(
     names: &BTreeSet<String>,
     subtopologies: &[Subtopology],
     existing: &impl Fn(&str) -> Option<i32>,
-    decided: &mut BTreeMap<String, i32>,
+    partition_counts: &mut BTreeMap<String, i32>,
 ) -> Result<(), String> {
     let internal = || subtopologies.iter().flat_map(|subtopology| &subtopology.repartition_source_topics);
     let fixed: BTreeMap<&str, i32> =
         internal().filter(|topic| topic.partitions != 0).map(|topic| (&*topic.name, topic.partitions)).collect();
-    let count = |name: &str| existing(name).or_else(|| decided.get(name).copied()).unwrap_or(0);
+    let count = |name: &str| existing(name).or_else(|| partition_counts.get(name).copied()).unwrap_or(0);
+
     let (repartition, ordinary): (Vec<&String>, Vec<&String>) =
         names.iter().partition(|name| internal().any(|topic| *topic.name == ***name));
-    let differ = |topics: &mut dyn Iterator<Item = &str>| {
+    let mismatch_message = |topics: &mut dyn Iterator<Item = &str>| {
         let counts: Vec<String> = topics.map(|name| format!("{name}={}", count(name))).collect();
         format!("Following topics do not have the same number of partitions: [{}]", counts.join(", "))
     };
-    let wanted = if !ordinary.is_empty() {
+
+    let required_count = if !ordinary.is_empty() {
         same(ordinary.iter().map(|name| count(name)))
-            .ok_or_else(|| differ(&mut ordinary.iter().map(|name| name.as_str())))?
+            .ok_or_else(|| mismatch_message(&mut ordinary.iter().map(|name| name.as_str())))?
     } else if !fixed.is_empty() {
-        same(fixed.values().copied()).ok_or_else(|| differ(&mut fixed.keys().copied()))?
+        same(fixed.values().copied()).ok_or_else(|| mismatch_message(&mut fixed.keys().copied()))?
     } else {
         repartition.iter().map(|name| count(name)).max().unwrap_or(0)
     };
+
     for name in repartition {
-        if let Some(fixed) = fixed.get(name.as_str()).filter(|fixed| **fixed != wanted) {
+        if let Some(fixed) = fixed.get(name.as_str()).filter(|fixed| **fixed != required_count) {
             return Err(format!(
-                "Number of partitions [{fixed}] of repartition topic [{name}] doesn't match number of partitions [{wanted}] \
+                "Number of partitions [{fixed}] of repartition topic [{name}] doesn't match number of partitions [{required_count}] \
                  of the source topic."
             ));
         }
-        decided.insert(name.clone(), wanted);
+        partition_counts.insert(name.clone(), required_count);
     }
     Ok(())
 }

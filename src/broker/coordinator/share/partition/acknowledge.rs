@@ -98,13 +98,14 @@ impl SharePartition {
         acknowledgements: &[ShareAcknowledgement],
         now: Timestamp,
     ) -> SharePartitionEffects {
-        let mut step = SharePartitionEffects::default();
+        let mut effects = SharePartitionEffects::default();
         self.expire(now);
         if let Err(error) = self.check(member, acknowledgements) {
-            step.replies.push((token, Err(error)));
-            self.write_next(&mut step);
-            return step;
+            effects.replies.push((token, Err(error)));
+            self.write_next(&mut effects);
+            return effects;
         }
+
         let mut has_changes = false;
         for (first, last, decision) in acknowledgements.iter().flat_map(ShareAcknowledgement::ranges) {
             let first = first.max(self.start);
@@ -112,6 +113,7 @@ impl SharePartition {
                 // Retention has deleted these records.
                 continue;
             }
+
             if matches!(decision, AcknowledgeType::Reject | AcknowledgeType::DeadLetter) {
                 self.given_up += last - first + 1;
             }
@@ -136,6 +138,7 @@ impl SharePartition {
                 AcknowledgeType::Reject if self.rules.has_dead_letters => ShareRecordState::Archiving,
                 AcknowledgeType::Reject | AcknowledgeType::Gap => ShareRecordState::Archived,
             };
+
             self.records.change(first, last, |run| {
                 if let InFlightRecordState::Acquired(lock) = &run.value.state {
                     run.value.state = InFlightRecordState::Deciding(lock.clone(), state);
@@ -144,12 +147,13 @@ impl SharePartition {
             self.writes.add(first, last);
             has_changes = true;
         }
+
         match has_changes {
             true => self.writes.answer(token),
-            false => step.replies.push((token, Ok(()))),
+            false => effects.replies.push((token, Ok(()))),
         }
-        self.write_next(&mut step);
-        step
+        self.write_next(&mut effects);
+        effects
     }
 
     /// Returns the number of records that members currently hold locks on.
@@ -171,6 +175,7 @@ impl SharePartition {
             if acknowledgement.last >= self.end {
                 return Err(ErrorCode::INVALID_REQUEST);
             }
+
             let is_locked = |state: &InFlightRecordState| matches!(state, InFlightRecordState::Acquired(lock) if &*lock.member == member);
             if !self
                 .records

@@ -90,33 +90,38 @@ impl SharePartition {
         now: Timestamp,
     ) -> Vec<AcquiredOffsetRange> {
         let mut acquired = ShareAcquiredRecords::default();
-        let mut next = offset.max(self.start);
+        let mut next_offset = offset.max(self.start);
         if !self.is_decided {
             return acquired.ranges;
         }
-        let mut unused = 0;
+
+        let mut unused_bytes = 0;
         for batch in batches {
             if acquired.is_closed || acquired.records >= wanted.records {
                 break;
             }
-            if batch.last < next {
+            if batch.last < next_offset {
                 continue;
             }
-            let first = batch.first.max(next);
-            if first > next {
-                self.skip(next, first - 1);
+
+            let first = batch.first.max(next_offset);
+            if first > next_offset {
+                self.skip(next_offset, first - 1);
             }
-            let before = acquired.records;
+
+            let previous_count = acquired.records;
             match batch.is_skipped {
                 true => self.skip(first, batch.last),
                 false => self.take(&mut acquired, member, wanted, (first, batch.last), now),
             }
-            next = batch.last + 1;
-            unused = if acquired.records > before { 0 } else { unused + batch.size };
-            if acquired.records > 0 && unused > MAX_UNUSED {
+
+            next_offset = batch.last + 1;
+            unused_bytes = if acquired.records > previous_count { 0 } else { unused_bytes + batch.size };
+            if acquired.records > 0 && unused_bytes > MAX_UNUSED {
                 break;
             }
         }
+
         self.advance();
         acquired.ranges
     }
@@ -133,6 +138,7 @@ impl SharePartition {
                 }
             });
         }
+
         if last >= self.end && self.has_room() {
             let first = first.max(self.end);
             self.records.set(
@@ -164,20 +170,23 @@ impl SharePartition {
         let limit = self.rules.delivery_limit;
         let throttle_threshold = ((limit + 1) / 2).max(2);
         let mut starts_range = acquired.ranges.last().is_none_or(|range| range.last - range.first + 1 >= wanted.range);
+
         let available: Vec<(Offset, Offset, i16)> = self
             .records
             .within(first, last.min(self.end - 1))
             .filter(|run| run.value.state == InFlightRecordState::Available)
             .map(|run| (run.first, run.last, run.value.count))
             .collect();
+
         for (first, mut last, count) in available {
-            let left = wanted.records - acquired.records;
-            if acquired.is_closed || (wanted.is_strict && left <= 0) {
+            let remaining = wanted.records - acquired.records;
+            if acquired.is_closed || (wanted.is_strict && remaining <= 0) {
                 return;
             }
             if wanted.is_strict {
-                last = last.min(first + left - 1);
+                last = last.min(first + remaining - 1);
             }
+
             if count >= throttle_threshold {
                 if acquired.records > 0 {
                     acquired.is_closed = true;
@@ -187,6 +196,7 @@ impl SharePartition {
                 last = first + length - 1;
                 acquired.is_closed = true;
             }
+
             self.records.set(
                 first,
                 last,
@@ -195,12 +205,13 @@ impl SharePartition {
             self.next_timeout = self.next_timeout.min(until);
             acquired.add(AcquiredOffsetRange { first, last, count: count + 1 }, std::mem::take(&mut starts_range));
         }
+
         if last >= self.end && !acquired.is_closed && self.has_room() {
             let first = first.max(self.end);
             let mut last = last;
             if wanted.is_strict {
-                let room = self.rules.max_locks - (self.end - self.start);
-                last = last.min(first + (wanted.records - acquired.records).min(room) - 1);
+                let free_locks = self.rules.max_locks - (self.end - self.start);
+                last = last.min(first + (wanted.records - acquired.records).min(free_locks) - 1);
             }
             if first <= last {
                 self.records.set(first, last, InFlightRecord { count: 1, state: InFlightRecordState::Acquired(lock) });

@@ -175,7 +175,8 @@ impl SharePartition {
             writes: ShareStateWriteQueue::stored(start),
             is_decided,
         };
-        let mut step = SharePartitionEffects::default();
+
+        let mut effects = SharePartitionEffects::default();
         for OffsetRun { first, last, value } in batches.into_iter().filter(|batch| batch.last >= start) {
             let first = first.max(start);
             if first > partition.end {
@@ -187,26 +188,29 @@ impl SharePartition {
                     InFlightRecord { count: 0, state: InFlightRecordState::Available },
                 );
             }
+
             let state = match value.state {
                 ShareRecordState::Available => InFlightRecordState::Available,
                 state => InFlightRecordState::Done(state),
             };
             partition.records.set(first, last, InFlightRecord { count: value.count, state });
             partition.end = partition.end.max(last + 1);
+
             if value.state.is_done() {
                 partition.done += last - first + 1;
             }
             if value.state == ShareRecordState::Archiving {
                 let is_rejected = value.count < partition.rules.delivery_limit;
-                step.dead_letters.push(DeadLetterRange { first, last, count: value.count, is_rejected });
+                effects.dead_letters.push(DeadLetterRange { first, last, count: value.count, is_rejected });
             }
         }
+
         if !is_decided {
             partition.writes.force();
         }
         partition.advance();
-        partition.write_next(&mut step);
-        (partition, step)
+        partition.write_next(&mut effects);
+        (partition, effects)
     }
 
     /// Updates the group's settings. Existing locks keep their expiry time.
@@ -281,9 +285,10 @@ impl SharePartition {
     }
 
     fn release_if(&mut self, is_over: impl Fn(&AcquisitionLock) -> bool) {
-        let over = |run: &OffsetRun<&InFlightRecord>| matches!(&run.value.state, InFlightRecordState::Acquired(lock) if is_over(lock));
+        let should_release = |run: &OffsetRun<&InFlightRecord>| matches!(&run.value.state, InFlightRecordState::Acquired(lock) if is_over(lock));
         let runs: Vec<(Offset, Offset)> =
-            self.records.from(self.start).filter(over).map(|run| (run.first, run.last)).collect();
+            self.records.from(self.start).filter(should_release).map(|run| (run.first, run.last)).collect();
+
         let limit = self.rules.delivery_limit;
         for (first, last) in runs {
             self.records.change(first, last, |run| {

@@ -64,14 +64,16 @@ impl ShareStateWriteQueue {
 
 impl SharePartition {
     /// Starts the next write, if there is anything to write and no write is in flight.
-    pub(super) fn write_next(&mut self, step: &mut SharePartitionEffects) {
+    pub(super) fn write_next(&mut self, effects: &mut SharePartitionEffects) {
         let must_write = self.start > self.writes.stored_start || self.writes.is_forced;
         if self.writes.current.is_some() || (self.writes.next.ranges.is_empty() && !must_write) {
             return;
         }
+
         self.writes.is_forced = false;
         let mut changes = std::mem::take(&mut self.writes.next);
         changes.ranges = merge_ranges(changes.ranges);
+
         let mut batches = Vec::new();
         let mut newly_done = 0;
         for (first, last) in &changes.ranges {
@@ -98,6 +100,7 @@ impl SharePartition {
                 batches.push(OffsetRun { first: run.first, last: run.last, value });
             }
         }
+
         // Compute the start offset after this write. Only one write is in flight, so it includes every `Deciding`
         // record.
         let is_done = |run: &OffsetRun<&super::InFlightRecord>| match &run.value.state {
@@ -107,19 +110,21 @@ impl SharePartition {
         let start = self.records.from(self.start).take_while(is_done).last().map_or(self.start, |run| run.last + 1);
         batches.retain(|batch| batch.last >= start);
         let done = i32::try_from(self.done + newly_done - (start - self.start)).unwrap_or(i32::MAX);
+
         self.writes.current = Some(changes);
         self.writes.stored_start = start;
-        step.write = Some(ShareStateChange { start, done, batches });
+        effects.write = Some(ShareStateChange { start, done, batches });
     }
 
     /// Handles the result of a write. After a failure, the records return to the acquired state.
     pub fn on_written(&mut self, result: ShareStateWriteOutcome, now: Timestamp) -> SharePartitionEffects {
-        let mut step = SharePartitionEffects::default();
-        let Some(changes) = self.writes.current.take() else { return step };
+        let mut effects = SharePartitionEffects::default();
+        let Some(changes) = self.writes.current.take() else { return effects };
+
         match result {
             Ok(()) => {
                 self.is_decided = true;
-                changes.decided.iter().for_each(|(first, last)| self.settle(*first, *last, &mut step));
+                changes.decided.iter().for_each(|(first, last)| self.settle(*first, *last, &mut effects));
                 self.advance();
             }
             Err(_) => {
@@ -131,13 +136,14 @@ impl SharePartition {
                 self.expire(now);
             }
         }
-        step.replies.extend(changes.tokens.into_iter().map(|token| (token, result)));
-        self.write_next(&mut step);
-        step
+
+        effects.replies.extend(changes.tokens.into_iter().map(|token| (token, result)));
+        self.write_next(&mut effects);
+        effects
     }
 
     /// Finalizes the `Deciding` records in a range after a successful write.
-    fn settle(&mut self, first: Offset, last: Offset, step: &mut SharePartitionEffects) {
+    fn settle(&mut self, first: Offset, last: Offset, effects: &mut SharePartitionEffects) {
         let mut done = 0;
         let limit = self.rules.delivery_limit;
         self.records.change(first.max(self.start), last, |run| {
@@ -148,7 +154,7 @@ impl SharePartition {
             run.value.state = InFlightRecordState::Done(state);
             match state {
                 ShareRecordState::Archiving => {
-                    step.dead_letters.push(DeadLetterRange { first, last, count, is_rejected: count < limit });
+                    effects.dead_letters.push(DeadLetterRange { first, last, count, is_rejected: count < limit });
                 }
                 _ => done += last - first + 1,
             }
@@ -166,9 +172,10 @@ impl SharePartition {
 
     /// Archives records after their dead-letter write has succeeded or permanently failed.
     pub fn on_buried(&mut self, letters: DeadLetterRange) -> SharePartitionEffects {
-        let mut step = SharePartitionEffects::default();
+        let mut effects = SharePartitionEffects::default();
         let first = letters.first.max(self.start);
         let mut done = 0;
+
         if first <= letters.last {
             self.records.change(first, letters.last, |run| {
                 if run.value.state == InFlightRecordState::Done(ShareRecordState::Archiving) {
@@ -180,8 +187,9 @@ impl SharePartition {
             self.writes.add(first, letters.last);
             self.advance();
         }
-        self.write_next(&mut step);
-        step
+
+        self.write_next(&mut effects);
+        effects
     }
 }
 

@@ -94,8 +94,9 @@ impl Coordinator for ShareCoordinatorShard {
         now: Timestamp,
     ) -> ShareCoordinatorResult {
         let mut step = ShareCoordinatorResult::default();
-        let Some(after) = self.writes.remove(&id) else { return step };
-        let records = match &after {
+        let Some(action) = self.writes.remove(&id) else { return step };
+
+        let records = match &action {
             ShareStatePostWriteActions::Change(_, records) => records.as_slice(),
             ShareStatePostWriteActions::Read(_, record) => std::slice::from_ref(record),
         };
@@ -110,11 +111,13 @@ impl Coordinator for ShareCoordinatorShard {
                 self.apply(record);
             }
         }
+
         if result.is_err() && matches!(self.cleaning, ShareStatePruningPhase::Writing { .. }) {
             // Abandon this pruning attempt. The next one starts when the log has grown again.
             self.cleaning = ShareStatePruningPhase::Idle;
         }
-        match after {
+
+        match action {
             ShareStatePostWriteActions::Change(None, _) => {}
             ShareStatePostWriteActions::Change(Some(token), _) => {
                 step.replies.push((token, ShareStateChangeResult(result.map_err(retriable)).into()))
@@ -125,6 +128,7 @@ impl Coordinator for ShareCoordinatorShard {
                 step.reply(token, ShareStateReadResult(result.map_err(retriable).and(state)));
             }
         }
+
         self.advance_pruning(&mut step, now);
         step
     }

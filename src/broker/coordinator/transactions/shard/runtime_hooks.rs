@@ -80,8 +80,9 @@ impl Coordinator for TxnCoordinatorShard {
         now: Timestamp,
     ) -> TxnCoordinatorResult {
         let mut step = TxnCoordinatorResult::default();
-        let Some(after) = self.writes.remove(&id) else { return step };
-        for (id, value) in after.changes {
+        let Some(action) = self.writes.remove(&id) else { return step };
+
+        for (id, value) in action.changes {
             if result.is_ok() {
                 self.apply(&id, value);
                 self.send_markers(&mut step, &id, now);
@@ -90,7 +91,8 @@ impl Coordinator for TxnCoordinatorShard {
             }
             self.report_settled(&mut step, &id);
         }
-        step.replies.extend(after.reply.map(|(token, reply)| match result {
+
+        step.replies.extend(action.reply.map(|(token, reply)| match result {
             Ok(()) => (token, reply),
             Err(code) => (token, reply.failed(code)),
         }));
