@@ -307,7 +307,7 @@ fn decode_offset(mut value: Bytes) -> Result<CommittedOffset, CoordinatorRecordE
 }
 
 fn encode_group(value: &ClassicGroupSnapshot) -> Result<Bytes, EncodeError> {
-    let member = |member: &ClassicMemberSnapshot| MemberMetadata {
+    let members = value.members.iter().map(|member| MemberMetadata {
         member_id: member.member_id.as_str().into(),
         group_instance_id: member.group_instance_id.as_deref().map(Str::from),
         client_id: member.client_id.as_str().into(),
@@ -316,7 +316,7 @@ fn encode_group(value: &ClassicGroupSnapshot) -> Result<Bytes, EncodeError> {
         session_timeout: member.session_timeout_ms,
         subscription: member.subscription.clone(),
         assignment: member.assignment.clone(),
-    };
+    });
 
     let message = GroupMetadataValue {
         protocol_type: value.protocol_type.as_str().into(),
@@ -324,7 +324,7 @@ fn encode_group(value: &ClassicGroupSnapshot) -> Result<Bytes, EncodeError> {
         protocol: value.protocol_name.as_deref().map(Str::from),
         leader: value.leader_id.as_deref().map(Str::from),
         current_state_timestamp: value.state_since,
-        members: value.members.iter().map(member).collect(),
+        members: members.collect(),
     };
     Ok(versioned(GROUP_VALUE_VERSION, &message.to_bytes(GROUP_VALUE_VERSION)?))
 }
@@ -334,7 +334,7 @@ fn decode_group(mut value: Bytes) -> Result<ClassicGroupSnapshot, CoordinatorRec
     let message = GroupMetadataValue::from_bytes(value, version)?;
 
     // The record's bytes are slices of a memory-mapped segment. Copy them, so that they do not keep the segment mapped.
-    let member = |member: MemberMetadata| ClassicMemberSnapshot {
+    let members = message.members.into_iter().map(|member| ClassicMemberSnapshot {
         member_id: member.member_id.into(),
         group_instance_id: member.group_instance_id.map(String::from),
         client_id: member.client_id.into(),
@@ -343,7 +343,7 @@ fn decode_group(mut value: Bytes) -> Result<ClassicGroupSnapshot, CoordinatorRec
         session_timeout_ms: member.session_timeout,
         subscription: Bytes::copy_from_slice(&member.subscription),
         assignment: Bytes::copy_from_slice(&member.assignment),
-    };
+    });
 
     Ok(ClassicGroupSnapshot {
         protocol_type: message.protocol_type.into(),
@@ -351,6 +351,6 @@ fn decode_group(mut value: Bytes) -> Result<ClassicGroupSnapshot, CoordinatorRec
         protocol_name: message.protocol.map(String::from),
         leader_id: message.leader.map(String::from),
         state_since: message.current_state_timestamp,
-        members: message.members.into_iter().map(member).collect(),
+        members: members.collect(),
     })
 }

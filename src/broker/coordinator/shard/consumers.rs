@@ -282,15 +282,14 @@ impl GroupCoordinatorShard {
             let has_pending_write = group.changed_by.is_some_and(|change| self.writes.is_pending(change));
             let changed = PendingConsumerGroupChange { group: Group::Consumer(group), member, rebalances: false };
             self.change_group(changed, None, step, now);
-            return match reply {
+            if has_pending_write && reply.is_some() {
                 // The reply depends on an earlier change that is not replicated yet, so wait for that write.
-                Some(_) if has_pending_write => self.writes.begin(
-                    step,
-                    Vec::new(),
-                    GroupPostWriteActions::RecordsApplied { reply, records: Vec::new() },
-                ),
-                reply => step.replies.extend(reply),
-            };
+                let action = GroupPostWriteActions::RecordsApplied { reply, records: Vec::new() };
+                self.writes.begin(step, Vec::new(), action);
+            } else {
+                step.replies.extend(reply);
+            }
+            return;
         }
 
         let group_records =
@@ -307,22 +306,20 @@ impl GroupCoordinatorShard {
             None => PendingConsumerGroupChange { group: Group::Consumer(group), member, rebalances: false },
         };
 
-        self.writes.begin(
-            step,
-            records,
-            GroupPostWriteActions::ConsumerGroupChanged { reply, changed: Box::new(changed) },
-        );
+        let action = GroupPostWriteActions::ConsumerGroupChanged { reply, changed: Box::new(changed) };
+        self.writes.begin(step, records, action);
     }
 
     /// Replaces a group with its updated copy. `unreplicated` is the change's write, if it is still waiting for
     /// replication.
     pub(super) fn change_group(
         &mut self,
-        PendingConsumerGroupChange { group, member, rebalances }: PendingConsumerGroupChange,
+        change: PendingConsumerGroupChange,
         unreplicated: Option<CoordinatorWriteId>,
         step: &mut GroupCoordinatorResult,
         now: Timestamp,
     ) {
+        let PendingConsumerGroupChange { group, member, rebalances } = change;
         let group_id = group.kind().id().to_owned();
         match group {
             Group::Consumer(mut group) => {
@@ -352,7 +349,9 @@ impl GroupCoordinatorShard {
                 self.groups.insert(group_id.clone(), group);
                 self.with_group(&group_id, now, step, |group, cx| {
                     let members: Vec<String> = group.members().keys().cloned().collect();
-                    members.iter().for_each(|member_id| cx.expect_heartbeat(group, member_id));
+                    for member_id in &members {
+                        cx.expect_heartbeat(group, member_id);
+                    }
                     if rebalances {
                         rebalance::prepare(group, cx);
                     }

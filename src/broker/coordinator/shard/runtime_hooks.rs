@@ -1,8 +1,11 @@
 //! The [`Coordinator`] callbacks through which the runtime reports log, timer and metadata events.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use strandline_common::ids::{LeaderEpoch, Timestamp, Uuid};
 use strandline_config::ConfigValues;
+use strandline_metadata::image::ResourceConfigMap;
 use strandline_metadata::{MetadataImage, ResourceType, plan};
 use strandline_protocol::{EncodeError, ErrorCode};
 
@@ -99,23 +102,23 @@ impl Coordinator for GroupCoordinatorShard {
         let is_upgraded = plan::supported_by_all(image, plan::SHARE_FEATURE, 1);
         self.state_codes = if is_upgraded { MemberStateEncoding::Kafka } else { MemberStateEncoding::FromOne };
 
-        let own = |id: &str| Some((id.to_owned(), self.config.consumer.with(image.configs(ResourceType::Group, id)?)));
-        self.configured = image.configured(ResourceType::Group).filter_map(own).collect();
+        self.configured = group_overrides(image, |overrides| self.config.consumer.with(overrides));
 
         let mut step = GroupCoordinatorResult::default();
-        let is_deleted = |name: &str, topic_id: Uuid| match topic_id.is_zero() {
-            // Older records have no topic ID, so match by name.
-            true => deleted.contains(&name) || image.topic(name).is_none(),
-            false => image.topic_by_id(topic_id).is_none(),
+        let is_deleted = |name: &str, topic_id: Uuid| {
+            if topic_id.is_zero() {
+                // Older records have no topic ID, so match by name.
+                deleted.contains(&name) || image.topic(name).is_none()
+            } else {
+                image.topic_by_id(topic_id).is_none()
+            }
         };
         let mut records = self.offsets.delete_topics(is_deleted);
         records.extend(self.pending.delete_topics(is_deleted));
         self.apply_in_batches(&mut step, records);
 
-        let own = |id: &str| Some((id.to_owned(), self.config.share.with(image.configs(ResourceType::Group, id)?)));
-        self.configured_shares = image.configured(ResourceType::Group).filter_map(own).collect();
-        let own = |id: &str| Some((id.to_owned(), self.config.streams.with(image.configs(ResourceType::Group, id)?)));
-        self.configured_streams = image.configured(ResourceType::Group).filter_map(own).collect();
+        self.configured_shares = group_overrides(image, |overrides| self.config.share.with(overrides));
+        self.configured_streams = group_overrides(image, |overrides| self.config.streams.with(overrides));
 
         self.forget_deleted_topics(image, &mut step, now);
         step
@@ -315,7 +318,9 @@ impl GroupCoordinatorShard {
                 GroupPostWriteActions::RecordsApplied { reply, records }
             }
             GroupPostWriteActions::TransactionalOffsets { reply, producer, records } => {
-                records.iter().for_each(|record| self.apply_pending(producer, record, now));
+                for record in &records {
+                    self.apply_pending(producer, record, now);
+                }
                 GroupPostWriteActions::RecordsApplied { reply, records: Vec::new() }
             }
             GroupPostWriteActions::ConsumerGroupChanged { reply, changed } => {
@@ -333,4 +338,15 @@ impl GroupCoordinatorShard {
             action => action,
         }
     }
+}
+
+/// Returns the config of each group that has overrides, built by `apply`.
+fn group_overrides<C>(image: &MetadataImage, apply: impl Fn(&ResourceConfigMap) -> C) -> BTreeMap<String, C> {
+    let mut configs = BTreeMap::new();
+    for group_id in image.configured(ResourceType::Group) {
+        if let Some(overrides) = image.configs(ResourceType::Group, group_id) {
+            configs.insert(group_id.to_owned(), apply(overrides));
+        }
+    }
+    configs
 }

@@ -195,30 +195,17 @@ impl GroupCoordinatorShard {
                 if result.is_err() {
                     return step.reply(token, ShareHeartbeatResult(result));
                 }
+
                 let member = request.member_id;
-                let waits = request.epoch == 0 && change.group.waits_for_states(&member);
-                let (reply, wait) = match waits {
-                    true => (None, Some(DeferredShareGroupReply::Assignment(token, member.clone()))),
-                    false => (Some((token.id(), ShareHeartbeatResult(result).into())), None),
-                };
-                self.write_share(change, Some(member), reply, wait, step, now);
-            }
-            ShareGroupEvent::Answer(answer) => {
-                self.shares.calling.remove(group_id);
-                if let ShareCoordinatorRpcResult::Created { partitions, .. } = &answer
-                    && let Some(moves) = self.shares.moves.get_mut(group_id)
-                {
-                    moves.retain(|partition, _| !partitions.contains(partition));
+                if request.epoch == 0 && change.group.waits_for_states(&member) {
+                    let wait = DeferredShareGroupReply::Assignment(token, member.clone());
+                    self.write_share(change, Some(member), None, Some(wait), step, now);
+                } else {
+                    let reply = (token.id(), ShareHeartbeatResult(result).into());
+                    self.write_share(change, Some(member), Some(reply), None, step, now);
                 }
-                change.answered(&answer);
-                change.assign(self.share_config(group_id).times.assignment_ms, now);
-                for wait in self.shares.waits.get(group_id).into_iter().flatten() {
-                    if let DeferredShareGroupReply::Assignment(_, member) = wait {
-                        change.advance(member);
-                    }
-                }
-                self.write_share(change, None, None, None, step, now);
             }
+            ShareGroupEvent::Answer(answer) => self.on_share_answer(change, &answer, step, now),
             ShareGroupEvent::Move(token, _) | ShareGroupEvent::Forget(token, _) if !is_empty => {
                 step.reply(token, ShareOffsetsChangeResult(Err(ErrorCode::NON_EMPTY_GROUP)));
             }
@@ -231,14 +218,8 @@ impl GroupCoordinatorShard {
             }
             ShareGroupEvent::Forget(token, topics) => {
                 change.delete_states(topics.iter().copied());
-                self.write_share(
-                    change,
-                    None,
-                    None,
-                    Some(DeferredShareGroupReply::Forgotten(token, topics)),
-                    step,
-                    now,
-                );
+                let wait = DeferredShareGroupReply::Forgotten(token, topics);
+                self.write_share(change, None, None, Some(wait), step, now);
             }
             ShareGroupEvent::Delete(token) if !is_empty => {
                 let error = ErrorCode::NON_EMPTY_GROUP;
@@ -254,27 +235,61 @@ impl GroupCoordinatorShard {
                 change.forget_topics(|topic| topics.contains(topic));
                 self.write_share(change, None, None, None, step, now);
             }
-            ShareGroupEvent::Time(key) => {
-                match &key {
-                    CoordinatorTimerKey::Session { member_id, .. } if group.members.contains_key(member_id) => {
-                        tracing::info!(
-                            group = group_id,
-                            member = member_id,
-                            "removing a member whose session has expired"
-                        );
-                        change.remove(member_id);
-                    }
-                    CoordinatorTimerKey::Assignment { .. } => self.time_out_waiting_heartbeats(&group, step),
-                    _ => return,
-                }
-                change.assign(self.share_config(group_id).times.assignment_ms, now);
-                if !change.records.is_empty() {
-                    // Rearm the timer, so that the change is retried if the write fails.
-                    self.timers.set(key, now.saturating_add(RETRY_MS));
-                }
-                self.write_share(change, None, None, None, step, now);
+            ShareGroupEvent::Time(key) => self.on_share_timer(&group, change, key, step, now),
+        }
+    }
+
+    /// Records the share states that were created or deleted, and advances the members that were waiting for them.
+    fn on_share_answer(
+        &mut self,
+        mut change: ShareGroupChange,
+        answer: &ShareCoordinatorRpcResult,
+        step: &mut GroupCoordinatorResult,
+        now: Timestamp,
+    ) {
+        let group_id = change.group.group_id.clone();
+        self.shares.calling.remove(&group_id);
+        if let ShareCoordinatorRpcResult::Created { partitions, .. } = answer
+            && let Some(moves) = self.shares.moves.get_mut(&group_id)
+        {
+            moves.retain(|partition, _| !partitions.contains(partition));
+        }
+
+        change.answered(answer);
+        change.assign(self.share_config(&group_id).times.assignment_ms, now);
+        for wait in self.shares.waits.get(&group_id).into_iter().flatten() {
+            if let DeferredShareGroupReply::Assignment(_, member) = wait {
+                change.advance(member);
             }
         }
+        self.write_share(change, None, None, None, step, now);
+    }
+
+    /// Handles an expired session or assignment timer.
+    fn on_share_timer(
+        &mut self,
+        group: &ShareGroup,
+        mut change: ShareGroupChange,
+        key: CoordinatorTimerKey,
+        step: &mut GroupCoordinatorResult,
+        now: Timestamp,
+    ) {
+        let group_id = group.group_id.as_str();
+        match &key {
+            CoordinatorTimerKey::Session { member_id, .. } if group.members.contains_key(member_id) => {
+                tracing::info!(group = group_id, member = member_id, "removing a member whose session has expired");
+                change.remove(member_id);
+            }
+            CoordinatorTimerKey::Assignment { .. } => self.time_out_waiting_heartbeats(group, step),
+            _ => return,
+        }
+
+        change.assign(self.share_config(group_id).times.assignment_ms, now);
+        if !change.records.is_empty() {
+            // Rearm the timer, so that the change is retried if the write fails.
+            self.timers.set(key, now.saturating_add(RETRY_MS));
+        }
+        self.write_share(change, None, None, None, step, now);
     }
 
     /// Writes a change. `member` is the member whose heartbeat caused it.
@@ -296,20 +311,16 @@ impl GroupCoordinatorShard {
         if !records.is_empty() {
             let record = |record| GroupRecord::Share { group_id: group_id.clone(), record };
             let records: Vec<GroupRecord> = records.into_iter().map(record).collect();
-            return self.writes.begin(
-                step,
-                records,
-                GroupPostWriteActions::ShareGroupChanged { changed: Some(Box::new(changed)), then },
-            );
+            let action = GroupPostWriteActions::ShareGroupChanged { changed: Some(Box::new(changed)), then };
+            return self.writes.begin(step, records, action);
         }
 
         self.change_share(changed, None, now);
-        match has_pending_write {
+        if has_pending_write {
             // The reply depends on an earlier change that is not replicated yet, so wait for that write.
-            true => {
-                self.writes.begin(step, Vec::new(), GroupPostWriteActions::ShareGroupChanged { changed: None, then })
-            }
-            false => self.share_written(then, Ok(()), step, now),
+            self.writes.begin(step, Vec::new(), GroupPostWriteActions::ShareGroupChanged { changed: None, then });
+        } else {
+            self.share_written(then, Ok(()), step, now);
         }
     }
 
@@ -337,10 +348,9 @@ impl GroupCoordinatorShard {
     ) {
         let ShareGroupPostWriteActions { group_id, reply, wait } = then;
         if let Err(error) = result {
-            let wait = wait.map(|wait| wait.into_error(&group_id, error));
-            return step
-                .replies
-                .extend(reply.map(|(token, reply)| (token, reply.failed(error))).into_iter().chain(wait));
+            step.replies.extend(reply.map(|(token, reply)| (token, reply.failed(error))));
+            step.replies.extend(wait.map(|wait| wait.into_error(&group_id, error)));
+            return;
         }
 
         step.replies.extend(reply);
@@ -362,9 +372,10 @@ impl GroupCoordinatorShard {
 
         if let Some(id) = member {
             let key = CoordinatorTimerKey::Session { group_id: group_id.clone(), member_id: id.to_owned() };
-            match group.members.contains_key(id) {
-                true => self.timers.set(key, now.saturating_add(session_ms)),
-                false => self.timers.cancel(&key),
+            if group.members.contains_key(id) {
+                self.timers.set(key, now.saturating_add(session_ms));
+            } else {
+                self.timers.cancel(&key);
             }
         }
 
@@ -416,11 +427,10 @@ impl GroupCoordinatorShard {
             };
             match wait {
                 DeferredShareGroupReply::Assignment(token, member) if !group.waits_for_states(&member) => {
-                    let reply = match group.members.contains_key(&member) {
-                        true => Ok(late_reply(&group, &member, self.share_config(group_id))),
-                        false => {
-                            Err(HeartbeatError::new(ErrorCode::UNKNOWN_MEMBER_ID, "The member has left meanwhile."))
-                        }
+                    let reply = if group.members.contains_key(&member) {
+                        Ok(late_reply(&group, &member, self.share_config(group_id)))
+                    } else {
+                        Err(HeartbeatError::new(ErrorCode::UNKNOWN_MEMBER_ID, "The member has left meanwhile."))
                     };
                     step.reply(token, ShareHeartbeatResult(reply));
                 }

@@ -115,9 +115,9 @@ impl GroupCoordinatorShard {
             }
             CoordinatorTimerKey::Revocation { member_id, epoch, .. } => {
                 let member = group.members.get(member_id).map(|member| &member.current);
-                if !member
-                    .is_some_and(|current| current.epoch == *epoch && current.state == StreamsMemberState::Unrevoked)
-                {
+                let is_late = member
+                    .is_some_and(|current| current.epoch == *epoch && current.state == StreamsMemberState::Unrevoked);
+                if !is_late {
                     return;
                 }
                 tracing::info!(group = group_id, member = member_id, "removing a member that kept revoked tasks");
@@ -154,22 +154,17 @@ impl GroupCoordinatorShard {
             let group_records =
                 records.into_iter().map(|record| GroupRecord::Streams { group_id: group_id.clone(), record });
             let records: Vec<GroupRecord> = tombstones.into_iter().chain(group_records).collect();
-            return self.writes.begin(
-                step,
-                records,
-                GroupPostWriteActions::StreamsGroupChanged { reply, changed: Box::new(changed) },
-            );
+            let action = GroupPostWriteActions::StreamsGroupChanged { reply, changed: Box::new(changed) };
+            return self.writes.begin(step, records, action);
         }
 
         self.change_streams(changed, None, now);
-        match reply {
+        if has_pending_write && reply.is_some() {
             // The reply depends on an earlier change that is not replicated yet, so wait for that write.
-            Some(_) if has_pending_write => self.writes.begin(
-                step,
-                Vec::new(),
-                GroupPostWriteActions::RecordsApplied { reply, records: Vec::new() },
-            ),
-            reply => step.replies.extend(reply),
+            let action = GroupPostWriteActions::RecordsApplied { reply, records: Vec::new() };
+            self.writes.begin(step, Vec::new(), action);
+        } else {
+            step.replies.extend(reply);
         }
     }
 
@@ -230,22 +225,14 @@ impl GroupCoordinatorShard {
 
     /// Restarts the session timers of all streams group members, after the shard is loaded.
     pub(super) fn restart_streams(&mut self, now: Timestamp) {
-        let sessions = self.groups.values().filter_map(|group| match group {
-            Group::Streams(group) => Some(group),
-            _ => None,
-        });
-        let sessions: Vec<(CoordinatorTimerKey, i64)> = sessions
-            .flat_map(|group| {
-                let session_ms = self.streams_config(&group.group_id).times.session_ms;
-                group.members.keys().map(move |member_id| {
-                    let group_id = group.group_id.clone();
-                    let member_id = member_id.clone();
-                    (CoordinatorTimerKey::Session { group_id, member_id }, session_ms)
-                })
-            })
-            .collect();
-        for (key, session_ms) in sessions {
-            self.timers.set(key, now.saturating_add(session_ms));
+        for group in self.groups.values() {
+            let Group::Streams(group) = group else { continue };
+            let expires_at = now.saturating_add(self.streams_config(&group.group_id).times.session_ms);
+            for member_id in group.members.keys() {
+                let key =
+                    CoordinatorTimerKey::Session { group_id: group.group_id.clone(), member_id: member_id.clone() };
+                self.timers.set(key, expires_at);
+            }
         }
     }
 

@@ -158,8 +158,8 @@ impl ShareCoordinatorShard {
             return step;
         };
 
-        let fence = self.fences.entry(key.clone()).or_insert((-1, state.state_epoch));
-        if leader_epoch < fence.0 {
+        let (leader_fence, _) = self.fences.entry(key.clone()).or_insert((-1, state.state_epoch));
+        if leader_epoch < *leader_fence {
             step.reply(token, ShareStateReadResult(Err(ErrorCode::FENCED_LEADER_EPOCH)));
             return step;
         }
@@ -169,7 +169,7 @@ impl ShareCoordinatorShard {
         }
 
         // Fence earlier leaders. Their last writes precede this record, so the reply includes them.
-        fence.0 = leader_epoch;
+        *leader_fence = leader_epoch;
         let update = ShareUpdate { leader_epoch, start: state.start, done: state.done, batches: Vec::new() };
         let record = ShareStateRecord { key, value: ShareStateRecordValue::Update(state.snapshot_epoch, update) };
         self.write(&mut step, vec![record.clone()], ShareStatePostWriteActions::Read(token, record));
@@ -191,26 +191,30 @@ impl ShareCoordinatorShard {
             return step;
         };
 
-        let fence = self.fences.entry(key.clone()).or_insert((state.leader_epoch, state.state_epoch));
-        let fencing_error = match (update.leader_epoch < fence.0, state_epoch < fence.1) {
-            (true, _) => Some(ErrorCode::FENCED_LEADER_EPOCH),
-            (_, true) => Some(ErrorCode::FENCED_STATE_EPOCH),
-            _ => None,
+        let (leader_fence, state_fence) =
+            self.fences.entry(key.clone()).or_insert((state.leader_epoch, state.state_epoch));
+        let fencing_error = if update.leader_epoch < *leader_fence {
+            Some(ErrorCode::FENCED_LEADER_EPOCH)
+        } else if state_epoch < *state_fence {
+            Some(ErrorCode::FENCED_STATE_EPOCH)
+        } else {
+            None
         };
         if let Some(code) = fencing_error {
             step.reply(token, ShareStateChangeResult(Err(code)));
             return step;
         }
 
-        fence.0 = update.leader_epoch;
+        *leader_fence = update.leader_epoch;
+
         // A snapshot must include all earlier updates, so write one only if none is in flight.
-        let value = match state.updates >= self.updates_per_snapshot && !self.pending.contains_key(&key) {
-            true => {
-                let mut next = state.clone();
-                next.apply(&update);
-                ShareStateRecordValue::Snapshot(next.snapshot(now))
-            }
-            false => ShareStateRecordValue::Update(state.snapshot_epoch, update),
+        let is_snapshot_due = state.updates >= self.updates_per_snapshot && !self.pending.contains_key(&key);
+        let value = if is_snapshot_due {
+            let mut next = state.clone();
+            next.apply(&update);
+            ShareStateRecordValue::Snapshot(next.snapshot(now))
+        } else {
+            ShareStateRecordValue::Update(state.snapshot_epoch, update)
         };
 
         let record = ShareStateRecord { key, value };
@@ -273,11 +277,8 @@ impl ShareCoordinatorShard {
             ShareStateRecordValue::Update(_, update) => self.states.entry(key.clone()).or_default().apply(update),
         }
 
-        if let (
-            ShareStatePruningPhase::Writing { missing, .. },
-            ShareStateRecordValue::Snapshot(_) | ShareStateRecordValue::Deleted,
-        ) = (&mut self.cleaning, value)
-        {
+        let replaces_state = matches!(value, ShareStateRecordValue::Snapshot(_) | ShareStateRecordValue::Deleted);
+        if replaces_state && let ShareStatePruningPhase::Writing { missing, .. } = &mut self.cleaning {
             missing.remove(key);
         }
     }

@@ -123,9 +123,7 @@ fn end(
     outcome: TransactionOutcome,
     context: &TxnRequestContext<'_>,
 ) -> Option<Box<TransactionMetadata>> {
-    let next_id = match outcome.version >= RAISES_EPOCH && transaction.is_exhausted() {
-        true => Some(context.fresh?),
-        false => None,
-    };
+    let needs_new_id = outcome.version >= RAISES_EPOCH && transaction.is_exhausted();
+    let next_id = if needs_new_id { Some(context.fresh?) } else { None };
     Some(Box::new(transaction.decided(outcome, next_id, context.now)))
 }

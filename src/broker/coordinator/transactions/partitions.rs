@@ -75,9 +75,8 @@ pub(super) fn verify(
         return Err(ErrorCode::CONCURRENT_TRANSACTIONS);
     }
 
-    let code = |partition: &TopicPartition| match transaction.partitions.contains(partition) {
-        true => ErrorCode::NONE,
-        false => ErrorCode::TRANSACTION_ABORTABLE,
+    let code = |partition: &TopicPartition| {
+        if transaction.partitions.contains(partition) { ErrorCode::NONE } else { ErrorCode::TRANSACTION_ABORTABLE }
     };
     Ok(request.partitions.iter().map(|partition| (partition.clone(), code(partition))).collect())
 }

@@ -265,15 +265,13 @@ impl TxnCoordinatorShard {
     pub fn describe(&self, transactional_id: &str) -> Option<DescribedTransaction> {
         let entry = self.entries.get(transactional_id)?;
         let transaction = entry.stored.as_ref()?;
+        let partitions = if transaction.state.is_prepared() { &entry.unmarked } else { &transaction.partitions };
         Some(DescribedTransaction {
             state: transaction.state,
             timeout_ms: transaction.timeout_ms,
             started: transaction.started,
             producer: transaction.producer,
-            partitions: match transaction.state.is_prepared() {
-                true => entry.unmarked.clone(),
-                false => transaction.partitions.clone(),
-            },
+            partitions: partitions.clone(),
         })
     }
 

@@ -376,21 +376,22 @@ fn given_with_epochs(tasks: &ActiveStreamsTasks) -> Vec<GivenTasks> {
 }
 
 fn held(active: Vec<GivenTasks>, standby: Vec<GivenTasks>, warmup: Vec<GivenTasks>) -> OwnedStreamsTasks {
-    let with_epochs = |tasks: GivenTasks| {
-        let subtopology: std::sync::Arc<str> = (*tasks.subtopology_id).into();
-        let epochs = tasks.assignment_epochs.unwrap_or_default().into_iter().chain(std::iter::repeat(0));
-        let tasks: Vec<(StreamsTaskId, i32)> = tasks
-            .partitions
-            .into_iter()
-            .zip(epochs)
-            .map(|(partition, epoch)| (StreamsTaskId { subtopology: subtopology.clone(), partition }, epoch))
-            .collect();
-        tasks
-    };
-    let without = |tasks: Vec<GivenTasks>| tasks.into_iter().flat_map(with_epochs).map(|(task, _)| task).collect();
+    let without_epochs =
+        |tasks: Vec<GivenTasks>| tasks.into_iter().flat_map(tasks_with_epochs).map(|(task, _)| task).collect();
     OwnedStreamsTasks {
-        active: active.into_iter().flat_map(with_epochs).collect(),
-        standby: without(standby),
-        warmup: without(warmup),
+        active: active.into_iter().flat_map(tasks_with_epochs).collect(),
+        standby: without_epochs(standby),
+        warmup: without_epochs(warmup),
     }
+}
+
+/// Pairs each task with its assignment epoch, which is 0 if the record has none.
+fn tasks_with_epochs(tasks: GivenTasks) -> impl Iterator<Item = (StreamsTaskId, i32)> {
+    let subtopology: std::sync::Arc<str> = (*tasks.subtopology_id).into();
+    let ids = tasks
+        .partitions
+        .into_iter()
+        .map(move |partition| StreamsTaskId { subtopology: subtopology.clone(), partition });
+    let epochs = tasks.assignment_epochs.unwrap_or_default().into_iter().chain(std::iter::repeat(0));
+    ids.zip(epochs)
 }

@@ -121,17 +121,8 @@ pub fn lay_out(
     let mut partition_counts = repartition_counts(subtopologies, &existing)?;
     for subtopology in subtopologies {
         for group in &subtopology.copartition_groups {
-            let at = |index: &i16, names: &[&str]| {
-                let index = usize::try_from(*index).ok();
-                index.and_then(|index| names.get(index).map(|name| (*name).to_owned()))
-            };
-            let ordinary: Vec<&str> = subtopology.source_topics.iter().map(|name| &**name).collect();
-            let internal: Vec<&str> = subtopology.repartition_source_topics.iter().map(|topic| &*topic.name).collect();
-            let named = group.source_topics.iter().map(|index| at(index, &ordinary));
-            let names: Option<BTreeSet<String>> =
-                named.chain(group.repartition_source_topics.iter().map(|index| at(index, &internal))).collect();
-            let names =
-                names.ok_or_else(|| invalid("A copartition group names a topic that its subtopology lacks."))?;
+            let names = copartitioned_topics(subtopology, &group.source_topics, &group.repartition_source_topics)
+                .ok_or_else(|| invalid("A copartition group names a topic that its subtopology lacks."))?;
             if let Err(text) = copartition(&names, subtopologies, &existing, &mut partition_counts) {
                 return Ok(Err(TopologyStatus { code: INCORRECTLY_PARTITIONED_TOPICS, text }));
             }
@@ -178,17 +169,33 @@ pub fn lay_out(
     Ok(Ok(layout))
 }
 
+/// Returns the names of a copartition group's topics, given their indexes among the subtopology's source topics and
+/// repartition source topics. Returns `None` if an index is out of range.
+fn copartitioned_topics(
+    subtopology: &Subtopology,
+    source_indexes: &[i16],
+    repartition_indexes: &[i16],
+) -> Option<BTreeSet<String>> {
+    let mut names = BTreeSet::new();
+    for index in source_indexes {
+        let name = subtopology.source_topics.get(usize::try_from(*index).ok()?)?;
+        names.insert(name.to_string());
+    }
+    for index in repartition_indexes {
+        let topic = subtopology.repartition_source_topics.get(usize::try_from(*index).ok()?)?;
+        names.insert(topic.name.to_string());
+    }
+    Some(names)
+}
+
 /// Returns the partition count of each repartition topic, before copartitioning is enforced.
 fn repartition_counts(
     subtopologies: &[Subtopology],
     existing: &impl Fn(&str) -> Option<i32>,
 ) -> Result<BTreeMap<String, i32>, HeartbeatError> {
     let mut partition_counts: BTreeMap<String, i32> = BTreeMap::new();
-    for topic in subtopologies
-        .iter()
-        .flat_map(|subtopology| &subtopology.repartition_source_topics)
-        .filter(|topic| topic.partitions != 0)
-    {
+    let repartition_topics = subtopologies.iter().flat_map(|subtopology| &subtopology.repartition_source_topics);
+    for topic in repartition_topics.filter(|topic| topic.partitions != 0) {
         partition_counts.insert(topic.name.to_string(), topic.partitions);
     }
 

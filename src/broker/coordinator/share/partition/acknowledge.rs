@@ -148,9 +148,10 @@ impl SharePartition {
             has_changes = true;
         }
 
-        match has_changes {
-            true => self.writes.answer(token),
-            false => effects.replies.push((token, Ok(()))),
+        if has_changes {
+            self.writes.answer(token);
+        } else {
+            effects.replies.push((token, Ok(())));
         }
         self.write_next(&mut effects);
         effects
@@ -177,11 +178,8 @@ impl SharePartition {
             }
 
             let is_locked = |state: &InFlightRecordState| matches!(state, InFlightRecordState::Acquired(lock) if &*lock.member == member);
-            if !self
-                .records
-                .within(acknowledgement.first.max(self.start), acknowledgement.last)
-                .all(|run| is_locked(&run.value.state))
-            {
+            let mut runs = self.records.within(acknowledgement.first.max(self.start), acknowledgement.last);
+            if !runs.all(|run| is_locked(&run.value.state)) {
                 return Err(ErrorCode::INVALID_RECORD_STATE);
             }
             if !self.rules.may_renew && acknowledgement.decisions.contains(&AcknowledgeType::Renew) {

@@ -110,9 +110,10 @@ impl SharePartition {
             }
 
             let previous_count = acquired.records;
-            match batch.is_skipped {
-                true => self.skip(first, batch.last),
-                false => self.take(&mut acquired, member, wanted, (first, batch.last), now),
+            if batch.is_skipped {
+                self.skip(first, batch.last);
+            } else {
+                self.take(&mut acquired, member, wanted, first, batch.last, now);
             }
 
             next_offset = batch.last + 1;
@@ -141,11 +142,8 @@ impl SharePartition {
 
         if last >= self.end && self.has_room() {
             let first = first.max(self.end);
-            self.records.set(
-                first,
-                last,
-                InFlightRecord { count: 0, state: InFlightRecordState::Done(ShareRecordState::Archived) },
-            );
+            let archived = InFlightRecord { count: 0, state: InFlightRecordState::Done(ShareRecordState::Archived) };
+            self.records.set(first, last, archived);
             self.end = last + 1;
             done += last - first + 1;
         }
@@ -162,7 +160,8 @@ impl SharePartition {
         acquired: &mut ShareAcquiredRecords,
         member: &MemberId,
         wanted: ShareAcquireLimit,
-        (first, last): (Offset, Offset),
+        first: Offset,
+        last: Offset,
         now: Timestamp,
     ) {
         let until = now.saturating_add(self.rules.lock_ms);
@@ -197,11 +196,8 @@ impl SharePartition {
                 acquired.is_closed = true;
             }
 
-            self.records.set(
-                first,
-                last,
-                InFlightRecord { count: count + 1, state: InFlightRecordState::Acquired(lock.clone()) },
-            );
+            let record = InFlightRecord { count: count + 1, state: InFlightRecordState::Acquired(lock.clone()) };
+            self.records.set(first, last, record);
             self.next_timeout = self.next_timeout.min(until);
             acquired.add(AcquiredOffsetRange { first, last, count: count + 1 }, std::mem::take(&mut starts_range));
         }

@@ -182,11 +182,8 @@ impl SharePartition {
             if first > partition.end {
                 // A gap in the persisted state: these records were never delivered, or their delivery was never
                 // written.
-                partition.records.set(
-                    partition.end,
-                    first - 1,
-                    InFlightRecord { count: 0, state: InFlightRecordState::Available },
-                );
+                let undelivered = InFlightRecord { count: 0, state: InFlightRecordState::Available };
+                partition.records.set(partition.end, first - 1, undelivered);
             }
 
             let state = match value.state {

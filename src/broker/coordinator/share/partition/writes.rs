@@ -124,14 +124,18 @@ impl SharePartition {
         match result {
             Ok(()) => {
                 self.is_decided = true;
-                changes.decided.iter().for_each(|(first, last)| self.settle(*first, *last, &mut effects));
+                for (first, last) in changes.decided {
+                    self.settle(first, last, &mut effects);
+                }
                 self.advance();
             }
             Err(_) => {
                 // The write may or may not have reached the log, so repeat all its changes in the next write.
                 self.writes.force();
                 self.writes.next.ranges.extend(changes.ranges);
-                changes.decided.iter().for_each(|(first, last)| self.roll_back(*first, *last));
+                for (first, last) in changes.decided {
+                    self.roll_back(first, last);
+                }
                 self.next_timeout = Timestamp::MIN;
                 self.expire(now);
             }

@@ -64,7 +64,8 @@ impl StoredShareState {
     pub(super) fn apply(&mut self, update: &ShareUpdate) {
         self.leader_epoch = self.leader_epoch.max(update.leader_epoch);
         if update.start > self.start {
-            (self.start, self.done) = (update.start, update.done);
+            self.start = update.start;
+            self.done = update.done;
         } else if update.start == self.start || update.start < 0 {
             self.done = self.done.max(update.done);
         }
