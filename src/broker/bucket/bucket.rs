@@ -128,6 +128,7 @@ impl ObjectStoreFs {
                 (table, Some(note))
             }
         };
+
         bucket.shared.adopt(table);
         bucket.finish_startup();
         Ok(Some((bucket, note)))
@@ -146,9 +147,11 @@ impl ObjectStoreFs {
                 false => Ok(JournalReadOutcome::Absent),
             }
         })?;
+
         let (JournalReadOutcome::Certain(table) | JournalReadOutcome::Uncertain(table, _)) = reading else {
             return Ok(None);
         };
+
         bucket.shared.adopt(table);
         Ok(Some(bucket))
     }
@@ -171,6 +174,7 @@ impl ObjectStoreFs {
         let fail = |cause| BucketError { url: url.clone(), cause };
         let runtime = Builder::new_multi_thread().worker_threads(2).thread_name("bucket").enable_all().build();
         let runtime = runtime.map_err(|error| fail(BucketErrorKind::Failed(error.to_string())))?;
+
         let cache = match CacheDirectory::create(local, &cache_dir) {
             Ok(cache) => Arc::new(cache),
             Err(error) => {
@@ -178,6 +182,7 @@ impl ObjectStoreFs {
                 return Err(fail(BucketErrorKind::Cache(format!("{}: {error}", cache_dir.display()))));
             }
         };
+
         let wake = Arc::new(Notify::new());
         let clients = Arc::new(ObjectStoreClients::new(store));
         let shared = ObjectStoreFsState {
@@ -400,6 +405,7 @@ impl ObjectStoreFsState {
         let bytes = format::encode_claim(&Uuid::random().to_string(), &host_name(), self.clock.now());
         let claim = WriterEpochClaim::take(&self.brief, bytes).await?;
         self.is_writer.store(true, Ordering::Relaxed);
+
         if let Some(loaded) = claim.load(&self.brief).await? {
             if !loaded.is_closed
                 && let Some(WriterEpochOwner { host, time }) = protocol::read_claim(&self.brief, loaded.epoch).await?
@@ -411,8 +417,10 @@ impl ObjectStoreFsState {
             }
             self.adopt(loaded.table);
         }
+
         let mut writer = JournalWriter::new(claim.clone(), self.table.clone(), LIMITS);
         writer.round(&self.brief, DataDirChangeSet::default(), &|_, _| Ok(Bytes::new())).await?;
+
         let chunks = self.table.lock().chunks();
         self.tasks.spawn(self.clone().run(claim, writer, chunks, scheduler));
         Ok(())
@@ -451,12 +459,14 @@ pub fn read_dir(url: &str, store_options: ObjectStoreOptions) -> Result<Option<R
     if !bucket::is_url(url) {
         return Ok(None);
     }
+
     let url = url.trim_end_matches('/');
     let invalid = |text: String| StorageError::NoDataDir { path: url.into(), text };
     // Check first, because opening a local store would create its directory.
     if strandline_store::local_dir_from_url(url).is_some_and(|dir| !dir.exists()) {
         return Err(invalid("its directory does not exist".to_owned()));
     }
+
     let (defaults, _) = ConfigValues::broker([("log.dirs", ".")]).map_err(|error| invalid(error.to_string()))?;
     let options =
         BucketOptions::with_store_options(url, store_options, &defaults, RealFs::shared(), SystemClock::shared());
@@ -464,6 +474,7 @@ pub fn read_dir(url: &str, store_options: ObjectStoreOptions) -> Result<Option<R
     let Ok(mut options) = options else { return Ok(None) };
     // A reader should report an outage within seconds instead of retrying for the full timeout.
     options.timeout = Duration::ZERO;
+
     let read =
         ObjectStoreFs::read(options).map_err(|error| StorageError::io("reading", Path::new(url))(error.into()))?;
     let Some((bucket, note)) = read else { return Ok(None) };

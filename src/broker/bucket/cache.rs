@@ -50,12 +50,15 @@ impl CacheDirectory {
         let dir = parent.join(format!("{PREFIX}{:032x}", u128::from_be_bytes(Uuid::random().0)));
         fs.create_dir_all(&dir)?;
         fs.set_access(&dir, None)?;
+
         let lock = fs.lock(&dir.join(LOCK))?;
         let process = std::process::id();
         lock.set_holder(&process.to_string())?;
+
         let mut abandoned = abandoned_dirs(fs.as_ref(), parent)?;
         abandoned.retain(|other| *other != dir);
         let tidying = remove_in_background(fs.clone(), abandoned).into();
+
         Ok(CacheDirectory {
             fs,
             dir,

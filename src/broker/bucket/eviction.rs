@@ -56,12 +56,13 @@ impl ObjectStoreFsState {
         let files = self.files.lock();
         let later = files.names.range::<str, _>((Bound::Excluded(name), Bound::Unbounded));
         let in_same_dir = later.take_while(|(other, _)| dir_and_suffix(other).0 == dir_and_suffix(name).0);
-        for (other, node) in
+        for (other, entry) in
             in_same_dir.filter(|(other, _)| dir_and_suffix(other) == dir_and_suffix(name)).take(PREFETCH_LIMITS.0)
         {
-            let DataDirEntry::File(inode) = node else { continue };
-            let Some(left) = budget.checked_sub(inode.len()) else { break };
-            budget = left;
+            let DataDirEntry::File(inode) = entry else { continue };
+            let Some(remaining) = budget.checked_sub(inode.len()) else { break };
+            budget = remaining;
+
             // Smaller files are stored inline in the manifest, so they need no download.
             if inode.len() >= LIMITS.resting_tail && !inode.is_cached.swap(true, Relaxed) {
                 let shared = self.clone();
@@ -91,9 +92,10 @@ impl ObjectStoreFsState {
         if self.cache.bytes.load(Relaxed) <= limit {
             return;
         }
+
         let mut cached = Vec::new();
-        for (name, node) in &self.files.lock().names {
-            match node {
+        for (name, entry) in &self.files.lock().names {
+            match entry {
                 DataDirEntry::File(inode) if inode.is_cached.load(Relaxed) => {
                     cached.push((inode.used_at.load(Relaxed), name.clone(), inode.clone()));
                 }
@@ -101,19 +103,21 @@ impl ObjectStoreFsState {
             }
         }
         cached.sort_unstable_by_key(|(used_at, ..)| *used_at);
-        let recent = self.clock.monotonic().saturating_sub(IN_USE.1).as_micros() as u64;
+
+        let recent_since = self.clock.monotonic().saturating_sub(IN_USE.1).as_micros() as u64;
         let mut in_use: HashMap<(&str, &str), usize> = HashMap::new();
         let mut idle = Vec::new();
         let mut busy = Vec::new();
         for (used_at, name, inode) in cached.iter().rev() {
             let count = in_use.entry(dir_and_suffix(name)).or_default();
-            if *used_at >= recent && inode.was_used.load(Relaxed) && *count < IN_USE.0 {
+            if *used_at >= recent_since && inode.was_used.load(Relaxed) && *count < IN_USE.0 {
                 *count += 1;
                 busy.push(inode);
             } else {
                 idle.push(inode);
             }
         }
+
         for (mut inodes, limit) in [(idle, limit), (busy, disk_limit)] {
             while self.cache.bytes.load(Relaxed) > limit
                 && let Some(inode) = inodes.pop()
@@ -130,12 +134,14 @@ impl ObjectStoreFsState {
         // A write holds this lock until it has updated the file's length.
         let Some(mut slot) = inode.copy.try_lock() else { return Ok(()) };
         let Some(copy) = slot.as_mut().filter(|_| inode.has_stored_name.load(Relaxed)) else { return Ok(()) };
+
         if inode.is_stored() {
             *slot = None;
             inode.is_cached.store(false, Relaxed);
             inode.was_used.store(false, Relaxed);
             return Ok(());
         }
+
         // A file that is appended to continuously is never fully uploaded, so replace its copy with one that holds only
         // the tail.
         let chunked = self.table.lock().files.get(&inode.id()).map_or(0, |file| file.chunked);

@@ -58,14 +58,15 @@ pub(crate) struct DataDirInodeTable {
 impl DataDirInodeTable {
     /// Builds the inode table from a manifest. No file is cached yet.
     pub(crate) fn from_manifest(table: &DataDirManifest, wake: Arc<Notify>) -> DataDirInodeTable {
-        let node = |entry: &DataDirManifestEntry| match entry {
+        let to_entry = |entry: &DataDirManifestEntry| match entry {
             DataDirManifestEntry::Directory => Some(DataDirEntry::Directory),
             DataDirManifestEntry::File(id) => {
                 table.files.get(id).map(|file| DataDirEntry::File(CachedInode::stored(*id, file)))
             }
         };
+
         DataDirInodeTable {
-            names: table.names.iter().filter_map(|(name, entry)| Some((name.clone(), node(entry)?))).collect(),
+            names: table.names.iter().filter_map(|(name, entry)| Some((name.clone(), to_entry(entry)?))).collect(),
             changed_names: BTreeSet::new(),
             grown: BTreeMap::new(),
             last_id: table.files.keys().max().copied().unwrap_or(0),
@@ -197,6 +198,7 @@ impl DataDirInodeTable {
     pub(crate) fn begin_round(&mut self) -> (DataDirChangeSet, BTreeMap<FileId, Arc<CachedInode>>) {
         let mut inodes = std::mem::take(&mut self.grown);
         inodes.retain(|_, inode| inode.has_stored_name.load(Relaxed));
+
         let mut names = Vec::with_capacity(self.changed_names.len());
         for name in std::mem::take(&mut self.changed_names) {
             let entry = match self.names.get(&name) {
@@ -209,6 +211,7 @@ impl DataDirInodeTable {
             };
             names.push((name, entry));
         }
+
         let pending_upload = |inode: &Arc<CachedInode>| FilePendingUpload {
             id: inode.id(),
             len: inode.len(),

@@ -47,6 +47,7 @@ impl ObjectStoreFs {
                 inode
             }
         };
+
         drop(files);
         Ok(Arc::new(BucketFile { user: OpenFileHandle::new(shared, inode, name), mode }))
     }
@@ -54,6 +55,7 @@ impl ObjectStoreFs {
     fn rename_inside(&self, from: &str, to: &str) -> io::Result<()> {
         let shared = &self.shared;
         let changes_nothing = !is_stored(from) && is_stored(to) && self.has_same_bytes(from, to);
+
         let now = shared.clock.monotonic();
         let mut files = shared.files.lock();
         files.check_parent(to)?;
@@ -69,12 +71,14 @@ impl ObjectStoreFs {
             }
             _ => {}
         }
+
         let moved = files.remove_tree(from, now);
         if changes_nothing {
             return Ok(());
         }
+
         let replaced: Vec<_> =
-            moved.into_iter().map(|(end, node)| files.insert(&format!("{to}{end}"), node, now)).collect();
+            moved.into_iter().map(|(suffix, entry)| files.insert(&format!("{to}{suffix}"), entry, now)).collect();
         // Release the lock first, because dropping the replaced files deletes their local copies.
         drop(files);
         drop(replaced);
@@ -116,11 +120,12 @@ impl FileSystem for ObjectStoreFs {
             Some(DataDirEntry::File(_)) => return Err(io::ErrorKind::NotADirectory.into()),
             None => return Err(io::ErrorKind::NotFound.into()),
         }
+
         let children = files.below(&name).filter(|(rest, _)| !rest.contains('/'));
         Ok(children
-            .map(|(rest, node)| DirEntry {
+            .map(|(rest, entry)| DirEntry {
                 name: rest.to_owned(),
-                is_dir: matches!(node, DataDirEntry::Directory),
+                is_dir: matches!(entry, DataDirEntry::Directory),
                 is_link: false,
             })
             .collect())
@@ -310,12 +315,14 @@ impl BucketFile {
         if self.mode == OpenMode::Read {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
+
         let has_stored_name = inode.has_stored_name.load(Relaxed);
         // Throttle compaction and restores, which write new files at disk speed. Producers are already throttled by
         // waiting for their rounds.
         if has_stored_name && self.mode == OpenMode::Fresh {
             shared.wait_for_room()?;
         }
+
         let rewrites = has_stored_name && position < inode.len();
         let _no_round = rewrites.then(|| shared.wait(shared.round.clone().lock_owned())).transpose()?;
         // A rewritten file is uploaded again from its first byte.
@@ -325,6 +332,7 @@ impl BucketFile {
             let written = write(copy.file()?.as_ref(), local_position);
             let len = if written.is_ok() { len(inode.len()) } else { inode.len() };
             copy.set_end(len);
+
             let now = shared.clock.monotonic();
             let mut files = shared.files.lock();
             if written.is_ok() {

@@ -52,6 +52,7 @@ impl ObjectStoreFsState {
             }
             *slot = None;
         }
+
         // A shorter copy stays in the slot until the download succeeds, because it may contain bytes that have not been
         // uploaded.
         let copy = match slot.take_if(|copy| copy.start <= from) {
@@ -61,6 +62,7 @@ impl ObjectStoreFsState {
                 downloaded.inspect_err(|_| inode.is_cached.store(slot.is_some(), Relaxed))?
             }
         };
+
         inode.is_cached.store(true, Relaxed);
         inode.used_at.store(self.clock.monotonic().as_micros() as u64, Relaxed);
         Ok(slot.insert(copy))
@@ -78,9 +80,11 @@ impl ObjectStoreFsState {
         if inode.len() == 0 {
             return DiskCacheFile::create(&self.cache, 0);
         }
+
         let Some(stored) = self.table.lock().files.get(&inode.id()).cloned() else {
             return Err(self.error(BucketErrorKind::Superseded(name.to_owned())).into());
         };
+
         let missing_end = shorter.as_ref().map_or(stored.chunked, |copy| copy.start);
         let mut missing = Vec::new();
         let mut start = 0;
@@ -93,11 +97,13 @@ impl ObjectStoreFsState {
                 missing.push(chunk);
             }
         }
+
         let mut copy = DiskCacheFile::create(&self.cache, start)?;
         let file = copy.file()?.clone();
         // Account for the copy's full size first, so that eviction makes room before the download.
         copy.set_end(inode.len());
         self.evict();
+
         if !missing.is_empty() {
             self.wait(self.clone().download_chunks(missing, file.clone(), name.to_owned()))??;
         }

@@ -86,6 +86,7 @@ pub(crate) fn pieces(
             continue;
         }
         grown.insert(file.id);
+
         let (chunked, len) = stored.map_or((0, 0), |stored| (stored.chunked, stored.len));
         if file.len - len >= limits.growth || is_checkpoint && file.len - chunked >= limits.tail {
             pieces.extend(chunks(*file, chunked, limits));
@@ -98,6 +99,7 @@ pub(crate) fn pieces(
             });
         }
     }
+
     if is_checkpoint {
         let removed = table.removed_by(change_set.names.iter().map(|(name, entry)| (name, *entry)));
         for (id, file) in &table.files {

@@ -80,6 +80,7 @@ impl WriterEpochClaim {
         {
             return Err(BucketErrorKind::Foreign(name));
         }
+
         let mut epoch = newest.unwrap_or(0).saturating_add(1);
         let mut conflicts = 0;
         while !objects.create(ObjectName::Claim(epoch), bytes.clone()).await? {
@@ -95,6 +96,7 @@ impl WriterEpochClaim {
                 }
             }
         }
+
         if objects.create(ObjectName::Claim(epoch), bytes.clone()).await? {
             return Err(BucketErrorKind::Unconditional);
         }
@@ -207,6 +209,7 @@ fn newest_chain(mut listed: Vec<(ObjectName, u64)>) -> Result<Vec<(JournalObject
         }
     }
     chain.reverse();
+
     match chain.first() {
         Some((first, _)) if !first.is_checkpoint => {
             Err(BucketErrorKind::Damaged(format!("the object before {} is missing", ObjectName::Journal(*first))))

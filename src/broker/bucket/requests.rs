@@ -141,15 +141,17 @@ impl RetryingStoreClient {
     where
         F: Future<Output = Result<T, Error>>,
     {
-        let mut count = 0;
+        let mut failures = 0;
         let mut backoff = BACKOFF.0;
         let mut first_started = None;
         let mut _trouble = None;
+
         loop {
             let transfer = match limit {
                 AttemptLimit::Transfer(Some(limiter), len) => Some(limiter.admit(len).await),
                 _ => None,
             };
+
             let store = self.store();
             let started = self.clock.monotonic();
             let result = tokio::select! {
@@ -159,6 +161,7 @@ impl RetryingStoreClient {
                     Err((StoreRequestFailure::Unreachable, format!("the store did not respond within {} s", waited.as_secs())))
                 }
             };
+
             let now = self.clock.monotonic();
             if let Some(transfer) = transfer {
                 transfer.finish(started, now, result.is_ok());
@@ -166,6 +169,7 @@ impl RetryingStoreClient {
             if !matches!(result, Err((StoreRequestFailure::Unreachable, _))) {
                 self.has_responded.store(true, Ordering::Relaxed);
             }
+
             let (failure, error) = match result {
                 Ok(done) => return Ok(done),
                 Err((failure, error)) => (failure, Arc::new(error)),
@@ -173,16 +177,22 @@ impl RetryingStoreClient {
             if failure == StoreRequestFailure::Rejected {
                 self.clients.rejected(&store);
             }
-            count += 1;
+
+            failures += 1;
             let elapsed = now - *first_started.get_or_insert(started);
-            let attempts =
-                StoreRetryState { count, elapsed, failure, has_responded: self.has_responded.load(Ordering::Relaxed) };
+            let attempts = StoreRetryState {
+                count: failures,
+                elapsed,
+                failure,
+                has_responded: self.has_responded.load(Ordering::Relaxed),
+            };
             let retry_policy = *self.retry_policy.lock();
             if let Some(cause) = retry_policy.exhausted(attempts, &error) {
                 return Err(cause);
             }
-            tracing::debug!(url = store.url, %error, failures = count, "retrying a request to the object store");
-            if count >= 2 {
+
+            tracing::debug!(url = store.url, %error, failures = failures, "retrying a request to the object store");
+            if failures >= 2 {
                 // A running broker reports this through its health checks.
                 if matches!(retry_policy, RetryPolicy::Startup(_))
                     && failure != StoreRequestFailure::Rejected
@@ -193,6 +203,7 @@ impl RetryingStoreClient {
                 *self.trouble.lock() = Arc::downgrade(&error);
                 _trouble = Some(error);
             }
+
             self.clock.sleep(backoff).await;
             backoff = BACKOFF.1.min(2 * backoff);
         }

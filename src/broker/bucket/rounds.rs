@@ -43,6 +43,7 @@ impl ObjectStoreFsState {
             // Garbage collection does not finish while rounds are running.
             () = &mut deleting => Err(BucketErrorKind::Closed),
         };
+
         if ended.is_ok() {
             tokio::select! {
                 () = deleting => {}
@@ -61,6 +62,7 @@ impl ObjectStoreFsState {
         loop {
             self.until_due(&scheduler).await;
             let running = self.round.lock().await;
+
             // The hook may miss any append after this point, so such an append's request must stay pending for the next
             // round.
             self.files.lock().pending.clear_requests();
@@ -69,6 +71,7 @@ impl ObjectStoreFsState {
                 let mut files = self.files.lock();
                 (files.pending.has_changes(), files.begin_round(), files.rounds)
             };
+
             let is_last = change_set.is_last;
             let files = change_set.files.clone();
             if has_changes || is_last {
@@ -82,6 +85,7 @@ impl ObjectStoreFsState {
                 // The receiver is dropped only with this task.
                 let _ = garbage.send(writer.round(&self.upload_client, change_set, &read).await?);
             }
+
             for (file, inode) in files.iter().zip(inodes.values()) {
                 inode.stored_len.store(file.len, Relaxed);
             }
@@ -91,10 +95,12 @@ impl ObjectStoreFsState {
                 files.pending.follow(confirmed_bytes, self.clock.monotonic());
             }
             drop(running);
+
             self.progress.send_modify(|progress| progress.confirmed = number);
             if is_last {
                 return Ok(());
             }
+
             // Confirm on another thread: the callback takes partition locks, whose holders may be waiting for the next
             // round.
             let shared = self.clone();

@@ -95,21 +95,23 @@ impl JournalWriter {
     ) -> Result<Vec<DataDirManifestEdit>, BucketErrorKind> {
         let largest = pieces.iter().map(FileRangeToUpload::len).max().unwrap_or(0);
         let concurrency = (CONCURRENT_UPLOAD_LIMITS.0 / largest.max(1)).clamp(1, CONCURRENT_UPLOAD_LIMITS.1);
-        let mut named = Vec::with_capacity(pieces.len());
+
+        let mut uploads = Vec::with_capacity(pieces.len());
         for piece in pieces {
             let chunk = piece.is_chunk.then_some(ChunkObjectName { epoch: self.claim.epoch, number: self.chunk_count });
             self.chunk_count += u64::from(piece.is_chunk);
-            named.push((piece, chunk));
+            uploads.push((piece, chunk));
         }
+
         let writer = &*self;
-        let store = |(piece, chunk): (FileRangeToUpload, Option<ChunkObjectName>)| async move {
+        let upload = |(piece, chunk): (FileRangeToUpload, Option<ChunkObjectName>)| async move {
             let bytes = writer.bytes_of(&piece, read)?;
             let Some(name) = chunk else { return Ok(DataDirManifestEdit::Bytes(piece.file, piece.modified, bytes)) };
             let chunk = UploadedFileChunk { name, len: bytes.len() as u32, crc: crc32c::crc32c(&bytes) };
             objects.put(ObjectName::Chunk(name), bytes).await?;
             Ok(DataDirManifestEdit::Chunk(piece.file, piece.modified, chunk))
         };
-        stream::iter(named).map(store).buffered(concurrency as usize).try_collect().await
+        stream::iter(uploads).map(upload).buffered(concurrency as usize).try_collect().await
     }
 
     /// Returns the bytes of a range. Reads them from the manifest's tail if possible, because the file may not be

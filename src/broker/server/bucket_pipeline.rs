@@ -169,6 +169,7 @@ impl RequestPipeline for ObjectStoreRequestPipeline {
                 self.running.iter().any(|(overlap, count)| *count > 0 && shares_round(*overlap))
             }
         };
+
         let mut held = InFlightRequestBytes::default();
         self.held.update(&mut held, InFlightRequestBytes::for_request(&slot, is_write));
         let waker = Waker::from(Arc::new(RequestWaker { sequence, wakeups: self.wakeups.clone() }));
@@ -181,9 +182,11 @@ impl RequestPipeline for ObjectStoreRequestPipeline {
             wakeups.task = Some(context.waker().clone());
             std::mem::take(&mut wakeups.requests)
         };
+
         for sequence in woken.range(self.first..) {
             self.poll_entry((sequence - self.first) as usize);
         }
+
         while self.deferred > 0 {
             let index = self.entries.len() - self.deferred;
             match &self.entries[index].slot {

@@ -69,6 +69,7 @@ impl ConnectionLimiter {
         if count >= limit {
             return Err(count);
         }
+
         connections.by_address.insert(address, count + 1);
         let member = Arc::new(TrackedConnection {
             address,
@@ -76,6 +77,7 @@ impl ConnectionLimiter {
             must_close: Notify::new(),
             closer: OnceLock::new(),
         });
+
         let id = connections.next;
         connections.next += 1;
         connections.members.insert(id, member.clone());

@@ -249,6 +249,7 @@ impl FrameReader {
                     }
                 }
             }
+
             if let Some(PartialFrame { memory, whole, share }) = self.body.take() {
                 let frame = match memory {
                     FrameBuffer::Small(mut bytes) => {
@@ -267,9 +268,11 @@ impl FrameReader {
                 frame.advance(PREFIX);
                 return Poll::Ready(Ok(Some(frame)));
             }
+
             if ready!(self.poll_begin(context))? {
                 continue;
             }
+
             let mut scratch = [const { MaybeUninit::uninit() }; SCRATCH_BYTES];
             let mut scratch = ReadBuf::uninit(&mut scratch);
             ready!(stream.as_mut().poll_read(context, &mut scratch))?;
@@ -289,6 +292,7 @@ impl FrameReader {
         let Some(prefix) = self.stash.first_chunk::<PREFIX>() else {
             return Poll::Ready(Ok(false));
         };
+
         let length = i32::from_be_bytes(*prefix);
         let limit =
             self.max_frame_bytes.map_or(self.memory_pool.limit, |max_bytes| max_bytes.min(self.memory_pool.limit));
@@ -296,9 +300,11 @@ impl FrameReader {
             Ok(length) if length <= limit => PREFIX + length,
             _ => return Poll::Ready(Err(FrameError::Length { length, limit })),
         };
+
         if self.memory_pool.budgets.is_some() && self.stash.len() < whole.min(PREFIX + API_KEY_LEN) {
             return Poll::Ready(Ok(false));
         }
+
         if self.share.is_none() {
             self.share = self.memory_pool.acquire_permit(whole - PREFIX, &self.stash[PREFIX..]);
         }
@@ -308,6 +314,7 @@ impl FrameReader {
             None => None,
         };
         self.share = None;
+
         let filled = whole.min(self.stash.len());
         let memory = if whole < LARGE_FRAME_BYTES {
             let mut bytes = Vec::with_capacity(whole + PREFIX);
@@ -318,6 +325,7 @@ impl FrameReader {
             buffer.bytes_mut()[..filled].copy_from_slice(&self.stash[..filled]);
             FrameBuffer::Large(buffer, filled)
         };
+
         self.stash.advance(filled);
         if self.stash.is_empty() {
             // An idle connection holds no buffer.

@@ -144,11 +144,11 @@ impl Server {
         let shutdown = broker.node().shutdown.clone();
         broker.watch_certificates(&self.spec.endpoint.name, &self.security);
         if let Some(issuer) = self.security.logins.as_ref().and_then(|logins| logins.issuer.clone()) {
-            let keeping = issuer.keep_current(self.transport.clone(), clock.clone());
+            let refreshing = issuer.keep_current(self.transport.clone(), clock.clone());
             let stopping = shutdown.clone();
             shutdown.spawn(async move {
                 tokio::select! {
-                    () = keeping => {}
+                    () = refreshing => {}
                     () = stopping.begun() => {}
                 }
             });
@@ -170,34 +170,39 @@ impl Server {
         let mut configs = broker.node().watch_values();
         let mut values = configs.borrow().clone();
         self.follow(&values);
-        let intake = RequestMemoryPool::new(
+
+        let memory_pool = RequestMemoryPool::new(
             BufferPool::new(POOLED_BUFFER_BYTES),
             usize::try_from(values.get(key::SOCKET_REQUEST_MAX_BYTES)).unwrap_or(0),
             usize::try_from(values.get(key::QUEUED_MAX_REQUEST_BYTES)).ok(),
         );
         let max_idle = u64::try_from(values.get(key::CONNECTIONS_MAX_IDLE_MS)).ok().map(Duration::from_millis);
+
         let limiter = ConnectionLimiter::default();
         if self.spec.role == Listener::Client {
             shutdown.spawn(release_clients_of_hung_disk(broker.clone(), limiter.clone(), clock.clone()));
         }
         let name = Str::from(self.spec.endpoint.name.as_str());
+
         loop {
             let current = configs.borrow_and_update().clone();
             if !Arc::ptr_eq(&current, &values) {
                 self.follow(&current);
                 values = current;
             }
+
             let limits = ConnectionLimits::from_config(&values);
             limiter.shrink(limits.connections);
-            let full = limiter.count() >= limits.connections;
+            let is_full = limiter.count() >= limits.connections;
             let accepted = tokio::select! {
                 biased;
                 () = shutdown.begun() => return,
                 // This cannot fail, because the broker is alive here and owns the sender.
                 _ = configs.changed() => continue,
-                () = limiter.left(), if full => continue,
-                accepted = self.listener.accept(), if !full => accepted,
+                () = limiter.left(), if is_full => continue,
+                accepted = self.listener.accept(), if !is_full => accepted,
             };
+
             let (stream, peer) = match accepted {
                 Ok(accepted) => accepted,
                 Err(reason) => {
@@ -208,6 +213,7 @@ impl Server {
                     }
                 }
             };
+
             let permit = match limiter.enter(peer.ip(), limits.limit_for(peer.ip()), clock.monotonic()) {
                 Ok(permit) => permit,
                 Err(count) => {
@@ -218,18 +224,21 @@ impl Server {
                     continue;
                 }
             };
+
             let is_client = broker.node().is_for_clients(self.spec.role, &name);
             if is_client && let Some(time) = broker.access().refuse_connection(peer.ip()) {
                 info!(%peer, "connection refused: its address exceeded the rate limit (connection_creation_rate)");
                 shutdown.spawn(hold(stream, permit, clock.clone(), shutdown.clone(), time));
                 continue;
             }
+
             let stream = ClosableStream::new(stream);
             permit.set_closer(stream.handle());
-            let mut reader = FrameReader::new(intake.clone());
+            let mut reader = FrameReader::new(memory_pool.clone());
             if self.security.tls.is_some() {
                 reader.set_low_watermark(low_watermark::ReceiveLowWatermark::new(stream.handle()));
             }
+
             let session = ConnectionContext {
                 broker: broker.clone(),
                 listener: self.spec.role,
@@ -242,6 +251,7 @@ impl Server {
                 permit,
             };
             shutdown.spawn(connection::serve(session, Box::new(stream), peer));
+
             let pause = if is_client { broker.access().count_connection() } else { Duration::ZERO };
             if !pause.is_zero() {
                 tokio::select! {

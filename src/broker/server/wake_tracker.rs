@@ -37,9 +37,11 @@ impl RequestWakeTracker {
             other => other
                 .insert(Arc::new(RequestWakeFlag { is_woken: AtomicBool::new(true), task: context.waker().clone() })),
         };
+
         if !(flag.is_woken.load(Ordering::SeqCst) && flag.is_woken.swap(false, Ordering::SeqCst)) {
             return Poll::Pending;
         }
+
         let polled = reply.as_mut().poll(&mut Context::from_waker(&Waker::from(flag.clone())));
         // If the task has exhausted its cooperative budget, the request did not queue for the connection's lock, and
         // its wakeup is deferred. Poll it again before any later request, which would otherwise be appended first.
