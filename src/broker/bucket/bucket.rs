@@ -142,9 +142,10 @@ impl ObjectStoreFs {
         let bucket = ObjectStoreFs::new(options)?;
         let shared = bucket.shared.clone();
         let reading = bucket.shared.run_step(async move {
-            match protocol::may_have_writer(&shared.brief).await? {
-                true => shared.read_state(PREVIEW_WAIT).await,
-                false => Ok(JournalReadOutcome::Absent),
+            if protocol::may_have_writer(&shared.brief).await? {
+                shared.read_state(PREVIEW_WAIT).await
+            } else {
+                Ok(JournalReadOutcome::Absent)
             }
         })?;
 

@@ -56,9 +56,9 @@ impl ObjectStoreFsState {
         let files = self.files.lock();
         let later = files.names.range::<str, _>((Bound::Excluded(name), Bound::Unbounded));
         let in_same_dir = later.take_while(|(other, _)| dir_and_suffix(other).0 == dir_and_suffix(name).0);
-        for (other, entry) in
-            in_same_dir.filter(|(other, _)| dir_and_suffix(other) == dir_and_suffix(name)).take(PREFETCH_LIMITS.0)
-        {
+        let similar_files = in_same_dir.filter(|(other, _)| dir_and_suffix(other) == dir_and_suffix(name));
+
+        for (other, entry) in similar_files.take(PREFETCH_LIMITS.0) {
             let DataDirEntry::File(inode) = entry else { continue };
             let Some(remaining) = budget.checked_sub(inode.len()) else { break };
             budget = remaining;
@@ -95,11 +95,10 @@ impl ObjectStoreFsState {
 
         let mut cached = Vec::new();
         for (name, entry) in &self.files.lock().names {
-            match entry {
-                DataDirEntry::File(inode) if inode.is_cached.load(Relaxed) => {
-                    cached.push((inode.used_at.load(Relaxed), name.clone(), inode.clone()));
-                }
-                _ => {}
+            if let DataDirEntry::File(inode) = entry
+                && inode.is_cached.load(Relaxed)
+            {
+                cached.push((inode.used_at.load(Relaxed), name.clone(), inode.clone()));
             }
         }
         cached.sort_unstable_by_key(|(used_at, ..)| *used_at);

@@ -219,9 +219,8 @@ impl DataDirInodeTable {
         };
         self.bytes_in_round = self.pending.take_changes();
         self.rounds += 1;
-        (
-            DataDirChangeSet { names, files: inodes.values().map(pending_upload).collect(), is_last: self.is_closing },
-            inodes,
-        )
+
+        let files = inodes.values().map(pending_upload).collect();
+        (DataDirChangeSet { names, files, is_last: self.is_closing }, inodes)
     }
 }

@@ -122,13 +122,12 @@ impl FileSystem for ObjectStoreFs {
         }
 
         let children = files.below(&name).filter(|(rest, _)| !rest.contains('/'));
-        Ok(children
-            .map(|(rest, entry)| DirEntry {
-                name: rest.to_owned(),
-                is_dir: matches!(entry, DataDirEntry::Directory),
-                is_link: false,
-            })
-            .collect())
+        let entries = children.map(|(name, entry)| DirEntry {
+            name: name.to_owned(),
+            is_dir: matches!(entry, DataDirEntry::Directory),
+            is_link: false,
+        });
+        Ok(entries.collect())
     }
 
     fn stat(&self, path: &Path) -> io::Result<Option<FileStat>> {

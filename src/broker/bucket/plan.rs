@@ -105,11 +105,8 @@ pub(crate) fn pieces(
         for (id, file) in &table.files {
             let min_tail = if file.has_grown { limits.tail } else { limits.resting_tail };
             if file.len - file.chunked >= min_tail && !grown.contains(id) && !removed.contains(id) {
-                pieces.extend(chunks(
-                    FilePendingUpload { id: *id, len: file.len, modified: file.modified },
-                    file.chunked,
-                    limits,
-                ));
+                let upload = FilePendingUpload { id: *id, len: file.len, modified: file.modified };
+                pieces.extend(chunks(upload, file.chunked, limits));
             }
         }
     }

@@ -89,10 +89,8 @@ impl WriterEpochClaim {
                 Some(_) => epoch += 1,
                 None if conflicts < MAX_CONFLICTS => conflicts += 1,
                 None => {
-                    return Err(BucketErrorKind::Failed(format!(
-                        "the store rejected the creation of {}",
-                        ObjectName::Claim(epoch)
-                    )));
+                    let message = format!("the store rejected the creation of {}", ObjectName::Claim(epoch));
+                    return Err(BucketErrorKind::Failed(message));
                 }
             }
         }

@@ -191,7 +191,7 @@ impl RetryingStoreClient {
                 return Err(cause);
             }
 
-            tracing::debug!(url = store.url, %error, failures = failures, "retrying a request to the object store");
+            tracing::debug!(url = store.url, %error, failures, "retrying a request to the object store");
             if failures >= 2 {
                 // A running broker reports this through its health checks.
                 if matches!(retry_policy, RetryPolicy::Startup(_))

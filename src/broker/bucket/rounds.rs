@@ -67,9 +67,11 @@ impl ObjectStoreFsState {
             // round.
             self.files.lock().pending.clear_requests();
             let confirm = self.before_round.get().map(|before| before());
-            let (has_changes, (change_set, inodes), number) = {
+            let (has_changes, change_set, inodes, number) = {
                 let mut files = self.files.lock();
-                (files.pending.has_changes(), files.begin_round(), files.rounds)
+                let has_changes = files.pending.has_changes();
+                let (change_set, inodes) = files.begin_round();
+                (has_changes, change_set, inodes, files.rounds)
             };
 
             let is_last = change_set.is_last;
@@ -105,7 +107,9 @@ impl ObjectStoreFsState {
             // round.
             let shared = self.clone();
             self.tasks.supervisor().spawn_blocking(&self.runtime, move || {
-                confirm.into_iter().for_each(|confirm| confirm());
+                if let Some(confirm) = confirm {
+                    confirm();
+                }
                 drop(inodes);
                 shared.evict();
             });

@@ -58,12 +58,11 @@ struct InFlightRequestBytes {
 
 impl InFlightRequestBytes {
     fn for_request(slot: &InFlightRequest, is_write: bool) -> InFlightRequestBytes {
-        match is_write {
-            true => InFlightRequestBytes { by_writes: slot.buffered_bytes() + WRITE_OVERHEAD, by_others: 0 },
-            false => InFlightRequestBytes {
-                by_writes: 0,
-                by_others: slot.buffered_bytes().max(MAX_BUFFERED_BYTES / MAX_IN_FLIGHT_REQUESTS),
-            },
+        if is_write {
+            InFlightRequestBytes { by_writes: slot.buffered_bytes() + WRITE_OVERHEAD, by_others: 0 }
+        } else {
+            let by_others = slot.buffered_bytes().max(MAX_BUFFERED_BYTES / MAX_IN_FLIGHT_REQUESTS);
+            InFlightRequestBytes { by_writes: 0, by_others }
         }
     }
 

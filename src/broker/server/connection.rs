@@ -101,9 +101,10 @@ pub(super) async fn serve(mut session: ConnectionContext, stream: BoxStream, pee
     };
 
     let connection = session.broker.connect_as(identity, peer, session.listener, session.name.clone());
-    let requests: Pin<Box<dyn Future<Output = _> + Send>> = match session.broker.node().bucket.is_some() {
-        true => Box::pin(process_requests::<ObjectStoreRequestPipeline>(&mut session, &connection, &mut stream)),
-        false => Box::pin(process_requests::<VecDeque<InFlightRequest>>(&mut session, &connection, &mut stream)),
+    let requests: Pin<Box<dyn Future<Output = _> + Send>> = if session.broker.node().bucket.is_some() {
+        Box::pin(process_requests::<ObjectStoreRequestPipeline>(&mut session, &connection, &mut stream))
+    } else {
+        Box::pin(process_requests::<VecDeque<InFlightRequest>>(&mut session, &connection, &mut stream))
     };
     let result = supervisor.isolate(requests).await.unwrap_or(Err(ConnectionCloseReason::Panicked));
     session.broker.disconnected(&connection);
@@ -399,9 +400,10 @@ impl<'a> ResponseWriter<'a> {
 
         loop {
             let write = async {
-                match frame.has_remaining() {
-                    true => stream.write_buf(&mut frame).await.map(Some),
-                    false => stream.flush().await.map(|()| None),
+                if frame.has_remaining() {
+                    stream.write_buf(&mut frame).await.map(Some)
+                } else {
+                    stream.flush().await.map(|()| None)
                 }
             };
             let idle = async {
