@@ -58,7 +58,7 @@ pub(super) async fn monitor_disk_space(
     failures: LogDirFailureChannel,
 ) {
     let node = &partitions.node;
-    let disk_space = &partitions.room;
+    let disk_space = &partitions.disk_space;
 
     while node.next_tick().await.is_some() {
         let working = partitions.clone();
@@ -74,7 +74,7 @@ pub(super) async fn monitor_disk_space(
 
 /// Measures the free space, and frees some if the disk is full. Reports a write that could not be undone as a failure.
 fn check_disk_space(partitions: &LocalPartitions, failures: &LogDirFailureChannel) {
-    let disk_space = &partitions.room;
+    let disk_space = &partitions.disk_space;
     disk_space.measure();
     if disk_space.was_full() && partitions.metadata.has_joined() {
         partitions.free_space();
@@ -147,9 +147,9 @@ pub(super) struct LogDirFailureChannel(Arc<watch::Sender<Option<String>>>);
 
 impl LogDirFailureChannel {
     /// Wraps a file system so that it reports its failures to this channel and respects the disk space reserve.
-    pub(super) fn watch(&self, inner: SharedFs, room: Arc<DiskSpace>) -> SharedFs {
+    pub(super) fn watch(&self, inner: SharedFs, disk_space: Arc<DiskSpace>) -> SharedFs {
         let failures = self.clone();
-        ErrorReportingFs::with_disk_space(inner, room, move |path, error| {
+        ErrorReportingFs::with_disk_space(inner, disk_space, move |path, error| {
             failures.0.send_replace(Some(format!("{}: {error}", path.display())));
         })
     }

@@ -119,7 +119,7 @@ impl BrokerLifecycle {
             incarnation_id: Uuid::random(),
             hurry: Notify::new(),
             is_leaving: AtomicBool::new(false),
-            is_full: AtomicBool::new(partitions.room.was_full()),
+            is_full: AtomicBool::new(partitions.disk_space.was_full()),
             is_recovering: AtomicBool::new(false),
             awaited_write: Mutex::default(),
         }

@@ -408,7 +408,7 @@ impl MetadataPublisher {
             remote_segments.configure(&values);
         }
 
-        let disk_space = self.partitions.room.clone();
+        let disk_space = self.partitions.disk_space.clone();
         let reserve = disk::reserve(&values);
         self.node.shutdown.blocking(move || disk_space.set_reserve(reserve)).await;
 

@@ -216,7 +216,11 @@ impl RequestLogBuffer {
 }
 
 /// Identifies a request in the log by recording number and request number.
-pub(crate) type RequestLogEntryId = (u64, u64);
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct RequestLogEntryId {
+    recording: u64,
+    number: u64,
+}
 
 impl RequestLog {
     /// Starts a new, empty recording, or stops recording.
@@ -247,16 +251,18 @@ impl RequestLog {
             recording.requests.pop_front();
         }
         recording.requests.push_back(RequestLogEntry { number, ..request });
-        Some((recording.count, number))
+        Some(RequestLogEntryId { recording: recording.count, number })
     }
 
     /// Marks a request as done, and merges in its response.
     pub(crate) fn finish(&self, id: RequestLogEntryId, response: Option<RequestLogEntry>) {
-        let (count, number) = id;
         let mut recording = self.recording.lock();
-        let is_current = recording.count == count;
-        let at = recording.position(number);
-        if let Some(request) = recording.requests.get_mut(at).filter(|found| is_current && found.number == number) {
+        let is_current = recording.count == id.recording;
+        let position = recording.position(id.number);
+        if is_current
+            && let Some(request) = recording.requests.get_mut(position)
+            && request.number == id.number
+        {
             request.is_done = true;
             request.complete(response.unwrap_or_default());
         }

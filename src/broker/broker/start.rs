@@ -597,7 +597,7 @@ fn local_partitions(
         Arc::new(RemoteSegments::new(node.clone(), metadata.clone(), (store, checkpoint), (fs, root.to_owned())))
     });
 
-    Ok(Arc::new(LocalPartitions { node, metadata, replicas, room: disk_space, remote_segments, store_checkpoint }))
+    Ok(Arc::new(LocalPartitions { node, metadata, replicas, disk_space, remote_segments, store_checkpoint }))
 }
 
 /// Returns whether a node has already been started with the configured data directory. If so, stored configs may

@@ -43,8 +43,10 @@ use crate::writer::JournalWriter;
 const MAX_UNSTORED: u64 = 128 << 20;
 /// Compaction and restores block above this upload backlog, so that they never push it to [`MAX_UNSTORED`].
 const MAX_UNSTORED_COPIES: u64 = 32 << 20;
-/// How long a reader waits for a takeover or checkpoint to complete, and the delay between attempts.
-pub(crate) const READER_WAITS: (Duration, Duration) = (Duration::from_secs(10), Duration::from_millis(250));
+/// How long a reader waits for a takeover or checkpoint to complete.
+pub(crate) const READER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The delay between the attempts of a waiting reader.
+const READER_BACKOFF: Duration = Duration::from_millis(250);
 /// How long startup rereads a journal that a running broker is replacing.
 const PREVIEW_WAIT: Duration = Duration::from_secs(1);
 
@@ -117,7 +119,7 @@ impl ObjectStoreFs {
     /// [`BucketError`].
     pub fn read(options: BucketOptions) -> Result<Option<ReadOnlyObjectStoreFs>, BucketError> {
         let bucket = ObjectStoreFs::new(options)?;
-        let (table, note) = match bucket.shared.run_step(bucket.shared.clone().read_state(READER_WAITS.0))? {
+        let (table, note) = match bucket.shared.run_step(bucket.shared.clone().read_state(READER_TIMEOUT))? {
             JournalReadOutcome::Absent => return Ok(None),
             JournalReadOutcome::Certain(table) => (table, None),
             JournalReadOutcome::Uncertain(table, WriterEpochOwner { host, time }) => {
@@ -440,7 +442,7 @@ impl ObjectStoreFsState {
                     if self.clock.monotonic() < deadline => {}
                 reading => return reading,
             }
-            self.clock.sleep(READER_WAITS.1).await;
+            self.clock.sleep(READER_BACKOFF).await;
         }
     }
 }

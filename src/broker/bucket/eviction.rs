@@ -16,12 +16,16 @@ use crate::copy::DiskCacheFile;
 use crate::files::DataDirEntry;
 use crate::plan::LIMITS;
 
-/// The maximum number of files and bytes to prefetch.
-const PREFETCH_LIMITS: (usize, u64) = (32, 128 << 20);
-/// For each directory and suffix, this many files are exempt from the cache limit if they were used within this time:
+/// The maximum number of files to prefetch.
+const MAX_PREFETCH_FILES: usize = 32;
+/// The maximum number of bytes to prefetch.
+const MAX_PREFETCH_BYTES: u64 = 128 << 20;
+/// For each directory and suffix, this many files are exempt from the cache limit if they were used recently:
 /// one for the writer and one for a reader. Otherwise, an undersized cache would download a segment on every request.
 /// They are still evicted to keep the disk from filling.
-const IN_USE: (usize, Duration) = (2, Duration::from_secs(10));
+const MAX_FILES_IN_USE: usize = 2;
+/// How long a file counts as recently used.
+const IN_USE_WINDOW: Duration = Duration::from_secs(10);
 /// Below this much disk space, reads return copies instead of mapped slices, which would keep an evicted file on disk.
 const SMALL_DISK: u64 = 1 << 30;
 
@@ -52,13 +56,13 @@ impl ObjectStoreFsState {
 
     /// Starts prefetching the files that follow `name`.
     pub(crate) fn read_ahead(self: &Arc<Self>, name: &str) {
-        let mut budget = PREFETCH_LIMITS.1.min(self.cache_bytes.min(self.disk_limit()) / 4);
+        let mut budget = MAX_PREFETCH_BYTES.min(self.cache_bytes.min(self.disk_limit()) / 4);
         let files = self.files.lock();
         let later = files.names.range::<str, _>((Bound::Excluded(name), Bound::Unbounded));
         let in_same_dir = later.take_while(|(other, _)| dir_and_suffix(other).0 == dir_and_suffix(name).0);
         let similar_files = in_same_dir.filter(|(other, _)| dir_and_suffix(other) == dir_and_suffix(name));
 
-        for (other, entry) in similar_files.take(PREFETCH_LIMITS.0) {
+        for (other, entry) in similar_files.take(MAX_PREFETCH_FILES) {
             let DataDirEntry::File(inode) = entry else { continue };
             let Some(remaining) = budget.checked_sub(inode.len()) else { break };
             budget = remaining;
@@ -103,13 +107,13 @@ impl ObjectStoreFsState {
         }
         cached.sort_unstable_by_key(|(used_at, ..)| *used_at);
 
-        let recent_since = self.clock.monotonic().saturating_sub(IN_USE.1).as_micros() as u64;
+        let recent_since = self.clock.monotonic().saturating_sub(IN_USE_WINDOW).as_micros() as u64;
         let mut in_use: HashMap<(&str, &str), usize> = HashMap::new();
         let mut idle = Vec::new();
         let mut busy = Vec::new();
         for (used_at, name, inode) in cached.iter().rev() {
             let count = in_use.entry(dir_and_suffix(name)).or_default();
-            if *used_at >= recent_since && inode.was_used.load(Relaxed) && *count < IN_USE.0 {
+            if *used_at >= recent_since && inode.was_used.load(Relaxed) && *count < MAX_FILES_IN_USE {
                 *count += 1;
                 busy.push(inode);
             } else {

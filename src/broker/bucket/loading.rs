@@ -8,7 +8,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use strandline_common::blocking::in_place;
 use strandline_log::fs::File;
 
-use crate::bucket::{ObjectStoreFsState, READER_WAITS};
+use crate::bucket::{ObjectStoreFsState, READER_TIMEOUT};
 use crate::cache::CachedInode;
 use crate::copy::DiskCacheFile;
 use crate::error::BucketErrorKind;
@@ -157,7 +157,7 @@ impl ObjectStoreFsState {
         if live.as_ref().is_some_and(|live| !live.contains(&chunk.name)) {
             return Ok(false);
         }
-        match self.clone().read_state(READER_WAITS.0).await? {
+        match self.clone().read_state(READER_TIMEOUT).await? {
             JournalReadOutcome::Certain(table) | JournalReadOutcome::Uncertain(table, _) => {
                 Ok(live.insert(table.chunks()).contains(&chunk.name))
             }

@@ -26,10 +26,14 @@ const RECHECK: Duration = Duration::from_secs(1);
 const BULK_DELETE_LEN: u64 = 16 * SLOWEST_RATE;
 /// How long a listing may wait for its next page. In a versioned bucket, the store skips every delete marker first.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The initial and maximum retry backoff.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(25), Duration::from_secs(1));
-/// A request with [`RetryPolicy::Brief`] fails after this many attempts or this much time, whichever comes first.
-const BRIEF: (u32, Duration) = (8, Duration::from_secs(7));
+/// The backoff before the first retry.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(25);
+/// The backoff doubles up to this limit.
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
+/// A request with [`RetryPolicy::Brief`] fails after this many attempts.
+const BRIEF_MAX_ATTEMPTS: u32 = 8;
+/// A request with [`RetryPolicy::Brief`] also fails after this much time.
+const BRIEF_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// How long a failing request is retried.
 #[derive(Debug, Clone, Copy)]
@@ -75,9 +79,8 @@ impl RetryPolicy {
             {
                 None
             }
-            RetryPolicy::Brief | RetryPolicy::Startup(_) => {
-                (count >= BRIEF.0 || elapsed >= BRIEF.1).then(|| BucketErrorKind::Failed(error.to_owned()))
-            }
+            RetryPolicy::Brief | RetryPolicy::Startup(_) => (count >= BRIEF_MAX_ATTEMPTS || elapsed >= BRIEF_TIMEOUT)
+                .then(|| BucketErrorKind::Failed(error.to_owned())),
             RetryPolicy::Until(limit) => (elapsed >= limit)
                 .then(|| BucketErrorKind::Unwritable { seconds: limit.as_secs(), error: error.to_owned() }),
         }
@@ -142,7 +145,7 @@ impl RetryingStoreClient {
         F: Future<Output = Result<T, Error>>,
     {
         let mut failures = 0;
-        let mut backoff = BACKOFF.0;
+        let mut backoff = INITIAL_BACKOFF;
         let mut first_started = None;
         let mut _trouble = None;
 
@@ -205,7 +208,7 @@ impl RetryingStoreClient {
             }
 
             self.clock.sleep(backoff).await;
-            backoff = BACKOFF.1.min(2 * backoff);
+            backoff = MAX_BACKOFF.min(2 * backoff);
         }
     }
 

@@ -18,8 +18,10 @@ use crate::plan::{self, DataDirChangeSet, FileRangeToUpload, UploadRoundLimits};
 use crate::protocol::{ObjectStoreOperations, WriterEpochClaim};
 use crate::table::{DataDirManifest, DataDirManifestEdit, FileId, UploadedFileChunk};
 
-/// The maximum total size and number of chunks that are buffered for concurrent upload.
-const CONCURRENT_UPLOAD_LIMITS: (u64, u64) = (64 << 20, 64);
+/// The maximum total size of the chunks that are buffered for concurrent upload.
+const MAX_CONCURRENT_UPLOAD_BYTES: u64 = 64 << 20;
+/// The maximum number of concurrent uploads.
+const MAX_CONCURRENT_UPLOADS: u64 = 64;
 
 /// A callback that reads a byte range from a file that has grown.
 pub(crate) type FileRangeReader<'a> = &'a (dyn Fn(FileId, Range<u64>) -> Result<Bytes, BucketErrorKind> + Sync);
@@ -94,7 +96,7 @@ impl JournalWriter {
         read: FileRangeReader<'_>,
     ) -> Result<Vec<DataDirManifestEdit>, BucketErrorKind> {
         let largest = pieces.iter().map(FileRangeToUpload::len).max().unwrap_or(0);
-        let concurrency = (CONCURRENT_UPLOAD_LIMITS.0 / largest.max(1)).clamp(1, CONCURRENT_UPLOAD_LIMITS.1);
+        let concurrency = (MAX_CONCURRENT_UPLOAD_BYTES / largest.max(1)).clamp(1, MAX_CONCURRENT_UPLOADS);
 
         let mut uploads = Vec::with_capacity(pieces.len());
         for piece in pieces {

@@ -190,7 +190,7 @@ impl GroupCoordinatorShard {
         if !self.groups.contains_key(group_id) {
             self.groups.insert(group_id.clone(), Group::Classic(ClassicGroup::new(group_id, now)));
         }
-        self.pending.add(producer, (group_id, topic, *partition), value.clone());
+        self.pending.add(producer, group_id, topic, *partition, value.clone());
     }
 
     /// Applies a transaction marker, which commits or discards the producer's pending offsets.

@@ -171,11 +171,7 @@ impl Server {
         let mut values = configs.borrow().clone();
         self.follow(&values);
 
-        let memory_pool = RequestMemoryPool::new(
-            BufferPool::new(POOLED_BUFFER_BYTES),
-            usize::try_from(values.get(key::SOCKET_REQUEST_MAX_BYTES)).unwrap_or(0),
-            usize::try_from(values.get(key::QUEUED_MAX_REQUEST_BYTES)).ok(),
-        );
+        let memory_pool = request_memory_pool(&values);
         let max_idle = u64::try_from(values.get(key::CONNECTIONS_MAX_IDLE_MS)).ok().map(Duration::from_millis);
 
         let limiter = ConnectionLimiter::default();
@@ -214,16 +210,7 @@ impl Server {
                 }
             };
 
-            let permit = match limiter.enter(peer.ip(), limits.limit_for(peer.ip()), clock.monotonic()) {
-                Ok(permit) => permit,
-                Err(count) => {
-                    info!(
-                        %peer,
-                        "connection closed: its address already has {count} connections (max.connections.per.ip)"
-                    );
-                    continue;
-                }
-            };
+            let Some(permit) = admit(&limiter, &limits, peer, clock.monotonic()) else { continue };
 
             let is_client = broker.node().is_for_clients(self.spec.role, &name);
             if is_client && let Some(time) = broker.access().refuse_connection(peer.ip()) {
@@ -261,6 +248,30 @@ impl Server {
             }
         }
     }
+}
+
+/// Registers a connection. Returns `None` if its address already has too many connections.
+fn admit(
+    limiter: &ConnectionLimiter,
+    limits: &ConnectionLimits,
+    peer: SocketAddr,
+    now: Duration,
+) -> Option<ConnectionPermit> {
+    match limiter.enter(peer.ip(), limits.limit_for(peer.ip()), now) {
+        Ok(permit) => Some(permit),
+        Err(count) => {
+            info!(%peer, "connection closed: its address already has {count} connections (max.connections.per.ip)");
+            None
+        }
+    }
+}
+
+fn request_memory_pool(values: &ConfigValues) -> RequestMemoryPool {
+    RequestMemoryPool::new(
+        BufferPool::new(POOLED_BUFFER_BYTES),
+        usize::try_from(values.get(key::SOCKET_REQUEST_MAX_BYTES)).unwrap_or(0),
+        usize::try_from(values.get(key::QUEUED_MAX_REQUEST_BYTES)).ok(),
+    )
 }
 
 /// Closes inactive connections while the broker is fenced because its disk is stalled. Otherwise, a client whose

@@ -31,8 +31,10 @@ use crate::partitions::LocalPartitions;
 use crate::peers::broker_channel::InterBrokerChannel;
 use crate::peers::controller_channel::ControllerChannel;
 
-/// The initial and the maximum retry backoff.
-const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
+/// The backoff before the first retry.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(10);
+/// The backoff doubles up to this limit.
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
 /// A share partition's stored state, as returned to the partition leader.
 #[derive(Debug, Clone)]
@@ -309,7 +311,7 @@ impl ShareStatePersister {
         attempts: usize,
         mut request: impl FnMut() -> F,
     ) -> Result<T, ErrorCode> {
-        let (mut backoff, max_backoff) = RETRY_BACKOFF;
+        let mut backoff = INITIAL_BACKOFF;
         let mut last_error = ErrorCode::COORDINATOR_NOT_AVAILABLE;
         for _ in 0..attempts {
             match request().await {
@@ -320,7 +322,7 @@ impl ShareStatePersister {
                 () = self.metadata.node.socket_clock.sleep(backoff) => {}
                 () = self.metadata.node.shutdown.begun() => return Err(last_error),
             }
-            backoff = (2 * backoff).min(max_backoff);
+            backoff = (2 * backoff).min(MAX_BACKOFF);
         }
         Err(last_error)
     }

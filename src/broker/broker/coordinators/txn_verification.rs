@@ -27,9 +27,11 @@ use strandline_replica::Partition;
 use crate::coordinators::TransactionCoordinator;
 use crate::coordinators::topics::TRANSACTIONS;
 
-/// The initial and the maximum backoff before retrying a busy coordinator. A coordinator is busy while the previous
-/// transaction's markers are in flight, and while it replicates partitions that another leader has added.
-const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(20));
+/// The first backoff before retrying a busy coordinator. A coordinator is busy while the previous transaction's markers
+/// are in flight, and while it replicates partitions that another leader has added.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(1);
+/// The backoff doubles up to this limit.
+const MAX_BACKOFF: Duration = Duration::from_millis(20);
 /// How long a produce request waits for a busy coordinator.
 const BUSY_TIMEOUT: Duration = Duration::from_millis(100);
 
@@ -85,7 +87,7 @@ impl TransactionCoordinator {
         batches: Vec<(Arc<Partition>, FirstTxnBatch)>,
     ) -> HashMap<TopicPartition, TxnVerificationResult> {
         let started_at = self.metadata.node.socket_clock.monotonic();
-        let mut backoff = RETRY_BACKOFF.0;
+        let mut backoff = INITIAL_BACKOFF;
 
         loop {
             let mut guards = self.guard_once(transactional_id, mode, &batches).await;
@@ -94,7 +96,7 @@ impl TransactionCoordinator {
                 && self.metadata.node.socket_clock.monotonic() < started_at + BUSY_TIMEOUT;
             if is_busy && may_wait {
                 self.metadata.node.socket_clock.sleep(backoff).await;
-                backoff = RETRY_BACKOFF.1.min(2 * backoff);
+                backoff = MAX_BACKOFF.min(2 * backoff);
                 continue;
             }
 

@@ -285,7 +285,8 @@ impl FollowerFetchSessions {
     /// Fails with FETCH_SESSION_ID_NOT_FOUND or INVALID_FETCH_SESSION_EPOCH. The follower then starts a new session.
     pub(crate) fn next_context(
         &self,
-        (session_id, epoch): (i32, i32),
+        session_id: i32,
+        epoch: i32,
         listed: FollowerFetchPartitions,
         forgotten: &[PartitionKey],
         now: Duration,
@@ -398,7 +399,7 @@ mod tests {
         let first = sessions.open(named(&partitions, 0), NOW).unwrap();
         assert_eq!(examine_partitions(&first, PartitionFetchPriority::Idle), [(0, 0), (1, 0)]);
 
-        let second = sessions.next_context((first.session_id, 1), Vec::new(), &[], NOW).unwrap();
+        let second = sessions.next_context(first.session_id, 1, Vec::new(), &[], NOW).unwrap();
         assert_eq!(examine_partitions(&second, PartitionFetchPriority::Idle), []);
         assert!(second.marks.woken().now_or_never().is_some(), "the step before was woken");
         assert!(second.marks.woken().now_or_never().is_none());
@@ -407,9 +408,9 @@ mod tests {
         assert_eq!(examine_partitions(&second, PartitionFetchPriority::Due), [(1, 0)]);
 
         // A due partition is examined again, at the follower's new offset.
-        let third = sessions.next_context((first.session_id, 2), named(&partitions[1..], 1), &[], NOW).unwrap();
+        let third = sessions.next_context(first.session_id, 2, named(&partitions[1..], 1), &[], NOW).unwrap();
         assert_eq!(examine_partitions(&third, PartitionFetchPriority::Due), [(1, 1)]);
-        let fourth = sessions.next_context((first.session_id, 3), Vec::new(), &[(TOPIC, 1)], NOW).unwrap();
+        let fourth = sessions.next_context(first.session_id, 3, Vec::new(), &[(TOPIC, 1)], NOW).unwrap();
         assert_eq!(examine_partitions(&fourth, PartitionFetchPriority::Idle), []);
         append_record(&partitions[1]);
         assert_eq!(examine_partitions(&fourth, PartitionFetchPriority::Idle), [], "it is forgotten");
@@ -427,7 +428,7 @@ mod tests {
             replies.insert(entry.key, (None, next));
         });
         first.replied(&replies);
-        let second = sessions.next_context((first.session_id, 1), named(&partitions[..1], 5), &[], NOW).unwrap();
+        let second = sessions.next_context(first.session_id, 1, named(&partitions[..1], 5), &[], NOW).unwrap();
         assert_eq!(examine_partitions(&second, PartitionFetchPriority::Idle), [(1, 0), (0, 5)]);
     }
 
@@ -436,7 +437,7 @@ mod tests {
         let sessions = FollowerFetchSessions::new(10);
         let partitions = partitions();
         let first = sessions.open(named(&partitions[..1], 0), NOW).unwrap();
-        let second = sessions.next_context((first.session_id, 1), named(&partitions[1..], 0), &[], NOW).unwrap();
+        let second = sessions.next_context(first.session_id, 1, named(&partitions[1..], 0), &[], NOW).unwrap();
         assert!(first.is_overtaken() && !second.is_overtaken());
         assert_eq!(examine_partitions(&first, PartitionFetchPriority::Idle), []);
         assert_eq!(examine_partitions(&second, PartitionFetchPriority::Idle), [(0, 0), (1, 0)]);
@@ -449,7 +450,7 @@ mod tests {
         let new = partitions();
         let first = sessions.open(named(&old[..1], 7), NOW).unwrap();
         examine_partitions(&first, PartitionFetchPriority::Idle);
-        let second = sessions.next_context((first.session_id, 1), named(&new[..1], 0), &[], NOW).unwrap();
+        let second = sessions.next_context(first.session_id, 1, named(&new[..1], 0), &[], NOW).unwrap();
         assert_eq!(examine_partitions(&second, PartitionFetchPriority::Idle), [(0, 0)]);
         append_record(&new[0]);
         assert_eq!(examine_partitions(&second, PartitionFetchPriority::Idle), [(0, 0)]);
@@ -461,7 +462,7 @@ mod tests {
     fn rejects_wrong_epoch_or_id_and_evicts_only_idle_sessions() {
         let sessions = FollowerFetchSessions::new(1);
         let id = sessions.open(Vec::new(), NOW).unwrap().session_id;
-        let next_context = |id, epoch| sessions.next_context((id, epoch), Vec::new(), &[], NOW).map(|_| ());
+        let next_context = |id, epoch| sessions.next_context(id, epoch, Vec::new(), &[], NOW).map(|_| ());
         assert_eq!(next_context(id, 2), Err(ErrorCode::INVALID_FETCH_SESSION_EPOCH));
         assert_eq!(next_context(id ^ 1, 1), Err(ErrorCode::FETCH_SESSION_ID_NOT_FOUND));
         assert!(sessions.open(Vec::new(), NOW + EVICTABLE_AFTER).is_none());
@@ -481,7 +482,7 @@ mod tests {
                     for _ in 0..4 {
                         scope.spawn(move || {
                             if let Some(context) = sessions.open(requested.clone(), now) {
-                                sessions.next_context((context.session_id, 1), Vec::new(), &[], now).unwrap();
+                                sessions.next_context(context.session_id, 1, Vec::new(), &[], now).unwrap();
                             }
                         });
                     }

@@ -102,13 +102,11 @@ mod tests {
         let mut is_first = true;
         let reply: ResponseActionFuture = Box::pin(poll_fn(move |_| {
             working.advance(Duration::from_millis(3));
-            match std::mem::take(&mut is_first) {
-                true => std::task::Poll::Pending,
-                false => {
-                    assert_eq!(own.elapsed(), Duration::from_millis(6));
-                    std::task::Poll::Ready(ResponseAction::Nothing)
-                }
+            if std::mem::take(&mut is_first) {
+                return std::task::Poll::Pending;
             }
+            assert_eq!(own.elapsed(), Duration::from_millis(6));
+            std::task::Poll::Ready(ResponseAction::Nothing)
         }));
         let mut measured = busy.measure(reply);
         assert!((&mut measured).now_or_never().is_none());

@@ -35,12 +35,19 @@ const LOGGERS: i8 = 8;
 /// The config source of logger levels (DYNAMIC_BROKER_LOGGER_CONFIG).
 const LOGGER_SOURCE: i8 = 6;
 
+/// The optional parts of a config description.
+#[derive(Debug, Clone, Copy, Default)]
+struct IncludedDetails {
+    synonyms: bool,
+    documentation: bool,
+}
+
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
     _context: &RequestContext,
     request: DescribeConfigsRequest,
 ) -> ApiHandlerOutcome<DescribeConfigsResponse> {
-    let with = (request.include_synonyms, request.include_documentation);
+    let include = IncludedDetails { synonyms: request.include_synonyms, documentation: request.include_documentation };
     let mut seen = HashSet::with_capacity(request.resources.len());
     let unique = request.resources.iter().filter(|resource| {
         seen.insert((resource.resource_type, &resource.resource_name, &resource.configuration_keys))
@@ -54,8 +61,8 @@ pub(super) async fn handle(
         };
         match describe(metadata, resource) {
             Ok(described) => {
-                result.configs = described.into_iter().map(|config| response(config, with)).collect();
-                result.configs.extend(of_listeners(metadata, resource, with));
+                result.configs = described.into_iter().map(|config| response(config, include)).collect();
+                result.configs.extend(of_listeners(metadata, resource, include));
                 result.configs.extend(foreign(metadata, resource));
                 result.configs.extend(loggers(resource));
             }
@@ -119,7 +126,7 @@ fn loggers(resource: &DescribeConfigsResource) -> Vec<DescribeConfigsResourceRes
 fn of_listeners(
     metadata: &ClusterMetadata,
     resource: &DescribeConfigsResource,
-    with: (bool, bool),
+    include: IncludedDetails,
 ) -> Vec<DescribeConfigsResourceResult> {
     let kind = ResourceType::from_code(resource.resource_type);
     if kind != Some(ResourceType::Broker) || resource.resource_name.is_empty() {
@@ -127,7 +134,7 @@ fn of_listeners(
     }
     let described = metadata.node.values().of_listeners().into_iter().filter(|(name, _)| is_requested(resource, name));
     described
-        .map(|(name, config)| DescribeConfigsResourceResult { name: name.into(), ..response(config, with) })
+        .map(|(name, config)| DescribeConfigsResourceResult { name: name.into(), ..response(config, include) })
         .collect()
 }
 
@@ -160,10 +167,10 @@ fn cluster_default(mut config: DescribedConfig) -> Option<DescribedConfig> {
 
 /// Returns a topic's configs for the CreateTopics response.
 pub(super) fn topic_configs(values: &ConfigValues) -> Vec<DescribeConfigsResourceResult> {
-    values.describe_all().into_iter().map(|config| response(config, (false, false))).collect()
+    values.describe_all().into_iter().map(|config| response(config, IncludedDetails::default())).collect()
 }
 
-fn response(config: DescribedConfig, (synonyms, documentation): (bool, bool)) -> DescribeConfigsResourceResult {
+fn response(config: DescribedConfig, include: IncludedDetails) -> DescribeConfigsResourceResult {
     let synonym = |synonym: strandline_config::DescribedSynonym| DescribeConfigsSynonym {
         name: Str::from(synonym.name),
         value: synonym.value.map(Str::from),
@@ -175,8 +182,8 @@ fn response(config: DescribedConfig, (synonyms, documentation): (bool, bool)) ->
         read_only: config.read_only,
         config_source: config.source.code(),
         is_sensitive: config.def.is_sensitive(),
-        synonyms: if synonyms { config.synonyms.into_iter().map(synonym).collect() } else { Vec::new() },
+        synonyms: if include.synonyms { config.synonyms.into_iter().map(synonym).collect() } else { Vec::new() },
         config_type: config.def.config_type.code(),
-        documentation: documentation.then(|| Str::from(config.def.text.trim())),
+        documentation: include.documentation.then(|| Str::from(config.def.text.trim())),
     }
 }

@@ -95,39 +95,20 @@ async fn describe(
         async move {
             let is_allowed = context.may(Operation::Describe, AuthorizerResource::topic(&topic_name));
             let topic_id = id.filter(|_| is_allowed).unwrap_or_default();
-            let partitions = partitions.into_iter().map(|partition| async move {
-                let without_offset = DescribeShareGroupOffsetsResponsePartition {
-                    partition_index: partition,
-                    start_offset: -1,
-                    ..Default::default()
-                };
-                let failed = |error_code: ErrorCode| DescribeShareGroupOffsetsResponsePartition {
-                    error_code,
-                    error_message: Some(Str::from(error_code.message())),
-                    ..without_offset.clone()
-                };
+            let with_state = states.initialized.get(&topic_id).map(|(_, partitions)| partitions);
 
-                let has_state =
-                    states.initialized.get(&topic_id).is_some_and(|(_, partitions)| partitions.contains(&partition));
-                match id {
-                    _ if !is_allowed => failed(ErrorCode::TOPIC_AUTHORIZATION_FAILED),
-                    None => failed(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
-                    Some(_) if !has_state => without_offset,
-                    Some(topic_id) => {
-                        let key = SharePartitionKey { group_id: group_id.to_string(), topic_id, partition };
-                        match progress(groups, context.part(), &key).await {
-                            Ok((start_offset, leader_epoch, lag)) => DescribeShareGroupOffsetsResponsePartition {
-                                start_offset,
-                                leader_epoch,
-                                lag,
-                                ..without_offset
-                            },
-                            Err(code) => failed(code),
-                        }
-                    }
+            let partitions = partitions.into_iter().map(|partition| async move {
+                if !is_allowed {
+                    partition_error(partition, ErrorCode::TOPIC_AUTHORIZATION_FAILED)
+                } else if id.is_none() {
+                    partition_error(partition, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
+                } else if with_state.is_some_and(|partitions| partitions.contains(&partition)) {
+                    let key = SharePartitionKey { group_id: group_id.to_string(), topic_id, partition };
+                    describe_partition(groups, context, key).await
+                } else {
+                    without_offset(partition)
                 }
             });
-
             let partitions = join_all(partitions).await;
             DescribeShareGroupOffsetsResponseTopic { topic_name, topic_id, partitions }
         }
@@ -135,6 +116,31 @@ async fn describe(
 
     let topics = join_all(topics).await;
     DescribeShareGroupOffsetsResponseGroup { topics, group_id, ..Default::default() }
+}
+
+async fn describe_partition(
+    groups: &GroupCoordinator,
+    context: &RequestContext,
+    key: SharePartitionKey,
+) -> DescribeShareGroupOffsetsResponsePartition {
+    match progress(groups, context.part(), &key).await {
+        Ok((start_offset, leader_epoch, lag)) => DescribeShareGroupOffsetsResponsePartition {
+            start_offset,
+            leader_epoch,
+            lag,
+            ..without_offset(key.partition)
+        },
+        Err(code) => partition_error(key.partition, code),
+    }
+}
+
+fn without_offset(partition_index: i32) -> DescribeShareGroupOffsetsResponsePartition {
+    DescribeShareGroupOffsetsResponsePartition { partition_index, start_offset: -1, ..Default::default() }
+}
+
+fn partition_error(partition_index: i32, error_code: ErrorCode) -> DescribeShareGroupOffsetsResponsePartition {
+    let error_message = Some(Str::from(error_code.message()));
+    DescribeShareGroupOffsetsResponsePartition { error_code, error_message, ..without_offset(partition_index) }
 }
 
 /// Returns the counts of locked records and of given-up records (rejected, dead-lettered or at the delivery limit).

@@ -59,7 +59,7 @@ pub(super) async fn handle(
         let forgotten = request.forgotten_topics_data.iter();
         let forgotten: Vec<PartitionKey> =
             forgotten.flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic_id, *index))).collect();
-        match sessions.next_context((session_id, epoch), requested, &forgotten, now) {
+        match sessions.next_context(session_id, epoch, requested, &forgotten, now) {
             Ok(fetch_context) => fetch_context,
             Err(error_code) => {
                 return Some(ApiHandlerOutcome::Reply(FetchResponse { error_code, ..Default::default() }));
@@ -159,10 +159,14 @@ impl FollowerReadParams<'_> {
     fn examine_partitions(&mut self) {
         let mut found = FollowerReadResults::default();
         let noted = &mut self.noted;
-        let fetch = FetchRequestReplicaState { node: self.node, broker_epoch: self.broker_epoch, log_start_offset: -1 };
-        let times = (self.now, self.partitions.node.clock.monotonic());
-        self.fetch_context
-            .examine_partitions(|entry| examine_partition(entry, fetch, times, self.limit, noted, &mut found));
+        let replica =
+            FetchRequestReplicaState { node: self.node, broker_epoch: self.broker_epoch, log_start_offset: -1 };
+        let requested_at = self.now;
+        let now = self.partitions.node.clock.monotonic();
+
+        self.fetch_context.examine_partitions(|entry| {
+            examine_partition(entry, replica, requested_at, now, self.limit, noted, &mut found)
+        });
         self.found = found;
     }
 }
@@ -199,7 +203,8 @@ impl DelayedFetch for FollowerReadParams<'_> {
 fn examine_partition(
     entry: &FollowerSessionPartition,
     replica: FetchRequestReplicaState,
-    (requested_at, now): (Duration, Duration),
+    requested_at: Duration,
+    now: Duration,
     limit: usize,
     noted: &mut HashSet<PartitionKey, RandomState>,
     found: &mut FollowerReadResults,

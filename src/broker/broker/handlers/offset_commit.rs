@@ -34,35 +34,13 @@ pub(super) async fn handle(
     let mut topics = Vec::new();
     let mut positions: HashMap<(String, i32), (usize, usize)> = HashMap::new();
     for topic in &request.topics {
-        let (name, id, missing) = resolve(groups, topic, by_id);
-        let mut committed = TopicOffsetCommit { name: name.clone(), topic_id: id, partitions: Vec::new() };
-        let mut response_topic = OffsetCommitResponseTopic {
-            name: topic.name.clone(),
-            topic_id: topic.topic_id,
-            partitions: Vec::with_capacity(topic.partitions.len()),
-        };
-
-        for partition in &topic.partitions {
-            let index = partition.partition_index;
-            let is_known = missing.is_none() && groups.metadata.has_partition(&name, index);
-            let error_code = match (is_known, missing) {
-                (true, _) => ErrorCode::NONE,
-                (false, Some(code)) => code,
-                (false, None) => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
-            };
-
-            if is_known {
-                positions.insert((name.clone(), index), (response_topics.len(), response_topic.partitions.len()));
-                committed.partitions.push(PartitionOffsetCommit {
-                    partition: index,
-                    offset: partition.committed_offset,
-                    leader_epoch: partition.committed_leader_epoch,
-                    metadata: partition.committed_metadata.as_ref().map(Str::to_string),
-                });
+        let (committed, response_topic) = known_partitions(groups, topic, by_id);
+        for (position, partition) in response_topic.partitions.iter().enumerate() {
+            if partition.error_code.is_none() {
+                positions
+                    .insert((committed.name.clone(), partition.partition_index), (response_topics.len(), position));
             }
-            response_topic.partitions.push(OffsetCommitResponsePartition { partition_index: index, error_code });
         }
-
         response_topics.push(response_topic);
         topics.push(committed);
     }
@@ -107,6 +85,37 @@ pub(super) async fn handle(
         }
     }
     ApiHandlerOutcome::Reply(OffsetCommitResponse { topics: response_topics, ..Default::default() })
+}
+
+/// Returns the offsets of a topic's existing partitions, and a response that rejects the other partitions.
+fn known_partitions(
+    groups: &GroupCoordinator,
+    topic: &OffsetCommitRequestTopic,
+    by_id: bool,
+) -> (TopicOffsetCommit, OffsetCommitResponseTopic) {
+    let (name, topic_id, topic_error) = resolve(groups, topic, by_id);
+    let mut committed = TopicOffsetCommit { name, topic_id, partitions: Vec::new() };
+    let mut partitions = Vec::with_capacity(topic.partitions.len());
+
+    for partition in &topic.partitions {
+        let index = partition.partition_index;
+        let error_code = match topic_error {
+            Some(code) => code,
+            None if groups.metadata.has_partition(&committed.name, index) => ErrorCode::NONE,
+            None => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+        };
+
+        partitions.push(OffsetCommitResponsePartition { partition_index: index, error_code });
+        if error_code.is_none() {
+            committed.partitions.push(PartitionOffsetCommit {
+                partition: index,
+                offset: partition.committed_offset,
+                leader_epoch: partition.committed_leader_epoch,
+                metadata: partition.committed_metadata.as_ref().map(Str::to_string),
+            });
+        }
+    }
+    (committed, OffsetCommitResponseTopic { name: topic.name.clone(), topic_id: topic.topic_id, partitions })
 }
 
 /// Returns the name and id of a topic, and the error if there is no such topic.

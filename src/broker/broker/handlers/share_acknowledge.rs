@@ -52,17 +52,19 @@ pub(super) async fn handle(
         ((topic, partition.partition_index), batches)
     });
     let batches = batches.collect();
-    let results = acknowledge(shares, context, (&group_id, &member_id), request.is_renew_ack, batches).await;
+    let results = acknowledge(shares, context, &group_id, &member_id, request.is_renew_ack, batches).await;
     shares.close(&group_id, &member_id, epoch);
 
     let mut topics: BTreeMap<Uuid, Vec<PartitionData>> = BTreeMap::new();
     let mut endpoints: Vec<NodeEndpoint> = Vec::new();
-    for ShareAcknowledgeResult { partition, result } in results {
-        let mut data = PartitionData { partition_index: partition.1, ..Default::default() };
+    for ShareAcknowledgeResult { partition: (topic_id, index), result } in results {
+        let mut data = PartitionData { partition_index: index, ..Default::default() };
         if let Err(code) = result {
             data.error_code = code;
             data.error_message = Some(Str::from(code.message()));
-            if let Some((LeaderHint { leader_id, leader_epoch }, endpoint)) = leader(shares, context, partition, code) {
+            if let Some((LeaderHint { leader_id, leader_epoch }, endpoint)) =
+                leader(shares, context, topic_id, index, code)
+            {
                 data.current_leader = LeaderIdAndEpoch { leader_id, leader_epoch };
                 if let Some((host, port, rack)) = endpoint
                     && endpoints.iter().all(|known| known.node_id != leader_id)
@@ -71,7 +73,7 @@ pub(super) async fn handle(
                 }
             }
         }
-        topics.entry(partition.0).or_default().push(data);
+        topics.entry(topic_id).or_default().push(data);
     }
 
     let topic = |(topic_id, partitions)| ShareAcknowledgeTopicResponse { topic_id, partitions };

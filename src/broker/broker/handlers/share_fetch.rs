@@ -57,20 +57,21 @@ pub(super) async fn handle(
     let epoch = request.share_session_epoch;
     let changes = session_changes(&request);
     let max_wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
-    let limit = (context.connection.id, shares.max_sessions());
-    let session = match shares.sessions.fetch((&group_id, &member_id), epoch, changes, limit) {
-        Ok(session) => session,
-        Err(code) => {
-            if code == ErrorCode::SHARE_SESSION_LIMIT_REACHED {
-                shares.node.socket_clock.sleep(max_wait).await;
+    let max_sessions = shares.max_sessions();
+    let session =
+        match shares.sessions.fetch(&group_id, &member_id, epoch, changes, context.connection.id, max_sessions) {
+            Ok(session) => session,
+            Err(code) => {
+                if code == ErrorCode::SHARE_SESSION_LIMIT_REACHED {
+                    shares.node.socket_clock.sleep(max_wait).await;
+                }
+                return refuse(code, code.message());
             }
-            return refuse(code, code.message());
-        }
-    };
+        };
 
     let acknowledgements = acknowledgements(&request);
     let acknowledge =
-        shared::acknowledge(shares, context, (&group_id, &member_id), request.is_renew_ack, acknowledgements);
+        shared::acknowledge(shares, context, &group_id, &member_id, request.is_renew_ack, acknowledgements);
 
     let quota = context.limit(CONSUMER_BYTE_RATE);
     let pause = quota.as_ref().and_then(|quota| context.allow_bytes(quota, 0).err());
@@ -79,12 +80,7 @@ pub(super) async fn handle(
         member: session.member.clone(),
         epoch,
         partitions: if request.is_renew_ack || pause.is_some() { &[] } else { &session.partitions },
-        wanted: ShareAcquireLimit {
-            records: request.max_records.into(),
-            is_strict: request.share_acquire_mode == 1,
-            range: i64::from(request.batch_size).max(1),
-            dead_letter_delivery: request.dead_letter_delivery,
-        },
+        wanted: acquire_limit(&request),
         min_bytes: usize::try_from(request.min_bytes).unwrap_or(0),
         max_bytes: usize::try_from(request.max_bytes.min(shares.partitions.fetch_max_bytes())).unwrap_or(0),
         max_wait,
@@ -124,6 +120,15 @@ pub(super) async fn handle(
 
     let opened = if epoch == 0 { session.partitions.as_slice() } else { &[] };
     ApiHandlerOutcome::Reply(respond(shares, context, &group_id, opened, deliveries, acknowledged))
+}
+
+fn acquire_limit(request: &ShareFetchRequest) -> ShareAcquireLimit {
+    ShareAcquireLimit {
+        records: request.max_records.into(),
+        is_strict: request.share_acquire_mode == 1,
+        range: i64::from(request.batch_size).max(1),
+        dead_letter_delivery: request.dead_letter_delivery,
+    }
 }
 
 /// Returns the partitions that a request adds to its session and removes from it.
@@ -181,7 +186,7 @@ fn respond(
     let mut endpoints: Vec<NodeEndpoint> = Vec::new();
 
     let mut leader_hint = |(topic, index): (Uuid, i32), code| {
-        let (leader, endpoint) = shared::leader(shares, context, (topic, index), code)?;
+        let (leader, endpoint) = shared::leader(shares, context, topic, index, code)?;
         if let Some((host, port, rack)) = endpoint
             && endpoints.iter().all(|known| known.node_id != leader.leader_id)
         {

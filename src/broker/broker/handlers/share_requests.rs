@@ -60,7 +60,8 @@ pub(super) fn may_read(shares: &SharePartitionManager, context: &RequestContext,
 pub(super) async fn acknowledge(
     shares: &Arc<SharePartitionManager>,
     context: &RequestContext,
-    (group_id, member_id): (&str, &str),
+    group_id: &str,
+    member_id: &str,
     may_renew: bool,
     partitions: Vec<((Uuid, i32), AcknowledgedRanges)>,
 ) -> Vec<ShareAcknowledgeResult> {
@@ -107,7 +108,8 @@ type ShareLeaderEndpoint = (Str, i32, Option<Str>);
 pub(super) fn leader(
     shares: &SharePartitionManager,
     context: &RequestContext,
-    (topic, index): (Uuid, i32),
+    topic: Uuid,
+    index: i32,
     code: ErrorCode,
 ) -> Option<(LeaderHint, Option<ShareLeaderEndpoint>)> {
     if ![ErrorCode::NOT_LEADER_OR_FOLLOWER, ErrorCode::FENCED_LEADER_EPOCH].contains(&code) {

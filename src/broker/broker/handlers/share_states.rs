@@ -17,7 +17,8 @@ macro_rules! each_partition {
                 let answer: Result<PartitionResult, strandline_protocol::ErrorCode> = async { $answer }.await;
                 let mut result = answer.unwrap_or_else(|error_code| {
                     let mut failed = PartitionResult::default();
-                    (failed.error_code, failed.error_message) = (error_code, Some(error_code.message().into()));
+                    failed.error_code = error_code;
+                    failed.error_message = Some(error_code.message().into());
                     failed
                 });
                 result.partition = partition;

@@ -36,9 +36,10 @@ pub(crate) use controllers::collect_controller_health;
 use problems::{ClusterMembershipStatus, HealthCheckContext, HealthProblemCause};
 use strays::StrayDirectories;
 
-/// The number of checks between listings of the log directory: without stray directories, and with strays that an
-/// operator may remove.
-const CHECKS_PER_LISTING: (u32, u32) = (60, 3);
+/// The number of checks between listings of the log directory.
+const CHECKS_PER_LISTING: u32 = 60;
+/// The same, while there are stray directories that an operator may remove.
+const CHECKS_PER_LISTING_WITH_STRAYS: u32 = 3;
 /// The lower bound for [`max_age`]. It leaves time for an election.
 const MAX_AGE_FLOOR: Duration = Duration::from_secs(3);
 
@@ -114,14 +115,14 @@ impl HealthMonitor {
 
     /// Returns the node's current status and problems.
     pub(crate) fn current(&self) -> NodeHealth {
-        let LocalPartitions { node, metadata, room, replicas, .. } = &*self.partitions;
+        let LocalPartitions { node, metadata, disk_space, replicas, .. } = &*self.partitions;
         let contact = metadata.controller.contact();
         let max_age = max_age(&node.values());
         let leadership = metadata.controller.leader().borrow().clone();
         let controller = if leadership.is_us { Some(node.id) } else { leadership.leader.map(|leader| leader.id) };
 
         let disk_hangs = *node.disk_hangs.borrow() || disk::has_hung_write(node, replicas);
-        let space = room.last_measured().filter(|_| !disk_hangs);
+        let space = disk_space.last_measured().filter(|_| !disk_hangs);
 
         let CertificateHealthState { presented, refusals, .. } = self.certificates.lock().clone();
         let expiries = presented.iter().filter_map(|(listener, presented)| {
@@ -165,7 +166,7 @@ impl HealthMonitor {
             standing: self.membership_status(controller.is_some()),
             is_controller_only: self.is_controller_only(),
             max_age_ms: millis(max_age),
-            is_full: room.was_full(),
+            is_full: disk_space.was_full(),
             damaged: replicas.damaged().iter().map(|replica| self.describe_damage(replica)).collect(),
             lost: lost_logs,
             record_losses: replicas.record_losses(),
@@ -252,7 +253,7 @@ impl HealthMonitor {
 
         while node.next_tick().await.is_some() {
             let has_strays = !self.strays.lock().is_empty();
-            let listing_interval = if has_strays { CHECKS_PER_LISTING.1 } else { CHECKS_PER_LISTING.0 };
+            let listing_interval = if has_strays { CHECKS_PER_LISTING_WITH_STRAYS } else { CHECKS_PER_LISTING };
             ticks_since_listing = (ticks_since_listing + 1) % listing_interval;
             if ticks_since_listing == 0 {
                 self.count_strays().await;

@@ -30,7 +30,7 @@ pub struct LocalPartitions {
     pub(super) metadata: Arc<ClusterMetadata>,
     pub(super) replicas: Arc<ReplicaManager>,
     /// The log directory's free space.
-    pub(super) room: Arc<DiskSpace>,
+    pub(super) disk_space: Arc<DiskSpace>,
     /// The remote segments, if tiered storage is enabled (`remote.log.storage.system.enable`).
     pub(super) remote_segments: Option<Arc<RemoteSegments>>,
     /// The record of what this broker has seen in the object store, if one is configured (`object.store.url`).

@@ -69,7 +69,7 @@ pub(crate) fn start(
 
     let cluster = metadata.clone();
     let shortage = move |id: &TopicPartition| cluster.read(|image| plan::shortage(image, &id.topic, id.partition));
-    replicas.enable_disk_checks(partitions.room.clone(), Box::new(shortage));
+    replicas.enable_disk_checks(partitions.disk_space.clone(), Box::new(shortage));
     let metadata = metadata.clone();
     replicas.set_eligibility(Arc::new(move |id, epoch| is_active(&metadata, id, epoch)));
 

@@ -27,8 +27,10 @@ use super::SharePartitionManager;
 use super::leader::SharePartitionLeader;
 use crate::tiered::RemoteFetch;
 
-/// The initial and maximum backoff between attempts.
-const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
+/// The backoff before the first retry.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
+/// The backoff doubles up to this limit.
+const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// The maximum number of dead letters in one batch.
 const MAX_BATCH_RECORDS: Offset = 500;
 /// The size at which a batch is considered full.
@@ -59,7 +61,7 @@ impl SharePartitionManager {
     /// Writes dead letters for a range of records. Retries until they are replicated or the group no longer has a
     /// dead-letter topic.
     pub(super) async fn write_dead_letters(&self, leader: &SharePartitionLeader, letters: DeadLetterRange) {
-        let (mut backoff, max_backoff) = RETRY_BACKOFF;
+        let mut backoff = INITIAL_BACKOFF;
         let mut next = letters.first;
         let mut logged_error = None;
         // The current batch size limit, and whether the next dead letter is too large with its key and value.
@@ -87,7 +89,7 @@ impl SharePartitionManager {
                     next = batch_end;
                     batch_limit = MAX_BATCH_RECORDS.min(2 * batch_limit);
                     is_too_large = false;
-                    backoff = RETRY_BACKOFF.0;
+                    backoff = INITIAL_BACKOFF;
                     continue;
                 }
                 // Only the topic's leader knows whether the batch is too large, because it may compress the batch.
@@ -114,7 +116,7 @@ impl SharePartitionManager {
             }
 
             self.node.clock.sleep(backoff).await;
-            backoff = (2 * backoff).min(max_backoff);
+            backoff = (2 * backoff).min(MAX_BACKOFF);
         }
     }
 

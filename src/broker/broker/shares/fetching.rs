@@ -146,7 +146,7 @@ impl SharePartitionManager {
                     None => Ok(None),
                 };
 
-                match remote.and_then(|remote| leader.acquire(&fetch.member, limit, (min_bytes, bytes_left), remote)) {
+                match remote.and_then(|remote| leader.acquire(&fetch.member, limit, min_bytes, bytes_left, remote)) {
                     Ok(None) => {}
                     Ok(Some(acquired)) => {
                         records_left -= acquired.ranges.iter().map(|range| range.last - range.first + 1).sum::<i64>();

@@ -213,7 +213,8 @@ impl SharePartitionLeader {
         self: &Arc<Self>,
         member: &MemberId,
         limit: ShareAcquireLimit,
-        (min_bytes, max_bytes): (usize, usize),
+        min_bytes: usize,
+        max_bytes: usize,
         remote: Option<RemoteRecordReader>,
     ) -> Result<Option<AcquiredBatches>, ErrorCode> {
         self.partition.check_leader().map_err(|error| error.code())?;

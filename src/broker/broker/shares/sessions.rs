@@ -61,10 +61,12 @@ impl ShareSessions {
     /// INVALID_REQUEST, or a session error after which the client opens a new session.
     pub(crate) fn fetch(
         &self,
-        (group_id, member_id): (&str, &str),
+        group_id: &str,
+        member_id: &str,
         epoch: i32,
         changes: ShareSessionChanges,
-        (connection, max_sessions): (u64, usize),
+        connection: u64,
+        max_sessions: usize,
     ) -> Result<ShareFetchContext, ErrorCode> {
         let mut sessions = self.sessions.lock();
         if epoch == 0 {
@@ -219,8 +221,7 @@ mod tests {
     #[test]
     fn fetches_and_acknowledgements_share_one_epoch_counter() {
         let sessions = ShareSessions::default();
-        let fetch =
-            |epoch, changes| sessions.fetch(("g", "a"), epoch, changes, (7, 2)).map(|accepted| accepted.partitions);
+        let fetch = |epoch, changes| sessions.fetch("g", "a", epoch, changes, 7, 2).map(|accepted| accepted.partitions);
         assert_eq!(fetch(1, ShareSessionChanges::default()), Err(ErrorCode::SHARE_SESSION_NOT_FOUND));
         assert_eq!(fetch(0, added(&[0, 1])), Ok(vec![(TOPIC, 0), (TOPIC, 1)]));
         assert_eq!(sessions.acknowledge("g", "a", 1), Ok(()));
@@ -238,7 +239,7 @@ mod tests {
     #[test]
     fn closing_connection_ends_session_and_frees_its_slot() {
         let sessions = ShareSessions::default();
-        let open = |member, connection| sessions.fetch(("g", member), 0, added(&[0]), (connection, 2)).map(drop);
+        let open = |member, connection| sessions.fetch("g", member, 0, added(&[0]), connection, 2).map(drop);
         assert_eq!((open("a", 7), open("b", 8), open("a", 7)), (Ok(()), Ok(()), Ok(())));
         assert_eq!(open("c", 9), Err(ErrorCode::SHARE_SESSION_LIMIT_REACHED));
         assert_eq!(sessions.end_for_connection(7), [("g".to_owned(), MemberId::from("a"))]);
@@ -256,7 +257,7 @@ mod tests {
                 scope.spawn(move || {
                     for number in 0..10 {
                         let member = format!("{connection}-{number}");
-                        let result = sessions.fetch(("g", member.as_str()), 0, added(&[0]), (connection, 8));
+                        let result = sessions.fetch("g", member.as_str(), 0, added(&[0]), connection, 8);
                         assert!(result.err().is_none_or(|code| code == ErrorCode::SHARE_SESSION_LIMIT_REACHED));
                     }
                 });

@@ -62,9 +62,12 @@ fn paused_writer_is_fenced_even_after_successors_collect_garbage() {
 fn claim_with_lost_response_uses_only_one_epoch() {
     let site = Fixture::new();
     let mut is_first = true;
-    site.faulty.set(move |request, _| match request == "put" && std::mem::take(&mut is_first) {
-        true => InjectedStoreFault::AnswerLost,
-        false => InjectedStoreFault::Works,
+    site.faulty.set(move |request, _| {
+        if request == "put" && std::mem::take(&mut is_first) {
+            InjectedStoreFault::AnswerLost
+        } else {
+            InjectedStoreFault::Works
+        }
     });
     site.open();
     assert_eq!(site.names("writers"), ["writers/0000000001"]);

@@ -33,7 +33,9 @@ impl PendingTxnOffsets {
     pub(crate) fn add(
         &mut self,
         producer_id: ProducerId,
-        (group_id, topic, partition): (&str, &str, i32),
+        group_id: &str,
+        topic: &str,
+        partition: i32,
         offset: CommittedOffset,
     ) {
         let offsets = self.producers.entry(producer_id).or_default();

@@ -29,7 +29,9 @@ impl LastReplicatedOffsetCommits {
     /// saved.
     pub(crate) fn keep(
         &mut self,
-        (group_id, topic, partition): (&str, &str, i32),
+        group_id: &str,
+        topic: &str,
+        partition: i32,
         offset: Option<&CommittedOffset>,
         changed_by: CoordinatorWriteId,
     ) {
@@ -41,7 +43,9 @@ impl LastReplicatedOffsetCommits {
     /// Records that the write `changed_by` has reached all in-sync replicas.
     pub(crate) fn advance(
         &mut self,
-        (group_id, topic, partition): (&str, &str, i32),
+        group_id: &str,
+        topic: &str,
+        partition: i32,
         offset: Option<&CommittedOffset>,
         changed_by: CoordinatorWriteId,
     ) {

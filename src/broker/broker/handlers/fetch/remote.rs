@@ -11,9 +11,6 @@ use super::{ConsumerFetch, aborted, refuse};
 use crate::fetching::long_poll;
 use crate::tiered::{RemoteFetch, RemoteRecords, WAIT_WITH_OTHERS};
 
-/// A partition's index in the fetch, and the result of its remote read.
-type RemoteReadResult = (usize, Result<RemoteRecords, ErrorCode>);
-
 /// Adds records from the object store to a fetch.
 pub(super) async fn read(fetch: &mut ConsumerFetch<'_>) {
     let partitions = fetch.read_params.partitions;
@@ -37,7 +34,7 @@ pub(super) async fn read(fetch: &mut ConsumerFetch<'_>) {
         tokio::select! {
             biased;
             found = reads.next() => match found {
-                Some(found) => add(fetch, found),
+                Some((index, found)) => add(fetch, index, found),
                 None => return,
             },
             () = &mut grace_period => break,
@@ -57,12 +54,12 @@ pub(super) async fn read(fetch: &mut ConsumerFetch<'_>) {
         found = reads.next() => found,
         () = long_poll::wait(partitions, fetch, 1, i32::MAX) => None,
     };
-    if let Some(found) = found {
-        add(fetch, found);
+    if let Some((index, found)) = found {
+        add(fetch, index, found);
     }
 }
 
-fn add(fetch: &mut ConsumerFetch<'_>, (index, found): RemoteReadResult) {
+fn add(fetch: &mut ConsumerFetch<'_>, index: usize, found: Result<RemoteRecords, ErrorCode>) {
     let data = &mut fetch.read.partitions[index];
     match found {
         Ok(found) => {

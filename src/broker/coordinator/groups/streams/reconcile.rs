@@ -39,15 +39,17 @@ fn towards_target(
     let no_tasks = StreamsTaskAssignment::default();
     let target = group.target.get(member_id).map_or(&no_tasks, |target| &**target);
 
+    let active = held.active.iter().map(|(task, epoch)| (task.clone(), *epoch));
+    let (kept_active, revoked_active) = active.partition(|(task, _)| target.active.contains(task));
     let is_kept = |task: &&StreamsTaskId| target.standby.contains(*task) || target.active.contains(*task);
     let mut assigned = OwnedStreamsTasks {
-        active: held.active.iter().filter(|(task, _)| target.active.contains(*task)).map(copied).collect(),
+        active: kept_active,
         // Keep a standby task that is due for promotion until the active task is released.
         standby: held.standby.iter().filter(is_kept).cloned().collect(),
         warmup: held.warmup.iter().filter(|task| target.warmup.contains(*task)).cloned().collect(),
     };
     let revoked = OwnedStreamsTasks {
-        active: held.active.iter().filter(|(task, _)| !target.active.contains(*task)).map(copied).collect(),
+        active: revoked_active,
         standby: held.standby.iter().filter(|task| !is_kept(task)).cloned().collect(),
         warmup: held.warmup.iter().filter(|task| !target.warmup.contains(*task)).cloned().collect(),
     };
@@ -105,10 +107,6 @@ fn towards_target(
         assigned,
         revoked: OwnedStreamsTasks::default(),
     }
-}
-
-fn copied((task, epoch): (&StreamsTaskId, &i32)) -> (StreamsTaskId, i32) {
-    (task.clone(), *epoch)
 }
 
 #[cfg(test)]
