@@ -249,6 +249,7 @@ impl ActiveController {
         if !values.get(key::AUTO_LEADER_REBALANCE_ENABLE) {
             return;
         }
+
         let seconds = values.get(key::LEADER_IMBALANCE_CHECK_INTERVAL_SECONDS);
         let interval = Duration::from_secs(u64::try_from(seconds).unwrap_or(u64::MAX));
         loop {

@@ -110,10 +110,11 @@ impl DiskLatencyProbe {
                 () = node.socket_clock.sleep(PROBE_INTERVAL) => {}
                 () = node.shutdown.begun() => return,
             }
+
             // Skip the probe under load: a sync flushes the drive's cache, which blocks appends for up to a second at
             // 150 MB/s.
-            let is_working = self.fs.progress() != progress;
-            if !is_working && metadata.read(|image| image.live_brokers().any(|broker| broker.id != node.id)) {
+            let is_busy = self.fs.progress() != progress;
+            if !is_busy && metadata.read(|image| image.live_brokers().any(|broker| broker.id != node.id)) {
                 self.probe().await;
             }
         }
@@ -129,6 +130,7 @@ impl DiskLatencyProbe {
             file.write_at(0, &mut [IoSlice::new(b"\n")])?;
             file.sync()
         };
+
         // An error still shows that the disk responds, so ignore it. Record writes determine whether the disk has
         // failed.
         let _ = self.partitions.node.shutdown.blocking(move || replicas.time_write(write)).await;

@@ -241,11 +241,12 @@ impl BrokerLifecycle {
     async fn until_unfenced(&self) -> Result<(), ApiError> {
         let id = self.node.id;
         let first_heartbeat_at = self.node.socket_clock.monotonic() + METADATA_WAIT.min(self.session_timeout() / 4);
+
         // Track the controller's last response, which is newer than this node's image.
         let mut is_fenced = false;
         loop {
-            let known = self.metadata.read(|image| image.broker(id).map(|broker| (broker.epoch, broker.fenced)));
-            match known.filter(|(epoch, _)| *epoch == self.node.epoch()) {
+            let registration = self.metadata.read(|image| image.broker(id).map(|broker| (broker.epoch, broker.fenced)));
+            match registration.filter(|(epoch, _)| *epoch == self.node.epoch()) {
                 Some((_, false)) if !is_fenced => return Ok(()),
                 None if self.node.socket_clock.monotonic() < first_heartbeat_at => {}
                 _ => is_fenced = self.heartbeat().await?.is_fenced,
@@ -387,11 +388,14 @@ impl BrokerLifecycle {
         let now = self.node.socket_clock.monotonic();
         let write = self.metadata.controller.awaited_write();
         let has_others = self.metadata.read(|image| image.live_brokers().any(|broker| broker.id != self.node.id));
+
         let mut awaited = self.awaited_write.lock();
         *awaited = write.map(|write| awaited.filter(|(known, _)| *known == write).unwrap_or((write, now)));
+
         let is_late = |since: Duration| now.saturating_sub(since) >= STALL_THRESHOLD;
         let hangs = awaited.is_some_and(|(_, since)| is_late(since)) && !self.metadata.is_active_controller()
             || has_others && disk::has_hung_write(&self.node, &self.replicas);
+
         let has_changed = self.node.disk_hangs.send_if_modified(|hung| std::mem::replace(hung, hangs) != hangs);
         if has_changed && hangs {
             let seconds = STALL_THRESHOLD.as_secs();

@@ -239,9 +239,11 @@ impl MetadataPublisher {
             let state = image.topic_config(name, topic::MIRROR_STATE.name());
             state.is_some_and(|state| state != strandline_config::mirror::MIRRORING)
         };
+
         let mut open = self.partitions.replicas.all_open();
         self.metadata.read(|image| open.retain(|partition| has_left(image, &partition.id().topic)));
         open.retain(|partition| partition.mirror_refusal().is_some());
+
         let topics: BTreeSet<&str> = open.iter().map(|partition| partition.id().topic.as_str()).collect();
         for name in topics {
             self.configs_changed(ResourceType::Topic, name).await;
@@ -317,13 +319,17 @@ impl MetadataPublisher {
     /// Cleans up after deleted topics. Requests see the image before this task does, so they may have opened partitions
     /// that are not in `known`.
     async fn topics_removed(&self, removed: BTreeSet<Uuid>, known: &mut AppliedTopicMetadata) {
-        let mut gone: AppliedTopicMetadata = removed.iter().filter_map(|id| known.remove_entry(id)).collect();
-        for open in self.partitions.replicas.all_open().iter().filter(|open| removed.contains(&open.topic_id())) {
-            let (_, count) = gone.entry(open.topic_id()).or_insert_with(|| (open.id().topic.clone(), 0));
-            *count = (*count).max(usize::try_from(open.id().partition + 1).unwrap_or(0));
+        let mut removed_topics: AppliedTopicMetadata = removed.iter().filter_map(|id| known.remove_entry(id)).collect();
+        for partition in
+            self.partitions.replicas.all_open().iter().filter(|partition| removed.contains(&partition.topic_id()))
+        {
+            let (_, count) =
+                removed_topics.entry(partition.topic_id()).or_insert_with(|| (partition.id().topic.clone(), 0));
+            *count = (*count).max(usize::try_from(partition.id().partition + 1).unwrap_or(0));
         }
-        if !gone.is_empty() {
-            self.remove_topics(gone).await;
+
+        if !removed_topics.is_empty() {
+            self.remove_topics(removed_topics).await;
         }
     }
 

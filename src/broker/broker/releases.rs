@@ -144,6 +144,7 @@ impl KafkaRelease {
             api.max_version = api.max_version.min(highest.unwrap_or(-1));
             api.min_version <= api.max_version
         });
+
         // Clients select the transaction protocol by feature level, and the newer protocol needs the API versions of
         // 4.0.
         if self < KafkaRelease(4, 0) {

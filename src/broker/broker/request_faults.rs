@@ -203,6 +203,7 @@ impl RequestFaults {
         if !self.is_any() {
             return None;
         }
+
         let mut taken = None;
         self.change(|faults| {
             let mut due = faults.iter_mut().filter(|fault| fault.topic.is_none() && fault.is_due(api, client_id));

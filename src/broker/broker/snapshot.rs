@@ -134,6 +134,7 @@ impl Broker {
             let spec =
                 |id: &TopicPartition| partitions.metadata.read(|image| partitions.spec(image, &id.topic, id.partition));
             partitions.replicas.open_stored(spec);
+
             for partition in partitions.replicas.all_open().into_iter().filter(|partition| partition.is_leader()) {
                 if let Err(error) = close_large_segment(&partition, now) {
                     tracing::warn!(partition = %partition.id(), %error, "could not close a segment before a copy");

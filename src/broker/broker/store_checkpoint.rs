@@ -132,11 +132,13 @@ impl ObjectStoreCheckpoint {
         // Look up the known number first, because a number recorded during the read may be higher than the result.
         let known = self.seen.lock().directories.get(directory).map(|known| known.number);
         let found = read.await?;
+
         let number = found.as_ref().map(|(number, _)| *number);
         known.map_or(Ok(()), |known| self.compare(directory, known, number))?;
         if number.is_none() || !self.is_confirmed.load(Ordering::Relaxed) {
             self.confirm_besides(Some(directory)).await?;
         }
+
         number.into_iter().for_each(|number| self.note(topic_id, directory, number));
         Ok(found)
     }

@@ -287,6 +287,7 @@ impl ObjectStoreFs {
             // In a forked child, the runtime's threads and the cache directory belong to the parent process.
             return std::mem::forget(runtime);
         }
+
         self.shared.end(Err(BucketErrorKind::Closed));
         let tasks = self.shared.tasks.clone();
         // Abort the tasks before dropping the runtime. A task that is blocked in place would otherwise resume without
@@ -295,6 +296,7 @@ impl ObjectStoreFs {
         if let Err(error) = self.shared.tasks.supervisor().spawn_thread("bucket-stop", abort) {
             tracing::warn!(%error, "could not start the thread that cancels object store requests");
         }
+
         in_place(|| self.shared.cache.remove());
     }
 }
@@ -363,6 +365,7 @@ impl ObjectStoreFsState {
                 }
                 if files.bytes_in_round > 0 { files.rounds } else { files.need_round(self.clock.monotonic()) }
             };
+
             let shared = self.clone();
             self.wait(async move { shared.until(|progress| progress.confirmed >= round).await })??;
         }
@@ -376,6 +379,7 @@ impl ObjectStoreFsState {
                 self.url
             )));
         }
+
         let (sender, receiver) = std::sync::mpsc::sync_channel(1);
         let entered = self.runtime.enter();
         self.tasks.spawn(async move { drop(sender.send(work.await)) });
@@ -392,6 +396,7 @@ impl ObjectStoreFsState {
             store.log_in().await.map_err(|error| BucketErrorKind::Failed(error.to_string()))?;
             step.await
         };
+
         let cancel = self.cancel.clone();
         let outcome = self.wait(async move { cancel.unless_begun(step).await });
         outcome.ok().flatten().unwrap_or(Err(BucketErrorKind::Closed)).map_err(|cause| self.error(cause))

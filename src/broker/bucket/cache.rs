@@ -86,6 +86,7 @@ impl CacheDirectory {
             }
             _ => {}
         }
+
         if let Some(tidying) = self.tidying.lock().take() {
             let _ = tidying.join();
         }
@@ -104,6 +105,7 @@ fn abandoned_dirs(fs: &dyn FileSystem, parent: &Path) -> io::Result<Vec<PathBuf>
         let was_locked = fs.stat(&lock).is_ok_and(|stat| stat.is_some_and(|stat| stat.len > 0));
         was_locked && matches!(fs.lock_holder(&lock), Ok(None))
     };
+
     let caches = fs.list(parent)?.into_iter().filter(|entry| entry.is_dir && is_cache_name(&entry.name));
     Ok(caches.map(|entry| parent.join(entry.name)).filter(is_abandoned).collect())
 }

@@ -88,6 +88,7 @@ impl DiskCacheFile {
         let source = other.file()?.clone();
         let target = self.file()?.clone();
         let end = other.start + other.len;
+
         for position in (self.start.max(other.start)..end).step_by(COPY_BUFFER_BYTES as usize) {
             let mut buffer = vec![0; COPY_BUFFER_BYTES.min(end - position) as usize];
             if source.read_at(position - other.start, &mut buffer)? < buffer.len() {
@@ -95,6 +96,7 @@ impl DiskCacheFile {
             }
             target.write_at(position - self.start, &mut [IoSlice::new(&buffer)])?;
         }
+
         self.set_end(end);
         Ok(())
     }

@@ -162,6 +162,7 @@ impl DataDirInodeTable {
         self.grown.remove(&inode.id());
         inode.id.store(self.next_id(), Relaxed);
         inode.stored_len.store(0, Relaxed);
+
         let is_same_inode =
             |node: &DataDirEntry| matches!(node, DataDirEntry::File(other) if Arc::ptr_eq(other, inode));
         if let Some(name) = self.names.iter().find(|(_, node)| is_same_inode(node)).map(|(name, _)| name.clone()) {

@@ -63,9 +63,11 @@ pub(crate) fn encode(name: JournalObjectName, is_closed: bool, changes: &[DataDi
     out.put_u64(name.epoch);
     out.put_u64(name.number);
     out.put_u8(is_closed.into());
+
     for change in changes {
         put_change(&mut out, change);
     }
+
     let crc = crc32c::crc32c(&out);
     out.put_u32(crc);
     out.into()
@@ -119,6 +121,7 @@ pub(crate) fn decode(name: JournalObjectName, mut bytes: Bytes) -> Result<Manife
     if crc32c::crc32c(body) != u32::from_be_bytes(*crc) {
         return Err(BucketErrorKind::Damaged(format!("{object} failed its CRC check")));
     }
+
     bytes.truncate(body.len());
     bytes.advance(MAGIC.len());
     match bytes.try_get_u16() {
@@ -142,6 +145,7 @@ fn get_content(name: JournalObjectName, mut bytes: Bytes) -> Result<ManifestJour
         return Err(BucketFormatError);
     }
     let is_closed = bytes.try_get_u8()? == 1;
+
     let mut changes = Vec::new();
     while bytes.has_remaining() {
         changes.push(get_change(&mut bytes)?);

@@ -183,6 +183,7 @@ impl FileSystem for ObjectStoreFs {
         if let Some(DataDirEntry::Directory) = files.get(&name) {
             return Err(io::ErrorKind::IsADirectory.into());
         }
+
         let removed = files.remove(&name, self.shared.clock.monotonic());
         drop(files);
         removed.map(drop).ok_or(io::ErrorKind::NotFound.into())
@@ -202,6 +203,7 @@ impl FileSystem for ObjectStoreFs {
         if self.name(dir).is_none() {
             return self.local().volume(dir);
         }
+
         // The broker measures its space every second and between large writes. Evicting here also makes room when no
         // round runs, for example because another program fills the disk.
         self.shared.evict();

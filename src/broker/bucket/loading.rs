@@ -31,10 +31,11 @@ impl ObjectStoreFsState {
         if !inode.was_used.swap(true, Relaxed) && inode.stored_len.load(Relaxed) > 0 {
             self.read_ahead(name);
         }
-        let done = self.load(inode, name, from, &mut slot).and_then(work);
+
+        let result = self.load(inode, name, from, &mut slot).and_then(work);
         drop(slot);
         inode.close_if_unused();
-        done.map_err(|error| self.cache_error(error))
+        result.map_err(|error| self.cache_error(error))
     }
 
     /// Returns the local copy in the file's locked `slot`, first extending it back to position `from` if necessary.

@@ -50,6 +50,7 @@ impl ObjectName {
         let (epoch, number) = name.split_once('-').unwrap_or((name, "0"));
         let epoch = epoch.parse().ok()?;
         let number = number.parse().ok()?;
+
         let object = match prefix {
             JOURNAL => ObjectName::Journal(JournalObjectName { epoch, number, is_checkpoint: suffix == "checkpoint" }),
             CHUNKS => ObjectName::Chunk(ChunkObjectName { epoch, number }),

@@ -179,12 +179,14 @@ pub(crate) struct RecoveredManifest {
 async fn load(objects: &dyn ObjectStoreOperations) -> Result<Option<RecoveredManifest>, BucketErrorKind> {
     let chain = newest_chain(objects.list(JOURNAL).await?)?;
     let Some(epoch) = chain.first().map(|(name, _)| name.epoch) else { return Ok(None) };
+
     let read = |(name, len): (JournalObjectName, u64)| async move {
         let bytes = objects.get(ObjectName::Journal(name), len).await?;
         let content = format::decode(name, bytes.ok_or_else(|| missing(ObjectName::Journal(name)))?)?;
         Ok::<_, BucketErrorKind>((name, content))
     };
     let mut contents = stream::iter(chain).map(read).buffered(CONCURRENT_READS);
+
     let mut loaded = RecoveredManifest { epoch, ..RecoveredManifest::default() };
     while let Some((name, content)) = contents.try_next().await? {
         loaded.table.apply(&content.changes, name.is_checkpoint);

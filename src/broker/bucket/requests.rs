@@ -229,6 +229,7 @@ impl RetryingStoreClient {
                 }
             },
         }
+
         while transfer.is_some_and(|transfer| self.clock.monotonic() < transfer.deadline(started)) {
             self.clock.sleep(RECHECK).await;
         }
@@ -306,6 +307,7 @@ impl ObjectStoreOperations for RetryingStoreClient {
             let count = AtomicUsize::new(0);
             let list = || self.listing(&path, &count).try_collect::<Vec<_>>();
             let listed = self.with_retries(AttemptLimit::Listing(&count), list).await?;
+
             Ok(listed
                 .iter()
                 .filter_map(|object| Some((ObjectName::parse(&self.name(&object.location))?, object.size)))

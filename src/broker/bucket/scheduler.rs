@@ -46,6 +46,7 @@ impl PendingUploadChanges {
         let reaches = |limit| self.bytes < limit && self.bytes + bytes >= limit;
         let becomes_large = reaches(LARGE);
         let is_refilled = reaches(self.expected_bytes);
+
         self.changed = Some((self.changed.map_or(now, |(first, _)| first), now));
         self.bytes += bytes;
         if becomes_large {

@@ -67,12 +67,14 @@ impl DataDirManifest {
             DataDirManifestEdit::Bytes(..) | DataDirManifestEdit::Chunk(..) => None,
         });
         let removed = self.removed_by(names);
+
         for change in changes {
             self.apply_one(change);
         }
         if is_checkpoint {
             self.files.values_mut().for_each(|file| file.has_grown = false);
         }
+
         let removed = removed.iter().filter_map(|id| self.files.remove(id));
         removed.flat_map(|file| file.chunks).map(|chunk| chunk.name).collect()
     }

@@ -84,6 +84,7 @@ impl InFlightTransfer<'_> {
         if has_succeeded {
             state.last_completion = now;
         }
+
         // A small transfer is not a useful measure of bandwidth.
         let is_large = self.len >= state.window / u64::from(PERMITS);
         if now - began > SLOW {

@@ -301,6 +301,7 @@ impl GroupCoordinatorShard {
             step.reply(token, SyncGroupReply::error(error));
             return step;
         }
+
         match self.sync_consumer(&request, image, now) {
             Some(reply) => step.reply(token, reply),
             None => self.with_group(&group_id, now, &mut step, |group, cx| sync::sync(group, cx, token, request)),
@@ -333,6 +334,7 @@ impl GroupCoordinatorShard {
         if self.consumer_group(&request.group_id).is_some() {
             return self.leave_consumers(token, request, now);
         }
+
         let mut step = GroupCoordinatorResult::default();
         let group_id = request.group_id.clone();
         match self.missing(&group_id) {
@@ -368,12 +370,14 @@ impl GroupCoordinatorShard {
             step.reply(token, CommitOffsetsReply::error(&request.topics, error));
             return step;
         }
+
         // A commit also counts as a heartbeat.
         self.with_group(&request.group_id, now, &mut step, |group, cx| {
             if matches!(group.state(), ClassicGroupState::Stable | ClassicGroupState::PreparingRebalance) {
                 cx.expect_heartbeat(group, &request.member_id);
             }
         });
+
         let (reply, records) = offsets::commit(request, now, self.config.offset_metadata_max);
         self.apply_when_written(&mut step, token, reply, records);
         step

@@ -110,6 +110,7 @@ impl ObjectStoreRequestPipeline {
         let Some(entry) = self.entries.get_mut(index) else { return };
         let InFlightRequest::Working(work) = &mut entry.slot else { return };
         let overlap = work.overlap;
+
         // Bypass tokio's task budget. A request that exhausted it would not queue for the lock, and a later request
         // could overtake it.
         let polled = pin!(unconstrained(work.reply.as_mut())).poll(&mut Context::from_waker(&entry.waker));

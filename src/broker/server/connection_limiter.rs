@@ -91,6 +91,7 @@ impl ConnectionLimiter {
         if excess == 0 {
             return;
         }
+
         let mut members: Vec<&Arc<TrackedConnection>> = connections.members.values().collect();
         members.sort_unstable_by_key(|member| member.active_at.load(Ordering::Relaxed));
         members[..excess].iter().for_each(|member| member.must_close.notify_one());

@@ -150,6 +150,7 @@ impl AccessControl {
         if !self.has_quotas() {
             return None;
         }
+
         let principal = connection.principal();
         let burst = if key == CONTROLLER_MUTATION_RATE { self.bursts.mutations } else { self.bursts.traffic };
         self.metadata.read(|image| {

@@ -34,10 +34,11 @@ impl AccessControl {
         if rate == i32::MAX {
             return Duration::ZERO;
         }
+
         let rate = f64::from(rate);
         let now = self.node.socket_clock.monotonic();
-        let mut all = self.connection_quotas.all.lock();
-        let bucket = all.get_or_insert_with(|| TokenBucket::new(rate, self.bursts.traffic, now));
+        let mut shared_bucket = self.connection_quotas.all.lock();
+        let bucket = shared_bucket.get_or_insert_with(|| TokenBucket::new(rate, self.bursts.traffic, now));
         bucket.set_rate(rate, now);
         bucket.spend(1.0, now).min(MAX_CONNECTION_DELAY)
     }

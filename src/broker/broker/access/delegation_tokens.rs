@@ -63,6 +63,7 @@ impl ClusterMetadata {
             Ok(rules) => rules,
             Err(refusal) => return Ok(Err(refusal)),
         };
+
         let (token, records) = plan::create_token(&rules, new_token, self.node.clock.now());
         let hmac = rules.key.hmac(&token.id);
         let written = self.change_for_client(move |_| Ok(((), records)), false).await?;

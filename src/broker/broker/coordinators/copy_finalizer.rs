@@ -206,13 +206,16 @@ pub fn settle(
     now: Timestamp,
 ) -> Result<SnapshotRecoveryReport, SnapshotRecoveryError> {
     let mut recovery = ClusterSnapshotRecovery::new(fs, copy.root, copy.image, now);
+
     // Transactions go first, because they may commit group offsets.
     recovery.settle_all::<TxnCoordinatorShard>(&TRANSACTIONS, values, |copy, call| Ok(Some(copy.answer(call)?)))?;
     for partition in copy.unchecked {
         recovery.end_orphaned_transactions(partition, copy.as_of)?;
     }
+
     recovery.limit_offsets(copy, values)?;
     recovery.limit_share_states(copy, values)?;
+
     // Share group calls are left unanswered: the coordinator repeats them when a broker loads it.
     recovery.settle_all::<GroupCoordinatorShard>(&OFFSETS, values, |_, _| Ok(None))?;
     recovery.close()
@@ -366,8 +369,10 @@ impl<'a> ClusterSnapshotRecovery<'a> {
     ) -> Result<(), SnapshotRecoveryError> {
         // Only clients write transactional records, and markers go through `write_marker`.
         debug_assert!(transactional.is_none(), "a copy has no clients");
+
         let fail = |problem: String| SnapshotRecoveryError::Append { partition: partition.clone(), problem };
         let batch = batch::<C>(records, self.now).map_err(|error: CoordinatorBatchError| fail(error.to_string()))?;
+
         let now = self.now;
         let epoch = self.epoch(partition);
         let Some(log) = self.log(partition)? else { return Ok(()) };

@@ -171,12 +171,12 @@ impl TxnMarkerWriter {
         receiver.await.unwrap_or(ErrorCode::NETWORK_EXCEPTION)
     }
 
-    async fn send_all(&self, leader: NodeId, due: Vec<PendingTxnMarker>) {
-        let request = WriteTxnMarkersRequest { markers: due.iter().map(writable).collect() };
+    async fn send_all(&self, leader: NodeId, pending: Vec<PendingTxnMarker>) {
+        let request = WriteTxnMarkersRequest { markers: pending.iter().map(writable).collect() };
         match self.broker_channel.ask(leader, &request).await {
             Ok(response) => {
                 let mut codes = codes(response);
-                for PendingTxnMarker { end, partition, written } in due {
+                for PendingTxnMarker { end, partition, written } in pending {
                     let code = codes.remove(&(end.producer.id, partition)).unwrap_or(ErrorCode::NETWORK_EXCEPTION);
                     // The receiver is dropped if the coordinator has been unloaded.
                     let _ = written.send(code);

@@ -79,6 +79,7 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
         let shard = self.shard(index).await?;
         let token = PendingRequestId(self.tokens.fetch_add(1, Ordering::Relaxed));
         let reply = shard.ask(token, |machine, token, now| ask(machine, token.into(), now));
+
         let reply = tokio::select! {
             reply = reply => reply.map_err(|_| ErrorCode::NOT_COORDINATOR)?,
             () = self.partitions.node.shutdown.begun() => return Err(ErrorCode::NOT_COORDINATOR),
@@ -214,6 +215,7 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
     /// Filters `partitions` down to the ones that are loaded or contain records.
     async fn in_use(&self, partitions: Vec<i32>) -> Vec<i32> {
         let (loaded, others): (Vec<i32>, Vec<i32>) = partitions.into_iter().partition(|index| self.is_loaded(*index));
+
         let replicas = self.partitions.replicas.clone();
         let topic = self.topic.name;
         let disk_check = self.partitions.node.shutdown.blocking(move || {
@@ -276,11 +278,13 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
         let partition = self.partitions.find(self.topic.name, index).await.inspect_err(|code| {
             tracing::error!(%code, partition = index, "could not open a partition of {}", self.topic.name);
         })?;
+
         let spec = self.partitions.metadata.read(|image| self.partitions.spec(image, self.topic.name, index));
         let spec = spec.filter(|spec| spec.leader == self.partitions.node.id).ok_or(ErrorCode::NOT_COORDINATOR)?;
         if spec.topic_id != election.topic_id || partition.topic_id() != election.topic_id {
             return Err(ErrorCode::NOT_COORDINATOR);
         }
+
         // A request may arrive before the partition has applied the leader change.
         partition.apply(&spec, self.partitions.node.clock.monotonic());
         Ok(partition)

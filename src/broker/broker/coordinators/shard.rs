@@ -83,6 +83,7 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorShard<C> {
     ) -> Arc<CoordinatorShard<C>> {
         let (shard, CoordinatorShardChannels { writes, calls }) =
             CoordinatorShard::new(machine, partition, node.clock.clone());
+
         let calling = caller.clone();
         let shutdown = &node.shutdown;
         shutdown.spawn(shard.clone().run_timer(shutdown.clone()));
@@ -157,6 +158,7 @@ impl<C: Coordinator> CoordinatorShard<C> {
         if self.ended.has_begun() {
             return;
         }
+
         self.ended.begin();
         let step = state.machine.unload(self.clock.now());
         for (token, reply) in step.replies {

@@ -137,6 +137,7 @@ impl ShareStatePersister {
                 let topic = initialize::InitializeStateData { topic_id: key.topic_id, partitions: vec![partition] };
                 let group_id = Str::from(key.group_id.as_str());
                 let request = initialize::InitializeShareGroupStateRequest { group_id, topics: vec![topic] };
+
                 let response = self.ask(node, &request).await?;
                 let result = response.results.into_iter().flat_map(|topic| topic.partitions).next();
                 done(result.map(|result| result.error_code))
@@ -252,6 +253,7 @@ impl ShareStatePersister {
                 let partitions = vec![delete::PartitionData { partition: key.partition }];
                 let topics = vec![delete::DeleteStateData { topic_id: key.topic_id, partitions }];
                 let group_id = Str::from(key.group_id.as_str());
+
                 let response = self.ask(node, &delete::DeleteShareGroupStateRequest { group_id, topics }).await?;
                 let result = response.results.into_iter().flat_map(|topic| topic.partitions).next();
                 done(result.map(|result| result.error_code))

@@ -142,6 +142,7 @@ impl InternalTopic {
                 topic.replication_factor = (self.replication_factor)(values).min(max_factor);
             }
         }
+
         // While the topic has fewer replicas than this minimum, all of its replicas must be in sync.
         let min_in_sync = self.min_in_sync.map(|min| (MIN_IN_SYNC, min(values).to_string()));
         for (name, value) in (self.configs)(values).into_iter().chain(min_in_sync) {
@@ -158,6 +159,7 @@ impl InternalTopic {
         let factor = usize::try_from((self.replication_factor)(values)).unwrap_or(1);
         let mut records = plan::add_replicas(image, self.name, factor);
         let partitions = records.len();
+
         if partitions > 0
             && let Some(min_in_sync) = self.raised_min_in_sync(image, values)
         {
@@ -264,6 +266,7 @@ impl ClusterMetadata {
             while let Ok(applied) = updates.try_recv() {
                 has_new_broker |= makes_broker_available(&applied);
             }
+
             while has_new_broker && self.add_missing_replicas().await.is_err() {
                 self.node.socket_clock.sleep(RETRY).await;
             }

@@ -292,6 +292,7 @@ impl FetchSessions {
         if fetch_context.session_id == 0 {
             return false;
         }
+
         let session = self.cache.lock().sessions.get(&fetch_context.session_id).cloned();
         let Some(session) = session else { return true };
         let mut session = session.lock();

@@ -181,15 +181,16 @@ impl FollowerFetchContext {
     }
 
     /// Calls `examine_partitions` for each due entry. Does nothing if the follower has already sent its next request.
-    pub(crate) fn examine_partitions(&self, mut examine_partitions: impl FnMut(&FollowerSessionPartition)) {
+    pub(crate) fn examine_partitions(&self, mut examine: impl FnMut(&FollowerSessionPartition)) {
         let mut session = self.session.lock();
         if session.epoch != self.next_epoch {
             return;
         }
+
         session.take_marked();
         for slot in &session.due {
             if let Some(entry) = session.entries[*slot].as_ref() {
-                examine_partitions(entry);
+                examine(entry);
             }
         }
     }

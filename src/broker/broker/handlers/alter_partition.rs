@@ -115,6 +115,7 @@ fn alteration(leader: (i32, i64), topic_id: Uuid, partition: &PartitionData, wit
 fn result(image: &MetadataImage, topic_id: Uuid, index: i32, code: ErrorCode, leader: NodeId) -> PartitionResult {
     let topic = image.topic_by_id(topic_id);
     let partition = topic.and_then(|topic| topic.partitions.get(usize::try_from(index).ok()?));
+
     let mut result = PartitionResult { partition_index: index, error_code: code, leader_id: -1, ..Default::default() };
     if let Some(partition) = partition {
         result.leader_id = partition.leader;

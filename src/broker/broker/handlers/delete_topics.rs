@@ -62,6 +62,7 @@ fn resolve(metadata: &ClusterMetadata, context: &RequestContext, requested: &Del
         let code = if context.version < 3 { ErrorCode::INVALID_REQUEST } else { ErrorCode::TOPIC_DELETION_DISABLED };
         return failure(requested, code);
     }
+
     metadata.read(|image| {
         let topic = match &requested.name {
             Some(name) => image.topic(name),

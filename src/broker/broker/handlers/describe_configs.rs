@@ -143,9 +143,10 @@ fn foreign(metadata: &ClusterMetadata, resource: &DescribeConfigsResource) -> Ve
     if ResourceType::from_code(resource.resource_type) != Some(ResourceType::Broker) {
         return Vec::new();
     }
-    let shown = |source| !resource.resource_name.is_empty() || source == ConfigSource::DynamicDefaultBroker;
+
+    let is_shown = |source| !resource.resource_name.is_empty() || source == ConfigSource::DynamicDefaultBroker;
     let values = metadata.node.values();
-    let foreign = values.foreign().filter(|(name, source)| is_requested(resource, name) && shown(*source));
+    let foreign = values.foreign().filter(|(name, source)| is_requested(resource, name) && is_shown(*source));
     let result = |(name, source): (&str, ConfigSource)| DescribeConfigsResourceResult {
         name: Str::from(name),
         read_only: true,

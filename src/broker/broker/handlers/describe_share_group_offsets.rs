@@ -187,6 +187,7 @@ async fn progress(
     let summary = states.until_done(5, || states.summary(key)).await?;
     let end = groups.share_calls.offset_at(key.topic_id, key.partition, LATEST).await;
     let log_start = groups.share_calls.offset_at(key.topic_id, key.partition, EARLIEST).await.unwrap_or(0);
+
     let lag = match end {
         // Deleted records are not marked done, but can never be delivered, so they do not count as lag.
         Ok(end) if summary.start >= 0 && summary.done >= 0 => {

@@ -164,6 +164,7 @@ impl InterceptedRequest {
         let Some(entry) = self.entry else { return };
         let api = self.header.api_key;
         let version = self.header.api_version;
+
         let response = match reply {
             ResponseAction::Send(frame) | ResponseAction::Mute(Some(frame), _) | ResponseAction::Last(frame, _) => {
                 decode_any_response(api, without_size(frame.clone()), version).ok()

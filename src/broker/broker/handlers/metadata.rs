@@ -149,10 +149,14 @@ fn names_known_topics(metadata: &ClusterMetadata, request: &MetadataRequest) -> 
 async fn delay_during_failover(partitions: &LocalPartitions, context: &RequestContext) {
     let clock = &partitions.node.socket_clock;
     let has_several_brokers = partitions.metadata.read(|image| image.live_brokers().nth(1).is_some());
-    let is_ours = context.connection.software.get().is_some_and(|(name, _)| &**name == "strandline");
-    if has_several_brokers && !is_ours && clock.monotonic() >= context.connection.since + LONG_LIVED_CONNECTION_AGE {
+    let is_strandline_client = context.connection.software.get().is_some_and(|(name, _)| &**name == "strandline");
+    if has_several_brokers
+        && !is_strandline_client
+        && clock.monotonic() >= context.connection.since + LONG_LIVED_CONNECTION_AGE
+    {
         clock.sleep(FAILURE_DETECTION_LAG).await;
     }
+
     let deadline = clock.monotonic() + MAX_FENCING_WAIT;
     let has_unfenced_lost_broker =
         || partitions.metadata.read(|image| image.live_brokers().any(|other| partitions.has_lost(other.id)));

@@ -100,6 +100,7 @@ async fn metadata(
     else {
         return reply;
     };
+
     // Without topics, fall back to the top-level error field, which exists since version 13.
     if !error_response::refuse_topics(&mut response, version, None, code) && version >= 13 {
         response.error_code = code;

@@ -28,6 +28,7 @@ pub(super) async fn handle(
     let get_group = |shard: &GroupCoordinatorShard, group_id: &str| shard.share_group(group_id).cloned();
     let may_describe_topics = |group: &_| may_describe_topics(context, group);
     let found = found_groups::find(groups, request.group_ids, "share", get_group, may_describe_topics).await;
+
     let described = found.into_iter().map(|(group_id, group)| match group {
         Err((error_code, error_message)) => {
             DescribedGroup { error_code, error_message, group_id, ..Default::default() }

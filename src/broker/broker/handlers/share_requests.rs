@@ -42,6 +42,7 @@ pub(super) fn check(
     if !context.authorize(Operation::Read, AuthorizerResource::group(group_id)) {
         return Err((ErrorCode::GROUP_AUTHORIZATION_FAILED, ErrorCode::GROUP_AUTHORIZATION_FAILED.message()));
     }
+
     let member_id = member_id.filter(|id| (1..=MAX_MEMBER_ID_LEN).contains(&id.len()));
     let member_id = member_id.ok_or((ErrorCode::INVALID_REQUEST, "Invalid member id in the request."))?;
     Ok((group_id.to_string(), member_id.to_string()))
@@ -97,6 +98,7 @@ fn decisions(batches: AcknowledgedRanges, may_renew: bool) -> Option<Vec<ShareAc
         let decisions = decisions.into_iter().map(allowed).collect::<Option<Vec<AcknowledgeType>>>()?;
         Some(ShareAcknowledgement { first, last, decisions })
     };
+
     let batches: Vec<ShareAcknowledgement> = batches.into_iter().map(batch).collect::<Option<_>>()?;
     is_well_formed(&batches).then_some(batches)
 }

@@ -24,12 +24,14 @@ pub(super) async fn handle(
         Ok(sync) => sync,
         Err(code) => return ApiHandlerOutcome::Reply(to_client(SyncGroupReply::error(code))),
     };
+
     if !sync.assignments.is_empty() {
         groups.gather_members(&group_id).await;
     }
-    let ask =
+
+    let pending =
         groups.ask(&group_id, |shard, token, now| groups.metadata.read(|image| shard.sync(token, sync, image, now)));
-    ApiHandlerOutcome::Reply(to_client(ask.await.unwrap_or_else(SyncGroupReply::error)))
+    ApiHandlerOutcome::Reply(to_client(pending.await.unwrap_or_else(SyncGroupReply::error)))
 }
 
 /// Converts the request to the coordinator's type.

@@ -31,6 +31,7 @@ pub(super) async fn handle(
             is_range.then_some(OffsetRun { first: batch.first_offset, last: batch.last_offset, value })
         };
         let batches = data.state_batches.iter().map(batch).collect::<Option<_>>().ok_or(ErrorCode::INVALID_REQUEST)?;
+
         let start = data.start_offset;
         let done = data.delivery_complete_count;
         let update = ShareUpdate { leader_epoch: data.leader_epoch, start, done, batches };

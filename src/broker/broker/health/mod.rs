@@ -213,6 +213,7 @@ impl HealthMonitor {
         let LocalPartitions { node, metadata, replicas, .. } = &*self.partitions;
         let values = node.values();
         let max_silence_ms = millis(2 * max_age(&values)) + values.get(key::REPLICA_FETCH_WAIT_MAX_MS);
+
         let mut silent = Vec::new();
         for (leader, silence) in replicas.leader_response_delays(node.socket_clock.monotonic()) {
             if millis(silence) > max_silence_ms

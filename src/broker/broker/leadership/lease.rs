@@ -102,6 +102,7 @@ impl LeaderLease {
         if now > period.expires_at {
             *period = new_period;
         }
+
         period.expires_at = now + timeout;
         period.is_confirmed |= self.is_valid(now) || now >= period.began_at + PROBATION;
     }

@@ -202,6 +202,7 @@ impl ClusterMetadata {
             let partition = topic?.partitions.get(usize::try_from(index).ok()?)?;
             Some(LeaderHint { leader_id: partition.leader, leader_epoch: partition.leader_epoch })
         });
+
         // Without a lease, this broker redirects clients elsewhere. A hint that named it would keep them here.
         let found = found.filter(|hint| hint.leader_id != self.node.id || self.node.has_lease());
         found.unwrap_or(LeaderHint { leader_id: -1, leader_epoch: -1 })

@@ -152,6 +152,7 @@ fn add_node(node: &LocalNode, health: &NodeHealth, samples: &mut MetricSamples) 
         add_counters(counters, samples);
         samples.add(Metric::RequestPanics, &[], node.shutdown.supervisor().request_panics());
     }
+
     crate::health::add_metrics(health, samples);
     samples.add(Metric::ClockSkew, &[], node.clock_skew_ms() as f64 / 1e3);
     process::add(samples);
@@ -179,6 +180,7 @@ fn add_requests_of(name: &str, counts: &RequestCounts, samples: &mut MetricSampl
     for (code, count) in &counts.errors {
         samples.add(Metric::RequestErrors, &[name, ErrorCode::from_code(*code).name()], *count);
     }
+
     let parts =
         [Metric::RequestQueueTime, Metric::RequestLocalTime, Metric::RequestRemoteTime, Metric::RequestThrottleTime];
     for (metric, part) in parts.into_iter().zip(&counts.parts) {

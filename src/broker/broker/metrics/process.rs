@@ -14,6 +14,7 @@ pub(super) fn add(samples: &mut MetricSamples) {
     if !cfg!(target_os = "linux") {
         return;
     }
+
     if let Some(seconds) = read("/proc/self/stat").as_deref().and_then(cpu_seconds) {
         samples.add(Metric::Cpu, &[], seconds);
     }

@@ -37,12 +37,14 @@ impl SharePartitionManager {
     pub(crate) fn add_metrics(&self, samples: &mut MetricSamples) {
         let mut keys: BTreeSet<SharePartitionKey> = self.led.lock().keys().cloned().collect();
         keys.extend(self.given_up.0.lock().keys().cloned());
+
         for key in keys {
             let topic = self.partitions.metadata.read(|image| Some(image.topic_by_id(key.topic_id)?.name.clone()));
             let Some(topic) = topic else {
                 self.given_up.0.lock().remove(&key);
                 continue;
             };
+
             let (locked, given_up) = self.counts(&key);
             let labels: [&str; 3] = [&key.group_id, &topic, &key.partition.to_string()];
             samples.add(Metric::ShareLocked, &labels, locked);

@@ -184,6 +184,7 @@ impl SharePartitionLeader {
         if self.has_ended() {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
+
         self.state.lock().waiting.insert(token, sender);
         self.run(|machine, now| machine.acknowledge(token, member_id, acknowledgements, now));
         receiver.await.unwrap_or(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER))
@@ -293,6 +294,7 @@ impl SharePartitionLeader {
         while queue.front().is_some_and(|first| !is_this_waiter(first) && first.strong_count() == 0) {
             queue.pop_front();
         }
+
         if !queue.iter().any(is_this_waiter) {
             queue.push_back(Arc::downgrade(waiter));
         }
@@ -326,12 +328,13 @@ impl SharePartitionLeader {
     pub(super) fn run(self: &Arc<Self>, work: impl FnOnce(&mut SharePartition, Timestamp) -> SharePartitionEffects) {
         let Some(shares) = self.shares.upgrade() else { return };
         let now = shares.node.clock.now();
+
         let effects = {
             let mut state = self.state.lock();
-            let before = state.machine.next_deadline();
+            let previous_deadline = state.machine.next_deadline();
             let effects = work(&mut state.machine, now);
             shares.given_up.add(&self.key, state.machine.take_given_up());
-            if state.machine.next_deadline() != before {
+            if state.machine.next_deadline() != previous_deadline {
                 self.deadline.notify_one();
             }
             effects

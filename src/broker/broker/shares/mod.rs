@@ -117,6 +117,7 @@ impl SharePartitionManager {
         if let Some(slot) = slots.get(key).filter(is_current) {
             return slot.clone();
         }
+
         let slot = Arc::new(SharePartitionCacheEntry { leader_epoch, led: OnceCell::new() });
         if let Some(replaced) = slots.insert(key.clone(), slot.clone()).and_then(|old| old.led.get().cloned()) {
             replaced.end();
@@ -169,6 +170,7 @@ impl SharePartitionManager {
                 self.release(group_id, other);
             }
         }
+
         if !has_others {
             self.retire(group_id);
         }

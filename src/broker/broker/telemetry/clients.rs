@@ -95,12 +95,14 @@ impl TelemetryClients {
         now: Duration,
     ) -> Result<RequestedClientMetrics, ErrorCode> {
         let client = self.client(instance, sender, subscriptions, now);
-        let last = client.last_get.max(client.last_push);
-        let is_early = last.is_some_and(|last| now.saturating_sub(last) < client.requested.interval());
+        let last_request = client.last_get.max(client.last_push);
+        let is_early =
+            last_request.is_some_and(|last_request| now.saturating_sub(last_request) < client.requested.interval());
         let may_repeat = [ErrorCode::UNKNOWN_SUBSCRIPTION_ID, ErrorCode::UNSUPPORTED_COMPRESSION_TYPE];
         if is_early && !may_repeat.contains(&client.last_error) {
             return Err(ErrorCode::THROTTLING_QUOTA_EXCEEDED);
         }
+
         if !is_early {
             client.last_get = Some(now);
         }

@@ -129,6 +129,7 @@ impl ClientMetricsManager {
                 &bytes
             }
         };
+
         let mut points = Vec::new();
         let attributes = otlp::read(metrics, &mut |point| points.push(point)).map_err(|error| error.to_string())?;
         let left_out = self.clients.lock().store(instance, joined(attributes), points);

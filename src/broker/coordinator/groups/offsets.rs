@@ -199,6 +199,7 @@ impl OffsetStore {
         for (topic, partition, offset) in self.of_group(group_id) {
             topics.entry(topic).or_default().insert(partition, offset);
         }
+
         for (topic, partition, offset) in self.replicated.of_group(group_id) {
             let partitions = topics.entry(topic).or_default();
             match offset {
@@ -206,6 +207,7 @@ impl OffsetStore {
                 None => partitions.remove(&partition),
             };
         }
+
         topics.retain(|_, partitions| !partitions.is_empty());
         topics
     }

@@ -48,11 +48,12 @@ impl PendingTxnOffsets {
         if self.producers.is_empty() {
             return;
         }
-        let place = offset_key(group_id, topic, partition);
+
+        let key = offset_key(group_id, topic, partition);
         self.producers.retain(|_, offsets| {
             if !replaced {
-                offsets.remove(&place);
-            } else if let Some(offset) = offsets.get_mut(&place) {
+                offsets.remove(&key);
+            } else if let Some(offset) = offsets.get_mut(&key) {
                 *offset = None;
             }
             !offsets.is_empty()

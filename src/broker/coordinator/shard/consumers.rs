@@ -217,6 +217,7 @@ impl GroupCoordinatorShard {
             step.reply(token, LeaveGroupReply::all(request.members, ErrorCode::UNKNOWN_MEMBER_ID));
             return step;
         };
+
         let mut change = ConsumerGroupChange::new(group);
         let members = classic::leave(&mut change, request.members, now);
         let reply = Some((token.id(), LeaveGroupReply { error: ErrorCode::NONE, members }.into()));

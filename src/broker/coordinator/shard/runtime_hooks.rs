@@ -130,12 +130,14 @@ impl Coordinator for GroupCoordinatorShard {
         for group_id in ids {
             self.with_group(&group_id, now, &mut step, rebalance::unload);
         }
-        for mut after in self.writes.drain() {
-            for (token, reply) in after.take_replies() {
+
+        for mut action in self.writes.drain() {
+            for (token, reply) in action.take_replies() {
                 step.replies.push((token, reply.failed(ErrorCode::NOT_COORDINATOR)));
             }
         }
         self.fail_deferred_share_replies(&mut step);
+
         *self = GroupCoordinatorShard::new(self.config.clone());
         step
     }

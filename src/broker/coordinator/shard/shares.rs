@@ -390,8 +390,9 @@ impl GroupCoordinatorShard {
         let Some(group) = self.share_group(group_id).filter(|_| !self.shares.calling.contains(group_id)) else {
             return;
         };
-        let none = ShareOffsetResets::new();
-        let moves = self.shares.moves.get(group_id).unwrap_or(&none);
+
+        let no_resets = ShareOffsetResets::new();
+        let moves = self.shares.moves.get(group_id).unwrap_or(&no_resets);
         if let Some(call) = group.states.next_call(group_id, group.epoch, moves) {
             step.calls.push(call);
             self.shares.calling.insert(group_id.to_owned());
@@ -402,6 +403,7 @@ impl GroupCoordinatorShard {
     fn time_out_waiting_heartbeats(&mut self, group: &ShareGroup, step: &mut GroupCoordinatorResult) {
         let mut config = self.share_config(&group.group_id).clone();
         config.times.heartbeat_ms = config.times.heartbeat_ms.min(SHORT_INTERVAL_MS);
+
         let waits = self.shares.waits.remove(&group.group_id).unwrap_or_default();
         let (heartbeats, others): (Vec<DeferredShareGroupReply>, Vec<DeferredShareGroupReply>) =
             waits.into_iter().partition(|wait| matches!(wait, DeferredShareGroupReply::Assignment(..)));
@@ -410,6 +412,7 @@ impl GroupCoordinatorShard {
                 step.reply(token, ShareHeartbeatResult(Ok(late_reply(group, &member, &config))));
             }
         }
+
         if !others.is_empty() {
             self.shares.waits.insert(group.group_id.clone(), others);
         }
@@ -479,13 +482,14 @@ impl GroupCoordinatorShard {
         step: &mut GroupCoordinatorResult,
         now: Timestamp,
     ) {
-        let gone = |group: &ShareGroup| -> BTreeSet<Uuid> {
+        let deleted_topics = |group: &ShareGroup| -> BTreeSet<Uuid> {
             let states = &group.states;
             let topics = states.initialized.keys().chain(states.initializing.keys()).chain(states.deleting.keys());
             topics.copied().filter(|topic| image.topic_by_id(*topic).is_none()).collect()
         };
+
         let groups = self.groups.values().filter_map(|group| match group {
-            Group::Share(group) => Some((group.group_id.clone(), gone(group))),
+            Group::Share(group) => Some((group.group_id.clone(), deleted_topics(group))),
             _ => None,
         });
         for (group_id, topics) in groups.filter(|(_, topics)| !topics.is_empty()).collect::<Vec<_>>() {

@@ -179,6 +179,7 @@ impl GroupCoordinatorShard {
         let PendingStreamsGroupChange { mut group, member } = changed;
         let group_id = group.group_id.clone();
         group.soft.changed_by = unreplicated.or(group.soft.changed_by);
+
         if self.streams_group(&group_id).is_none() {
             self.timers.cancel_group(&group_id);
         }

@@ -233,6 +233,7 @@ impl ShareCoordinatorShard {
             step.reply(token, ShareStateChangeResult(Ok(())));
             return step;
         }
+
         let record = ShareStateRecord { key, value: ShareStateRecordValue::Deleted };
         self.write(&mut step, vec![record.clone()], ShareStatePostWriteActions::Change(Some(token.id()), vec![record]));
         step
@@ -252,15 +253,16 @@ impl ShareCoordinatorShard {
         &mut self,
         step: &mut ShareCoordinatorResult,
         records: Vec<ShareStateRecord>,
-        after: ShareStatePostWriteActions,
+        action: ShareStatePostWriteActions,
     ) {
         let id = CoordinatorWriteId(self.next_write);
         self.next_write += 1;
+
         for record in &records {
             *self.pending.entry(record.key.clone()).or_default() += 1;
         }
         self.records += records.len();
-        self.writes.insert(id, after);
+        self.writes.insert(id, action);
         step.writes.push(CoordinatorWrite::new(id, records));
     }
 

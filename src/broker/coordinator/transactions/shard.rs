@@ -378,6 +378,7 @@ impl TxnCoordinatorShard {
                 version,
             });
         }
+
         let id = CoordinatorWriteId(self.next_write);
         self.next_write += 1;
         self.writes.insert(id, TxnPostWriteActions { changes, reply });
@@ -391,6 +392,7 @@ impl TxnCoordinatorShard {
             self.entries.remove(id);
             return;
         };
+
         self.set_deadline(id, transaction.deadline());
         let entry = self.entries.entry(id.to_owned()).or_default();
         entry.is_changing = transaction.state.is_prepared();

@@ -167,6 +167,7 @@ impl TransactionMetadata {
         let state = if committed { TransactionState::PrepareCommit } else { TransactionState::PrepareAbort };
         let mut next = self.changed(state, now);
         next.version = version;
+
         if self.state != TransactionState::Ongoing {
             // This is an abort without any partitions, so no start time has been set.
             next.started = now;
@@ -175,6 +176,7 @@ impl TransactionMetadata {
             next.producer.epoch = self.producer.epoch.saturating_add(1);
             next.last_epoch = if version >= RAISES_EPOCH { self.producer.epoch } else { -1 };
         }
+
         next.next_id = next_id.unwrap_or(-1);
         next
     }

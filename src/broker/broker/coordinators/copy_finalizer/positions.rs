@@ -60,11 +60,12 @@ impl ClusterSnapshotRecovery<'_> {
     ) -> Result<Option<C>, SnapshotRecoveryError> {
         let Some(log) = self.log(partition)? else { return Ok(None) };
         let mut machine = C::configured(values);
-        let load = |error: CoordinatorLoadError| SnapshotRecoveryError::Load {
+
+        let load_error = |error: CoordinatorLoadError| SnapshotRecoveryError::Load {
             partition: partition.clone(),
             problem: error.to_string(),
         };
-        replay_log(partition, &log.reader(), end.min(log.log_end_offset()), &mut machine).map_err(load)?;
+        replay_log(partition, &log.reader(), end.min(log.log_end_offset()), &mut machine).map_err(load_error)?;
         Ok(Some(machine))
     }
 
@@ -204,6 +205,7 @@ impl ClusterSnapshotRecovery<'_> {
         let dir = self.root.join(partition.to_string());
         let image = self.image;
         self.file_cache.fs().create_dir_all(&dir).map_err(StorageError::io("making", &dir))?;
+
         if let (Some(log), Some(topic)) = (self.log(&partition)?, image.topic(topic.name)) {
             log.set_topic_id(topic.id)?;
         }
@@ -301,6 +303,7 @@ pub fn expiring_groups(
 ) -> Result<Vec<String>, SnapshotRecoveryError> {
     let mut recovery = ClusterSnapshotRecovery::new(fs.clone(), root, image, now);
     let mut groups = Vec::new();
+
     for index in 0..recovery.count(&OFFSETS) {
         let shard = recovery.replayed::<GroupCoordinatorShard>(
             &TopicPartition::new(OFFSETS.name, index),
@@ -309,6 +312,7 @@ pub fn expiring_groups(
         )?;
         groups.extend(shard.into_iter().flat_map(|shard| shard.expiring(now)));
     }
+
     groups.sort_unstable();
     recovery.close().map(|_| groups)
 }

@@ -263,6 +263,7 @@ impl ClassicGroup {
         {
             self.static_members.remove(instance);
         }
+
         if self.is_leader(member_id) {
             self.leader_id = self.members.keys().next().cloned();
         }
@@ -286,12 +287,13 @@ impl ClassicGroup {
     /// Keeps the current leader if it has rejoined, and otherwise elects the first member that has. Returns `false` if
     /// no member has rejoined.
     pub(super) fn elect_joined_leader(&mut self) -> bool {
-        let joined = |member: &ClassicGroupMember| member.awaiting_join.is_some();
-        let present = self.leader_id.as_ref().and_then(|leader| self.members.get(leader));
-        if present.is_some_and(joined) {
+        let has_joined = |member: &ClassicGroupMember| member.awaiting_join.is_some();
+        let current_leader = self.leader_id.as_ref().and_then(|leader| self.members.get(leader));
+        if current_leader.is_some_and(has_joined) {
             return true;
         }
-        match self.members.values().find(|member| joined(member)) {
+
+        match self.members.values().find(|member| has_joined(member)) {
             Some(member) => {
                 self.leader_id = Some(member.member_id.clone());
                 true
@@ -351,6 +353,7 @@ impl ClassicGroup {
         if self.members.is_empty() {
             return Some(BTreeSet::new());
         }
+
         let protocol = self.protocol_name.as_deref()?;
         let mut topics = BTreeSet::new();
         for member in self.members.values() {

@@ -154,17 +154,20 @@ fn join_new(
 ) {
     let name = request.group_instance_id.as_deref().unwrap_or(&request.client_id);
     let member_id = member_id(name, request.fresh_id);
+
     let predecessor =
         request.group_instance_id.as_ref().and_then(|instance| group.static_members.get(instance)).cloned();
     if let Some(predecessor) = predecessor {
         return replace_static(group, cx, token, request, &predecessor, member_id);
     }
+
     if request.group_instance_id.is_none() && request.requires_known_member_id {
         group.pending_join.insert(member_id.clone());
         cx.expect_within(group, &member_id, i64::from(request.session_timeout_ms));
         let reply = JoinGroupReply::error(&member_id, ErrorCode::MEMBER_ID_REQUIRED);
         return cx.reply(token, reply);
     }
+
     add_member(group, cx, token, request, member_id);
 }
 
@@ -292,14 +295,16 @@ fn update_member(
     let Some(member) = group.members.get_mut(member_id) else {
         return cx.reply(token, JoinGroupReply::error(member_id, ErrorCode::UNKNOWN_MEMBER_ID));
     };
+
     member.protocols = request.protocols;
     member.rebalance_timeout_ms = rebalance_timeout(request.rebalance_timeout_ms, request.session_timeout_ms);
     member.session_timeout_ms = request.session_timeout_ms;
-    let earlier = member.awaiting_join.replace(token);
+
+    let superseded = member.awaiting_join.replace(token);
     // Kafka never responds to the superseded request, because its client is gone. Respond anyway, so that the pending
     // request is released.
-    if let Some(earlier) = earlier {
-        cx.reply(earlier, JoinGroupReply::error(member_id, ErrorCode::REBALANCE_IN_PROGRESS));
+    if let Some(superseded) = superseded {
+        cx.reply(superseded, JoinGroupReply::error(member_id, ErrorCode::REBALANCE_IN_PROGRESS));
     }
 }
 

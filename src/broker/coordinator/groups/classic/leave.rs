@@ -104,6 +104,7 @@ fn leave_one(
         remove_member(group, cx, &member_id.ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?);
         return Ok(());
     }
+
     if !group.pending_join.contains(&member.member_id) {
         group.check_member(&member.member_id, instance)?;
     }

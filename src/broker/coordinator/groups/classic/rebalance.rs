@@ -125,10 +125,11 @@ fn complete(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
 
 /// Removes members that did not send SyncGroup in time.
 pub(crate) fn on_sync_timeout(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
-    let waits = matches!(group.state, ClassicGroupState::CompletingRebalance | ClassicGroupState::Stable);
-    if !waits || group.pending_sync.is_empty() {
+    let awaits_sync = matches!(group.state, ClassicGroupState::CompletingRebalance | ClassicGroupState::Stable);
+    if !awaits_sync || group.pending_sync.is_empty() {
         return;
     }
+
     for member_id in std::mem::take(&mut group.pending_sync) {
         group.remove(&member_id);
         cx.forget_session(group, &member_id);
@@ -145,6 +146,7 @@ pub(crate) fn on_session_timeout(group: &mut ClassicGroup, cx: &mut ClassicGroup
     if group.members.get(member_id).is_none_or(ClassicGroupMember::is_exempt_from_session_timeout) {
         return;
     }
+
     remove_member(group, cx, member_id);
     match group.state {
         ClassicGroupState::Stable | ClassicGroupState::CompletingRebalance => prepare(group, cx),

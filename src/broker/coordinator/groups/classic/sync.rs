@@ -67,6 +67,7 @@ fn check(group: &ClassicGroup, request: &ClassicSyncRequest) -> Result<(), Error
     if request.generation_id != group.generation_id {
         return Err(ErrorCode::ILLEGAL_GENERATION);
     }
+
     let differs = |requested: &Option<String>, actual: &Option<String>| {
         requested.is_some() && actual.is_some() && requested != actual
     };
@@ -149,6 +150,7 @@ pub(crate) fn written(
     if group.state != ClassicGroupState::CompletingRebalance || group.generation_id != generation_id {
         return;
     }
+
     match result {
         Ok(()) => {
             propagate_assignment(group, cx, assignments, ErrorCode::NONE);

@@ -241,6 +241,7 @@ impl TopicMetadataSnapshot {
         let mut topics = BTreeMap::new();
         let requested = request.topics.iter().flatten();
         let matched = matches.values().flatten();
+
         for name in group.all_subscribed().into_iter().chain(requested.chain(matched).map(String::as_str)) {
             let topic = image.topic(name).map(|topic| SubscribedTopic {
                 id: topic.id,
@@ -266,12 +267,14 @@ pub fn heartbeat(
     if request.epoch < 0 {
         return leave(change, request, config, now);
     }
-    let before = find(change, request, config)?;
-    let current = advance(change, request, &before, view, config, now);
+
+    let previous = find(change, request, config)?;
+    let current = advance(change, request, &previous, view, config, now);
+
     let is_complete = request.rebalance_timeout_ms != -1
         && (request.topics.is_some() || request.expression.is_some())
         && request.owned.is_some();
-    let has_changed = !current.assigned.keys().eq(before.current.assigned.keys());
+    let has_changed = !current.assigned.keys().eq(previous.current.assigned.keys());
     let assignment = (request.epoch == 0 || is_complete || has_changed).then(|| by_topic(&current));
     Ok(ConsumerHeartbeatReply { epoch: current.epoch, interval_ms: interval(&change.group, config, now), assignment })
 }

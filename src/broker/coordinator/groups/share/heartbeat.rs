@@ -183,6 +183,7 @@ fn refresh_topics(change: &mut ShareGroupChange, sizes: &TopicPartitionCounts, a
         let topics = names.iter().filter_map(|name| Some(((*name).to_owned(), sizes.get(*name).copied()??)));
         change.group.topics = Arc::new(topics.collect());
     }
+
     change.create_missing_states();
     if affects_assignment || metadata_hash(&change.group.topics) != change.group.metadata_hash {
         change.begin_epoch();

@@ -119,6 +119,7 @@ impl ShareGroupChange {
             let missing: BTreeSet<i32> = (0..topic.partitions)
                 .filter(|index| !has(&states.initialized, index) && !has(&states.initializing, index))
                 .collect();
+
             if !missing.is_empty() && !states.deleting.contains_key(&topic.id) {
                 let known = states.initializing.entry(topic.id).or_insert_with(|| (name.clone(), BTreeSet::new()));
                 known.1.extend(missing);
@@ -177,6 +178,7 @@ impl ShareGroupChange {
                 known.remove(&index);
             }
         }
+
         states.initialized.retain(|_, (_, partitions)| !partitions.is_empty());
         if self.set_states(states) {
             // Bump the epoch, so that the new state supersedes the state from earlier epochs.

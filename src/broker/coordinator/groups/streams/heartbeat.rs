@@ -392,6 +392,7 @@ fn take_over(change: &mut StreamsGroupChange, holder: &str, member: StreamsMembe
     let target = change.group.target.get(holder).map(|target| StreamsTaskAssignment::clone(target)).unwrap_or_default();
     let restored = change.group.soft.restored.get(holder).cloned();
     change.delete(holder);
+
     let current = StreamsMemberAssignment { epoch: 0, previous_epoch: 0, ..member.current };
     change.write(StreamsGroupRecord::Member(successor.to_owned(), Some(member.thread.clone())));
     change.write(StreamsGroupRecord::TargetMember(successor.to_owned(), Some(target)));
@@ -471,6 +472,7 @@ fn lay_out(change: &mut StreamsGroupChange, sizes: &TopicPartitionCounts) -> Res
     if !topology::topics(&topology).into_iter().all(|topic| sizes.contains_key(topic)) {
         return Ok(false);
     }
+
     let layout = topology::lay_out(&topology, sizes)?;
     let tasks = |layout: &Result<topology::ConfiguredTopology, TopologyStatus>| {
         layout.as_ref().ok().map(|layout| layout.tasks.clone())
@@ -494,6 +496,7 @@ fn topics_hash(change: &StreamsGroupChange, sizes: &TopicPartitionCounts) -> i64
     if !names.iter().all(|name| sizes.contains_key(name)) {
         return change.group.epoch.metadata_hash;
     }
+
     let topics = names.into_iter().filter_map(|name| {
         let topic = sizes.get(&name).copied().flatten()?;
         Some((name, topic))
@@ -506,6 +509,7 @@ fn check_tasks(group: &StreamsGroup, owned: Option<&StreamsTaskAssignment>) -> R
     let exists = |task: &&StreamsTaskId| {
         layout.tasks.get(&task.subtopology).is_some_and(|count| (0..*count).contains(&task.partition))
     };
+
     let mut tasks = owned.active.iter().chain(owned.standby.iter()).chain(owned.warmup.iter());
     match tasks.find(|task| !exists(task)) {
         Some(task) => {
@@ -529,6 +533,7 @@ fn report(change: &mut StreamsGroupChange, request: &StreamsHeartbeat) {
             restored.ends.clone_from(ends);
         }
     }
+
     if request.shuts_down {
         soft.shutdown_by = Some(id.clone());
     }

@@ -365,6 +365,7 @@ fn given_with_epochs(tasks: &ActiveStreamsTasks) -> Vec<GivenTasks> {
         partitions.push(task.partition);
         epochs.push(*epoch);
     }
+
     given
         .into_iter()
         .map(|(subtopology, (partitions, epochs))| GivenTasks {

@@ -73,6 +73,7 @@ impl SharePartition {
         if !self.is_decided {
             return None;
         }
+
         let mut available =
             self.records.from(self.first_available).filter(|run| run.value.state == InFlightRecordState::Available);
         let found = available.next().map(|run| run.first.max(self.first_available));

@@ -257,7 +257,7 @@ impl SharePartition {
 
     /// Advances the start offset to the log start offset, after earlier records were deleted.
     pub fn on_log_start(&mut self, log_start: Offset) -> SharePartitionEffects {
-        let mut step = SharePartitionEffects::default();
+        let mut effects = SharePartitionEffects::default();
         if log_start > self.start {
             let done = self.records.within(self.start, log_start - 1).filter(|run| run.value.is_done());
             self.done -= done.map(|run| run.last - run.first + 1).sum::<i64>();
@@ -265,9 +265,9 @@ impl SharePartition {
             self.start = log_start;
             self.end = self.end.max(log_start);
             self.advance();
-            self.write_next(&mut step);
+            self.write_next(&mut effects);
         }
-        step
+        effects
     }
 
     fn expire(&mut self, now: Timestamp) {
@@ -304,18 +304,20 @@ impl SharePartition {
 
     /// Makes locked records available again, or archives them if they have reached the delivery limit.
     fn make_available(&mut self, first: Offset, last: Offset) {
-        let given_up =
+        let final_state =
             if self.rules.has_dead_letters { ShareRecordState::Archiving } else { ShareRecordState::Archived };
         let limit = self.rules.delivery_limit;
+
         self.records.change(first, last, |run| {
             run.value.state = match &run.value.state {
                 InFlightRecordState::Acquired(lock) if run.value.count >= limit => {
                     self.given_up += run.last - run.first + 1;
-                    InFlightRecordState::Deciding(lock.clone(), given_up)
+                    InFlightRecordState::Deciding(lock.clone(), final_state)
                 }
                 _ => InFlightRecordState::Available,
             };
         });
+
         self.first_available = self.first_available.min(first);
         self.writes.add(first, last);
     }
@@ -327,6 +329,7 @@ impl SharePartition {
             self.start = run.last + 1;
             self.records.remove_before(run.last + 1);
         }
+
         if self.records.is_empty() {
             self.start = self.end;
         }

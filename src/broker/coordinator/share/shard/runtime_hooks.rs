@@ -61,27 +61,30 @@ impl Coordinator for ShareCoordinatorShard {
     /// Deletes the states of deleted topics.
     fn on_metadata(&mut self, image: &MetadataImage, _: &[&str], _: Timestamp) -> ShareCoordinatorResult {
         let mut step = ShareCoordinatorResult::default();
-        let gone = self.states.keys().filter(|key| image.topic_by_id(key.topic_id).is_none());
-        let records: Vec<ShareStateRecord> =
-            gone.map(|key| ShareStateRecord { key: key.clone(), value: ShareStateRecordValue::Deleted }).collect();
-        for part in records.chunks(MAX_RECORDS_PER_WRITE) {
-            self.write(&mut step, part.to_vec(), ShareStatePostWriteActions::Change(None, part.to_vec()));
+        let deleted_keys = self.states.keys().filter(|key| image.topic_by_id(key.topic_id).is_none());
+        let records: Vec<ShareStateRecord> = deleted_keys
+            .map(|key| ShareStateRecord { key: key.clone(), value: ShareStateRecordValue::Deleted })
+            .collect();
+
+        for chunk in records.chunks(MAX_RECORDS_PER_WRITE) {
+            self.write(&mut step, chunk.to_vec(), ShareStatePostWriteActions::Change(None, chunk.to_vec()));
         }
         step
     }
 
     fn on_late(&mut self, id: CoordinatorWriteId, error: ErrorCode, _: Timestamp) -> ShareCoordinatorResult {
         let mut step = ShareCoordinatorResult::default();
-        let Some(after) = self.writes.get_mut(&id) else { return step };
+        let Some(action) = self.writes.get_mut(&id) else { return step };
+
         // Fail the request, but keep the records, because the write may still succeed.
-        match std::mem::replace(after, ShareStatePostWriteActions::Change(None, Vec::new())) {
+        match std::mem::replace(action, ShareStatePostWriteActions::Change(None, Vec::new())) {
             ShareStatePostWriteActions::Change(token, records) => {
                 step.replies.extend(token.map(|token| (token, ShareStateChangeResult(Err(retriable(error))).into())));
-                *after = ShareStatePostWriteActions::Change(None, records);
+                *action = ShareStatePostWriteActions::Change(None, records);
             }
             ShareStatePostWriteActions::Read(token, record) => {
                 step.reply(token, ShareStateReadResult(Err(retriable(error))));
-                *after = ShareStatePostWriteActions::Change(None, vec![record]);
+                *action = ShareStatePostWriteActions::Change(None, vec![record]);
             }
         }
         step
@@ -202,6 +205,7 @@ impl ShareCoordinatorShard {
             let value = ShareStateRecordValue::Snapshot(self.states.get(key)?.snapshot(now));
             Some(ShareStateRecord { key: key.clone(), value })
         };
+
         let records: Vec<ShareStateRecord> =
             missing.iter().filter(is_settled).take(MAX_RECORDS_PER_WRITE).filter_map(snapshot).collect();
         if !records.is_empty() {

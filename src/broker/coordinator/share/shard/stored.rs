@@ -53,6 +53,7 @@ impl StoredShareState {
         };
         state.apply(&snapshot.update);
         state.updates = 0;
+
         // Only a state's initial snapshot is written at its creation time.
         if snapshot.created_at == snapshot.written_at && snapshot.update.batches.is_empty() {
             state.created_start = snapshot.update.start;

@@ -134,6 +134,7 @@ impl Coordinator for TxnCoordinatorShard {
             self.set_deadline(&id, Some(now.saturating_add(self.config.abort_retry_ms.max(1))));
             step.extend(self.handle(ProducerIdRequest::TimeOut(id), now));
         }
+
         if self.next_expiry.is_some_and(|expiry| expiry <= now) {
             self.next_expiry = Some(now.saturating_add(self.config.expiration_check_interval_ms));
             self.expire(&mut step, now);
@@ -149,12 +150,13 @@ impl Coordinator for TxnCoordinatorShard {
 
     fn unload(&mut self, _: Timestamp) -> TxnCoordinatorResult {
         let mut step = TxnCoordinatorResult::default();
-        for after in std::mem::take(&mut self.writes).into_values() {
-            step.replies.extend(after.reply.map(|(token, reply)| (token, reply.failed(ErrorCode::NOT_COORDINATOR))));
+        for action in std::mem::take(&mut self.writes).into_values() {
+            step.replies.extend(action.reply.map(|(token, reply)| (token, reply.failed(ErrorCode::NOT_COORDINATOR))));
         }
         for request in std::mem::take(&mut self.waiting) {
             request.fail(&mut step, ErrorCode::NOT_COORDINATOR);
         }
+
         *self = TxnCoordinatorShard::new(self.config.clone());
         step
     }
@@ -198,6 +200,7 @@ impl TxnCoordinatorShard {
             !entry.is_changing && entry.stored.as_ref().is_some_and(is_unused)
         });
         let expired: Vec<(String, Option<_>)> = expired.map(|(id, _)| (id.clone(), None)).collect();
+
         for batch in expired.chunks(MAX_RECORDS_PER_WRITE) {
             self.write(step, batch.to_vec(), None);
         }
