@@ -393,8 +393,9 @@ impl BrokerLifecycle {
         *awaited = write.map(|write| awaited.filter(|(known, _)| *known == write).unwrap_or((write, now)));
 
         let is_late = |since: Duration| now.saturating_sub(since) >= STALL_THRESHOLD;
-        let hangs = awaited.is_some_and(|(_, since)| is_late(since)) && !self.metadata.is_active_controller()
-            || has_others && disk::has_hung_write(&self.node, &self.replicas);
+        let is_metadata_stalled =
+            awaited.is_some_and(|(_, since)| is_late(since)) && !self.metadata.is_active_controller();
+        let hangs = is_metadata_stalled || (has_others && disk::has_hung_write(&self.node, &self.replicas));
 
         let has_changed = self.node.disk_hangs.send_if_modified(|hung| std::mem::replace(hung, hangs) != hangs);
         if has_changed && hangs {

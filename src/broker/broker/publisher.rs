@@ -143,15 +143,17 @@ impl MetadataPublisher {
 
     /// Removes replicas that were reassigned to other brokers while this broker was down.
     async fn remove_reassigned_replicas(&self) {
-        let gone = self.metadata.read(|image| {
-            let partitions = |topic: &TopicImage| {
-                let others = (0..).zip(&topic.partitions).filter(|(_, held)| !held.replicas.contains(&self.node.id));
-                others.map(|(index, _)| index).collect::<Vec<i32>>()
-            };
-            let all = image.topics().map(|topic| (topic.id, partitions(topic)));
-            all.flat_map(|(id, indexes)| indexes.into_iter().map(move |index| (id, index))).collect()
+        let mut reassigned = BTreeSet::new();
+        self.metadata.read(|image| {
+            for topic in image.topics() {
+                for (index, partition) in (0..).zip(&topic.partitions) {
+                    if !partition.replicas.contains(&self.node.id) {
+                        reassigned.insert((topic.id, index));
+                    }
+                }
+            }
         });
-        self.publish_partitions(gone).await;
+        self.publish_partitions(reassigned).await;
     }
 
     /// Applies the state of partitions that were deferred because their directories could not be validated against a

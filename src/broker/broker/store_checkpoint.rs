@@ -134,12 +134,16 @@ impl ObjectStoreCheckpoint {
         let found = read.await?;
 
         let number = found.as_ref().map(|(number, _)| *number);
-        known.map_or(Ok(()), |known| self.compare(directory, known, number))?;
+        if let Some(known) = known {
+            self.compare(directory, known, number)?;
+        }
         if number.is_none() || !self.is_confirmed.load(Ordering::Relaxed) {
             self.confirm_besides(Some(directory)).await?;
         }
 
-        number.into_iter().for_each(|number| self.note(topic_id, directory, number));
+        if let Some(number) = number {
+            self.note(topic_id, directory, number);
+        }
         Ok(found)
     }
 

@@ -80,11 +80,10 @@ impl CacheDirectory {
     pub(crate) fn remove(&self) {
         let Some(lock) = self.lock.lock().take() else { return };
         drop(lock);
-        match self.fs.remove_dir_all(&self.dir) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                tracing::warn!(dir = %self.dir.display(), %error, "could not remove the data directory cache");
-            }
-            _ => {}
+        if let Err(error) = self.fs.remove_dir_all(&self.dir)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::warn!(dir = %self.dir.display(), %error, "could not remove the data directory cache");
         }
 
         if let Some(tidying) = self.tidying.lock().take() {

@@ -308,10 +308,10 @@ impl ObjectStoreOperations for RetryingStoreClient {
             let list = || self.listing(&path, &count).try_collect::<Vec<_>>();
             let listed = self.with_retries(AttemptLimit::Listing(&count), list).await?;
 
-            Ok(listed
+            let objects = listed
                 .iter()
-                .filter_map(|object| Some((ObjectName::parse(&self.name(&object.location))?, object.size)))
-                .collect())
+                .filter_map(|object| Some((ObjectName::parse(&self.name(&object.location))?, object.size)));
+            Ok(objects.collect())
         })
     }
 

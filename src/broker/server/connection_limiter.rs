@@ -94,7 +94,9 @@ impl ConnectionLimiter {
 
         let mut members: Vec<&Arc<TrackedConnection>> = connections.members.values().collect();
         members.sort_unstable_by_key(|member| member.active_at.load(Ordering::Relaxed));
-        members[..excess].iter().for_each(|member| member.must_close.notify_one());
+        for member in &members[..excess] {
+            member.must_close.notify_one();
+        }
     }
 
     /// Closes the connections that have been inactive since `since`, even if their tasks are blocked. Returns how many

@@ -24,13 +24,11 @@ pub(super) async fn handle(
     let group_id = request.group_id.to_string();
     let member_id = request.member_id.to_string();
     let join = to_coordinator(request, context.version, (context.client_id(), context.client_host()), Uuid::random());
-    let ask =
+
+    let pending =
         groups.ask(&group_id, |shard, token, now| groups.metadata.read(|image| shard.join(token, join, image, now)));
-    let reply = ask.await;
-    ApiHandlerOutcome::Reply(to_client(
-        reply.unwrap_or_else(|code| JoinGroupReply::error(&member_id, code)),
-        context.version,
-    ))
+    let reply = pending.await.unwrap_or_else(|code| JoinGroupReply::error(&member_id, code));
+    ApiHandlerOutcome::Reply(to_client(reply, context.version))
 }
 
 /// Converts the request to the coordinator's type. `fresh_id` is a random id for a new member.

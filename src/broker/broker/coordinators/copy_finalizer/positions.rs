@@ -305,11 +305,8 @@ pub fn expiring_groups(
     let mut groups = Vec::new();
 
     for index in 0..recovery.count(&OFFSETS) {
-        let shard = recovery.replayed::<GroupCoordinatorShard>(
-            &TopicPartition::new(OFFSETS.name, index),
-            Offset::MAX,
-            values,
-        )?;
+        let partition = TopicPartition::new(OFFSETS.name, index);
+        let shard = recovery.replayed::<GroupCoordinatorShard>(&partition, Offset::MAX, values)?;
         groups.extend(shard.into_iter().flat_map(|shard| shard.expiring(now)));
     }
 

@@ -121,8 +121,9 @@ impl ShareGroupChange {
                 .collect();
 
             if !missing.is_empty() && !states.deleting.contains_key(&topic.id) {
-                let known = states.initializing.entry(topic.id).or_insert_with(|| (name.clone(), BTreeSet::new()));
-                known.1.extend(missing);
+                let (_, initializing) =
+                    states.initializing.entry(topic.id).or_insert_with(|| (name.clone(), BTreeSet::new()));
+                initializing.extend(missing);
             }
         }
         self.set_states(states);
@@ -173,7 +174,8 @@ impl ShareGroupChange {
     pub fn move_states(&mut self, partitions: impl IntoIterator<Item = (Uuid, String, i32)>) {
         let mut states = ShareStatePartitionMetadata::clone(&self.group.states);
         for (topic, name, index) in partitions {
-            states.initializing.entry(topic).or_insert_with(|| (name, BTreeSet::new())).1.insert(index);
+            let (_, initializing) = states.initializing.entry(topic).or_insert_with(|| (name, BTreeSet::new()));
+            initializing.insert(index);
             if let Some((_, known)) = states.initialized.get_mut(&topic) {
                 known.remove(&index);
             }
