@@ -464,13 +464,12 @@ impl BrokerLifecycle {
         }
 
         self.is_leaving.store(true, Ordering::Release);
-
         tokio::select! {
-        () = self.request_shutdown() => {}
-                    () = self.node.socket_clock.sleep(HANDOVER_TIMEOUT) => {
-                        tracing::warn!("no broker took over within {HANDOVER_TIMEOUT:?}: stopping without handing over leadership");
-                    }
-                }
+            () = self.request_shutdown() => {}
+            () = self.node.socket_clock.sleep(HANDOVER_TIMEOUT) => {
+                tracing::warn!("no broker took over within {HANDOVER_TIMEOUT:?}: stopping without handing over leadership");
+            }
+        }
     }
 
     /// Sends heartbeats until the controller allows this broker to shut down, rejects a heartbeat or stops responding.

@@ -575,7 +575,7 @@ async fn open_replicas(
     Ok(replicas)
 }
 
-/// Combines the local replicas with their remote segments. Fails if a topic requires tiered storage, but it is disabled.
+/// Combines the local replicas with their remote segments. Fails if tiered topics exist without a store.
 fn local_partitions(
     metadata: Arc<ClusterMetadata>,
     replicas: Arc<ReplicaManager>,

@@ -43,17 +43,20 @@ impl CoordinatorRpcDispatcher for GroupCoordinatorShard {
         match call {
             ShareCoordinatorRpc::Create { group_id, epoch, partitions } => {
                 let creations = partitions.into_iter().map(|((topic_id, partition), beginning)| {
-let key = SharePartitionKey { group_id: group_id.clone(), topic_id, partition };
-let caller = &caller;
-async move {
-let create = || caller.create(&key, epoch, beginning);
-if let Err(code) = caller.states.until_done(ATTEMPTS, create).await {
-                            tracing::warn!(%code, group = key.group_id, partition, "could not create the state of a share group");
-return None;
-}
-Some((topic_id, partition))
-}
-});
+                    let key = SharePartitionKey { group_id: group_id.clone(), topic_id, partition };
+                    let caller = &caller;
+                    async move {
+                        let create = || caller.create(&key, epoch, beginning);
+                        if let Err(code) = caller.states.until_done(ATTEMPTS, create).await {
+                            tracing::warn!(
+                                %code, group = key.group_id, partition,
+                                "could not create the state of a share group"
+                            );
+                            return None;
+                        }
+                        Some((topic_id, partition))
+                    }
+                });
 
                 let created: Vec<Option<(Uuid, i32)>> = futures_util::future::join_all(creations).await;
                 if created.contains(&None) {

@@ -90,7 +90,7 @@ fn topic_error(name: Str, error_code: ErrorCode) -> DescribeTopicPartitionsRespo
     }
 }
 
-/// Returns at most `limit` partitions of a topic, starting at index `from`, and whether there are more.
+/// Returns at most `limit` partitions of a topic, starting at `first_index`, and whether there are more.
 fn describe(
     image: &MetadataImage,
     topic: &TopicImage,

@@ -206,7 +206,9 @@ fn describe(cause: HealthProblemCause, node_health: &NodeHealth, context: &Healt
         HealthProblemCause::VoterSilent if is_controller => silent_voters(node_health, max_age),
         HealthProblemCause::VoterSilent => None,
         // With stale metadata, a node cannot know whether the leaders are still active.
-        HealthProblemCause::LinkCut => (node_health.is_current && !context.silent_leaders.is_empty()).then(|| cut_links(id, context)),
+        HealthProblemCause::LinkCut => {
+            (node_health.is_current && !context.silent_leaders.is_empty()).then(|| cut_links(id, context))
+        }
         HealthProblemCause::TwoVoters => (is_controller && node_health.voters.len() == 2).then(|| {
             "the metadata quorum has 2 voters, and stops if either fails: add a third (`strandline cluster add-voter`), \
              unless a voter is rejoining after the replacement of its disk"

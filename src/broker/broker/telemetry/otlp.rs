@@ -39,10 +39,10 @@ pub(super) struct OtlpDataPoint<'a> {
     pub(super) is_counter: bool,
 }
 
-/// Passes each data point to `each`, and returns the client's resource attributes.
+/// Passes each data point to `on_point`, and returns the client's resource attributes.
 ///
 /// # Errors
-/// The bytes are not a valid `MetricsData` message. Some points may already have been passed to `each`.
+/// The bytes are not a valid `MetricsData` message. Some points may already have been passed to `on_point`.
 pub(super) fn read<'a>(
     bytes: &'a [u8],
     on_point: &mut dyn FnMut(OtlpDataPoint<'a>),

@@ -183,8 +183,8 @@ fn uniform(
     loads.assigned.into_iter().map(|(id, partitions)| (id.to_owned(), partitions)).collect()
 }
 
-/// Moves partitions of `topic` from its most loaded subscribers to its least loaded ones, until their loads differ by at
-/// most one. Returns whether any partition moved.
+/// Moves partitions of `topic` from its most loaded subscribers to its least loaded ones, until their loads differ by
+/// at most one. Returns whether any partition moved.
 fn balance_topic<'a>(loads: &mut MembersByPartitionCount<'a>, topic: Uuid, subscribers: &[&'a str]) -> bool {
     let mut has_moved = false;
     loop {

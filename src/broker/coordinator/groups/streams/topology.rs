@@ -266,8 +266,8 @@ fn copartition(
     for name in repartition {
         if let Some(fixed) = fixed.get(name.as_str()).filter(|fixed| **fixed != required_count) {
             return Err(format!(
-                "Number of partitions [{fixed}] of repartition topic [{name}] doesn't match number of partitions [{required_count}] \
-                 of the source topic."
+                "Number of partitions [{fixed}] of repartition topic [{name}] doesn't match number of partitions \
+                 [{required_count}] of the source topic."
             ));
         }
         partition_counts.insert(name.clone(), required_count);

@@ -282,7 +282,10 @@ impl SharePartition {
     }
 
     fn release_if(&mut self, is_over: impl Fn(&AcquisitionLock) -> bool) {
-        let should_release = |run: &OffsetRun<&InFlightRecord>| matches!(&run.value.state, InFlightRecordState::Acquired(lock) if is_over(lock));
+        let should_release = |run: &OffsetRun<&InFlightRecord>| match &run.value.state {
+            InFlightRecordState::Acquired(lock) => is_over(lock),
+            _ => false,
+        };
         let runs: Vec<(Offset, Offset)> =
             self.records.from(self.start).filter(should_release).map(|run| (run.first, run.last)).collect();
 
