@@ -4,6 +4,8 @@ import datetime as dt
 import pickle
 import subprocess
 from collections.abc import Callable, Iterator
+from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 import polars as pl
@@ -14,6 +16,7 @@ import strandline as sl
 from strandline._jobs.cursor import InputCursor
 from strandline.errors import OffsetOutOfRangeError
 from support.brokers import strandline_binary
+from support.waiting import until
 
 DAY = dt.datetime(2026, 3, 1, tzinfo=dt.timezone.utc)
 
@@ -87,6 +90,72 @@ def test_an_idle_partition_is_not_missing_recent_rows() -> None:
         assert topic.scan("10m", strict=True).count() == 0
         with pytest.raises(OffsetOutOfRangeError):
             topic.scan("3h", strict=True)
+
+
+@pytest.mark.parametrize("cause", ["age", "size limit", "DeleteRecords"])
+def test_only_expiry_by_age_leaves_a_recent_time_range_complete(cause: str) -> None:
+    with sl.Cluster(clock="manual") as cluster, cluster.producer() as producer:
+        topic = cluster.create_topic("quiet", retention_bytes="1GiB" if cause == "size limit" else -1)
+        producer.send(topic, "old").result()
+        cluster.clock.advance("8d")
+        for value in ("new", "newer"):
+            producer.send(topic, value).result()
+        if cause == "DeleteRecords":
+            cluster.admin().delete_records({(topic.name, 0): 2})
+
+        if cause == "age":
+            assert topic.scan("1h", strict=True).count() == 2
+        else:
+            with pytest.raises(OffsetOutOfRangeError, match="time range"):
+                topic.scan("1h", strict=True)
+
+
+@pytest.mark.parametrize("stop_at_end", [False, True])
+def test_a_stream_commits_past_a_trailing_aborted_transaction(
+    cluster: sl.Cluster, topic: sl.Topic, put: Callable[..., None], stop_at_end: bool
+) -> None:
+    put("committed")
+    with cluster.producer(transactional_id=topic.name) as producer, suppress(InterruptedError), producer.transaction():
+        producer.send(topic, "aborted").result()
+        raise InterruptedError
+    until("the marker is written", lambda: topic.scan().ranges == {0: (0, 3)})
+
+    def has_committed_everything() -> bool:
+        stream.poll(timeout=0.05)
+        return topic.scan(sl.committed(topic.name)).ranges == {0: (3, 3)}
+
+    with topic.stream("earliest", group_id=topic.name, stop_at_end=stop_at_end, max_wait=0) as stream:
+        assert next(stream).num_rows == 1
+        if stop_at_end:
+            assert list(stream) == []
+        else:
+            until("the marker is committed", has_committed_everything)
+    cluster.admin().delete_records({(topic.name, 0): 3})
+    assert topic.scan(sl.committed(topic.name), strict=True).count() == 0
+
+
+def test_latest_warns_if_compaction_may_have_replaced_records_before_its_end() -> None:
+    with sl.Cluster(clock="manual") as cluster, cluster.producer() as producer:
+        topic = cluster.create_topic("prices", cleanup_policy="compact", segment_ms="1m", min_cleanable_dirty_ratio=0)
+        for key in ("tea", "rum", "tea", "oil"):
+            producer.send(topic, "price", key=key).result()
+            cluster.clock.advance("2m")
+        end = dt.datetime.fromtimestamp(cluster.clock.timestamp / 1000 - 300, dt.timezone.utc)
+
+        with pytest.warns(UserWarning, match="updated after end may be missing"):
+            assert topic.latest(end=end).to_pyarrow()["key"].to_pylist() == [b"rum"]
+
+
+def test_a_kept_scan_reads_the_log_of_a_stopped_broker(tmp_path: Path) -> None:
+    with sl.Cluster(tmp_path) as cluster:
+        with cluster.producer() as producer:
+            producer.send("orders", "kept")
+        kept = cluster.topic("orders").scan()
+        cluster.brokers[0].stop()
+        assert kept.since(1).count() == 1
+        with pytest.raises(sl.errors.LeaderNotAvailableError):
+            cluster.topic("orders").scan()
+    assert kept.to_pyarrow()["value"].to_pylist() == [b"kept"]
 
 
 READS: dict[str, Callable[[sl.Scan], int]] = {

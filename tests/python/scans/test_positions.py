@@ -73,6 +73,7 @@ def test_read_to_end_searches_entire_large_remote_topic(
     with pytest.warns(UserWarning, match="may be missing.*read_to_end=True"):
         assert remote.scan(day(1), day(2)).count() == 1
     assert remote.scan(day(1), day(2), read_to_end=True).count() == topic.scan(day(1), day(2)).count() == 2
+    assert remote.scan(day(1), day(2), strict=True).count() == 2
     topic.delete()
 
 

@@ -186,6 +186,21 @@ def test_a_scan_of_a_cluster_reads_old_records_from_the_store(tmp_path: Path, cl
         sl.connect(cluster.bootstrap_servers, store={"aws_region": "x"})
 
 
+@pytest.mark.parametrize("is_tiered", [False, True])
+def test_a_scan_with_a_store_reports_deleted_records_as_deleted(
+    cluster: sl.Cluster, store: Path, caplog: pytest.LogCaptureFixture, is_tiered: bool
+) -> None:
+    cluster.create_topic("flights", **(TIERED if is_tiered else {"retention_ms": -1}))
+    fill(cluster, "flights", 40)
+    settle(cluster)
+    with sl.connect(cluster.bootstrap_servers, store=store) as client:
+        kept = client.topic("flights").scan(columns=["offset"])
+        cluster.admin().delete_records({("flights", 0): 7})
+        with pytest.warns(UserWarning, match="deleted records 0 to 7"):
+            assert kept.to_pyarrow()["offset"].to_pylist() == list(range(7, 40))
+    assert "object store" not in caplog.text
+
+
 def test_topics_are_restored_from_the_store_after_losing_all_disks(tmp_path: Path, store: Path) -> None:
     with sl.Cluster(tmp_path / "data", clock="manual", **settings(store)) as cluster:
         cluster.create_topic("flights", num_partitions=2, **TIERED)

@@ -186,3 +186,49 @@ async fn an_upload_beyond_the_pool_size_waits_and_then_completes() {
         assert!(segments.iter().any(|name| name.contains(prefix)), "{prefix}: {segments:?}");
     }
 }
+
+/// Looks up `timestamp`, and runs `meanwhile` while the lookup's first read of a segment is pending.
+async fn look_up_during(fixture: &TieredBroker, timestamp: i64, meanwhile: impl Future) -> Vec<(ErrorCode, i64)> {
+    let (requested, mut requests) = mpsc::unbounded_channel();
+    let mut faults = [InjectedStoreFault::Waits].into_iter();
+    fixture.store.set(move |_, _| {
+        let _ = requested.send(());
+        faults.next().unwrap_or(InjectedStoreFault::Works)
+    });
+
+    let race = async {
+        requests.recv().await;
+        meanwhile.await;
+        fixture.store.release();
+    };
+    soon(async { tokio::join!(fixture.list_offsets(&["flights"], timestamp, i32::MAX), race).0 }).await
+}
+
+#[tokio::test]
+async fn time_lookup_survives_remote_retention() {
+    let fixture = with_remote_records(&[]).await;
+    let expire = async {
+        fixture.clock.advance(Duration::from_secs(8 * 24 * 3600));
+        fixture.clock.settled().await;
+        fixture.work().await;
+        fixture.work().await;
+    };
+    assert_eq!(look_up_during(&fixture, NOW, expire).await, [(ErrorCode::NONE, -1)]);
+}
+
+#[tokio::test]
+async fn time_lookup_finds_a_record_that_moves_to_the_store_meanwhile() {
+    let mut fixture = TieredBroker::new().await;
+    // This record makes the lookup read the store, but is deleted.
+    fixture.next = fixture.append("flights", NOW + 1_000).await + 1;
+    fixture.produce(8).await;
+    fixture.work().await;
+    let partition = fixture.broker().open_partition("flights", 0).await.unwrap();
+    partition.with_log(|log| log.delete_records(1));
+
+    let wanted = fixture.append("flights", NOW + 1_000).await;
+    fixture.next = wanted + 1;
+    fixture.produce(8).await;
+    assert_eq!(look_up_during(&fixture, NOW + 1_000, fixture.work()).await, [(ErrorCode::NONE, wanted)]);
+    assert!(fixture.local_start().await > wanted);
+}
