@@ -5,8 +5,8 @@ later numbers exactly once (apart from those lost in a failover), or fail with t
 the test names without `test_`. Except for mirrors, `Site.catch_up` checks the published status, and the job is deleted
 at teardown.
 
-CI runs the kill, fencing and failover events for every kind. The kinds take turns in the other events, and `make soak`
-runs the remaining combinations.
+`make soak` runs every combination. CI runs `test_failover` for every kind, a test that has `in_ci` for the kinds that
+it lists, and the other tests for every applicable kind except those in `jobs.LONG`.
 """
 
 import subprocess
@@ -191,7 +191,7 @@ def test_second_process(site: Site) -> None:
     site.check_next_run(20)
 
 
-@in_ci(jobs.Pipeline, jobs.DeltaExport, jobs.Mirror, *MAIN_POSTGRES_KINDS)
+@in_ci(jobs.Pipeline, jobs.View, jobs.DeltaExport, jobs.Mirror, *MAIN_POSTGRES_KINDS)
 def test_broker_restart(site: Site) -> None:
     with sl.connect(site.cluster.bootstrap_servers) as client, site.kind.job(client).start():
         site.feed(10, 20)
