@@ -10,6 +10,7 @@ import sys
 from pathlib import Path
 
 RELATIVE_LINK = re.compile(r"\]\((?!https?:|#)([^)]+)\)")
+RELATIVE_IMAGE = re.compile(r"(!\[[^]]*\]\((?!https?:)[^)]+)\)")
 INSTALL_FROM_CHECKOUT = "pip install '.["
 # PyPI users install a wheel, so the build time does not apply to them.
 BUILD_TIME = re.compile(r"The build takes [^.]+\.\s")
@@ -21,6 +22,8 @@ def project_page(readme: str, files_url: str) -> str:
         sys.exit(f'README.md does not contain "{INSTALL_FROM_CHECKOUT}": update packaging/pypi_page.py to match it')
     page = readme.replace(INSTALL_FROM_CHECKOUT, "pip install 'strandline[")
     page = BUILD_TIME.sub("", page)
+    # Without `raw`, GitHub serves an HTML page instead of the image.
+    page = RELATIVE_IMAGE.sub(r"\1?raw=true)", page)
     return RELATIVE_LINK.sub(lambda link: f"]({files_url}/{link[1]})", page)
 
 

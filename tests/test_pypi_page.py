@@ -24,7 +24,8 @@ def test_page_has_absolute_links_an_install_command_and_project_urls(tmp_path: P
     page = (tmp_path / "README.md").read_text("utf-8")
     assert re.findall(r"\]\((?!https?:|#)[^)]+\)", page) == []
     assert f"]({REPOSITORY_URL}/blob/v1.2.3/docs/index.md)" in page
-    assert "pip install 'strandline[frames]'" in page
+    assert f"]({REPOSITORY_URL}/blob/v1.2.3/docs/pictures/records.png?raw=true)" in page
+    assert "pip install 'strandline[frames,sql]'" in page
     assert "The build takes" not in page
 
     project = (tmp_path / "pyproject.toml").read_text("utf-8")

@@ -1,37 +1,59 @@
 """Builds README's performance table from the benchmark pages. As a script, it prints the table."""
 
+import statistics
+
 from report import ROOT, published_rows, published_section, table, with_section
 
 CPU_TITLES = {"single": "One broker", "replicated": "Three replicas"}
+THROUGHPUT_WORKLOAD = "Produce 1 KiB records in 1 MB batches"
+
+STARTUP = "docs/development/failover-benchmarks.md#startup-and-recovery"
+FAILOVER = "docs/development/failover-benchmarks.md#failover"
+THROUGHPUT = "docs/development/benchmarks.md#throughput-and-cpu-per-record"
+
+
+def median(cell: str) -> str:
+    """Return a published figure without its range."""
+    return cell.partition(" (")[0]
+
+
+def startup_row(published: list[str]) -> list[str]:
+    """Return a row of the startup table, without ranges."""
+    label, kafka, ours = published
+    return [f"[{label}]({STARTUP})", median(kafka), median(ours)]
 
 
 def failover_row() -> list[str]:
-    """Return each system's election time after the leader is killed."""
+    """Return each system's election time after the leader is killed, and after its machine is unplugged."""
     elections = {}
     for fault, broker, election, *_ in published_rows("failover"):
         elections[fault, broker] = election
-    return ["Leader failover after `kill -9` (s)", elections["Killed", "Kafka"], elections["Killed", "Strandline"]]
+
+    cells = [f"{elections['Killed', broker]} / {elections['Unplugged', broker]}" for broker in ("Kafka", "Strandline")]
+    return [f"[Leader failover: killed / unplugged (s)]({FAILOVER})", *cells]
+
+
+def throughput_row() -> list[str]:
+    """Return each system's throughput for replicated writes."""
+    [rates] = [row[4] for row in published_rows("replicated") if row[0] == THROUGHPUT_WORKLOAD]
+    megabytes = [f"{float(thousands) * 1024 / 1000:.0f}" for thousands in rates.split("; ")]
+    return [f"[Producing 1 KiB records to three replicas (MB/s)]({THROUGHPUT})", *megabytes]
 
 
 def cpu_row() -> list[str]:
-    """Return the workload with the median improvement factor, or the lower of the middle two."""
-    ranked = []
-    for mark, title in CPU_TITLES.items():
-        for label, kafka, ours, factor, *_ in published_rows(mark):
-            ranked.append((float(factor), f"{label}, {title.lower()}", kafka, ours))
-    ranked.sort()
-    _, label, kafka, ours = ranked[(len(ranked) - 1) // 2]
-    return [f"CPU per record (µs), our median result of {len(ranked)} workloads: {label}", kafka, ours]
+    """Return the median and the range of the improvement factors."""
+    factors = [float(row[3]) for mark in CPU_TITLES for row in published_rows(mark)]
+    label = f"[Relative CPU efficiency, median of {len(factors)} workloads]({THROUGHPUT})"
+    return [label, "1", f"{statistics.median_low(factors):.2g} ({min(factors):.2g} to {max(factors):.2g})"]
 
 
 def summary() -> str:
-    """Return the table without ranges, followed by the hardware and commit of its sources."""
-    startup, memory, recovery = published_rows("startup")
-    rows = [startup, memory, failover_row(), recovery, cpu_row()]
-    medians = [[label, kafka.partition(" (")[0], ours.partition(" (")[0]] for label, kafka, ours in rows]
+    """Return the table, followed by the hardware and commit of its sources."""
+    startup, memory, recovery = map(startup_row, published_rows("startup"))
+    rows = [startup, memory, failover_row(), recovery, throughput_row(), cpu_row()]
     heads = [text.strip() for text in published_section("startup")[0][1:-1].split("|")]
     machines = {published_section(mark)[-1] for mark in ("startup", "failover", *CPU_TITLES)}
-    return "\n\n".join([table(heads, medians), *sorted(machines)])
+    return "\n\n".join([table(heads, rows), *sorted(machines)])
 
 
 def update_readme() -> None:

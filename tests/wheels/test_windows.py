@@ -58,7 +58,7 @@ def served(*arguments: str | Path) -> Iterator[tuple[str, int]]:
 
 def test_readme_dataframe_example_prints_its_row(capsys: pytest.CaptureFixture[str]) -> None:
     readme = (Path(__file__).parents[2] / "README.md").read_text("utf-8")
-    _, dataframe_example = re.findall(r"```python\n(.*?)```", readme, re.DOTALL)
+    dataframe_example, _ = re.findall(r"```python\n(.*?)```", readme, re.DOTALL)
     exec(dataframe_example, {})
     assert re.search(r"UA +2\.5", capsys.readouterr().out)
 

@@ -13,7 +13,7 @@ HERE = Path(__file__).resolve().parent
 def main(package: str) -> None:
     """Fail unless the examples work, the command starts, and `round.py` and `test_windows.py` pass."""
     readme = (HERE.parents[1] / "README.md").read_text("utf-8")
-    pytest_example, dataframe_example = re.findall(r"```python\n(.*?)```", readme, re.DOTALL)
+    dataframe_example, pytest_example = re.findall(r"```python\n(.*?)```", readme, re.DOTALL)
     url = package if "://" in package else Path(package).resolve().as_uri()
     with tempfile.TemporaryDirectory() as directory:
         venv.create(Path(directory, "venv"), with_pip=True)

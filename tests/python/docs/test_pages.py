@@ -68,10 +68,13 @@ def test_examples_have_no_long_lines_or_tuple_assignments() -> None:
                     assert not isinstance(node.value, ast.Tuple), f"{name_of(page)}: {ast.unparse(node)}"
 
 
-def test_readme_install_extra_covers_its_example() -> None:
-    [extra] = re.findall(r"pip install '\.\[(\w+)\]'", (ROOT / "README.md").read_text())
-    [packages] = re.findall(rf"^{extra} = (.*)", (ROOT / "pyproject.toml").read_text(), re.MULTILINE)
-    assert {"pandas", "pyarrow"} <= set(re.findall(r'"(\w+)', packages))
+def test_readme_install_extras_cover_its_example_and_sql() -> None:
+    [extras] = re.findall(r"pip install '\.\[([\w,]+)\]'", (ROOT / "README.md").read_text())
+    packages = set()
+    for extra in extras.split(","):
+        [requirements] = re.findall(rf"^{extra} = (.*)", (ROOT / "pyproject.toml").read_text(), re.MULTILINE)
+        packages.update(re.findall(r'"(\w+)', requirements))
+    assert {"duckdb", "pandas", "pyarrow"} <= packages
 
 
 def test_ci_runs_each_make_target_in_readme() -> None:
@@ -88,20 +91,47 @@ def test_readme_table_matches_the_benchmark_pages() -> None:
     assert f"<!-- bench-summary:begin -->\n{summary}<!-- bench-summary:end -->" in (ROOT / "README.md").read_text()
 
 
+def readme_prose() -> str:
+    return " ".join((ROOT / "README.md").read_text().split())
+
+
+def benchmark_pages() -> str:
+    return "".join(page.read_text() for page in DOCS.glob("development/*benchmarks.md"))
+
+
 @pytest.mark.parametrize(
     ("claim", "row"),
     [
         (r"starts in (\S+) ms", r"Time from startup to first response \(ms\) \|[^|]+"),
         (r"idles in (\S+) MiB", r"Idle resident memory \(MiB\) \|[^|]+"),
-        (r"crashed leader in (\S+) s", r"Killed \| Strandline "),
+        (r"killed leader in (\S+) s", r"Killed \| Strandline "),
+        (r"unplugged one in (\S+) s", r"Unplugged \| Strandline "),
         (r"into Arrow (\S+) times", r"Read a topic into Arrow \|[^|]+\|[^|]+"),
-        (r"hung disk: (\S+) s", r"Hung disk \| Strandline "),
+        (r"hung disk takes (\S+) s", r"Hung disk \| Strandline "),
         (r"against Kafka's (\S+) s", r"Hung disk \| Kafka "),
     ],
-    ids=["startup", "memory", "failover", "arrow", "hung-disk", "hung-disk-kafka"],
+    ids=["startup", "memory", "killed", "unplugged", "arrow", "hung-disk", "hung-disk-kafka"],
 )
 def test_figure_in_readme_prose_matches_the_benchmark_pages(claim: str, row: str) -> None:
-    """`make bench` updates README's table, but not its prose."""
-    [claimed] = re.findall(claim, " ".join((ROOT / "README.md").read_text().split()))
-    benchmarks = "".join(page.read_text() for page in DOCS.glob("development/*benchmarks.md"))
-    assert re.findall(rf"\| {row}\| (\S+)", benchmarks) == [claimed]
+    """`make bench` updates README's table, but not the rounded figures in its prose."""
+    [claimed] = re.findall(claim, readme_prose())
+    [measured] = re.findall(rf"\| {row}\| (\S+)", benchmark_pages())
+    assert float(claimed) == pytest.approx(float(measured), rel=0.03)
+
+
+def test_readme_names_the_workload_with_the_lowest_cpu_efficiency() -> None:
+    # Only the CPU tables have a factor followed by exactly two columns with one figure for each system.
+    rows = re.findall(
+        r"^\| ([^|]+) \|[^|]+\|[^|]+\| ([\d.]+) (?:\|[^|;]+;[^|;]+){2}\|$", benchmark_pages(), re.MULTILINE
+    )
+    workload, factor = min(rows, key=lambda row: float(row[1]))
+    assert workload.startswith("First read of a cached backlog")
+
+    [claimed] = re.findall(r"first read of a backlog\S+ at (\S+) times", readme_prose())
+    assert float(claimed) == pytest.approx(1 / float(factor), rel=0.03)
+
+
+def test_readme_links_to_existing_headings() -> None:
+    for page, anchor in re.findall(r"\]\((docs/[^)#]+)#([^)]+)\)", readme_prose()):
+        headings = re.findall(r"^#+ (.*)", (ROOT / page).read_text(), re.MULTILINE)
+        assert anchor in [heading.lower().replace(" ", "-") for heading in headings], page
