@@ -5,7 +5,7 @@ SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DELETE_ON_ERROR:
 .DEFAULT_GOAL := help
-.PHONY: help prerequisites demo develop test test-fast test-docs test-binaries test-rust test-python test-oldest test-portable test-peers test-postgres test-free-threaded soak setup peers verify doc docs fix lock bench bench-micro fuzz corpus notebooks pictures clean
+.PHONY: help prerequisites demo develop test test-all test-remainder test-docs test-binaries test-rust test-python test-oldest test-portable test-peers test-postgres test-free-threaded soak setup peers verify check-without-default-features doc docs fix lock bench bench-micro fuzz corpus notebooks pictures clean
 
 # On Windows, only the release targets work: run `make wheel binary` in Git Bash.
 EXE := $(if $(filter Windows_NT,$(OS)),.exe)
@@ -49,19 +49,18 @@ RELEASE := feae9ec
 RELEASED := $(CARGO_TARGET_DIR)/released/strandline-$(RELEASE)
 MIRROR_MAKER := .peers/mirror-maker/.complete
 OLD_KAFKA := .peers/old-kafka/.complete
-RUST_REPORT := $(CARGO_TARGET_DIR)/test-rust.log
-WHOLE_REPORT := $(CARGO_TARGET_DIR)/test-rust-whole.log
 
-# Runs the Python tests that match a marker expression in JOBS workers, excluding tests that need an idle machine.
-# faulthandler kills a worker that hangs while holding the GIL, which pytest-timeout cannot interrupt.
+# The number of pytest workers, and the timeout of one Python test in seconds.
 JOBS ?= 3
 TIMEOUT := 300
 # The time budgets in seconds, for one Python test and one Rust test binary. Slower ones are listed, but do not fail.
 BUDGET := 10
 RUST_BUDGET := 60
-PYTEST = STRANDLINE_BIN=$${STRANDLINE_BIN-$(CURDIR)/$(BIN)/strandline} STRANDLINE_RELEASED_BIN=$(RELEASED) $(BIN)/python -m pytest \
-	--budget=$(BUDGET) --timeout $(TIMEOUT) -o faulthandler_timeout=$$(($(TIMEOUT) + 30)) -o faulthandler_exit_on_timeout=true
-pytest = $(PYTEST) -m '($(1)) and not alone' --numprocesses $(JOBS) --dist loadfile
+RUN_TESTS = VENV=$(VENV) BIN=$(BIN) LOCKED=$(LOCKED) FAST_RUSTC=$(FAST_RUSTC) JOBS=$(JOBS) TIMEOUT=$(TIMEOUT) \
+	BUDGET=$(BUDGET) RUST_BUDGET=$(RUST_BUDGET) CARGO_TARGET_DIR=$(abspath $(CARGO_TARGET_DIR)) \
+	STRANDLINE_RELEASED_BIN=$(RELEASED) tests/run.sh
+# What the Python tests outside `make test` need, apart from peers.
+ALL_TOOLS := $(TOOLS) $(INSTALLED) $(DUCKDB) $(OLD_PYTEST) $(PYTEST_ASYNCIO)
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 20
@@ -77,42 +76,30 @@ develop: prerequisites $(TOOLS) ## install the package in editable mode, so that
 	@[ -e $(EDITABLE) ] || { rm -f $(INSTALLED) && touch $(EDITABLE); }
 	@$(MAKE) --no-print-directory --silent $(INSTALLED)
 
-test-fast: prerequisites $(TOOLS) $(INSTALLED) ## test the main path of every feature that needs no external server, in about two minutes
-	$(call pytest,not peer and not long) @tests/fast.txt
+test: prerequisites $(TOOLS) $(INSTALLED) ## run the Rust unit tests and the main path of every feature
+	@$(RUN_TESTS) tier fast
 
-# The Python tests often wait, so the Rust tests run concurrently and report last. The trap lets Ctrl-C stop the background job.
-test: prerequisites $(TOOLS) $(INSTALLED) $(DUCKDB) $(OLD_PYTEST) $(PYTEST_ASYNCIO) test-binaries ## run the tests that need only Rust and Python
-	@(trap - INT; exec $(MAKE) test-rust RUST_TEST_THREADS=1 STRANDLINE_TIMES=0.3 SKIP='--skip a_thousand_brokers_on_disk') >$(RUST_REPORT) 2>&1 & \
-	python=passed; $(MAKE) --no-print-directory --silent test-python || python=FAILED; \
-	rust=passed; wait $$! || { rust=FAILED; sed '/ ok$$/d' $(RUST_REPORT); sed -n '/ FAILED$$/p' $(RUST_REPORT); }; \
-	awk '/^ *Running / { binary = $$0; sub(/^ *Running /, "", binary) } /^test result:/ && $$(NF) + 0 > $(RUST_BUDGET) \
-	  { print "Rust test binary over the budget of $(RUST_BUDGET) s: " $$(NF) "  " binary }' $(RUST_REPORT); \
-	echo "make test: Python tests $$python, Rust tests $$rust in $$((SECONDS / 60)) min $$((SECONDS % 60)) s (Rust log: $(RUST_REPORT))"; \
-	[ $$python = passed ] && [ $$rust = passed ]
+test-all: prerequisites $(ALL_TOOLS) test-binaries ## run all tests that need only Rust and Python
+	@$(RUN_TESTS) tier all
 
-# The seed is fixed, so that failures are reproducible. The integration tests mostly wait, so they run in the background
-# during the unit tests. Their output is printed last to avoid interleaving. The trap lets Ctrl-C stop the background job.
-test-rust: export RUST_TEST_THREADS ?= 3
-test-rust: export PROPTEST_RNG_SEED ?= 1
-test-rust: export STRANDLINE_PANIC_LOG = $(abspath $(CARGO_TARGET_DIR))/test-rust-panics.log
-test-rust: test-binaries ## run the Rust tests
-	@: >$$STRANDLINE_PANIC_LOG
-	@(trap - INT; exec cargo test $(LOCKED) $(ALL) --test '*' --no-fail-fast -- $(SKIP)) >$(WHOLE_REPORT) 2>&1 & \
-	status=0; cargo test $(LOCKED) $(ALL) --exclude strandline --no-fail-fast || status=1; \
-	wait $$! || status=1; cat $(WHOLE_REPORT); if grep . $$STRANDLINE_PANIC_LOG; then status=1; fi; exit $$status
+test-remainder: prerequisites $(ALL_TOOLS) test-binaries ## run the tests of test-all that test omits
+	@$(RUN_TESTS) tier remainder
+
+test-rust: test-binaries ## run the Rust tests, with all seeds
+	@$(RUN_TESTS) rust all
 
 test-binaries:
 	@$(FAST_RUSTC) cargo test $(LOCKED) $(ALL) --no-run
 
-test-python: $(TOOLS) $(INSTALLED) $(DUCKDB) $(OLD_PYTEST) $(PYTEST_ASYNCIO) ## run the Python tests, and compare the broker with Kafka's stored transcripts
-	$(call pytest,not peer and not long and not docs)
+test-python: $(ALL_TOOLS) ## run the Python tests of test-all
+	@$(RUN_TESTS) python_all
 
-test-docs: BUDGET := 60
-test-docs: $(TOOLS) $(INSTALLED) ## check the built site, the notebooks, the type stub and the types of the examples
-	$(call pytest,docs and not peer and not long)
+test-docs: $(TOOLS) $(INSTALLED) ## run the tests of the manual, the notebooks and the type stub, which are part of test-all
+	@$(RUN_TESTS) python_all tests/python/docs
 
 test-oldest: $(TOOLS) $(INSTALLED) $(VENV)/.oldest/.complete ## run the manual's examples with the oldest supported pyarrow, pandas, polars and DuckDB
-	PYTHONPATH=$(CURDIR)/$(VENV)/.oldest $(PYTEST) tests/python/docs/test_examples.py -k 'tutorial or dataframes or stream-processing/sql or pipelines or joins or producing-records or schema or record-search'
+	@PYTHONPATH=$(CURDIR)/$(VENV)/.oldest $(RUN_TESTS) pytest_serial tests/python/docs/test_examples.py \
+	  -k 'tutorial or dataframes or stream-processing/sql or pipelines or joins or producing-records or schema or record-search'
 
 test-portable: ## run the log and store tests with the portable (non-Linux) file operations
 	cargo test $(LOCKED) -p strandline-log -p strandline-store --features portable,strandline-log/test-util
@@ -120,30 +107,23 @@ test-portable: ## run the log and store tests with the portable (non-Linux) file
 test-peers: TIMEOUT := 900
 test-peers: BUDGET := 60
 test-peers: $(INSTALLED) $(DUCKDB) $(VENV)/.spark $(RELEASED) peers ## run the tests that need Java, Go, kcat, Chromium, Kerberos, PostgreSQL or an S3 server
-	$(call pytest,peer and not long)
+	@$(RUN_TESTS) python_peers
 
 # The oldest and newest PostgreSQL versions that change data capture supports.
 POSTGRES_VERSIONS := 14 18
 test-postgres: TIMEOUT := 900
 test-postgres: BUDGET := 60
 test-postgres: $(INSTALLED) peers ## run the capture and sink tests with the oldest and newest PostgreSQL, from conda-forge
-	for version in $(POSTGRES_VERSIONS); do packaging/install.sh postgres $$version; \
-	  PG_BIN=$(CURDIR)/$(VENV)/.postgres-$$version/bin $(call pytest,peer) tests/peers/postgres; done
+	@$(RUN_TESTS) postgres $(POSTGRES_VERSIONS)
 
-# PYTHON_GIL=0 keeps other libraries from enabling the GIL. Tests that need polars or DuckDB are skipped, even in CI.
-# Python warns about every fork of a process with threads, which several tests do on purpose. With
-# context-aware warnings, `pytest.warns` would miss those from background threads.
 FREE_THREADED := $(VENV)/.free-threaded/bin
 test-free-threaded: ## run the client, scan and fixture tests on free-threaded Python, from conda-forge
 	packaging/install.sh free_threaded
 	$(FREE_THREADED)/python -m pip install -q --no-compile $(call pinned,venv) --group free-threaded . \
 	  -C build-args='$(LOCKED) --compression-method stored --profile dev --features test-util'
-	CI= PYTHON_GIL=0 PYTHON_CONTEXT_AWARE_WARNINGS=0 PYTHONPATH=tests PYTHONWARNINGS='ignore:This process:DeprecationWarning' \
-	  STRANDLINE_BIN=$(CURDIR)/$(FREE_THREADED)/strandline $(FREE_THREADED)/python -m pytest \
-	  -p support.free_threaded -m 'not peer and not long and not alone and not docs' --numprocesses $(JOBS) --dist loadfile \
-	  tests/python/clients tests/python/scans tests/python/testing/test_pytest_plugin.py tests/python/testing/test_named_topics.py
+	@$(RUN_TESTS) free_threaded $(FREE_THREADED)
 
-# TIMES multiplies the number of seeds and cases. A failed step does not stop the remaining steps.
+# TIMES multiplies the number of seeds and cases.
 TIMES ?= 5
 # Each run explores new seeds.
 soak: export STRANDLINE_FIRST_SEED := $(or $(STRANDLINE_FIRST_SEED),$(shell echo $$((RANDOM * 32768 + RANDOM))))
@@ -151,12 +131,7 @@ soak: export STRANDLINE_TIMES = $(TIMES)
 soak: TIMEOUT := 7200
 soak: BUDGET := 600
 soak: $(INSTALLED) $(DUCKDB) $(VENV)/.big-data $(VENV)/.dagster $(RELEASED) $(MIRROR_MAKER) $(OLD_KAFKA) peers ## run the tests that are too long for CI: more seeds, longer faults, other platforms
-	@echo "soak: to repeat these seeds, run make soak TIMES=$(TIMES) STRANDLINE_FIRST_SEED=$$STRANDLINE_FIRST_SEED"
-	status=0; packaging/install.sh kubernetes || status=1; \
-	$(call pytest,long or soak) || status=1; $(PYTEST) -m alone || status=1; \
-	PROPTEST_CASES=$$((128 * $(TIMES))) $(MAKE) --no-print-directory test-rust PROPTEST_RNG_SEED=$$STRANDLINE_FIRST_SEED || status=1; \
-	$(CHECK_WITHOUT_TEST_UTIL) --no-default-features || status=1; \
-	$(MAKE) --no-print-directory --keep-going doc macos windows test-portable test-postgres test-free-threaded licenses workflows || status=1; exit $$status
+	@$(RUN_TESTS) soak check-without-default-features doc macos windows test-portable test-postgres test-free-threaded licenses workflows
 
 setup: ## install the system packages for test-peers with apt-get, as root; WINE=1 adds those for wheel-windows
 	packaging/install.sh system $(if $(WINE),wine)
@@ -170,7 +145,7 @@ kcat chromium: setup
 wine: WINE := 1
 wine: setup
 
-# Type-checks the binary and the extension module as users build them. `make soak` adds --no-default-features.
+# Type-checks the binary and the extension module as users build them.
 CHECK_WITHOUT_TEST_UTIL = $(FAST_RUSTC) PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo check $(LOCKED) -p strandline -p strandline-python
 
 verify: $(TOOLS) ## check formatting, lints, Python types, import layers, the default features and the fuzz targets' lock file
@@ -182,6 +157,9 @@ verify: $(TOOLS) ## check formatting, lints, Python types, import layers, the de
 	$(FAST_RUSTC) PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo clippy $(LOCKED) $(ALL) --all-targets -- -D warnings
 	$(CHECK_WITHOUT_TEST_UTIL)
 	$(BIN)/mypy --strict python/strandline python/strandline_command python/pytest_strandline python/pyspark_strandline
+
+check-without-default-features: $(BUILDER)
+	$(CHECK_WITHOUT_TEST_UTIL) --no-default-features
 
 doc: $(BUILDER) ## build the Rust API documentation, and check its links
 	RUSTDOCFLAGS="-D warnings" PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo doc $(LOCKED) $(ALL) --no-deps
@@ -264,9 +242,9 @@ $(PYTEST_ASYNCIO): $(BUILDER)
 # The README's `pip install`, for the tests and the demo. The unoptimized build shares artifacts with the Rust tests;
 # WHEEL=pip selects the optimized build. The wheel is installed immediately, so it is not compressed.
 $(INSTALLED): BUILD_ARGS := $(LOCKED) --compression-method stored --profile $(or $(WHEEL),dev --features test-util)
-$(INSTALLED): PACKAGE := $(if $(wildcard $(EDITABLE)),--editable) '.[frames,demo]'
+$(INSTALLED): PACKAGE := $(if $(wildcard $(EDITABLE)),--editable) '.[frames,sql,demo]'
 $(INSTALLED): $(BUILDER) $(RUST_SOURCES) $(if $(wildcard $(EDITABLE)),,$(PYTHON_SOURCES)) | prerequisites
-	@$(FAST_RUSTC) packaging/install.sh package $(call pinned,venv) $(PACKAGE) duckdb -C build-args='$(BUILD_ARGS)' && touch $@
+	@$(FAST_RUSTC) packaging/install.sh package $(call pinned,venv) $(PACKAGE) -C build-args='$(BUILD_ARGS)' && touch $@
 
 $(MIRROR_MAKER) $(OLD_KAFKA): .peers/%/.complete: tests/peers/%.xml
 	mvn -q -B -f $< dependency:copy-dependencies -DoutputDirectory=$(CURDIR)/$(@D) && touch $@

@@ -1,8 +1,8 @@
-"""Shared pytest hooks: peer and skip rules, matrix sampling, test file ordering, and duration tracking.
+"""Shared pytest hooks: test tiers, peer and skip rules, test file ordering, and duration tracking.
 
-A test that starts a peer (third-party software) must be marked `peer`, so that `make test` needs only Rust and Python.
-With `CI=true` on Linux, a skipped test fails, so that a missing peer or a forgotten variable cannot silently disable a
-test. Skips caused by missing user permissions (`NOT_PERMITTED`) are exempt.
+A test that starts a peer (third-party software) must be marked `peer`, so that `make test-all` needs only Rust and
+Python. With `CI=true` on Linux, a skipped test fails, so that a missing peer or a forgotten variable cannot silently
+disable a test. Skips caused by missing user permissions (`NOT_PERMITTED`) are exempt.
 
 Durations are written to `test-durations.tsv` in the target directory, slowest first. With `--budget`, the summary
 lists the tests that took longer.
@@ -24,6 +24,7 @@ import pytest
 from support import ROOT
 from support.brokers import Missing
 from support.peers import NOT_PERMITTED, guard
+from support.tiers import FAST_TESTS
 
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target")
 
@@ -245,6 +246,10 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Add markers before `-m` selects tests. Run the slowest files first, so that the workers finish together."""
     _sample_matrices(items)
     for item in items:
+        if item.nodeid.partition("[")[0] in FAST_TESTS:
+            item.add_marker(pytest.mark.fast)
+        if item.get_closest_marker("alone"):
+            item.add_marker(pytest.mark.long)
         if item.get_closest_marker("peer"):
             # Third-party libraries emit their own warnings. A test's own markers are applied later, so they override
             # this filter.

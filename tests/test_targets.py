@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 
 from support import ROOT
+from support.tiers import FAST_TESTS
 
 TESTS = ROOT / "tests"
 
@@ -36,18 +37,30 @@ def run_examples(directory: Path, source: str, *args: str, **variables: str) -> 
     """Run the tests in `source` with this project's hooks, and return pytest's output."""
     shutil.copy(TESTS / "conftest.py", directory)
     (directory / "test_examples.py").write_text(source)
-    options = ["-o", "markers=peer\nlong\nmatrix", "-o", f"pythonpath={TESTS}"]
+    options = ["-o", "markers=alone\nlong\nmatrix\npeer", "-o", f"pythonpath={TESTS}"]
     variables |= {"CARGO_TARGET_DIR": str(directory), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     return pytest_in(directory, *options, *args, **variables)
 
 
 def test_the_targets_select_every_test_of_every_file() -> None:
-    selections = re.findall(r"\$\(call pytest,([^)]*)\)", (ROOT / "Makefile").read_text(encoding="utf-8"))
-    assert selections, "the Makefile has no `$(call pytest,MARKERS)`"
+    selections = re.findall(r"pytest_parallel '([^']*)'", (TESTS / "run.sh").read_text(encoding="utf-8"))
+    assert selections, "tests/run.sh has no `pytest_parallel 'MARKERS'`"
+    # `make soak` runs these without workers.
+    selections.append("alone")
     # Like the Makefile targets, pass no directory, so that `testpaths` has to cover every file.
     output = pytest_in(ROOT, "--collect-only", "-m", " or ".join(f"({markers})" for markers in selections))
     assert re.search(r"^\d+ tests collected in ", output, re.MULTILINE), output[-3000:]
     assert {ROOT / name for name in re.findall(r"^(tests/\S+\.py)::", output, re.MULTILINE)} == set(files())
+
+
+def test_each_fast_test_exists() -> None:
+    """A test that is renamed or moved would silently leave `make test`."""
+    missing = []
+    for node_id in sorted(FAST_TESTS):
+        file, _, function = node_id.partition("::")
+        if f"def {function}(" not in (ROOT / file).read_text(encoding="utf-8"):
+            missing.append(node_id)
+    assert missing == [], "update tests/fast.txt"
 
 
 def test_wheel_scripts_run_every_wheel_test_file() -> None:
@@ -129,3 +142,8 @@ def test_cell(letter, number):
 def test_a_matrix_runs_every_parameter_value_outside_soak(tmp_path: Path) -> None:
     output = run_examples(tmp_path, MATRIX, "--collect-only", "-m", "not long")
     assert re.findall(r"test_cell\[(.*)]", output) == ["1-a", "2-b", "3-a", "4-b"]
+
+
+def test_a_test_that_needs_an_idle_machine_is_long(tmp_path: Path) -> None:
+    source = "import pytest\n@pytest.mark.alone\ndef test_example(): pass"
+    assert "1 deselected" in run_examples(tmp_path, source, "-m", "not long")

@@ -32,7 +32,7 @@ jobs:
           - name: oldest libraries
             command: make test-oldest
           - name: newest libraries
-            command: make lock && git --no-pager diff packaging/constraints && make test-python test-docs
+            command: make lock && git --no-pager diff packaging/constraints && make test-python
           - name: newest Python
             command: >-
               micromamba create -q -y -p "$PWD/.peers/python" -c conda-forge python=3.14 &&

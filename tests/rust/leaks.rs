@@ -15,7 +15,7 @@ use crate::wire::{Wire, batch};
 const BROKERS: u64 = 1000;
 const WARM_UP: u64 = 100;
 
-/// Returns how many brokers to start. `make test` starts 30% of [`BROKERS`], and `make soak` no more than all of them.
+/// Returns how many brokers to start. `make test-all` starts 30% of [`BROKERS`], and `make soak` at most all of them.
 fn broker_count() -> u64 {
     strandline_common::soak::seeds("STRANDLINE_BROKERS", BROKERS).clamp(3 * WARM_UP, BROKERS)
 }

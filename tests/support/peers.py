@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-#: The programs that `make test` must not need. `unshare` needs root or user namespaces.
+#: The programs that `make test-all` must not need. `unshare` needs root or user namespaces.
 PROGRAMS = {
     *("java", "javac", "keytool", "mvn", "kcat", "go", "franz-go", "chromium", "chromedriver"),
     *("krb5kdc", "kdb5_util", "kadmin.local", "kinit", "klist", "weed", "pg_ctl", "ssh", "unshare"),

@@ -1,7 +1,7 @@
 """Leak tests: over many rounds of abandoned work, resource usage stays within a margin of its level after warm-up.
 
-The rounds run in a subprocess, because other tests would skew the measurements. `make test` runs all workloads in one
-process. `make soak` also runs each workload alone, to identify which one leaks.
+The rounds run in a subprocess, because other tests would skew the measurements. `make test-all` runs all workloads in
+one process. `make soak` also runs each workload alone, to identify which one leaks.
 """
 
 import subprocess

@@ -12,8 +12,6 @@ import pytest
 from support import ROOT
 from support.manual import PAGES, blocks, name_of
 
-pytestmark = pytest.mark.docs
-
 # These pages call Dask, pyiceberg, other Kafka clients or parts of pandas, whose types are incomplete.
 WITH_UNTYPED_LIBRARIES = {
     "python-client/dask-ray-spark",

@@ -156,7 +156,7 @@ def run_tests(code: str) -> tuple[str, list[str]]:
 
 
 def peers(page: Path) -> set[str]:
-    """Return the external programs that a page's commands need beyond what `make test` requires."""
+    """Return the external programs that a page's commands need beyond what `make test-all` requires."""
     return {command.split()[0] for command, _ in commands(page)} & {"curl", "openssl"}
 
 

@@ -20,8 +20,6 @@ from strandline import demo
 from support import ROOT
 from support.postgres import for_examples
 
-pytestmark = pytest.mark.docs
-
 NOTEBOOKS = sorted((ROOT / "notebooks").glob("*.ipynb"))
 RUNNER = Path(__file__).with_name("notebook.py")
 

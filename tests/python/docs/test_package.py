@@ -10,8 +10,6 @@ from importlib import import_module
 from pathlib import Path
 from types import ModuleType
 
-import pytest
-
 import strandline
 
 
@@ -73,7 +71,6 @@ def test_every_python_name_called_from_rust_exists() -> None:
     assert [file.name for file in sources if re.search(r'import\((py, )?"strandline', file.read_text())] == []
 
 
-@pytest.mark.docs
 def test_the_stubs_match_the_extension_module(tmp_path: Path) -> None:
     # The allowlist covers: libraries imported only for type checking; `Literal` aliases, which stubtest treats as
     # unions; the modules that import Ray or Spark; cached functions; classes defined inside functions; `NoneType`; and

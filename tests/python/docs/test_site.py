@@ -15,8 +15,6 @@ import pytest
 from support import ROOT
 from support.manual import DOCS
 
-pytestmark = pytest.mark.docs
-
 HEADING = re.compile(r'<h\d id="(strandline[\w.]*)"')
 PARAMETER = re.compile(r"<b><code>([\w*]+)</code></b>(.*?)<div", re.DOTALL)
 

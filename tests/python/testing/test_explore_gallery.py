@@ -1,6 +1,6 @@
 """The explorer finds the bug in each `gallery` program, and reports none in the fixed versions.
 
-`make test` explores some of the programs and their fixed versions, each with one kind of fault. In `make soak`,
+`make test-all` explores some of the programs and their fixed versions, each with one kind of fault. In `make soak`,
 STRANDLINE_TIMES sets how many times each program is explored with all faults. This command runs ten rounds and prints a
 line for each program:
 
