@@ -18,6 +18,15 @@ from support.postgres import for_examples
 NOTEBOOKS = Path(__file__).parents[2] / "notebooks"
 
 
+class SnapshotClient(NotebookClient):
+    """Keeps each live display as its cell first showed it. Otherwise, every job would be saved as stopped."""
+
+    def process_message(self, msg: dict[str, Any], cell: Any, cell_index: int) -> Any:
+        if msg["msg_type"] == "update_display_data":
+            return None
+        return super().process_message(msg, cell, cell_index)
+
+
 def cleaned(output: dict[str, Any]) -> dict[str, Any]:
     """Return the output with run-specific details (memory addresses and temporary paths) normalized."""
     text = json.dumps(output, ensure_ascii=False)
@@ -31,7 +40,7 @@ def write(path: Path) -> None:
     """Run a notebook in an empty directory, and save it with its outputs."""
     book = nbformat.read(path, as_version=4)
     with tempfile.TemporaryDirectory() as directory, for_examples(path.read_text()):
-        client = NotebookClient(book, timeout=120, record_timing=False, resources={"metadata": {"path": directory}})
+        client = SnapshotClient(book, timeout=120, record_timing=False, resources={"metadata": {"path": directory}})
         client.execute()
     book = json.loads(nbformat.writes(book))
     for cell in book["cells"]:

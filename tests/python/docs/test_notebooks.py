@@ -10,7 +10,6 @@ import sys
 import zipfile
 from collections import Counter
 from pathlib import Path
-from statistics import fmean
 
 import polars as pl
 import pytest
@@ -73,20 +72,26 @@ def tour_outputs() -> list[object]:
 
 def data_dir_outputs() -> list[object]:
     """Compute the data directory notebook's expected outputs from the formula that generates its readings."""
-    first = int(dt.datetime(2023, 11, 14, 23, tzinfo=dt.timezone.utc).timestamp()) - 1_700_000_000
-    late = [[20 + n % 13 / 4 for n in range(first, 10_000) if n % 7 == sensor] for sensor in range(3)]
+    readings = pl.DataFrame(
+        {
+            "timestamp": [dt.datetime.fromtimestamp(1_700_000_000 + n, dt.timezone.utc) for n in range(10_000)],
+            "sensor": [n % 7 for n in range(10_000)],
+            "celsius": [18 + n % 7 + n % 13 / 4 for n in range(10_000)],
+        },
+        schema_overrides={"timestamp": pl.Datetime("ms", "UTC")},
+    )
+    late = readings.filter(pl.col("timestamp") >= dt.datetime(2023, 11, 14, 23, tzinfo=dt.timezone.utc))
+    sensors = readings.group_by("sensor").agg(readings=pl.len().cast(pl.Int64), warmest=pl.col("celsius").max())
+    ranges = ranges_of([partition_of(f"sensor {n % 7}", 2) for n in range(10_000)])
     return [
-        10_000,
-        "'1 topic'",
-        (["readings"], ["__cluster_metadata", "__consumer_offsets", "readings"]),
+        ["__cluster_metadata", "readings"],
         "Topic 'readings' in a data dir: 2 partitions, 10,000 records, SIZE",
-        ranges_of([partition_of(f"sensor {n % 7}", 2) for n in range(10_000)]),
-        10_000 - first,
-        [(sensor, len(values), round(fmean(values), 2)) for sensor, values in enumerate(late)],
-        True,
-        "'the rest and 0 later segments are skipped'",
-        (True, True),
-        "'read the topics through the broker, or stop it first'",
+        ranges,
+        late.head(3),
+        sensors.sort("sensor"),
+        f"readings-0: SEGMENT, offset {ranges[0][1]}: the batch is incomplete: it needs SIZE and there are 70; "
+        "the rest and 0 later segments are skipped",
+        10_000,
     ]
 
 
@@ -144,8 +149,9 @@ def expected(path: Path) -> list[str]:
 def comparable(outputs: list[str]) -> list[str]:
     """Normalize outputs by dropping figures and masking disk sizes, which depend on how records were batched."""
     texts = [text.strip() for text in outputs if text.strip() and not text.startswith("<Figure")]
-    # A running pipeline's counts depend on when it is displayed.
-    texts = [re.sub(r"^((?:Pipeline|View|Capture) '\w+': )(?!failed).*", r"\1COUNTS", text) for text in texts]
+    texts = [re.sub(r"\S+\.log is valid up to byte \d+ of \d+", "SEGMENT", text) for text in texts]
+    # A running job's counts depend on when it is displayed.
+    texts = [re.sub(r"^((?:Pipeline|View|Capture) '\w+': )(?!failed|stopped).*", r"\1COUNTS", text) for text in texts]
     return [re.sub(r"[\d.]+ (bytes|kB|MB)\b", "SIZE", text) for text in texts]
 
 
