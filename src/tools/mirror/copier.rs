@@ -74,9 +74,12 @@ impl Run {
 
             loop {
                 let due = self.due(&busy, is_dry);
-                let mut send = |slot, request| {
-                    if busy.insert(slot) {
-                        in_flight.push(finish(slot, request));
+                // The closure is only `Send` if it borrows the futures mutably.
+                let requests = &mut in_flight;
+                let busy_slots = &mut busy;
+                let mut send = move |slot, request| {
+                    if busy_slots.insert(slot) {
+                        requests.push(finish(slot, request));
                     }
                 };
 

@@ -149,7 +149,7 @@ pub fn review(values: &ConfigValues, now: Timestamp) -> Result<Vec<String>, Secu
 /// An error whose message describes a setting that cannot work.
 pub fn review_certificates(values: &ConfigValues, now: Timestamp) -> Result<Vec<String>, SecurityConfigError> {
     let mut warnings = Vec::new();
-    for (name, _, role) in inter_node_listeners(values)? {
+    for InterNodeListener { name, role, .. } in inter_node_listeners(values)? {
         if listener::protocol_of(values, &name)?.has_tls() {
             let keys = SecurityConfigReader::of_listener(values, &name);
             let host = host(values, &name, role)?;
