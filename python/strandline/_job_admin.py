@@ -25,6 +25,7 @@ def jobs(client: Connected) -> Jobs:
     for topic, error in listing.unreadable.items():
         if error.retriable:
             LOG.warning("the list of jobs may be incomplete, because topic %s is unavailable: %s", topic, error)
+
     rows = []
     for job in listing.jobs:
         millis = job["last_success"]
@@ -38,11 +39,13 @@ def delete_job(client: Connected, name: str, outputs: bool, url: str | None) -> 
     job = registry.check_deletion(client, name, outputs=outputs)
     if job is None:
         raise JobError(f"job {name!r} not found: jobs() lists the cluster's jobs")
+
     if job["uses_database"]:
         job_id = JobId(job["kind"], name)
         if url is None:
             advice = f'pass the database\'s URL, as in delete_job({name!r}, url="postgresql://...")'
             raise JobError(f"{job_id.title} keeps state in PostgreSQL: {advice}")
+
         needs("psycopg", f"deleting a {job_id.kind}")
         from strandline.postgres import _cleanup as cleanup
 
@@ -50,6 +53,7 @@ def delete_job(client: Connected, name: str, outputs: bool, url: str | None) -> 
             cleanup.drop_capture(client, job, url)
         else:
             cleanup.forget_sink(name, job, url, job["details"]["table"])
+
     registry.delete(client, name, outputs=outputs)
 
 

@@ -85,6 +85,7 @@ def flights(path: Path) -> Iterator[Flight]:
         carrier, minute, hour = (names.index(name) for name in ("carrier", "minute", "time_hour"))
         # Format complete rows with a JSON template, because a JSON encoder would be slower than the broker.
         form = "{" + ",".join(f'"{name}":"%s"' if name in _TEXTS else f'"{name}":%s' for name in names) + "}"
+
         for row in rows:
             # `time_hour` is the scheduled hour in UTC; a year has few enough hours to cache.
             start = hours.get(row[hour])
@@ -206,12 +207,14 @@ class Check:
                 count += 1
                 size += len(expected.value)
                 continue
+
             wanted = (
                 "all flights for this carrier were already received" if expected is None else f"expected {expected}"
             )
             self.faults.append(f"{message}: {wanted}")
             if len(self.faults) >= 10:
                 break
+
         with self._counting:
             self.count += count
             self.size += size
@@ -266,6 +269,7 @@ def produce(cluster: sl.Cluster, sent: Sequence[Flight], step: Step, victim: Vic
         producer.flush()
     if last is not None:
         last.result()
+
     step.records = len(sent)
     step.size = sum(len(flight.value) + len(flight.carrier) for flight in sent)
 
@@ -361,6 +365,7 @@ def delays(cluster: sl.Cluster, step: Step, total: int) -> dict[str, Delay]:
             delay = found[message.key]
             delay.departure.append(flight["dep_delay"])
             delay.arrival.append(flight["arr_delay"])
+
     step.records, step.size = sum(delay.flights for delay in found.values()), size
     return {(key or b"").decode(): delay for key, delay in found.items()}
 
@@ -442,17 +447,21 @@ def show(screen: Screen, arguments: argparse.Namespace) -> int:
     """Run the demo and return the exit code."""
     if find_spec("polars") is None:
         raise DemoError(f"polars is not installed: {INSTALL}")
+
     several = arguments.brokers > 1
     through = f"{arguments.brokers} Kafka brokers" if several else "a Kafka broker"
     screen.line(f"Streaming a year of flight data through {through} inside this process")
     began = monotonic()
+
     with screen.step("read the source") as step:
         path = source()
         sent = list(step.track(flights(path), 336_776))
         step.what = f"{len(sent):,} flights"
+
     with screen.step("start the brokers" if several else "start the broker") as step:
         cluster = sl.Cluster(arguments.data_dir, brokers=arguments.brokers, listen=arguments.listen)
         step.what = f"{arguments.brokers} brokers" if several else cluster.bootstrap_servers
+
     with ExitStack() as outage, cluster:
         with screen.step("create the topic") as step:
             replicas = min(arguments.brokers, 3)
@@ -467,6 +476,7 @@ def show(screen: Screen, arguments: argparse.Namespace) -> int:
             step.what = f"{PARTITIONS} partitions" + (f", {replicas} replicas" if several else "")
             if several:
                 cluster.wait_healthy()
+
         victim = Victim(cluster, len(sent) // 2)
         if victim.broker is not None:
             outage.enter_context(without_broker_warnings())
@@ -476,6 +486,7 @@ def show(screen: Screen, arguments: argparse.Namespace) -> int:
             screen.line(
                 f"  broker {victim.broker.id} was killed before flight {victim.half:,}; the others kept serving"
             )
+
         check = Check(sent)
         with screen.step("two consumers, one group") as step:
             reading = Reading(cluster, check)
@@ -484,6 +495,7 @@ def show(screen: Screen, arguments: argparse.Namespace) -> int:
         with screen.step("consume and check") as step:
             counts = reading.finish(step)
             step.records, step.size = check.count, check.size
+
         with screen.step("aggregate the delays") as step:
             found = delays(cluster, step, len(sent))
             size = step.size
@@ -491,11 +503,13 @@ def show(screen: Screen, arguments: argparse.Namespace) -> int:
             frame = scanned(topic)
             step.records, step.size = frame.height, size
         check.faults += disagreements(frame, found)
+
         if victim.broker is not None:
             with screen.step("restart the broker") as step:
                 victim.broker.start()
                 cluster.wait_healthy()
                 step.what = "all in sync"
+
         if find_spec("duckdb") and find_spec("pyarrow"):
             with screen.step("materialize a view") as step:
                 rows = viewed(cluster)
@@ -505,6 +519,7 @@ def show(screen: Screen, arguments: argparse.Namespace) -> int:
             screen.line(
                 "  skipped the materialized view, which requires DuckDB and pyarrow: pip install duckdb pyarrow"
             )
+
         screen.line()
         for line in table(found):
             screen.line(line)
@@ -512,8 +527,10 @@ def show(screen: Screen, arguments: argparse.Namespace) -> int:
         screen.line(f"  {topic!r}")
         screen.line(f"  read by consumer 1: {counts[0]:,}, by consumer 2: {counts[1]:,}")
         screen.line(f"  polars, from the scan: {worst_hour(frame)}")
+
         code = verdict(screen, check, found)
         screen.line(f"  finished in {monotonic() - began:.1f} s")
+
         if arguments.keep:
             outage.close()
             keep(screen, cluster)
@@ -527,6 +544,7 @@ def verdict(screen: Screen, check: Check, found: dict[str, Delay]) -> int:
         check.faults.append(f"the second pass found {again:,} records")
     if check.count != check.total:
         check.faults.append(f"{check.total - check.count:,} of {check.total:,} flights were not received")
+
     if check.faults:
         screen.line(f"  FAILED: {plural(check.faults, 'fault')}")
         for fault in check.faults:
@@ -572,6 +590,7 @@ def main(argv: Sequence[str]) -> int:
         "--listen", default="127.0.0.1:0", metavar="HOST:PORT", help="address to listen on (default: any free port)"
     )
     parser.add_argument("--data-dir", metavar="DIR", help="data directory (default: a temporary directory)")
+
     try:
         return show(Screen(sys.stdout), parser.parse_args(argv))
     except DemoError as error:

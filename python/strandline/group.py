@@ -126,10 +126,12 @@ class Group:
         if not committed:
             with suppress(GroupIdNotFoundError, UnsupportedVersionError):
                 return self._lag_of(self.jobs())
+
         existing = [name for name in committed if name.topic in known]
         self._admin._preconnect(existing)
         ends = self._admin.latest_offsets(existing) if existing else {}
         ranges = {name: (committed[name].offset, ends[name]) for name in existing}
+
         if for_display and ranges:
             estimates = self._admin._estimate_records(ranges)
             return {
@@ -219,9 +221,11 @@ class Group:
             f"Group '{self._group_id}': {described.state}, {members:,} member{'' if members == 1 else 's'}, "
             f"{partitions:,} partition{'' if partitions == 1 else 's'}, "
         )
+
         if jobs is None:
             about = "about " if any(isinstance(place, _EstimatedLag) for place in lag.values()) else ""
             return f"{message}{about}{behind:,} record{'' if behind == 1 else 's'} behind"
+
         message += f"{behind:,} job{'' if behind == 1 else 's'} to do"
         if any(None in counts for counts in jobs.values()):
             return message
@@ -236,6 +240,7 @@ class Group:
             described, lag, jobs = in_time(self._fetch_summary)
         except KafkaError as error:
             return page(f"Group '{self.group_id}': {error}", (), ())
+
         message = self._sentence(described, lag, jobs)
         if jobs is not None:
             counts = [
@@ -243,6 +248,7 @@ class Group:
                 for name in sorted(jobs)
             ]
             return page(message, ("topic", "partition", "start", "end", "lag", "waiting", "locked", "given up"), counts)
+
         members = described.members
         readers = {name: member.client_id for member in members for name in member.assignment}
         rows = [

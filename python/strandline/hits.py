@@ -27,6 +27,7 @@ def _find(
         text = str(text.__index__())
     if limit is not None and limit < 0:
         raise ValueError(f"limit is {limit}: it must be at least 0")
+
     search = NativeSearch(text, start, end, limit)
     names = known = client.topics()
     if topics is not None:
@@ -34,11 +35,13 @@ def _find(
         for name in set(names).difference(known):
             # This raises the error for a topic that does not exist.
             client.topic(name).scan()
+
     for name in names:
         client._search(search, name)
     with offsets_reporter(progress, "find", "searched") as report:
         while (offsets := search.step()) is not None:
             report(*offsets)
+
     table, unreadable, messages = client._found(search)
     for message in messages:
         warnings.warn(message, stacklevel=2)

@@ -205,6 +205,7 @@ class Mirror(BaseJob[MirrorStatus]):
             overrides = dict(config) if config else None
         except TypeError:
             raise TypeError(f"config is {type(config).__name__}: it must be a dict of topic configs") from None
+
         self._target, self._source = client, source
         self._address = source if isinstance(source, str) else source.bootstrap_servers
         self._topics = None if topics is None else convert.topics("topics", topics)
@@ -233,6 +234,7 @@ class Mirror(BaseJob[MirrorStatus]):
         start, *options = self._options
         if isinstance(start, timedelta) or (isinstance(start, str) and re.fullmatch(r"[\d.]+ ?[a-z]+", start)):
             start = round((time.time() - convert.duration("start", start)) * 1000)
+
         with ExitStack() as stack:
             source = stack.enter_context(connect(self._source)) if isinstance(self._source, str) else self._source
             return NativeMirror((_handle(source), _handle(self._target)), self._topics, start, *options)

@@ -274,11 +274,13 @@ def _next(streams: list[Stream], timeout: float | None) -> tuple[Stream, pyarrow
     while True:
         for stream in streams:
             stream._run_callbacks()
+
         index, batch = NativeStream.next([stream._native for stream in streams], remaining)
         if batch is not None:
             return streams[index], streams[index]._pyarrow.record_batch(batch)
         if streams[index]._native.is_at_end:
             return None
+
         if timeout is not None and (
             not any(streams[index]._callbacks) or (remaining := started_at + timeout - monotonic()) <= 0
         ):

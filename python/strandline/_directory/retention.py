@@ -40,6 +40,7 @@ def warn_of_expired(client: Client, data_dirs: list[str], now: int) -> None:
         in_time(search)
     except KafkaError as error:
         logging.getLogger("strandline").warning("could not check all topics for records past retention: %s", error)
+
     if expired:
         warnings.warn(
             f"default retention (7 days) is about to delete older records from these topics: {', '.join(expired)}. "
@@ -58,6 +59,7 @@ def _with_old_segments(data_dir: Path, cutoff: int) -> set[str]:
             segment = min(partition.glob(f"{'[0-9]' * 20}.log"), default=None)
             if segment is None or partition.name.startswith("__"):
                 continue
+
             with segment.open("rb") as file:
                 (timestamp,) = _FIRST_TIMESTAMP.unpack(file.read(_FIRST_TIMESTAMP.size))
             if timestamp < cutoff:
@@ -69,6 +71,7 @@ def _is_expiring(client: Client, topic: Topic, cutoff: int) -> bool:
     configs = topic.configs()
     if configs["retention.ms"].source != "DEFAULT_CONFIG" or "delete" not in (configs["cleanup.policy"].value or ""):
         return False
+
     starts = {(topic.name, partition): 0 for partition in range(topic.num_partitions)}
     first_records = client.admin().offsets_for_times(starts).values()
     return any(record is not None and record.timestamp < cutoff for record in first_records)

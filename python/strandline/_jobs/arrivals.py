@@ -92,20 +92,24 @@ class Arrivals:
         if data_ends != self._ends or not ends:
             self._ends = data_ends
             self.poll_interval = POLL_INTERVAL
+
         seconds = self.poll_interval if seconds is None else seconds
         # The main thread must wake up to handle Ctrl-C.
         must_poll = not self._stop_signals or threading.current_thread() is threading.main_thread()
         stop_check_interval = min(self.poll_interval / 4, _MAX_STOP_CHECK_INTERVAL) if must_poll else None
         self.poll_interval = min(2 * self.poll_interval, MAX_POLL_INTERVAL)
+
         self._pause(0)
         if self._on_idle is not None:
             self._on_idle(seconds)
         if not ends:
             self._pause(seconds)
             return
+
         if self._loop is None:
             self._loop = asyncio.new_event_loop()
             threading.Thread(target=_run_loop, args=[self._loop], name="strandline-arrivals", daemon=True).start()
+
         arrival = asyncio.run_coroutine_threadsafe(self._await_record(dict(ends), seconds), self._loop)
         try:
             awaited = [arrival, *self._stop_signals]
@@ -123,6 +127,7 @@ class Arrivals:
     async def _await_record(self, ends: Mapping[tuple[str, int], int], seconds: float) -> bool:
         """Return whether a record arrived before the timeout."""
         deadline = monotonic() + seconds
+
         if self._consumer is None:
             self._consumer = self._client.async_consumer(config=_CONFIGS)
         if ends.keys() != self._assigned:
@@ -130,6 +135,7 @@ class Arrivals:
             for key in ends.keys() - self._assigned:
                 self._consumer.seek(TopicPartition(*key), ends[key])
             self._assigned = set(ends)
+
         while (left := deadline - monotonic()) > 0:
             if await _poll_for_new_records(self._consumer, ends, left):
                 return True
@@ -156,6 +162,7 @@ async def _poll_for_new_records(consumer: AsyncConsumer, ends: Mapping[tuple[str
     for key, position in positions.items():
         if position < ends[key]:
             consumer.seek(TopicPartition(*key), ends[key])
+
     unread = [message for message in messages if message.offset >= ends[message.topic, message.partition]]
     return not all(map(_is_job_status, unread))
 

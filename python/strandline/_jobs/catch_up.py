@@ -33,6 +33,7 @@ def await_positions(
         topic = client.topic(name)
         wanted = {partition: ends[partition] for partition in description.partitions.get(name, ends)}
         topics.await_markers(topic, wanted, pause)
+
         for partition, end in wanted.items():
             while (position := positions().get((name, partition), 0)) < end:
                 unread = topic._job_scan(

@@ -128,6 +128,7 @@ class InputCursor:
         scan = self._verified(self.topic._job_scan(starts, ends, partitions=sorted(ranges), **options))
         if allow_expired:
             return scan
+
         found = scan._ranges
         for partition, (first, end) in ranges.items():
             if first < end and found.get(partition) != (first, end):
@@ -147,6 +148,7 @@ class InputCursor:
             lineage.check_visible(self._job, self.topic.name)
         elif topic_id(scan) == self.known_lineage.own_id:
             return scan
+
         problem = f"topic {self.topic.name} was deleted and recreated"
         raise self._error_for(Discontinuity("recreated", problem, "earliest"))
 
@@ -195,10 +197,12 @@ class InputCursor:
         )
         if "compact" not in configs.get("cleanup.policy", ""):
             return
+
         retention = (int(configs["min.compaction.lag.ms"]) + int(configs["delete.retention.ms"])) / 1000
         horizon = time.time() - retention
         if unread_since >= horizon:
             return
+
         for partition, (first, _) in unread.items():
             # A recent record at the position shows that the topic was only idle.
             scan = self.scan({partition: (first, first + 1)}, columns=["timestamp"], isolation_level="read_uncommitted")

@@ -140,9 +140,11 @@ class BaseJob(ABC, Generic[StatusT]):
         run = running_here(self._client, job)
         if run is not None and run._runner.final_state is None:
             raise job.error(f"cannot delete {job.title} while it is running: stop it first")
+
         listed = registry.check_deletion(self._client, self.name, outputs=outputs)
         if listed is not None and listed["kind"] != self._kind:
             other = JobId(listed["kind"], self.name)
             raise job.error(f"cannot delete {job.title}: the name belongs to {other.title}")
+
         self._delete_from_database(listed)
         registry.delete(self._client, self.name, outputs=outputs)

@@ -75,6 +75,7 @@ def last_record(topic: Topic | DataDirTopic) -> dict[str, Any] | None:
         records = topic._job_scan(start, UncheckedEnds({0: end}), partitions=[0], columns=["key", "value"]).to_pyarrow()
         end = start
         count = min(4 * count, 4096)
+
         for index in reversed(range(records.num_rows)):
             record: dict[str, Any] = json.loads(records["value"][index].as_py())
             if not (records["key"][index].as_py() or b"").startswith(STATUS_KEY):
@@ -99,6 +100,7 @@ def _checkpoint_of(job: JobId, client: Connected) -> dict[str, Any] | None:
         state = {}
     if state is None:
         return None
+
     contents = "records that were not written by a job"
     if isinstance(state, dict) and "format" in state:
         kind = "pipeline" if isinstance(state["format"], int) else str(state["format"]).partition("-")[0]
@@ -170,23 +172,27 @@ class StateLog(Generic[StateT]):
         self.pause = pause
         self._format = state_format
         self.inputs = list(inputs)
+
         self._created: set[str] = set()
         self._started_empty: dict[str, bool] = {}
         self._output_ids: dict[str, str] = {}
         # Output topics that were deleted and recreated since the job last used them.
         self.recreated: set[str] = set()
+
         # End offsets of committed writes by topic and partition, including any that an earlier process may have made.
         self._committed: dict[str, dict[int, int]] = {}
         # End offsets written by the open transaction, and the deliveries of records sent with `send_text`.
         self._uncommitted: dict[str, dict[int, int]] = {}
         self._deliveries: list[tuple[str, Delivery]] = []
         self._transaction: Transaction | None = None
+
         # The most recently committed consumer group offsets, and the time of the last commit.
         self._offsets: dict[TopicPartition, CommittedOffset] = {}
         self._committed_at = monotonic()
         self.found_empty_state_topic = False
         # The run whose positions this log commits. `None` during a reset.
         self.runner: BaseRunner[Any] | None = None
+
         with ExitStack() as stack:
             # Connect in the background while the checks run. Nothing is fenced until the producer's first transaction.
             client.admin()._preconnect_all()
@@ -207,6 +213,7 @@ class StateLog(Generic[StateT]):
         self.create(job.state_topic, partitions=1, configs=STATE_CONFIGS)
         log = self._offsets_of(job.state_topic)
         self.client.admin()._preconnect_job(job.name)
+
         self.found_empty_state_topic = not any(log.positions.values())
         checkpoint = None if self.found_empty_state_topic else _checkpoint_of(job, self.client)
         self.check_compacted(job.state_topic)
@@ -232,6 +239,7 @@ class StateLog(Generic[StateT]):
         except errors.TopicAuthorizationFailedError:
             topic_configs.warn_once(self.client, topic, topic_configs.STATE_CHECK)
             return
+
         if policy != "compact":
             message = f"cleanup.policy of topic {topic} is {policy}: it must be compact"
             advice = "If the topic serves another purpose, rename the job instead"
@@ -244,6 +252,7 @@ class StateLog(Generic[StateT]):
         """
         if topic in self._created:
             return
+
         is_new = not topics.exists(self.client, topic)
         if is_new:
             topic_configs.create_topic(self.client, topic, partitions, self._replication_factor, configs)
@@ -308,6 +317,7 @@ class StateLog(Generic[StateT]):
         self.settle(self.job.state_topic)
         is_empty = not any(self._committed[self.job.state_topic].values())
         state = None if is_empty else self._format.last(self.job, self.client)
+
         saved: State = state or {}
         self._started_empty = saved.get("started_empty", {}) | self._started_empty
         self._output_ids = saved.get("output_ids", {}) | self._output_ids
@@ -329,6 +339,7 @@ class StateLog(Generic[StateT]):
         if not options.get("key_schema"):
             # A job's key encoding is fixed, so the producer's advice about UUID keys does not apply.
             options.setdefault("key_format", "binary")
+
         sent = self._producer.send_table(topic, table, **options)
         if sent.failed:
             causes = ((row, error) for row, error in sent.failed if not error.collateral)
@@ -336,6 +347,7 @@ class StateLog(Generic[StateT]):
             if error.retriable or isinstance(error, PRODUCER_ERRORS):
                 raise error
             raise RefusedRow(row) from error
+
         ends = self._uncommitted.setdefault(topic, {})
         for partition, part in sent.partitions.items():
             assert part.last_offset is not None, "a transactional producer always receives offsets"
@@ -369,12 +381,14 @@ class StateLog(Generic[StateT]):
             format=self._format.written,
         )
         text = json.dumps({**state, **common}, separators=(",", ":"))
+
         commits = self.runner.group.commits(offsets) if offsets and self.runner is not None else {}
         self.send_text(self.job.state_topic, self.job.name, text)
         transaction = self._begin()
         if commits:
             self._offsets = commits
             transaction.send_offsets(self._group, self._offsets)
+
         self._transaction = None
         try:
             transaction.__exit__(None, None, None)
@@ -383,10 +397,12 @@ class StateLog(Generic[StateT]):
             for _, delivery in self._deliveries:
                 delivery.result()
             raise
+
         self._committed_at = monotonic()
         if self.runner is not None:
             self.runner.note_progress()
             self.runner.positions = by_partition(positions)
+
         for topic, delivery in self._deliveries:
             if (offset := delivery.result().offset) is not None:
                 self._uncommitted.setdefault(topic, {})[0] = offset + 1
@@ -446,6 +462,7 @@ class Ownership(Generic[StateT]):
         runner = self._runner
         if not runner.has_loaded_state:
             return
+
         offsets = self.check_topic() - runner.publisher.records_written
         # An idle job need not reread its checkpoint while only its own heartbeats are appended.
         if offsets != self._checked_offsets or runner.state == "retrying":
@@ -460,6 +477,7 @@ class Ownership(Generic[StateT]):
             self._runner.publisher.skip_topic_check()
         if log.inputs:
             self._runner.group.prefetch()
+
         state = log.load()
         self._runner.check_owner(_owner_of(state))
         return state

@@ -48,6 +48,7 @@ def _progress(runs: Mapping[str, Run[Any]]) -> dict[str, dict[str, int]]:
         if run._runner.state != "stopped":
             threads.append(threading.Thread(target=measure, args=[name], name="strandline-metrics", daemon=True))
             threads[-1].start()
+
     deadline = monotonic() + LAG_TIMEOUT
     for thread in threads:
         thread.join(deadline - monotonic())
@@ -62,6 +63,7 @@ def metrics(runs: Mapping[str, Run[Any]]) -> str:
         samples = [({"pipeline": name}, values[field]) for name, values in progress.items() if field in values]
         if samples or field != "wal_bytes":
             page.append(prometheus.metric(f"strandline_pipeline_{suffix}", kind, help_text, samples))
+
     states, stalls, ages, errors = [], [], [], []
     for name, run in runs.items():
         # Prometheus reserves the label `job` for the scrape target.
@@ -72,6 +74,7 @@ def metrics(runs: Mapping[str, Run[Any]]) -> str:
         errors.append((labels, run._runner.health.error_count))
         if (last_success := run._runner.health.last_success) is not None:
             ages.append((labels, round(monotonic() - last_success, 3)))
+
     page += [
         prometheus.metric("strandline_job_state", "gauge", "1 for the job's current state, otherwise 0.", states),
         prometheus.metric("strandline_job_stalled", "gauge", "1 if the job is blocked beyond its timeout.", stalls),

@@ -41,10 +41,12 @@ class Publisher:
         self._client = client
         self._job = job
         self._snapshot = snapshot
+
         # Serializes updates, so that the final status is written last.
         self._lock = threading.Lock()
         self._changed = threading.Event()
         self._closed = threading.Event()
+
         self._is_started = False
         self._takes_over = False
         self._has_checked_topic = False
@@ -130,6 +132,7 @@ class Publisher:
         update = self._snapshot()
         if not self._has_checked_topic and not self._prepare_topic(update["report"]["inputs"], may_create=may_create):
             return
+
         update["report"]["heartbeat_ms"] = round(HEARTBEAT * 1000)
         update["takes_over"] = self._takes_over
         published = registry.publish(self._client, self._job.name, update, _TIMEOUT)
@@ -138,6 +141,7 @@ class Publisher:
                 # Not every broker knows a new topic yet.
                 self.note_change()
             return
+
         self._takes_over = False
         self.first = self.first or published
         self.latest = published

@@ -45,6 +45,7 @@ def halt(runs: Iterable[Run[Any]], timeout: float = math.inf) -> None:
     stopped = list(runs)
     for run in stopped:
         run._runner.stopping.set()
+
     deadline = monotonic() + timeout
     while True:
         interrupt_at = min(monotonic() + PATIENCE, deadline)
@@ -53,6 +54,7 @@ def halt(runs: Iterable[Run[Any]], timeout: float = math.inf) -> None:
         stopped = [run for run in stopped if run.running]
         if not stopped or monotonic() >= deadline:
             return
+
         for run in stopped:
             run._runner.interrupt()
 
@@ -90,6 +92,7 @@ class Run(Generic[StatusT]):
         self._error: BaseException | None = None
         self._ended = threading.Event()
         self._last = (monotonic(), 0, 0.0)
+
         _RUNNING[self._key] = self
         threading.Thread(target=self._run, name=f"strandline-{runner.kind}-{runner.name}", daemon=True).start()
         try:
@@ -188,6 +191,7 @@ class Run(Generic[StatusT]):
                 raise TimeoutError(f"{runner.title} did not catch up within {seconds:g} s ({state})")
         finally:
             cancelled.set()
+
         result.result()
         return self.status()
 
@@ -262,10 +266,12 @@ class Run(Generic[StatusT]):
         now = monotonic()
         if now - self._last[0] >= REFRESH / 2:
             self._last = (now, status.read, (status.read - self._last[1]) / (now - self._last[0]))
+
         state = f"{self._last[2]:,.0f} rows/s" if self.running else "stopped"
         if self._runner.state == "retrying":
             state = f"retrying: {self._runner.health.error}"
         state = state if self._error is None else f"failed: {self._error}"
+
         counts = status._summary()
         counts += f"; waits for {status.waits_for}" if status.waits_for and self.running else ""
         return f"{self._runner.kind.capitalize()} {self._runner.name!r}: {state}; {counts}"

@@ -97,32 +97,39 @@ class BaseRunner(ABC, Generic[StatusT]):
         self.until = until
         self.job = JobId(self.kind, name)
         self.title = self.job.title
+
         self.status = status
         # Saved in the checkpoint, so that a run can see that another one has taken over.
         self.id = uuid.uuid4().hex[:12]
         self.newest: pa.Table | None = None
+
         self.stopping = StopSignal()
         # Set once the start position is fixed, so that every record sent afterwards will be read.
         self.begun = threading.Event()
         self.has_query_failed = False
+
         # Input offsets: the output reflects all earlier records. The mapping is replaced, never modified.
         self.positions: Mapping[tuple[str, int], int] = {}
         # A copy of `positions` that advances only after the counters in `status` have been updated.
         self._counted_positions: Mapping[tuple[str, int], int] = {}
+
         self.health = Health()
         self.watchdog = Watchdog()
         # When the service that runs this job started, if there is one.
         self.service_started_at: float | None = None
         self._next_input_check = 0.0
+
         self.publisher = Publisher(client, self.job, self._snapshot)
         is_adopted = isinstance(start, Committed) and start.group_id == name
         self.group = JobGroup(client, self.job, partial(self.log_once, "group"), is_adopted=is_adopted)
+
         self.quiet_wait = QUIET_WAIT
         # Whether to create the state topic just to publish a failure. A one-off run that is rejected leaves nothing
         # behind.
         self.lists_failure = False
         self.was_replaced = False
         self.final_state: str | None = None
+
         # The IDs of this run and the run whose checkpoint it resumed. `None` until the checkpoint is loaded.
         self._known_runs: set[str | None] | None = None
         self._is_owner = False
@@ -197,6 +204,7 @@ class BaseRunner(ABC, Generic[StatusT]):
         if self.until is not None or monotonic() < self._next_input_check:
             return
         self._next_input_check = monotonic() + _INPUT_CHECK
+
         try:
             obstacle = self.missing_input()
         except errors.KafkaError as error:
@@ -238,9 +246,11 @@ class BaseRunner(ABC, Generic[StatusT]):
         self._check_inputs()
         if self._waiting_since is not None:
             return
+
         has_recovered = self.health.error is not None
         is_first = self.health.last_success is None and self.until is None
         self.health.note_success(monotonic())
+
         if has_recovered:
             LOG.info("%s has recovered", self.title)
         if has_recovered or is_first:
@@ -257,6 +267,7 @@ class BaseRunner(ABC, Generic[StatusT]):
             raise
         except errors.KafkaError as error:
             self.log_once("group", f"cannot show its lag in group {self.name}: {error}")
+
         self.positions = dict(positions)
         self.publisher.note_change()
 
@@ -299,12 +310,14 @@ class BaseRunner(ABC, Generic[StatusT]):
         self.watchdog.note_recovery()
         if self._waiting_since is None:
             self._waiting_since = monotonic()
+
         if is_new:
             self._next_input_check = 0.0
         self.note_progress()
         self._check_inputs()
         if is_new:
             self.publisher.note_change()
+
         is_notable = self.until is not None or monotonic() - self._waiting_since >= self.quiet_wait
         level = logging.WARNING if is_notable else logging.INFO
         self.log_once(f"{level} {reason}", f"waits for {reason}", level)
@@ -404,6 +417,7 @@ class BaseRunner(ABC, Generic[StatusT]):
                     LOG.error("%s has stalled: it is %s", self.title, blockage)
                 else:
                     LOG.warning("%s is %s", self.title, blockage)
+
             if blockage is not None:
                 self.drop_dead_connections()
 
@@ -411,6 +425,7 @@ class BaseRunner(ABC, Generic[StatusT]):
         """Return the current lag, or `None` if it cannot be measured."""
         if not self.positions:
             return self.own_gauges().get("lag")
+
         description = self.describe()
         positions = registry.by_topic(self._counted_positions or self.positions)
         report = Report(inputs=description.inputs, partitions=description.partitions, positions=positions)
@@ -449,6 +464,7 @@ class BaseRunner(ABC, Generic[StatusT]):
         if (blockage := self.blockage) is not None and state == "waiting":
             error = str(blockage)
             status = status._with(waits_for=blockage.reason)
+
         counters = {"read": status.read, "written": status.written, "rejected": status.rejected}
         counters |= {"errors": self.health.error_count, **self.own_gauges()}
         report = Report(
@@ -469,6 +485,7 @@ class BaseRunner(ABC, Generic[StatusT]):
             counters=counters,
             positions=registry.by_topic(self.positions),
         )
+
         return Update(
             report=report,
             success_age_ms=_age_ms(self.health.last_success),
@@ -499,6 +516,7 @@ class BaseRunner(ABC, Generic[StatusT]):
         ended = threading.Event()
         self.watchdog.start(monotonic())
         threading.Thread(target=self._report_blockages, args=[ended], name="strandline-watchdog", daemon=True).start()
+
         has_failed = False
         try:
             with suppress(_Stopped), scan_progress.observed(self.note_progress):
@@ -520,6 +538,7 @@ class BaseRunner(ABC, Generic[StatusT]):
         """Call `prepare`, then retry `attempt` until it returns or raises a permanent error."""
         self.prepare()
         self.lists_failure |= self.until is None
+
         while True:
             try:
                 self.attempt()
@@ -529,6 +548,7 @@ class BaseRunner(ABC, Generic[StatusT]):
                 if not self.stopping.is_set() and self.health.note_error(_message(error), monotonic()):
                     LOG.warning("%s is retrying from its last checkpoint: %s", self.title, error)
                     self.publisher.note_change()
+
                 delay = self.health.retry_delay(monotonic())
                 self.watchdog.note_retry(monotonic() + delay)
                 self.pause(delay)

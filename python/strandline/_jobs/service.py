@@ -62,6 +62,7 @@ def _load(file: Path, parser: argparse.ArgumentParser) -> dict[str, BaseJob[Any]
             values += value.values()
         else:
             values += value if type(value) in (list, tuple) else [value]
+
     jobs: dict[str, BaseJob[Any]] = {}
     for job in values:
         if isinstance(job, BaseJob) and (other := jobs.setdefault(job.name, job)) is not job:
@@ -81,6 +82,7 @@ def main(arguments: list[str]) -> int:
         parser.error(f"file {options.file} not found")
     if options.metrics and (options.until or not options.metrics.rpartition(":")[2].isdigit()):
         parser.error("--metrics must be PORT or HOST:PORT, and cannot be combined with --until")
+
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
     jobs = _load(options.file, parser)
     try:
@@ -173,6 +175,7 @@ def _follow(jobs: dict[str, BaseJob[Any]], address: str | None, *, keep_going: b
 
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, on_signal)
+
     supervisors: dict[str, Supervisor] = {}
 
     def runs() -> dict[str, Run[Any]]:
@@ -196,12 +199,14 @@ def _follow(jobs: dict[str, BaseJob[Any]], address: str | None, *, keep_going: b
 
     if address:
         print(f"metrics: {monitoring.serve(address, runs)}/metrics", flush=True)
+
     try:
         # Start downstream jobs first. Otherwise, a job that starts at "latest" would miss its upstream job's first
         # records.
         for name, upstream in reversed(_upstream_jobs(jobs).items()):
             start(jobs[name], has_upstream=bool(upstream))
         print(f"running: {', '.join(jobs)}", flush=True)
+
         while not signals and should_continue():
             time.sleep(0.1)
     finally:
@@ -210,6 +215,7 @@ def _follow(jobs: dict[str, BaseJob[Any]], address: str | None, *, keep_going: b
         if not signals:
             for consequence in filter(None, (run._runner.left_behind() for run in runs().values())):
                 print(f"strandline: all jobs in the file have stopped, and {consequence}", file=sys.stderr)
+
     if not (keep_going and signals):
         for run in runs().values():
             run.status()

@@ -48,9 +48,11 @@ class Supervisor:
         self._service_started_at = service_started_at
         self._has_upstream = has_upstream
         self._stall_timeout = stall_timeout
+
         self._delay = FIRST_DELAY
         self._restart_at: float | None = None
         self._own_runs: set[str] = set()
+
         # Whether the job has appeared in the cluster's job listing, and the run that owned it at that time.
         self._was_listed = False
         self._predecessor: str | None = None
@@ -59,6 +61,7 @@ class Supervisor:
         self._observed_at = 0.0
         # Whether the job has finished or been deleted.
         self.is_done = False
+
         job._stop_earlier()
         self.run = self._start(None)
 
@@ -69,11 +72,13 @@ class Supervisor:
         runner.watchdog.stall_timeout = self._stall_timeout
         if self._has_upstream:
             runner.quiet_wait = _QUIET_WAIT
+
         if previous is not None:
             runner.health = previous._runner.health
             runner.positions = previous._runner.positions
             counts = previous._runner.status
             runner.report(read=counts.read, written=counts.written, rejected=counts.rejected)
+
         self._own_runs.add(runner.id)
         self._started_at = monotonic()
         self._restart_at = None
@@ -98,6 +103,7 @@ class Supervisor:
         if not self._was_listed and first is not None and first.outcome != "foreign":
             self._was_listed = True
             self._predecessor = first.owner
+
         if runner.was_replaced:
             self._restart_at = monotonic() + FIRST_DELAY
         elif runner.state == "failed":
@@ -114,6 +120,7 @@ class Supervisor:
         runner = self.run._runner
         if not runner.publishes_status:
             return True
+
         requires_status = self._was_listed or runner.was_replaced
         try:
             listing = registry.read(self._job._client, [self._job.name], timeout=_TIMEOUT)
@@ -124,6 +131,7 @@ class Supervisor:
                 runner.final_state = "failed"
                 runner.log_once("unreadable", f"cannot restart until its status is readable: {error}")
             return not requires_status
+
         if listing.jobs:
             return self._may_replace(listing.jobs[0])
         if self._was_listed:
@@ -148,6 +156,7 @@ class Supervisor:
             return not runner.was_replaced
         if listed["kind"] != runner.kind or self._is_older(listed):
             return True
+
         if listed["state"] in ("running", "waiting", "retrying"):
             self._stand_by("stopped", "is on standby, because another process has taken it over")
             return False
@@ -155,6 +164,7 @@ class Supervisor:
         if is_in_backoff and unchanged_for < MAX_DELAY + TAKEBACK_DELAY:
             self._stand_by("failed", "has failed in a newer service, which may restart it")
             return False
+
         if unchanged_for < TAKEBACK_DELAY:
             return False
         LOG.warning("%s is resuming, because no other process runs it", runner.title)

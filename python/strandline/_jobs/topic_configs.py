@@ -56,6 +56,7 @@ def create_topic(
         except REJECTIONS as error:
             rejections.append(error)
             continue
+
         if rejections:
             omitted = ", ".join(f"{name}={value}" for name, value in configs.tuning.items() if name not in candidate)
             LOG.warning("created topic %s without the optional configs %s: %s", topic, omitted, rejections[0])

@@ -39,6 +39,7 @@ def check_inputs(client: Connected, job: JobId, inputs: Collection[str], *, must
     except KafkaError as error:
         LOG.warning("%s could not check its upstream jobs: %s", job.title, error)
         return
+
     for other, problem in found:
         if other["name"] == job.name:
             continue

@@ -113,6 +113,7 @@ class Watchdog:
         """Return the longest-lasting reason why the job is blocked, if there is one."""
         if self._thread_id is None:
             return None
+
         waits = []
         if (seconds := now - self._progressed_at) >= self.blocked_after:
             dependency = _awaited_by(self._thread_id)
@@ -120,6 +121,7 @@ class Watchdog:
         for obstacle, since in self._obstacles.copy().values():
             if obstacle.is_definite or now - since >= self.blocked_after:
                 waits.append((now - since, obstacle.reason))
+
         if not waits:
             return None
         seconds, reason = max(waits)
