@@ -60,10 +60,10 @@ def _class_name(name: str) -> str:
 
 
 for _code, _name, _retriable, _meaning in _error_table():
-    _also = (_BUILTIN_BASES[_name],) if _name in _BUILTIN_BASES else ()
+    _builtin_bases = (_BUILTIN_BASES[_name],) if _name in _BUILTIN_BASES else ()
     _class = type(
         _class_name(_name),
-        (KafkaError, *_also),
+        (KafkaError, *_builtin_bases),
         {
             "__doc__": f"{_name} ({_code}): {_meaning}",
             "__module__": __name__,
@@ -73,7 +73,7 @@ for _code, _name, _retriable, _meaning in _error_table():
         },
     )
     _BY_CODE[_code] = globals()[_class.__name__] = _class
-del _code, _name, _retriable, _meaning, _also, _class
+del _code, _name, _retriable, _meaning, _builtin_bases, _class
 
 
 class BufferExhaustedError(_BY_CODE[7]):  # type: ignore[misc]

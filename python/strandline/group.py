@@ -205,28 +205,28 @@ class Group:
         from strandline._base import html
 
         try:
-            return self._sentence(*html.in_time(self._fetch_summary))
+            return self._summary(*html.in_time(self._fetch_summary))
         except KafkaError as error:
             return f"Group '{self._group_id}': {error}"
 
-    def _sentence(
+    def _summary(
         self,
         described: GroupDescription,
         lag: dict[TopicPartition, Lag],
         jobs: dict[TopicPartition, QueueMessageCounts] | None,
     ) -> str:
         members, partitions = len(described.members), len(lag)
-        behind = sum(partition_lag.records for partition_lag in lag.values())
+        total_lag = sum(partition_lag.records for partition_lag in lag.values())
         message = (
             f"Group '{self._group_id}': {described.state}, {members:,} member{'' if members == 1 else 's'}, "
             f"{partitions:,} partition{'' if partitions == 1 else 's'}, "
         )
 
         if jobs is None:
-            about = "about " if any(isinstance(place, _EstimatedLag) for place in lag.values()) else ""
-            return f"{message}{about}{behind:,} record{'' if behind == 1 else 's'} behind"
+            about = "about " if any(isinstance(entry, _EstimatedLag) for entry in lag.values()) else ""
+            return f"{message}{about}{total_lag:,} record{'' if total_lag == 1 else 's'} behind"
 
-        message += f"{behind:,} job{'' if behind == 1 else 's'} to do"
+        message += f"{total_lag:,} job{'' if total_lag == 1 else 's'} to do"
         if any(None in counts for counts in jobs.values()):
             return message
         waiting, locked, given_up = (sum(counts[field] or 0 for counts in jobs.values()) for field in (2, 3, 4))
@@ -241,7 +241,7 @@ class Group:
         except KafkaError as error:
             return page(f"Group '{self.group_id}': {error}", (), ())
 
-        message = self._sentence(described, lag, jobs)
+        message = self._summary(described, lag, jobs)
         if jobs is not None:
             counts = [
                 (*name, *_lag_cells(lag[name]), *("" if n is None else n for n in jobs[name][2:]))

@@ -39,7 +39,7 @@ _LOG = logging.getLogger("strandline")
 # How often a run polls the mirror's progress, in seconds.
 _TICK = 0.05
 # A mirror counts as retrying after this many seconds without completing a round or copying a record.
-_STALLED = 30.0
+_STALL_TIMEOUT = 30.0
 
 
 class MirrorStatus(PipelineStatus):
@@ -109,7 +109,7 @@ class _Runner(BaseRunner[MirrorStatus]):
             self._progress = progress
             self._progressed_at = monotonic()
             self.note_success()
-        elif self.health.error is None and monotonic() - self._progressed_at > _STALLED:
+        elif self.health.error is None and monotonic() - self._progressed_at > _STALL_TIMEOUT:
             self.health.note_error("a cluster is unreachable, or a transaction remains open", monotonic())
 
     def describe(self) -> Description:

@@ -27,9 +27,9 @@ __all__ = ["Differences", "Hits", "Jobs", "Metrics", "Request", "Requests"]
 Row = TypeVar("Row")
 
 # Number of rows in a table's preview.
-_SHOWN = 20
+_PREVIEW_ROWS = 20
 # Maximum width of a printed cell, in characters.
-_WIDTH = 40
+_MAX_CELL_WIDTH = 40
 
 
 class _Table(ABC, Generic[Row]):
@@ -71,13 +71,13 @@ class _Table(ABC, Generic[Row]):
         frame: polars.DataFrame = self._needs("polars", "to_polars").DataFrame(self)
         return frame
 
-    def _sentence(self) -> str:
+    def _summary(self) -> str:
         count = f"{len(self):,} {self._noun}{'' if len(self) == 1 else 's'}"
-        return f"{count}, of which these are the first {_SHOWN}" if len(self) > _SHOWN else count
+        return f"{count}, of which these are the first {_PREVIEW_ROWS}" if len(self) > _PREVIEW_ROWS else count
 
     def _cells(self) -> preview.Cells:
-        heads, rows, _ = preview.of_table(self.to_pyarrow()[:_SHOWN])
-        return preview.Cells(heads, rows[1:], self._sentence())
+        heads, rows, _ = preview.of_table(self.to_pyarrow()[:_PREVIEW_ROWS])
+        return preview.Cells(heads, rows[1:], self._summary())
 
     def _repr_html_(self) -> str:
         from strandline.scan import _html
@@ -154,7 +154,7 @@ class Differences(_NativeTable):
 
 
 def _shortened(text: str) -> str:
-    return text if len(text) <= _WIDTH else text[: _WIDTH - 3] + "..."
+    return text if len(text) <= _MAX_CELL_WIDTH else text[: _MAX_CELL_WIDTH - 3] + "..."
 
 
 class Hits(_NativeTable):
@@ -191,14 +191,14 @@ class Hits(_NativeTable):
         """The topics that were skipped because the client is not authorized to read them."""
         return list(self._unreadable)
 
-    def _sentence(self) -> str:
+    def _summary(self) -> str:
         unreadable = f"; not searched: {', '.join(self._unreadable)}" if self._unreadable else ""
-        return super()._sentence() + unreadable
+        return super()._summary() + unreadable
 
     def __repr__(self) -> str:
         """Show the first hits, one per line."""
         try:
-            return self._cells().text() if len(self) else self._sentence()
+            return self._cells().text() if len(self) else self._summary()
         except ImportError as error:
             return f"{len(self):,} hits: {error}"
 
@@ -263,18 +263,18 @@ class Jobs(_Table[dict[str, Any]]):
         table: pyarrow.Table = arrow.Table.from_pylist(self._rows, arrow.schema(types))
         return table
 
-    def _sentence(self) -> str:
+    def _summary(self) -> str:
         unreadable = f"; could not read {', '.join(self._unreadable)}" if self._unreadable else ""
-        return super()._sentence() + unreadable
+        return super()._summary() + unreadable
 
     def __repr__(self) -> str:
         """Show the state, lag and error of the first jobs."""
         heads = ["name", "kind", "state", "lag", "error"]
         rows = []
-        for job in self._rows[:_SHOWN]:
+        for job in self._rows[:_PREVIEW_ROWS]:
             cells = ["" if job[head] is None else " ".join(str(job[head]).split()) for head in heads]
             rows.append([_shortened(cell) for cell in cells])
-        return preview.Cells(heads, rows, self._sentence()).text()
+        return preview.Cells(heads, rows, self._summary()).text()
 
 
 class Metrics(_NativeTable):
@@ -372,16 +372,27 @@ class Request(NamedTuple):
     done: bool
 
 
-_NUMBERS = ("number", "time", "connection", "version", "partition", "offset", "records")
+_INTEGER_COLUMNS = ("number", "time", "connection", "version", "partition", "offset", "records")
 # The columns that `repr` prints, and the number of trailing rows that it includes.
-_PRINTED = ("number", "client_id", "api", "group_id", "topic", "partition", "offset", "records", "error", "fault")
-_LAST = 30
+_PRINTED_COLUMNS = (
+    "number",
+    "client_id",
+    "api",
+    "group_id",
+    "topic",
+    "partition",
+    "offset",
+    "records",
+    "error",
+    "fault",
+)
+_PRINTED_ROWS = 30
 
 
 def _columns(number: object, flag: object, text: object) -> dict[str, object]:
     """Return each `Request` column's type, given a library's integer, boolean and string types."""
     types = dict.fromkeys(Request._fields, text)
-    return types | dict.fromkeys(_NUMBERS, number) | {"done": flag}
+    return types | dict.fromkeys(_INTEGER_COLUMNS, number) | {"done": flag}
 
 
 class Requests(_Table[Request]):
@@ -446,8 +457,10 @@ class Requests(_Table[Request]):
         if not self._rows:
             return "no requests"
         rows = []
-        for request in self._rows[-_LAST:]:
-            values = [getattr(request, name) for name in _PRINTED]
+        for request in self._rows[-_PRINTED_ROWS:]:
+            values = [getattr(request, name) for name in _PRINTED_COLUMNS]
             rows.append(["" if value is None else str(value) for value in values])
-        earlier = len(self) - _LAST
-        return preview.Cells(list(_PRINTED), rows, f"and {earlier:,} earlier rows" if earlier > 0 else "").text()
+        earlier = len(self) - _PRINTED_ROWS
+        return preview.Cells(
+            list(_PRINTED_COLUMNS), rows, f"and {earlier:,} earlier rows" if earlier > 0 else ""
+        ).text()

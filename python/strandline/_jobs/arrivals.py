@@ -136,8 +136,8 @@ class Arrivals:
                 self._consumer.seek(TopicPartition(*key), ends[key])
             self._assigned = set(ends)
 
-        while (left := deadline - monotonic()) > 0:
-            if await _poll_for_new_records(self._consumer, ends, left):
+        while (remaining := deadline - monotonic()) > 0:
+            if await _poll_for_new_records(self._consumer, ends, remaining):
                 return True
         return False
 

@@ -28,13 +28,13 @@ def await_positions(
 ) -> None:
     """Wait until no records remain between a job's positions and the current end offsets of its inputs."""
     # The target offsets include open transactions, because a commit is acknowledged before its markers are written.
-    goals = {name: topics.ends(client.topic(name)) for name in description.inputs if topics.is_topic_name(name)}
-    for name, ends in goals.items():
+    input_ends = {name: topics.ends(client.topic(name)) for name in description.inputs if topics.is_topic_name(name)}
+    for name, ends in input_ends.items():
         topic = client.topic(name)
-        wanted = {partition: ends[partition] for partition in description.partitions.get(name, ends)}
-        topics.await_markers(topic, wanted, pause)
+        target_ends = {partition: ends[partition] for partition in description.partitions.get(name, ends)}
+        topics.await_markers(topic, target_ends, pause)
 
-        for partition, end in wanted.items():
+        for partition, end in target_ends.items():
             while (position := positions().get((name, partition), 0)) < end:
                 unread = topic._job_scan(
                     position, UncheckedEnds({partition: end}), partitions=[partition], columns=["offset"]

@@ -32,7 +32,7 @@ _RUNNING: dict[tuple[str, JobId], Run[Any]] = {}
 # Refresh interval of the notebook display, in seconds.
 REFRESH = 1.0
 # How long to wait for a stopping job before interrupting its micro-batch, in seconds.
-PATIENCE = 3.0
+INTERRUPT_DELAY = 3.0
 
 
 def running_here(client: Connected, job: JobId) -> Run[Any] | None:
@@ -48,7 +48,7 @@ def halt(runs: Iterable[Run[Any]], timeout: float = math.inf) -> None:
 
     deadline = monotonic() + timeout
     while True:
-        interrupt_at = min(monotonic() + PATIENCE, deadline)
+        interrupt_at = min(monotonic() + INTERRUPT_DELAY, deadline)
         for run in stopped:
             run._ended.wait(interrupt_at - monotonic())
         stopped = [run for run in stopped if run.running]

@@ -260,7 +260,7 @@ def test_commit_with_a_lost_response_is_counted_once(case: Case, monkeypatch: py
 
 
 def test_a_sink_that_waits_for_a_lock_can_be_stopped(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("strandline._jobs.run.PATIENCE", 0.05)
+    monkeypatch.setattr("strandline._jobs.run.INTERRUPT_DELAY", 0.05)
     case.db("CREATE TABLE t (id int)")
     with case.db.connect() as other, case.sink(start="latest").start() as live:
         other.execute("LOCK t IN SHARE MODE")
