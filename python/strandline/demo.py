@@ -200,13 +200,14 @@ class Check:
 
     def take(self, messages: Iterable[sl.Message]) -> None:
         """Compare these messages with the source."""
-        coming, nothing = self.coming, iter(())
+        coming = self.coming
+        nothing: Iterator[Flight] = iter(())
         count = size = 0
         for message in messages:
-            key, value = message.key, message.value
+            key = message.key
             expected = next(coming.get(key, nothing), None)
             # Compare the whole flight as one tuple for speed, because there are over 300,000 flights.
-            if expected == (key, message.timestamp, value):
+            if expected == (key, message.timestamp, message.value):
                 count += 1
                 size += len(expected.value)
                 continue
@@ -369,7 +370,8 @@ def delays(cluster: sl.Cluster, step: Step, total: int) -> dict[str, Delay]:
             delay.departure.append(flight["dep_delay"])
             delay.arrival.append(flight["arr_delay"])
 
-    step.records, step.size = sum(delay.flights for delay in found.values()), size
+    step.records = sum(delay.flights for delay in found.values())
+    step.size = size
     return {(key or b"").decode(): delay for key, delay in found.items()}
 
 
@@ -446,6 +448,48 @@ def without_broker_warnings() -> Iterator[None]:
         logger.setLevel(level)
 
 
+def _create_topic(cluster: sl.Cluster, brokers: int, step: Step) -> sl.Topic:
+    """Create the topic, with up to three replicas."""
+    replicas = min(brokers, 3)
+    # The flights are from 2013, so Kafka's default one-week retention would delete them immediately.
+    topic = cluster.create_topic(
+        TOPIC,
+        partitions=PARTITIONS,
+        replication_factor=replicas,
+        retention_ms=-1,
+        min_insync_replicas=max(1, replicas - 1),
+    )
+    step.what = f"{PARTITIONS} partitions" + (f", {replicas} replicas" if brokers > 1 else "")
+    if brokers > 1:
+        cluster.wait_healthy()
+    return topic
+
+
+def _consume(screen: Screen, cluster: sl.Cluster, check: Check) -> list[int]:
+    """Read the topic with two consumers, and return each consumer's record count."""
+    with screen.step("two consumers, one group") as step:
+        reading = Reading(cluster, check)
+        reading.join(step)
+        step.what = f"{PARTITIONS // 2} partitions each"
+    with screen.step("consume and check") as step:
+        counts = reading.finish(step)
+        step.records = check.count
+        step.size = check.size
+    return counts
+
+
+def _check_view(screen: Screen, cluster: sl.Cluster, found: dict[str, Delay]) -> list[str]:
+    """Materialize a view, and return its differences from the consumer's results."""
+    if not (find_spec("duckdb") and find_spec("pyarrow")):
+        screen.line("  skipped the materialized view, which requires DuckDB and pyarrow: pip install duckdb pyarrow")
+        return []
+
+    with screen.step("materialize a view") as step:
+        rows = viewed(cluster)
+        step.what = plural(rows, "carrier")
+    return compared("the view", rows, found)
+
+
 def show(screen: Screen, arguments: argparse.Namespace) -> int:
     """Run the demo and return the exit code."""
     if find_spec("polars") is None:
@@ -467,18 +511,7 @@ def show(screen: Screen, arguments: argparse.Namespace) -> int:
 
     with ExitStack() as outage, cluster:
         with screen.step("create the topic") as step:
-            replicas = min(arguments.brokers, 3)
-            # The flights are from 2013, so Kafka's default one-week retention would delete them immediately.
-            topic = cluster.create_topic(
-                TOPIC,
-                partitions=PARTITIONS,
-                replication_factor=replicas,
-                retention_ms=-1,
-                min_insync_replicas=max(1, replicas - 1),
-            )
-            step.what = f"{PARTITIONS} partitions" + (f", {replicas} replicas" if is_replicated else "")
-            if is_replicated:
-                cluster.wait_healthy()
+            topic = _create_topic(cluster, arguments.brokers, step)
 
         victim = Victim(cluster, len(sent) // 2)
         if victim.broker is not None:
@@ -491,20 +524,15 @@ def show(screen: Screen, arguments: argparse.Namespace) -> int:
             )
 
         check = Check(sent)
-        with screen.step("two consumers, one group") as step:
-            reading = Reading(cluster, check)
-            reading.join(step)
-            step.what = f"{PARTITIONS // 2} partitions each"
-        with screen.step("consume and check") as step:
-            counts = reading.finish(step)
-            step.records, step.size = check.count, check.size
+        counts = _consume(screen, cluster, check)
 
         with screen.step("aggregate the delays") as step:
             found = delays(cluster, step, len(sent))
             size = step.size
         with screen.step("scan into polars") as step:
             frame = scanned(topic)
-            step.records, step.size = frame.height, size
+            step.records = frame.height
+            step.size = size
         check.faults += disagreements(frame, found)
 
         if victim.broker is not None:
@@ -513,15 +541,7 @@ def show(screen: Screen, arguments: argparse.Namespace) -> int:
                 cluster.wait_healthy()
                 step.what = "all in sync"
 
-        if find_spec("duckdb") and find_spec("pyarrow"):
-            with screen.step("materialize a view") as step:
-                rows = viewed(cluster)
-                step.what = plural(rows, "carrier")
-            check.faults += compared("the view", rows, found)
-        else:
-            screen.line(
-                "  skipped the materialized view, which requires DuckDB and pyarrow: pip install duckdb pyarrow"
-            )
+        check.faults += _check_view(screen, cluster, found)
 
         screen.line()
         for line in table(found):

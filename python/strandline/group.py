@@ -215,21 +215,22 @@ class Group:
         lag: dict[TopicPartition, Lag],
         jobs: dict[TopicPartition, QueueMessageCounts] | None,
     ) -> str:
-        members, partitions = len(described.members), len(lag)
         total_lag = sum(partition_lag.records for partition_lag in lag.values())
-        message = (
-            f"Group '{self._group_id}': {described.state}, {members:,} member{'' if members == 1 else 's'}, "
-            f"{partitions:,} partition{'' if partitions == 1 else 's'}, "
-        )
+        members = _counted(len(described.members), "member")
+        partitions = _counted(len(lag), "partition")
+        message = f"Group '{self._group_id}': {described.state}, {members}, {partitions}, "
 
         if jobs is None:
             about = "about " if any(isinstance(entry, _EstimatedLag) for entry in lag.values()) else ""
-            return f"{message}{about}{total_lag:,} record{'' if total_lag == 1 else 's'} behind"
+            return f"{message}{about}{_counted(total_lag, 'record')} behind"
 
-        message += f"{total_lag:,} job{'' if total_lag == 1 else 's'} to do"
+        message += f"{_counted(total_lag, 'job')} to do"
         if any(None in counts for counts in jobs.values()):
             return message
-        waiting, locked, given_up = (sum(counts[field] or 0 for counts in jobs.values()) for field in (2, 3, 4))
+
+        waiting = sum(counts.waiting or 0 for counts in jobs.values())
+        locked = sum(counts.locked or 0 for counts in jobs.values())
+        given_up = sum(counts.given_up or 0 for counts in jobs.values())
         return f"{message} ({waiting:,} waiting, {locked:,} locked), {given_up:,} given up"
 
     def _repr_html_(self) -> str:
@@ -249,13 +250,16 @@ class Group:
             ]
             return page(message, ("topic", "partition", "start", "end", "lag", "waiting", "locked", "given up"), counts)
 
-        members = described.members
-        readers = {name: member.client_id for member in members for name in member.assignment}
+        readers = {name: member.client_id for member in described.members for name in member.assignment}
         rows = [
             (name.topic, name.partition, *_lag_cells(lag.get(name)), readers.get(name, ""))
             for name in sorted({*lag, *readers})
         ]
         return page(message, ("topic", "partition", "committed", "end", "lag", "client"), rows)
+
+
+def _counted(count: int, noun: str) -> str:
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"
 
 
 def _lag_cells(lag: Lag | None) -> tuple[object, object, object]:

@@ -29,14 +29,7 @@ def _find(
         raise ValueError(f"limit is {limit}: it must be at least 0")
 
     search = NativeSearch(text, start, end, limit)
-    names = known = client.topics()
-    if topics is not None:
-        names = [*dict.fromkeys(convert.topics("topics", topics))]
-        for name in set(names).difference(known):
-            # This raises the error for a topic that does not exist.
-            client.topic(name).scan()
-
-    for name in names:
+    for name in _topics_to_search(client, topics):
         client._search(search, name)
     with offsets_reporter(progress, "find", "searched") as report:
         while (offsets := search.step()) is not None:
@@ -46,3 +39,16 @@ def _find(
     for message in messages:
         warnings.warn(message, stacklevel=2)
     return Hits(table, unreadable)
+
+
+def _topics_to_search(client: Readable, topics: Any) -> list[str]:
+    """Return the distinct names in `topics`, or all topics if it is `None`."""
+    known = client.topics()
+    if topics is None:
+        return known
+
+    names = list(dict.fromkeys(convert.topics("topics", topics)))
+    for name in set(names).difference(known):
+        # This raises the error for a topic that does not exist.
+        client.topic(name).scan()
+    return names

@@ -206,7 +206,8 @@ class Mirror(BaseJob[MirrorStatus]):
         except TypeError:
             raise TypeError(f"config is {type(config).__name__}: it must be a dict of topic configs") from None
 
-        self._target, self._source = client, source
+        self._target = client
+        self._source = source
         self._address = source if isinstance(source, str) else source.bootstrap_servers
         self._topics = None if topics is None else convert.topics("topics", topics)
         self._options: tuple[Any, Any, tuple[bool, bool, bool]] = (
@@ -233,7 +234,8 @@ class Mirror(BaseJob[MirrorStatus]):
     def _native(self) -> NativeMirror:
         start, *options = self._options
         if isinstance(start, timedelta) or (isinstance(start, str) and re.fullmatch(r"[\d.]+ ?[a-z]+", start)):
-            start = round((time.time() - convert.duration("start", start)) * 1000)
+            started_at = time.time() - convert.duration("start", start)
+            start = round(started_at * 1000)
 
         with ExitStack() as stack:
             source = stack.enter_context(connect(self._source)) if isinstance(self._source, str) else self._source

@@ -148,12 +148,11 @@ class Stream:
         partitions : int or list of int, optional
             Partitions to pause. Defaults to all assigned partitions.
         """
-        self._native.set_paused(
-            [assigned.partition for assigned in self.assignment()]
-            if partitions is None
-            else convert.numbers("partitions", partitions),
-            True,
-        )
+        if partitions is None:
+            numbers = [assigned.partition for assigned in self.assignment()]
+        else:
+            numbers = convert.numbers("partitions", partitions)
+        self._native.set_paused(numbers, True)
 
     def resume(self, partitions: Numbers | None = None) -> None:
         """Resume reading from paused partitions.
@@ -163,9 +162,8 @@ class Stream:
         partitions : int or list of int, optional
             Partitions to resume. Defaults to all paused partitions.
         """
-        self._native.set_paused(
-            self.paused() if partitions is None else convert.numbers("partitions", partitions), False
-        )
+        numbers = self.paused() if partitions is None else convert.numbers("partitions", partitions)
+        self._native.set_paused(numbers, False)
 
     def paused(self) -> list[int]:
         """Return the paused partitions."""
@@ -270,19 +268,21 @@ def _next(streams: list[Stream], timeout: float | None) -> tuple[Stream, pyarrow
 
     Rebalances run their callbacks, but do not end the wait.
     """
-    started_at, remaining = monotonic(), timeout
+    started_at = monotonic()
+    remaining = timeout
     while True:
         for stream in streams:
             stream._run_callbacks()
 
         index, batch = NativeStream.next([stream._native for stream in streams], remaining)
+        stream = streams[index]
         if batch is not None:
-            return streams[index], streams[index]._pyarrow.record_batch(batch)
-        if streams[index]._native.is_at_end:
+            return stream, stream._pyarrow.record_batch(batch)
+        if stream._native.is_at_end:
             return None
 
-        if timeout is not None and (
-            not any(streams[index]._callbacks) or (remaining := started_at + timeout - monotonic()) <= 0
-        ):
-            streams[index]._run_callbacks()
-            return None
+        if timeout is not None:
+            remaining = started_at + timeout - monotonic()
+            if remaining <= 0 or not any(stream._callbacks):
+                stream._run_callbacks()
+                return None

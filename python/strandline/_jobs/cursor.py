@@ -101,9 +101,9 @@ class InputCursor:
 
     def log(self, start: Any = "earliest", end: Any = "latest", **options: Any) -> Scan:
         """Return an offsets-only scan of the cursor's partitions between two positions."""
-        log = self._verified(
-            self.topic._job_scan(start, end, partitions=self._partitions, columns=["offset"], **options)
-        )
+        scan = self.topic._job_scan(start, end, partitions=self._partitions, columns=["offset"], **options)
+        log = self._verified(scan)
+
         is_whole = isinstance(start, str) and isinstance(end, str) and (start, end) == ("earliest", "latest")
         if is_whole and options.get("isolation_level", "read_committed") == "read_committed":
             self._last_log = log

@@ -402,7 +402,10 @@ class StateLog(Generic[StateT]):
         if self.runner is not None:
             self.runner.note_progress()
             self.runner.positions = by_partition(positions)
+        self._record_committed_ends()
 
+    def _record_committed_ends(self) -> None:
+        """Add the end offsets of the transaction that has just committed to those of earlier transactions."""
         for topic, delivery in self._deliveries:
             if (offset := delivery.result().offset) is not None:
                 self._uncommitted.setdefault(topic, {})[0] = offset + 1

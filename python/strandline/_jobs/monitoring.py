@@ -46,8 +46,9 @@ def _progress(runs: Mapping[str, Run[Any]]) -> dict[str, dict[str, int]]:
         values[name] = {field: getattr(status, field) for field in fields}
         # Another process may be advancing a stopped job, so this run's positions say nothing about it.
         if run._runner.state != "stopped":
-            threads.append(threading.Thread(target=measure, args=[name], name="strandline-metrics", daemon=True))
-            threads[-1].start()
+            thread = threading.Thread(target=measure, args=[name], name="strandline-metrics", daemon=True)
+            thread.start()
+            threads.append(thread)
 
     deadline = monotonic() + LAG_TIMEOUT
     for thread in threads:
@@ -57,14 +58,24 @@ def _progress(runs: Mapping[str, Run[Any]]) -> dict[str, dict[str, int]]:
 
 def metrics(runs: Mapping[str, Run[Any]]) -> str:
     """Return the metrics of these runs in the Prometheus text format."""
+    return "".join([*_progress_metrics(runs), *_health_metrics(runs)])
+
+
+def _progress_metrics(runs: Mapping[str, Run[Any]]) -> list[str]:
     page = []
     progress = _progress(runs)
     for suffix, field, kind, help_text in _PROGRESS:
         samples = [({"pipeline": name}, values[field]) for name, values in progress.items() if field in values]
         if samples or field != "wal_bytes":
             page.append(prometheus.metric(f"strandline_pipeline_{suffix}", kind, help_text, samples))
+    return page
 
-    states, stalls, ages, errors = [], [], [], []
+
+def _health_metrics(runs: Mapping[str, Run[Any]]) -> list[str]:
+    states = []
+    stalls = []
+    ages = []
+    errors = []
     for name, run in runs.items():
         # Prometheus reserves the label `job` for the scrape target.
         labels = {"name": name, "kind": run._runner.kind}
@@ -75,13 +86,12 @@ def metrics(runs: Mapping[str, Run[Any]]) -> str:
         if (last_success := run._runner.health.last_success) is not None:
             ages.append((labels, round(monotonic() - last_success, 3)))
 
-    page += [
+    return [
         prometheus.metric("strandline_job_state", "gauge", "1 for the job's current state, otherwise 0.", states),
         prometheus.metric("strandline_job_stalled", "gauge", "1 if the job is blocked beyond its timeout.", stalls),
         prometheus.metric("strandline_job_seconds_since_success", "gauge", "Time since the last success.", ages),
         prometheus.metric("strandline_job_errors_total", "counter", "Failed attempts and runs.", errors),
     ]
-    return "".join(page)
 
 
 def health(runs: Mapping[str, Run[Any]]) -> tuple[HTTPStatus, str]:

@@ -160,9 +160,10 @@ class Publisher:
             if topic in inputs or policy != "compact" or (exists and self._has_other_partitions_in_use()):
                 self._warn_of_foreign_topic()
                 return False
-            if not exists and not may_create:
-                return False
+
             if not exists:
+                if not may_create:
+                    return False
                 factor = self._replication_factor(inputs)
                 create_topic(self._client, topic, 1, factor, STATE_CONFIGS)
                 topics.once_known(lambda: self._client.topic(topic).partitions, time.sleep)

@@ -91,7 +91,10 @@ class Run(Generic[StatusT]):
         self._key = (runner.client.bootstrap_servers, runner.job)
         self._error: BaseException | None = None
         self._ended = threading.Event()
-        self._last = (monotonic(), 0, 0.0)
+        # The latest throughput sample, for the display.
+        self._sampled_at = monotonic()
+        self._sampled_rows = 0
+        self._rows_per_second = 0.0
 
         _RUNNING[self._key] = self
         threading.Thread(target=self._run, name=f"strandline-{runner.kind}-{runner.name}", daemon=True).start()
@@ -263,18 +266,26 @@ class Run(Generic[StatusT]):
     def __repr__(self) -> str:
         """Show the state and the counts."""
         status = self._measured_status()
-        now = monotonic()
-        if now - self._last[0] >= REFRESH / 2:
-            self._last = (now, status.read, (status.read - self._last[1]) / (now - self._last[0]))
+        self._sample_throughput(status.read)
 
-        state = f"{self._last[2]:,.0f} rows/s" if self.running else "stopped"
+        state = f"{self._rows_per_second:,.0f} rows/s" if self.running else "stopped"
         if self._runner.state == "retrying":
             state = f"retrying: {self._runner.health.error}"
-        state = state if self._error is None else f"failed: {self._error}"
+        if self._error is not None:
+            state = f"failed: {self._error}"
 
         counts = status._summary()
-        counts += f"; waits for {status.waits_for}" if status.waits_for and self.running else ""
+        if status.waits_for and self.running:
+            counts += f"; waits for {status.waits_for}"
         return f"{self._runner.kind.capitalize()} {self._runner.name!r}: {state}; {counts}"
+
+    def _sample_throughput(self, rows_read: int) -> None:
+        now = monotonic()
+        elapsed = now - self._sampled_at
+        if elapsed >= REFRESH / 2:
+            self._sampled_at = now
+            self._rows_per_second = (rows_read - self._sampled_rows) / elapsed
+            self._sampled_rows = rows_read
 
     def _repr_html_(self) -> str:
         page = f"<p>{html.escape(repr(self))}</p>"

@@ -410,16 +410,19 @@ class BaseRunner(ABC, Generic[StatusT]):
             if current != reported:
                 reported = current
                 self.publisher.note_change()
-                if blockage is None:
-                    if self.health.error is None:
-                        LOG.info("%s is unblocked", self.title)
-                elif blockage.is_stalled:
-                    LOG.error("%s has stalled: it is %s", self.title, blockage)
-                else:
-                    LOG.warning("%s is %s", self.title, blockage)
+                self._log_blockage(blockage)
 
             if blockage is not None:
                 self.drop_dead_connections()
+
+    def _log_blockage(self, blockage: Blockage | None) -> None:
+        if blockage is None:
+            if self.health.error is None:
+                LOG.info("%s is unblocked", self.title)
+        elif blockage.is_stalled:
+            LOG.error("%s has stalled: it is %s", self.title, blockage)
+        else:
+            LOG.warning("%s is %s", self.title, blockage)
 
     def measure_lag(self) -> int | None:
         """Return the current lag, or `None` if it cannot be measured."""

@@ -60,8 +60,10 @@ def _load(file: Path, parser: argparse.ArgumentParser) -> dict[str, BaseJob[Any]
     for value in runpy.run_path(str(file)).values():
         if type(value) is dict:
             values += value.values()
+        elif type(value) in (list, tuple):
+            values += value
         else:
-            values += value if type(value) in (list, tuple) else [value]
+            values.append(value)
 
     jobs: dict[str, BaseJob[Any]] = {}
     for job in values:
@@ -161,10 +163,8 @@ def _end_process(signals: list[int]) -> None:
         os._exit(128 + signals[0])
 
 
-def _follow(jobs: dict[str, BaseJob[Any]], address: str | None, *, keep_going: bool, stall_timeout: float) -> None:
-    """Run jobs until a signal arrives or any job ends. With `keep_going`, run until no job is left to restart."""
-    started_at = monotonic()
-    signals: list[int] = []
+def _catch_signals(signals: list[int]) -> threading.Timer:
+    """Append each SIGINT and SIGTERM to `signals`. The first starts the returned timer, which ends the process."""
     deadline = threading.Timer(DEADLINE, _end_process, [signals])
     deadline.daemon = True
 
@@ -175,7 +175,14 @@ def _follow(jobs: dict[str, BaseJob[Any]], address: str | None, *, keep_going: b
 
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, on_signal)
+    return deadline
 
+
+def _follow(jobs: dict[str, BaseJob[Any]], address: str | None, *, keep_going: bool, stall_timeout: float) -> None:
+    """Run jobs until a signal arrives or any job ends. With `keep_going`, run until no job is left to restart."""
+    started_at = monotonic()
+    signals: list[int] = []
+    deadline = _catch_signals(signals)
     supervisors: dict[str, Supervisor] = {}
 
     def runs() -> dict[str, Run[Any]]:
