@@ -55,10 +55,12 @@ class CaptureRunner(DatabaseRunner):
         self.ownership = Ownership(self, FORMAT, ": call reset() to take a new snapshot of its tables")
         # Guards status updates, which the `watch` thread also makes.
         self.reporting = threading.RLock()
+
         self.report(wal_bytes=0)
         # The LSN at which a run with `until` ends, and the last checkpointed LSN.
         self.goal: int | None = None
         self.saved: int | None = None
+
         self._has_slot = False
         self._measured_at = -math.inf
         # The tables in the last checkpoint, and the LSN up to which all their topics are complete.
@@ -105,6 +107,7 @@ class CaptureRunner(DatabaseRunner):
                         goal = source.flushed_end(db)
                 except psycopg.OperationalError:
                     pause(RETRY)
+
         self.awaited.append(goal)
         try:
             while self.complete_lsn < goal:
@@ -145,7 +148,9 @@ class CaptureRunner(DatabaseRunner):
                 advice = f"choose another name. If nothing else uses the {object_type}, reset() drops it"
                 if object_type == "publication":
                     advice += f". To use it as it is, pass publication={self.name!r}"
+
                 raise PipelineError(f"{problem}, so it may belong to another cluster: {advice}")
+
         source.check_room(db, self.spec)
 
     def measure(self, db: Connection) -> source.Slot | None:
@@ -157,6 +162,7 @@ class CaptureRunner(DatabaseRunner):
                 position = self.saved or slot.confirmed or slot.current
                 self.report(lag=max(0, (self.goal or slot.current) - position), wal_bytes=slot.held)
                 self._measured_at = monotonic()
+
         return slot
 
     def watch(self, done: threading.Event) -> None:
@@ -196,14 +202,17 @@ class CaptureRunner(DatabaseRunner):
             state = self._last_state()
             if "run" in state:
                 self.measure(db)
+
             tables = catalog.describe_all(db, self.spec)
             for table in tables:
                 if table.unreadable is not None and table.title not in state.get("tables", {}):
                     raise catalog.refusal(self.spec, f"table {table.given} {table.unreadable}")
             if self.spec.publication is not None:
                 source.check_published(db, self.spec, tables)
+
             if not state:
                 self._check_unused(db)
+
         # A connection pooler may accept regular connections but reject replication connections.
         with self.connect(replication="database"):
             pass
@@ -226,12 +235,15 @@ class CaptureRunner(DatabaseRunner):
         limit_ms = longest_transaction(self.client)
         with self.ownership.new_log(transaction_timeout_ms=limit_ms, batch_size=_BATCH_BYTES) as log:
             self.report(read=self.status.written)
+
             state = self.ownership.load(log) or {}
             if "run" not in state:
                 self._check_unused(db)
+
             earlier = state.get("publication") or self.name
             if state.get("lsn") and earlier != self.spec.publication_name:
                 raise self.lost(f"its publication changed from {earlier} to {self.spec.publication_name}")
+
             writer = CaptureWriter(self, log, state)
             try:
                 with closing(Session(writer, db)) as session:
@@ -250,6 +262,7 @@ class CaptureRunner(DatabaseRunner):
                 with self.ownership.new_log() as log:
                     log.commit({})
                     log.settle(self.job.state_topic)
+
             end_other_backends(db)
             if (slot := source.slot(db, self.name)) is not None and slot.is_here:
                 source.free_slot(db, self.name)
@@ -257,6 +270,7 @@ class CaptureRunner(DatabaseRunner):
                     "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = $1",
                     [self.name],
                 )
+
             given = state.get("publication") if "run" in state else self.spec.publication
             if given is None and self.spec.publication != self.name:
                 db.execute(f"DROP PUBLICATION IF EXISTS {quoted(self.name)}")

@@ -158,6 +158,7 @@ def describe_all(db: Connection, spec: CaptureSpec) -> list[Table]:
     Rejects a table if the WAL would miss its changes, or if publishing it would make its updates fail.
     """
     tables = [describe(db, spec, given) for given in spec.tables]
+
     by_topic: dict[str, Table] = {}
     by_oid: dict[int, Table] = {}
     for table in tables:
@@ -168,6 +169,7 @@ def describe_all(db: Connection, spec: CaptureSpec) -> list[Table]:
                 raise refusal(
                     spec, f"one of {other.title} and {table.title} is a partition of the other: name only one"
                 )
+
     return tables
 
 
@@ -200,16 +202,19 @@ def _table(db: Connection, spec: CaptureSpec, given: str, rows: list[Any]) -> Ta
     if not rows:
         raise refusal(spec, f"table {given} does not exist. If it was dropped or renamed, change tables=")
     [(found,)] = rows
+
     options = found["publication"] or {}
     sends_generated = db.info.server_version >= GENERATED and options.get("pubgencols") != "n"
     columns = [_column(attribute, spec.tables[given], sends_generated) for attribute in found["columns"]]
     if problem := _problem(db, spec, found, columns, spec.tables[given]):
         raise refusal(spec, f"table {given} {problem}")
+
     shape = Shape(
         files=[relation[:3] for relation in found["tree"]],
         entries=[options.get("version", 0), *(entry for _, _, entry, _ in found["entries"] if entry)],
         columns=[list(column) for column in columns],
     )
+
     return Table(
         given=given,
         oid=found["oid"],
@@ -242,6 +247,7 @@ def _problem(
     """Return why a table cannot be captured, including the SQL statement that fixes it."""
     alter = f"run ALTER TABLE {quoted(found['schema'], found['name'])}"
     key = found["key"]
+
     if found["kind"] not in ("r", "p"):
         return "is not a regular table"
     if found["kind"] == "p" and db.info.server_version < _PARTITIONED_TABLES_VERSION:
@@ -252,23 +258,28 @@ def _problem(
             return f"{subject}is not a regular table"
         if persistence != "p":
             return f"{subject}is unlogged: run ALTER TABLE {name} SET LOGGED"
+
     if spec.publication is None and not found["is_owned"]:
         advice = f"{alter} OWNER TO {quoted(db.info.user)}, grant that role, or name a publication with publication="
         return f"belongs to another role: {advice}"
+
     if not key:
         return f"has no primary key: {alter} ADD PRIMARY KEY (<columns>)"
     if found["is_deferrable"]:
         return "has a deferrable primary key, so two rows may have the same key within a transaction"
+
     statements = []
     for oid, _, _, name, kind, _, identity in found["tree"]:
         if identity != "f" and (kind == "r" or oid == found["oid"]):
             statements.append(f"ALTER TABLE {name} REPLICA IDENTITY FULL")
     if statements:
         return f"does not log the whole old row: run {'; '.join(statements)}"
+
     if virtual := [
         name for name, _, _, is_dropped, generation, _ in found["columns"] if generation == "v" and not is_dropped
     ]:
         return f"has a virtual column, so its updates would fail: make {', '.join(virtual)} STORED"
+
     if not {*key} <= {column.name for column in columns if column.use == "kept"}:
         return f"has the key {', '.join(key)}, which must be among its captured columns"
     names = {column.name for column in columns}
@@ -283,6 +294,7 @@ def _unpublished(spec: CaptureSpec, found: dict[str, Any]) -> str | None:
     entries = [entry for entry in found["entries"] if entry[2] is not None]
     if not entries:
         return f"does not include table {name}: run {alter} ADD TABLE {name}"
+
     by_root = found["publication"]["pubviaroot"]
     for oid, published, _, is_limited in entries:
         if by_root and oid != found["oid"]:
@@ -290,6 +302,7 @@ def _unpublished(spec: CaptureSpec, found: dict[str, Any]) -> str | None:
         if is_limited:
             statements = f"{alter} DROP TABLE {published}; {alter} ADD TABLE {published}"
             return f"publishes only some rows or columns of {published}: name another publication, or run {statements}"
+
     if found["kind"] == "p" and not by_root:
         statement = f"{alter} SET (publish_via_partition_root = true)"
         return f"publishes changes to {name} under the names of its partitions: run {statement}"

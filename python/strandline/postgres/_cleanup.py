@@ -61,6 +61,7 @@ def drop_capture(client: Connected, listed: ListedJob, url: str) -> None:
         else:
             _await_release(db, job.name)
             db.execute("SELECT pg_drop_replication_slot($1)", [job.name])
+
         if state.get("publication") is None:
             db.execute(f"DROP PUBLICATION IF EXISTS {quoted(job.name)}")
 
@@ -80,6 +81,7 @@ def forget_sink(name: str, listed: ListedJob | None, url: str, table: str) -> No
         if schema is None and "." in table:
             schema = quoted(table.partition(".")[0])
         prefix = "" if schema is None else f"{schema}."
+
         existing = [
             table_to_clean
             for table_to_clean in _SINK_TABLES
@@ -87,10 +89,12 @@ def forget_sink(name: str, listed: ListedJob | None, url: str, table: str) -> No
         ]
         if "strandline_state" not in existing:
             return
+
         run = one(db, f"SELECT split_part(run, '@', 1) FROM {prefix}strandline_state WHERE name = $1", name)
         if listed is not None and listed["owner"] and run and run != listed["owner"]:
             LOG.warning("keeping the checkpoint of %s, because a run on another cluster has written it", job.title)
             return
+
         if schema := one(db, SCHEMA_OF, f"{prefix}strandline_state"):
             replicas.forget(db, schema, name)
         for table_to_clean in existing:

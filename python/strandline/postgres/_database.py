@@ -105,9 +105,11 @@ def connection_options(job: JobId, url: str) -> dict[str, Any]:
     if (given := _parse_url(url)) is None:
         advice = "expected postgresql://user:password@host:5432/database, with %40 for @ and %2F for /"
         raise PipelineError(f"the URL of {job.title} is malformed: {advice}")
+
     defaults = dict(_NETWORK)
     if not _sets_timeouts(given):
         defaults["tcp_user_timeout"] = _TCP_USER_TIMEOUT
+
     return {
         **{name: value for name, value in defaults.items() if name not in given},
         "application_name": f"strandline {job.kind} {job.name}"[:63],
@@ -166,6 +168,7 @@ class DatabaseRunner(BaseRunner[PipelineStatus]):
         connections = list(self._connections)
         if not connections or not self.has_default_timeouts or monotonic() < self._next_probe:
             return
+
         self._next_probe = monotonic() + _PROBE_INTERVAL
         try:
             psycopg.connect(self._url, **connection_options(self.job, self._url)).close()

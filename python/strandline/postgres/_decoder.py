@@ -53,17 +53,20 @@ class Decoder:
         self._reads = reads
         self._end = end
         self.tables = {table.oid: table for table in tables}
+
         # By table OID: the last Relation message, the partition's Relation that followed it, and the buffered changes.
         self._relations: dict[int, Relation] = {}
         self._partitions: dict[int, Relation] = {}
         self._changes: dict[int, events.Changes] = {}
         # The partitioned table whose Relation has just arrived.
         self._root: int | None = None
+
         # The LSN up to which all transactions have been decoded, and the transaction currently being decoded.
         self.position = writer.lsn
         self.origin: events.Origin | None = None
         # The position at the last commit.
         self.committed = writer.lsn
+
         # The size of the buffered, unsent messages, and whether the open micro-batch has already sent changes.
         self._size = 0
         self._has_flushed = False
@@ -122,9 +125,11 @@ class Decoder:
         for table in self.tables.values():
             saved = self._writer.tables[table.title]
             saved["lsn"] = max(saved["lsn"], self.position)
+
         self._writer.commit()
         for read in self._reads.values():
             read.file.commit()
+
         self.committed = self.position
         self._has_flushed = self.is_urgent = False
         self._stream.confirmed = self._writer.lsn
@@ -149,6 +154,7 @@ class Decoder:
         """
         root = self._root
         self._root = None
+
         if (table := self.tables.get(relation.oid)) is not None:
             if (changes := self._changes.pop(table.oid, None)) is not None:
                 self._send(changes)
@@ -176,13 +182,16 @@ class Decoder:
         table = self.tables.get(oid)
         if table is None or self._skips(table, lsn):
             return None
+
         relation = self._relations[oid]
         table, is_doubtful = self._refresh_table(table)
         is_doubtful |= not _is_described_by(relation, table)
         is_doubtful |= partition is not None and partition.oid not in table.oids
+
         has_whole_rows = relation.has_whole_rows and (partition is None or partition.has_whole_rows)
         spelling = spelling_of(table.key, relation.columns)
         is_usable = has_whole_rows and spelling is not None
+
         if (read := self._reads.get(table.title)) is None:
             if not self._writer.follow_shape(table) or is_doubtful or not is_usable:
                 raise Doubt([table])
@@ -195,6 +204,7 @@ class Decoder:
                 read.hold()
             if self._skips(table, lsn):
                 return None
+
         self._changes[oid] = events.Changes(table, relation.columns)
         return self._changes[oid]
 
@@ -208,6 +218,7 @@ class Decoder:
             locked, _ = catalog.describe_locked(self._db, spec, table)
         except catalog.OUT_OF_REACH:
             locked = None
+
         described = locked or catalog.describe(self._db, spec, table.given)
         if described.title != table.title:
             raise self._writer.runner.lost(f"table {table.title} was replaced by a different table")
@@ -216,11 +227,13 @@ class Decoder:
     def _truncate(self, oids: Iterable[int], origin: events.Origin) -> None:
         self._root = None
         self._partitions.clear()
+
         tables = [self.tables[oid] for oid in oids if oid in self.tables]
         tables = [table for table in tables if not self._skips(table, origin.lsn)]
         # Deleting every key requires the list of keys, which only a table read's row file has.
         if unread := [table for table in tables if table.title not in self._reads]:
             raise Doubt(unread)
+
         self._flush()
         for table in tables:
             self._has_flushed = True

@@ -88,6 +88,7 @@ def row_of(value: bytes | None) -> bytes | None:
     """
     if value is None:
         return None
+
     head = value.rpartition(b',"source":{"table":')[0]
     start = head.find(b',"after":{')
     if start < 0 or not head.endswith((b'},"op":"r"', b'},"op":"c"', b'},"op":"u"')):
@@ -180,6 +181,7 @@ def of_piece(table: Table, rows: bytes) -> Iterator[pa.Table]:
             quoted_strings_can_be_null=False,
         ),
     )
+
     for batch in texts.to_batches(max(1, BATCH_VALUES // len(columns))):
         row = {column.name: _json(batch[index + 1], column.type) for index, column in enumerate(columns)}
         yield pa.table({"key": _object({name: row[name] for name in table.key}), "after": _object(row)})
@@ -203,6 +205,7 @@ class Changes:
             for index, (name, (kind, _)) in enumerate(columns.items())
             if name in (table.chosen or columns)
         }
+
         self._key = [self._captured[name][0] for name in table.key]
         self._nothing: Row = [None] * self._width
         self._operations: list[str] = []
@@ -238,6 +241,7 @@ class Changes:
             for first in (0, self._width)
         )
         self._operations, self._origins, self._values = [], [], []
+
         is_insert = pc.equal(operations, "c")
         keys = _object({name: pc.if_else(is_insert, new[name], old[name]) for name in self.table.key})
         before = pc.if_else(is_insert, "null", _object(old))
@@ -248,6 +252,7 @@ class Changes:
         """Drain the buffer into event keys and values, assuming that the topic contains the old rows."""
         if not self._operations:
             return None
+
         operations, keys, before, after, origins = self._take()
         texts = pa.array([event_origin.text for event_origin in origins], pa.string())
         return pa.table({"key": keys, "value": _values(self.table, before, after, operations, texts)})
@@ -256,8 +261,10 @@ class Changes:
         """Drain the buffer into `Change` objects, for when the topic may not contain the old rows."""
         if not self._operations:
             return []
+
         operations, keys, _, after, origins = self._take()
         columns = operations.to_pylist(), keys.cast(pa.binary()).to_pylist(), after.cast(pa.binary()).to_pylist()
+
         changes = []
         for operation, key, row, where in zip(*columns, origins, strict=True):
             if operation != _TOMBSTONE:

@@ -41,6 +41,7 @@ class CaptureWriter:
         runner.pause(0)
         if records is None or not records.num_rows:
             return
+
         self.began_at = self.began_at or monotonic()
         try:
             self.log.send_rows(table.topic, records, key="key", value="value")
@@ -53,6 +54,7 @@ class CaptureWriter:
                 problem = f"is too large: {advice}"
             event = f"the event for key {key:.200} of table {table.title}"
             raise PipelineError(f"{runner.title} stopped because {event} {problem}") from error
+
         ends = self.log.written_ends(table.topic)
         self.tables[table.title]["ends"] |= {str(partition): end for partition, end in ends.items()}
         self._count += records.num_rows
@@ -67,6 +69,7 @@ class CaptureWriter:
         if self.state_topic_id is not None:
             state["topic_id"] = self.state_topic_id
         self.log.commit(state)
+
         runner.saved = self.lsn
         runner.count(written=self._count)
         runner.titles = list(self.tables)
@@ -74,6 +77,7 @@ class CaptureWriter:
             runner.complete_lsn = self.lsn
         if self._count:
             runner.note_success()
+
         self.saved_at = monotonic()
         self.began_at = None
         self._count = 0
@@ -94,6 +98,7 @@ class CaptureWriter:
             raise self.runner.lost(f"table {table.title} was replaced by a different table")
         if saved["key"] != table.key:
             raise self.runner.lost(f"the primary key of table {table.title} has changed")
+
         if not table.has_rows_of(saved["shape"]):
             return False
         saved["shape"] = table.shape

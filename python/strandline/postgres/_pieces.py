@@ -61,13 +61,16 @@ class Pieces:
         except psycopg.errors.QueryCanceled:
             self._length = max(1, self._length // 4)
             return table, None
+
         fetched = self._db.execute("FETCH FIRST FROM piece; CLOSE piece").pgresult
         if found.shape != table.shape or fetched is None:
             return found, None
         rows = bytes(fetched.get_value(0, 0) or b"")
+
         if self._end is None:
             self._end = size // self._page_bytes * self._places
         self._position += self._length
+
         fitting = self._length * PIECE_BYTES // max(1, len(rows))
         self._length = max(1, min(fitting, 2 * self._length, MOST_PAGES * self._places))
         return found, rows
@@ -81,6 +84,7 @@ class Pieces:
         row = f"ROW(NULL::int, {', '.join(quoted('t', column.name) for column in table.columns)}, NULL::int)::text"
         ctid_range = f"t.ctid >= {self._ctid(self._position)} AND t.ctid < {self._ctid(self._position + self._length)}"
         query = f"SELECT string_agg({row}, chr(10)) FROM {table.sql} t WHERE {ctid_range}"
+
         return [
             *_SETTINGS,
             f"SELECT coalesce(max(pg_relation_size(id)), 0) FROM unnest(ARRAY{table.oids}::oid[]) id",

@@ -52,6 +52,7 @@ def check_permissions(db: Connection, spec: SinkSpec, target: Target, more_table
     has_state, has_rejected = (one(db, "SELECT to_regclass($1) IS NOT NULL", name) for name in (state, rejected))
     if has_state and not _can_save(db, spec, state):
         statements.append(_grant(db, state, ["SELECT", "INSERT", "UPDATE", "DELETE"]))
+
     must_create = not (has_state and has_rejected)
     for name in more_tables:
         table = quoted(target.schema, name)
@@ -59,10 +60,12 @@ def check_permissions(db: Connection, spec: SinkSpec, target: Target, more_table
             statements.append(_grant(db, table, ["SELECT", "INSERT", "UPDATE", "DELETE"]))
         else:
             must_create = True
+
     if must_create and not one(db, "SELECT has_schema_privilege($1, 'CREATE')", target.schema):
         statements.append(f"GRANT CREATE ON SCHEMA {quoted(target.schema)} TO {role}")
     if target.is_staged and not one(db, "SELECT has_database_privilege(current_database(), 'TEMPORARY')"):
         statements.append(f"GRANT TEMPORARY ON DATABASE {quoted(db.info.dbname)} TO {role}")
+
     if any(statements):
         advice = "; ".join(filter(None, [*statements, *_later_grants(db, spec, target, has_rejected)]))
         raise PipelineError(f"sink {spec.name!r} cannot run, because its role lacks a permission: run {advice}")
@@ -83,11 +86,13 @@ def cautions(db: Connection, spec: SinkSpec, target: Target) -> Iterator[str]:
     table = quoted(target.schema, target.name)
     if statements := _later_grants(db, spec, target, True):
         yield f"will stop at a record for which its role lacks a permission: run {'; '.join(statements)}"
+
     for name, owner, other_oid, other, state, is_readable in db.execute(_FOREIGN_KEYS, [target.oid]).fetchall():
         if not is_readable or one(db, f"SELECT 1 FROM {state} WHERE table_oid = $1", other_oid):
             problem = f"may stop permanently at the foreign key {name} between {table} and {other}"
             reason = "sinks do not write rows in dependency order"
             yield f"{problem}, because {reason}: run ALTER TABLE {owner} DROP CONSTRAINT {quoted(name)}"
+
     for (child,) in db.execute(_CHILDREN, [target.oid]).fetchall() if target.key else ():
         problem = f"does not update the rows of the child table {child}, but deletes do apply to them"
         yield f"{problem}: run ALTER TABLE {child} NO INHERIT {table}"

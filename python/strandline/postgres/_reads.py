@@ -62,6 +62,7 @@ class Read:
         self.table = table
         self.file = RowFile()
         self.is_loaded = False
+
         # The LSN of the first marker, and of the marker that the stream has yet to pass.
         self.marker: int | None = None
         self.awaited: int | None = None
@@ -139,6 +140,7 @@ class Read:
     def _load(self) -> Iterator[bool]:
         topic = self._runner.client.topic(self.table.topic)
         topics.await_markers(topic, topics.ends(topic), self._runner.pause)
+
         ends: dict[int, int] = {}
         scan = topic._job_scan(columns=["partition", "offset", "key", "value"], batch_rows=_LOADED_ROWS)
         for batch in scan.to_batches():
@@ -147,8 +149,10 @@ class Read:
             latest = dict(zip(keys, values, strict=True))
             self.file.store({key: events.row_of(value) for key, value in latest.items() if key is not None})
             yield True
+
         self._saved["ends"] = {str(partition): offset + 1 for partition, offset in ends.items()}
         self._writer.commit()
+
         self.file.release_memory()
         self.is_loaded = True
         self._restart_read()
@@ -161,6 +165,7 @@ class Read:
         yield from self._await_stream(source.flushed_end(self._db))
         yield from self._write_deletions()
         yield from self._write_rows()
+
         self._saved["reading"] = False
         self._saved["spelling"] = self.table.spelling
         self._writer.commit()
@@ -191,16 +196,20 @@ class Read:
                 break
             except catalog.OUT_OF_REACH:
                 yield self._wait_for_lock(since)
+
         self._writer.follow_shape(self.table)
         self._saved["shape"] = self.table.shape
         self._writer.commit()
+
         self.marker = source.flushed_end(self._db)
         writers = source.writers(self._db, self.table)
         yield from self._await_stream(self.marker)
+
         while writers := self._still_open(writers):
             pid = next(iter(writers.values()))
             yield self._wait(since, "a prepared transaction" if pid is None else f"the transaction of backend {pid}")
         self.waits_for = None
+
         # Check the key encoding here too: the stream reveals a new one only if a row has changed since the migration.
         if self._saved["spelling"] != self.table.spelling and not self.is_held:
             self._saved["spelling"] = None
@@ -219,6 +228,7 @@ class Read:
             except catalog.OUT_OF_REACH:
                 yield self._wait_for_lock(since)
                 continue
+
             since = monotonic()
             self.waits_for = None
             self.review(table)
@@ -240,6 +250,7 @@ class Read:
             self._saved["respelled"] |= self.is_held and bool(keys)
             self._write_micro_batch([(key, None) for key in keys])
             yield True
+
         while self.is_held:
             rows, are_last = self.file.held(only_deleted=True)
             self._write_micro_batch(rows)
@@ -252,6 +263,7 @@ class Read:
         while rows := self.file.held(only_deleted=False)[0]:
             self._write_micro_batch(rows)
             yield True
+
         while (part := self.file.take_part()) is not None:
             self._writer.send(self.table, events.snapshot_events(self.table, part, self._origin()))
             self._writer.commit()

@@ -95,6 +95,7 @@ class Replica:
         self._table = quoted(target.schema, target.name)
         self._keys = quoted(target.schema, "strandline_keys")
         self._staged = {column.name: f"c{index}" for index, column in enumerate(target.written)}
+
         texts = ", ".join(f's.{self._staged[column]}::text COLLATE "C"' for column in target.key)
         self._key = f"ARRAY[{texts}]"
         text = f"{self._key}::text"
@@ -132,6 +133,7 @@ class Replica:
                 self.stage(keys)
         except psycopg.DataError:
             return False
+
         self._analyze(STAGE, self._staged_rows)
         self.delete_written(layout, f"k.id IN (SELECT {self._id} FROM {STAGE} s)")
         self._db.execute(f"DELETE FROM {STAGE}")
@@ -161,6 +163,7 @@ class Replica:
         count = db.execute(f"WITH gone AS ({unlist}) INSERT INTO {_REMOVED} TABLE gone", [self._name]).rowcount
         if not count or is_empty(db, self._target):
             return
+
         self._analyze(_REMOVED, count)
         values = {}
         for position, column in enumerate(self._key_columns(layout), 1):
@@ -168,6 +171,7 @@ class Replica:
                 values[column.name] = f"(s.key[{position}]::{column.staged})"
         if not values or len(values) < len(layout["key"]):
             raise self._unidentifiable(layout)
+
         try:
             for rows, match in self._matches(_REMOVED, values):
                 db.execute(f"DELETE FROM {self._table} t USING {_REMOVED} s WHERE {rows} AND {match}")
@@ -186,9 +190,11 @@ class Replica:
         """Insert the staged rows, or update those that differ. The `retired` columns become null."""
         if not self._staged_rows:
             return
+
         db = self._db
         target = self._target
         self._analyze(STAGE, self._staged_rows)
+
         assignments = [f"{quoted(name)} = NULL" for name in retired]
         differences = [f"t.{quoted(name)} IS NOT NULL" for name in retired]
         for column in target.written:
@@ -198,10 +204,12 @@ class Replica:
                 assignments.append(f"{name} = {value}")
                 # Not every type has an equality operator.
                 differences.append(f'(t.{name}::{column.staged})::text COLLATE "C" IS DISTINCT FROM {value}::text')
+
         names = ", ".join(map(quoted, self._staged))
         insert = (
             f"INSERT INTO {self._table} ({names}) OVERRIDING SYSTEM VALUE SELECT {', '.join(self._staged.values())}"
         )
+
         for rows, match in self._matches(STAGE, {name: f"s.{self._staged[name]}" for name in target.key}):
             if assignments:
                 update = f"UPDATE {self._table} t SET {', '.join(assignments)} FROM {STAGE} s"
@@ -209,6 +217,7 @@ class Replica:
             # Materialized, so that the search for existing rows never scans the rows that are being inserted.
             new = f"SELECT * FROM {STAGE} s WHERE {rows} AND NOT EXISTS (SELECT FROM {self._table} t WHERE {match})"
             db.execute(f"WITH new AS MATERIALIZED ({new}) {insert} FROM new WHERE (SELECT count(*) FROM new) > 0")
+
         listed = f"SELECT $1::text, {self._id}, {self._key} FROM {STAGE} s"
         db.execute(f"INSERT INTO {self._keys} {listed} ON CONFLICT DO NOTHING", [self._name])
 

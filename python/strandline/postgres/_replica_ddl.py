@@ -73,9 +73,11 @@ def change_type(db: Connection, target: Target, column: Column, kind: str) -> st
     table = quoted(target.schema, target.name)
     name = quoted(column.name)
     retype = f"ALTER COLUMN {name} TYPE {kind} USING"
+
     with suppress(psycopg.DataError):
         db.execute(f"SELECT count({name}::text::{kind}) FROM {table}")
         return _alter(target, [f"{retype} {name}::text::{kind}"])
+
     discard = [f"ALTER COLUMN {name} DROP DEFAULT", f"{retype} NULL"]
     caution = (
         "because they do not convert. The sink rewrites its own rows; to keep others, repeat the source's migration"
@@ -110,11 +112,13 @@ def remedy(db: Connection, target: Target, types: Mapping[str, str], error: psyc
     if isinstance(error, psycopg.errors.NotNullViolation) and details.column_name:
         actions = _allow_nulls(db, target, [details.column_name])
         return _alter(target, actions) if actions else None
+
     if details.constraint_name and details.schema_name and details.table_name:
         table = quoted(details.schema_name, details.table_name)
         if one(db, _IS_CONSTRAINT, table, details.constraint_name):
             return f"ALTER TABLE {table} DROP CONSTRAINT {quoted(details.constraint_name)}"
         return f"DROP INDEX {quoted(details.schema_name, details.constraint_name)}"
+
     # COPY names the staged column only in the error's context.
     if match := re.search(r"COPY strandline_stage, [^:]*\bc(\d+)", details.context or ""):
         column = target.written[int(match[1])]

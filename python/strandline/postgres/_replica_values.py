@@ -110,6 +110,7 @@ class Values:
             source = version.columns[column.name]
             if source not in rows.column_names:
                 continue
+
             columns[column.name] = rows[source]
             if table.captured is None:
                 sql_type = self._converter.sql_type(table, source)
@@ -118,5 +119,6 @@ class Values:
             elif table.captured.postgres_type(source)[0] == BYTEA:
                 # Add the hex prefix if it is missing. Only domains over bytea are captured with it.
                 columns[column.name] = pc.replace_substring_regex(rows[source], r"^(?:\\x)?", r"\\x")
+
         texts = pa.Table.from_arrays(list(columns.values()), list(columns))
         return self._converter.convert(texts, expressions) if expressions else texts

@@ -48,6 +48,7 @@ class Stream:
     def __init__(self, db: Connection, name: str, publication: str, lsn: int) -> None:
         """Start streaming on a replication connection."""
         db.execute(f"SET wal_sender_timeout = '{SENDER_TIMEOUT}'")
+
         names = quoted(publication).replace("'", "''")
         options = f"(proto_version '1', publication_names '{names}')"
         command = f"START_REPLICATION SLOT {quoted(name)} LOGICAL {lsn >> 32:X}/{lsn & 0xFFFFFFFF:X} {options}"
@@ -61,6 +62,7 @@ class Stream:
         """Wait up to `wait` seconds for data, and yield the messages completed by a single socket read."""
         if monotonic() > self._replied_at + REPLY:
             self.reply()
+
         read = self._connection.get_copy_data
         length, message = read(1)
         if length == 0:
@@ -70,6 +72,7 @@ class Stream:
             self.silence = 0.0 if has_data else self.silence + wait
             self._connection.consume_input()
             length, message = read(1)
+
         if length > 0:
             self.silence = 0.0
         while length > 0:
@@ -147,6 +150,7 @@ def rows(message: bytes) -> tuple[Row | None, Row | None]:
 def _row(message: bytes, offset: int, old: Row | None) -> tuple[Row, int]:
     row: Row = []
     count, offset = message[offset] << 8 | message[offset + 1], offset + 2
+
     for index in range(count):
         kind = message[offset]
         if kind == _NULL:

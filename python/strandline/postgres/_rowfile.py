@@ -118,6 +118,7 @@ class RowFile:
         for change in changes:
             out.add(rows.get(change.key), change)
             rows[change.key] = change.row
+
         self.store(rows)
         self._db.executemany("DELETE FROM held WHERE key = ?", [*self._find("key", "held", keys)])
 
@@ -126,6 +127,7 @@ class RowFile:
         keys = piece["key"].cast(pa.binary()).to_pylist()
         known = [*self._find("key, row, id", "topic", keys)]
         self._db.executemany("INSERT OR IGNORE INTO seen VALUES (?)", [(match[2],) for match in known])
+
         if known:
             rows = {key: row for key, row, _ in known if row != events.NO_ROW}
             before = [rows.get(key) for key in keys]
@@ -134,6 +136,7 @@ class RowFile:
             piece = piece.append_column("before", pa.array(before, pa.string())).filter(differs)
         else:
             piece = piece.append_column("before", pa.nulls(piece.num_rows, pa.string()))
+
         if piece.num_rows:
             stream = pa.BufferOutputStream()
             with pa.ipc.new_stream(stream, piece.schema) as writer:
@@ -145,6 +148,7 @@ class RowFile:
         query = "SELECT key, row, id FROM topic WHERE id BETWEEN ? AND ?"
         if only_gone:
             query += " AND id NOT IN seen AND key NOT IN fresh"
+
         [(end,)] = self._db.execute("SELECT max(id) FROM topic")
         last = 0
         while True:
@@ -170,11 +174,13 @@ class RowFile:
         part = self._db.execute("SELECT id, rows FROM parts ORDER BY id LIMIT 1").fetchone()
         if part is None:
             return None
+
         self._db.execute("DELETE FROM parts WHERE id = ?", [part[0]])
         rows = pa.ipc.open_stream(part[1]).read_all()
         keys = rows["key"].cast(pa.binary()).to_pylist()
         if fresh := {key for (key,) in self._find("key", "fresh", keys)}:
             rows = rows.filter([key not in fresh for key in keys])
             keys = [key for key in keys if key not in fresh]
+
         self._upsert(zip(keys, rows["after"].cast(pa.binary()).to_pylist(), strict=True))
         return rows

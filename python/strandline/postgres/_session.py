@@ -71,6 +71,7 @@ class Session:
         self.writer.commit()
         self.writer.log.settle(runner.job.state_topic)
         runner.note_id_saved()
+
         end_other_backends(self.db)
         source.free_slot(self.db, self.name)
         if not self.writer.lsn:
@@ -78,10 +79,12 @@ class Session:
         self._handle_failover()
         self._check_slot()
         self._compare()
+
         runner.publisher.note_change()
         runner.note_begun()
         if runner.until is not None and runner.goal is None:
             runner.goal = source.flushed_end(self.db)
+
         while not self._has_ended():
             try:
                 self._follow()
@@ -92,6 +95,7 @@ class Session:
                 for table in doubt.tables:
                     self._start_read(table)
                 self.writer.commit()
+
         self.writer.log.settle_all()
         runner.measure(self.db)
 
@@ -131,6 +135,7 @@ class Session:
         lineage = lineage_of_topic(client, state_topic)
         failed_over = state_topic if lineage.has_failed_over(writer.state_topic_id) else None
         writer.state_topic_id = lineage.saved_id
+
         tables = [
             described
             for described in catalog.describe_all(self.db, self.runner.spec)
@@ -143,9 +148,11 @@ class Session:
                 if lineage.continues(saved["topic_id"]):
                     failed_over = table.topic if lineage.has_failed_over(saved["topic_id"]) else failed_over
                     saved["topic_id"] = lineage.saved_id
+
         slot = source.slot(self.db, self.name)
         if failed_over is None or slot is None or slot.confirmed is None:
             return
+
         self.runner.warn_of_failover(failed_over)
         writer.lsn = slot.confirmed
         for saved in writer.tables.values():
@@ -172,6 +179,7 @@ class Session:
                 for statement in statements:
                     db.execute(statement)
                 tables = catalog.describe_all(db, spec)
+
         source.check_published(db, spec, tables)
         return tables
 
@@ -179,12 +187,14 @@ class Session:
         """Reconcile the checkpoint with the catalog and the topics, and return whether to restart the stream."""
         writer = self.writer
         self.runner.ownership.check_topic()
+
         earlier = set(self.tables)
         self.tables = {table.title: table for table in self._published_tables()}
         needs_restart = earlier != set(self.tables)
         for title in writer.tables.keys() - self.tables.keys():
             self._end_read(title)
             del writer.tables[title]
+
         for title, table in self.tables.items():
             self._warn_of_omissions(table)
             has_same_rows = title in writer.tables and writer.follow_shape(table)
@@ -197,6 +207,7 @@ class Session:
                 continue
             self._start_read(table)
             needs_restart = True
+
         writer.commit()
         self._compared_at = monotonic()
         return needs_restart
@@ -212,6 +223,7 @@ class Session:
             message = f"omits {', '.join(unsent)} of {table.title}"
             reason = "only PostgreSQL 18 and later publish generated columns, with publish_generated_columns = stored"
             log_once(message, f"{message}, because {reason}")
+
         if table.children:
             captured = {other.oid for other in self.tables.values()}
             if children := [name for oid, name in table.children.items() if oid not in captured]:
@@ -224,6 +236,7 @@ class Session:
         if not topics.exists(client, table.topic):
             self.writer.log.forget(table.topic)
         self.writer.log.create(table.topic, partitions=1, configs=_TOPIC_CONFIGS)
+
         if (saved := self.writer.tables.get(table.title)) is None:
             return False
         scan = topics.once_known(lambda: client.topic(table.topic).scan(columns=["offset"]), self.runner.pause)
@@ -235,6 +248,7 @@ class Session:
         self._end_read(table.title)
         writer.log.forget(table.topic)
         ends = topics.once_known(lambda: topics.ends(client.topic(table.topic)), self.runner.pause)
+
         writer.tables[table.title] = SavedTable(
             oid=table.oid,
             key=table.key,
@@ -272,6 +286,7 @@ class Session:
                 self._has_work = monotonic() >= deadline
             if not self.writer.tables[title]["reading"]:
                 self._end_read(title)
+
         self.runner.report(
             waits_for=next((pending.waits_for for pending in self.reads.values() if pending.waits_for), None)
         )
@@ -282,10 +297,12 @@ class Session:
         runner, writer = self.runner, self.writer
         # A small topic finishes loading here, so its table does not have to be excluded from the stream.
         self._advance_reads()
+
         paused = {title: read for title, read in self.reads.items() if not read.can_follow}
         followed = [table for title, table in self.tables.items() if title not in paused]
         source.free_slot(self.db, self.name)
         self._check_slot()
+
         with runner.connect(replication="database") as db:
             stream = replication.Stream(db, self.name, runner.spec.publication_name, writer.lsn)
             # If another reader had just advanced the slot, the server would silently skip to the slot's LSN.
@@ -308,6 +325,7 @@ class Session:
         awaited = [read.awaited for read in self.reads.values()] if self.reads else [runner.goal, *runner.awaited]
         marks = [lsn for lsn in awaited if lsn is not None and lsn > decoder.committed]
         due_at = (monotonic() if self._has_work else writer.saved_at) + MICRO_BATCH_SECONDS
+
         while True:
             runner.pause(0)
             is_due = monotonic() >= due_at
@@ -318,6 +336,7 @@ class Session:
                 is_at_mark = bool(marks) and decoder.position >= min(marks)
                 if is_due or is_at_mark or (is_hurried and not has_read):
                     break
+
         is_wanted = is_at_mark or decoder.is_urgent or monotonic() >= self._compared_at + CHORES
         if decoder.has_changes or (is_wanted and decoder.position > decoder.committed):
             decoder.commit()

@@ -123,6 +123,7 @@ class SinkRunner(DatabaseRunner):
         # If the source is a table, the target can be checked only once the source's columns are known.
         may_be_table = is_table is not False and "." in source and not self.spec.topic_options()
         self._check_database(has_topic_source=not is_table and not may_be_table)
+
         if is_table is None:
             if isinstance(self._start, str) and self._start == "latest":
                 # If the topic is created later, all of its records are new.
@@ -167,10 +168,12 @@ class SinkRunner(DatabaseRunner):
             saved = states.load(db, schema, self.name)
             layout = replicas.load_layout(db, schema, self.name)
         checkpoint = None if saved is None else saved.checkpoint
+
         if is_table is None:
             return self.status._with(waits_for=table_source.describe_missing(self.spec.topic))
         if not is_table:
             return self._topic_status(checkpoint)
+
         try:
             return self.status._with(lag=self._table_source().current().lag(bookmark_of(checkpoint, layout)))
         except NotReady as error:
@@ -181,9 +184,11 @@ class SinkRunner(DatabaseRunner):
         lineage = lineage_of_topic(self.client, topic)
         checkpoint = checkpoint or self.first_checkpoint()
         waits_for = None
+
         if not lineage.continues(checkpoint.topic_id):
             waits_for = lineage.remedy(topic) if checkpoint.topic == topic else None
             checkpoint = self.first_checkpoint("earliest")
+
         cursor = self.new_cursor(checkpoint.topic_id)
         lag = topics.unread_records(cursor.log(), cursor.rewound(checkpoint.offsets))
         return self.status._with(lag=lag, waits_for=waits_for)
@@ -193,6 +198,7 @@ class SinkRunner(DatabaseRunner):
         if start is not None and self._is_table():
             table_source.reject_options(self, self.spec.topic, ["start"])
         restart = None if start is None else self.first_checkpoint(start)
+
         with self.explained(), self.connect() as db:
             schema = self._schema(db)
             end_other_backends(db)
@@ -200,6 +206,7 @@ class SinkRunner(DatabaseRunner):
                 saved = states.load(db, schema, self.name, lock=True)
                 if saved is not None:
                     states.delete(db, schema, self.name)
+
                 deleted_rows = 0
                 if clear and (target := targets.describe_all(db, self.spec)) is not None:
                     deleted_rows = self._clear(db, target, saved)

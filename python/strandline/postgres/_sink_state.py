@@ -81,9 +81,11 @@ def load(db: Connection, schema: str, name: str, *, lock: bool = False) -> Saved
     """Return a sink's checkpoint row, if it has one."""
     if not table_exists(db, _state_table(schema)):
         return None
+
     query = f"SELECT {_COLUMNS} FROM {_state_table(schema)} WHERE name = $1 {'FOR UPDATE' if lock else ''}"
     if (row := db.execute(query, [name]).fetchone()) is None:
         return None
+
     run, table_oid, topic, topic_id, offsets, unread_since = row
     return Saved(run, table_oid, Checkpoint(topic, topic_id, from_saved(offsets), unread_since))
 
@@ -130,6 +132,7 @@ class Claim:
         create_tables(db, target.schema)
         end_other_backends(db, self._backend if runner.has_loaded_state else None)
         self._backend = db.info.backend_pid
+
         with db.transaction():
             # If another process has taken the lock in the meantime, the next attempt terminates its backend too.
             db.execute("SET LOCAL lock_timeout = '5s'")
@@ -141,6 +144,7 @@ class Claim:
                 self._update(db, target, checkpoint, saved.run)
             elif not insert(db, target.schema, runner.name, Saved(self._run, target.oid, checkpoint)):
                 raise runner.replaced()
+
         runner.note_id_saved()
         self.note_committed(checkpoint)
         return checkpoint
@@ -149,6 +153,7 @@ class Claim:
         """Reject a table with a different OID, unless it was restored together with the checkpoint."""
         if saved.table_oid == target.oid:
             return
+
         runner = self._runner
         state = _state_table(target.schema)
         has_moved = saved.run.partition("@")[2] not in ("", self._run.partition("@")[2])

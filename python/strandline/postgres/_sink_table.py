@@ -63,6 +63,7 @@ class TableMicroBatchLoop:
         runner = self._runner
         pace = MicroBatchPace()
         written = None
+
         while True:
             started_at = monotonic()
             version = self._source.await_current()
@@ -72,10 +73,12 @@ class TableMicroBatchLoop:
                 pace.note_micro_batch(started_at, monotonic())
             elif self._target is not None:
                 runner.check_claim(self._db, self._target)
+
             runner.note_success()
             self._source.note_written(version)
             if runner.until is not None:
                 return
+
             if seconds := pace.rest(monotonic()):
                 runner.pause(seconds)
             else:
@@ -93,15 +96,18 @@ class TableMicroBatchLoop:
         target = targets.describe_all(db, self._spec)
         if target is None:
             raise self._error("the table does not exist", ddl.create_table(db, self._spec.table, version, types))
+
         # The server computes generated columns. The only row of a view without a key is identified by all its values.
         written = [column for column in target.written if column.name in types]
         target = replace(target, written=written, key=version.key or sorted(column.name for column in written))
+
         is_new_table = self._target is None or self._target.oid != target.oid
         if is_new_table:
             check_permissions(db, self._spec, target, replicas.TABLES)
             states.create_tables(db, target.schema, replicas.TABLES)
             self._checkpoint = runner.claim.acquire(db, target, partial(self._resume, version, target))
         self._check_columns(target, types)
+
         if target != self._target:
             targets.create_stage(db, target)
             self._target = target
@@ -109,6 +115,7 @@ class TableMicroBatchLoop:
                 runner.log_once(message, message)
             if version.key and (statement := targets.missing_index(db, target)) is not None:
                 runner.log_once(statement, f"may scan table {self._spec.table} for each change: run {statement}")
+
         runner.note_begun()
         return target
 
@@ -116,12 +123,14 @@ class TableMicroBatchLoop:
         db = self._db
         runner = self._runner
         layout = replicas.load_layout(db, target.schema, runner.name)
+
         if saved is not None:
             self._check_site(version, saved.checkpoint)
             if saved.table_oid != target.oid and replicas.is_empty(db, target):
                 saved = None
             else:
                 runner.claim.check_table(db, target, saved)
+
         if layout is None or (saved is None and layout["table_oid"] != target.oid):
             replicas.forget(db, target.schema, runner.name)
             layout = Layout(table_oid=target.oid, file=None, columns={}, key=[], digest=None)
@@ -130,6 +139,7 @@ class TableMicroBatchLoop:
             layout["digest"] = None
         replicas.save_layout(db, target.schema, runner.name, layout)
         self._layout = layout
+
         if saved is not None and saved.checkpoint.topic == version.table.topic:
             return saved.checkpoint
         if saved is not None and layout["digest"] is not None:
@@ -160,11 +170,13 @@ class TableMicroBatchLoop:
             if len(missing) == len(retired) == 1:
                 problem += f". If this is a rename, use {ddl.rename_column(target, retired[0], *missing)}. Otherwise"
             raise self._error(problem, ddl.add_columns(self._db, target, missing, retired, self._layout["key"]))
+
         for column in target.columns:
             if column.is_generated and column.name in target.key:
                 table = quoted(target.schema, target.name)
                 statement = f"ALTER TABLE {table} ALTER COLUMN {quoted(column.name)} DROP EXPRESSION"
                 raise self._error(f"the key column {column.name} is generated", statement)
+
         for column in target.written:
             self._check_type(target, column, types[column.name])
 
@@ -173,9 +185,11 @@ class TableMicroBatchLoop:
         _, previous_staged, previous_kind = self._layout["columns"].get(column.name, (None, None, None))
         if column.type_name == kind or (previous_staged, previous_kind) == (column.staged, kind):
             return
+
         is_lossy = ddl.is_lossy(column, kind)
         if not is_lossy and previous_kind in (None, kind):
             return
+
         problem = f"column {column.name} is {column.type_name}, but {kind} in the source"
         statement = ddl.change_type(self._db, target, column, kind)
         if is_lossy:
@@ -190,6 +204,7 @@ class TableMicroBatchLoop:
         runner = self._runner
         types = self._values.types(db, version)
         target = self._prepare_target(version, types)
+
         layout = Layout(
             table_oid=target.oid,
             file=one(db, "SELECT pg_relation_filenode($1::oid)::bigint", target.oid),
@@ -200,6 +215,7 @@ class TableMicroBatchLoop:
         changes = version.changes_since(bookmark_of(self._checkpoint, layout) if layout == self._layout else None)
         layout["digest"] = version.bookmark().digest
         checkpoint = Checkpoint(version.table.topic, version.cursor.id_to_save, version.ends, time.time())
+
         try:
             with db.transaction():
                 runner.claim.save(db, target, checkpoint)
@@ -212,6 +228,7 @@ class TableMicroBatchLoop:
             raise self._error(problem, ddl.remedy(db, target, types, error)) from error
         except ValueError as error:
             raise self._error(str(error), None) from error
+
         self._checkpoint = checkpoint
         self._layout = layout
         runner.claim.note_committed(checkpoint)
@@ -223,20 +240,24 @@ class TableMicroBatchLoop:
         runner = self._runner
         replica = Replica(self._db, runner.name, target)
         written = 0
+
         if changes is not None and changes.deleted_keys is not None:
             keys = self._values.keys(version, target, changes.deleted_keys)
             if keys is not None and replica.delete_keys(keys, self._layout):
                 written = keys.num_rows
             else:
                 changes = None
+
         for texts in self._values.rows(version, target, version.snapshot() if changes is None else changes.upserts):
             runner.pause(0)
             replica.stage(texts)
             written += texts.num_rows
             runner.newest = newest_rows(texts)
+
         if changes is not None:
             replica.upsert_staged(retired)
             return changes.record_count, written
+
         replica.delete_unstaged(self._layout)
         replica.upsert_staged(retired)
         if self._layout["digest"] is None and (count := replica.other_rows()) > 0:

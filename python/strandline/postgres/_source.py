@@ -44,11 +44,13 @@ def check_server(db: Connection, spec: CaptureSpec) -> None:
     """Reject a server or role that cannot support logical replication."""
     if db.info.server_version < 140000:
         raise refusal(spec, f"the server is PostgreSQL {db.info.server_version // 10000}: it must be 14 or later")
+
     query = """
         SELECT current_setting('wal_level'), pg_is_in_recovery(), oid::regrole::text, rolreplication OR rolsuper
             OR EXISTS (SELECT FROM pg_roles r WHERE r.rolname = 'rds_replication' AND pg_has_role(r.oid, 'USAGE'))
         FROM pg_roles WHERE rolname = current_user"""
     [(level, is_standby, role, replicates)] = db.execute(query).fetchall()
+
     if level != "logical":
         raise refusal(spec, f"wal_level is {level}: run ALTER SYSTEM SET wal_level = logical, and restart the server")
     if not replicates:
@@ -63,6 +65,7 @@ def check_room(db: Connection, spec: CaptureSpec) -> None:
         statement = f"GRANT CREATE ON DATABASE {quoted(db.info.dbname)} TO {quoted(db.info.user)}"
         advice = f"run {statement}, or select an existing publication with publication="
         raise refusal(spec, f"its role is not allowed to create a publication: {advice}")
+
     if one(db, "SELECT current_setting('max_replication_slots')::int - count(*) FROM pg_replication_slots") < 1:
         raise refusal(spec, "no replication slot is free: increase max_replication_slots and restart the server")
 
@@ -84,9 +87,11 @@ def check_published(db: Connection, spec: CaptureSpec, tables: Sequence[Table]) 
     if (options := publication(db, name)) is None:
         statement = f"CREATE PUBLICATION {quoted(name)} FOR TABLE {', '.join(table.sql for table in tables)}"
         raise refusal(spec, f"the database has no publication {name}: run {statement}")
+
     if not has_all_changes(options):
         statement = f"ALTER PUBLICATION {quoted(name)} SET (publish = 'insert, update, delete, truncate')"
         raise refusal(spec, f"publication {name} does not publish all operations: run {statement}")
+
     for table in tables:
         if table.unpublished is not None:
             raise refusal(spec, f"publication {name} {table.unpublished}")
@@ -100,12 +105,14 @@ def statements_to_publish(db: Connection, name: str, tables: Sequence[Table]) ->
     """
     alter = f"ALTER PUBLICATION {quoted(name)}"
     options = publication(db, name)
+
     statements = []
     if options is None:
         generated = ", publish_generated_columns = stored" if db.info.server_version >= GENERATED else ""
         statements.append(f"CREATE PUBLICATION {quoted(name)} WITH (publish_via_partition_root = true{generated})")
     elif not options["pubviaroot"] and any(table.is_partitioned for table in tables):
         statements.append(f"{alter} SET (publish_via_partition_root = true)")
+
     published: dict[int, str] = dict(db.execute(_PUBLISHED, [name]).fetchall())
     kept = {table.oid for table in tables if table.oid in published and table.unpublished is None}
     statements += [f"{alter} DROP TABLE ONLY {sql}" for oid, sql in published.items() if oid not in kept]

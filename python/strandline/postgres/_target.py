@@ -88,6 +88,7 @@ def describe_all(db: Connection, spec: SinkSpec) -> Target | None:
     """Return a sink's table with all its writable columns and no key, if it exists."""
     if (oid := oid_of(db, spec.table)) is None:
         return None
+
     query = "SELECT nspname, relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid = $1::oid"
     [(schema, name)] = db.execute(query, [oid]).fetchall()
     columns = [Column(*row) for row in db.execute(_COLUMNS, [oid])]
@@ -98,10 +99,12 @@ def describe(db: Connection, spec: SinkSpec) -> Target | None:
     """Return a topic sink's target table, if it exists. Reject a table that does not match `columns` and `key`."""
     if (target := describe_all(db, spec)) is None:
         return None
+
     writable = [column.name for column in target.written]
     problem = f"sink {spec.name!r} cannot write table {spec.table}"
     if missing := [name for name in [*(spec.columns or ()), *spec.key] if name not in writable]:
         raise PipelineError(f"{problem}: {missing[0]!r} is not among its writable columns: {', '.join(writable)}")
+
     written = [column for column in target.written if column.name in (spec.columns or writable)]
     target = replace(target, written=written, key=spec.key)
     if spec.key and (statement := missing_index(db, target)) is not None:
@@ -185,6 +188,7 @@ def _from_stage(target: Target, *, has_deletes: bool) -> list[str]:
     insert = f"INSERT INTO {table} ({names}) OVERRIDING SYSTEM VALUE SELECT {', '.join(staged.values())} FROM"
     if not target.key:
         return [f"{insert} {STAGE}"]
+
     keys = ", ".join(staged[name] for name in target.key)
     last = f"(SELECT DISTINCT ON ({keys}) * FROM {STAGE} ORDER BY {keys}, turn DESC) s"
     matches = " AND ".join(f"t.{quoted(name)} = s.{staged[name]}" for name in target.key)
