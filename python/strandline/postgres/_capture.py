@@ -240,9 +240,9 @@ class CaptureRunner(DatabaseRunner):
             if "run" not in state:
                 self._check_unused(db)
 
-            earlier = state.get("publication") or self.name
-            if state.get("lsn") and earlier != self.spec.publication_name:
-                raise self.lost(f"its publication changed from {earlier} to {self.spec.publication_name}")
+            saved_publication = state.get("publication") or self.name
+            if state.get("lsn") and saved_publication != self.spec.publication_name:
+                raise self.lost(f"its publication changed from {saved_publication} to {self.spec.publication_name}")
 
             writer = CaptureWriter(self, log, state)
             try:
@@ -271,6 +271,6 @@ class CaptureRunner(DatabaseRunner):
                     [self.name],
                 )
 
-            given = state.get("publication") if "run" in state else self.spec.publication
-            if given is None and self.spec.publication != self.name:
+            provided_publication = state.get("publication") if "run" in state else self.spec.publication
+            if provided_publication is None and self.spec.publication != self.name:
                 db.execute(f"DROP PUBLICATION IF EXISTS {quoted(self.name)}")

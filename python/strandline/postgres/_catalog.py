@@ -186,8 +186,8 @@ def describe_locked(db: Connection, spec: CaptureSpec, table: Table, *statements
     holding the lock. Raises one of `OUT_OF_REACH` if the table cannot be locked.
     """
     lock = [f"SET LOCAL lock_timeout = '{_LOCK_TIMEOUT}'", f"LOCK {table.sql} IN ACCESS SHARE MODE"]
-    found = results(db, *lock, _query(db, spec, table.given), *statements)
-    return _table(db, spec, table.given, found[0]), found[-1]
+    result_sets = results(db, *lock, _query(db, spec, table.given), *statements)
+    return _table(db, spec, table.given, result_sets[0]), result_sets[-1]
 
 
 def _query(db: Connection, spec: CaptureSpec, given: str) -> str:
@@ -201,82 +201,84 @@ def _query(db: Connection, spec: CaptureSpec, given: str) -> str:
 def _table(db: Connection, spec: CaptureSpec, given: str, rows: list[Any]) -> Table:
     if not rows:
         raise refusal(spec, f"table {given} does not exist. If it was dropped or renamed, change tables=")
-    [(found,)] = rows
+    [(catalog_entry,)] = rows
 
-    options = found["publication"] or {}
+    options = catalog_entry["publication"] or {}
     sends_generated = db.info.server_version >= GENERATED and options.get("pubgencols") != "n"
-    columns = [_column(attribute, spec.tables[given], sends_generated) for attribute in found["columns"]]
-    if problem := _problem(db, spec, found, columns, spec.tables[given]):
+    columns = [_column(attribute, spec.tables[given], sends_generated) for attribute in catalog_entry["columns"]]
+    if problem := _problem(db, spec, catalog_entry, columns, spec.tables[given]):
         raise refusal(spec, f"table {given} {problem}")
 
     shape = Shape(
-        files=[relation[:3] for relation in found["tree"]],
-        entries=[options.get("version", 0), *(entry for _, _, entry, _ in found["entries"] if entry)],
+        files=[relation[:3] for relation in catalog_entry["tree"]],
+        entries=[options.get("version", 0), *(entry for _, _, entry, _ in catalog_entry["entries"] if entry)],
         columns=[list(column) for column in columns],
     )
 
     return Table(
         given=given,
-        oid=found["oid"],
-        schema=found["schema"],
-        name=found["name"],
-        topic=topic_of(spec.name, f"{found['schema']}.{found['name']}"),
-        key=found["key"],
+        oid=catalog_entry["oid"],
+        schema=catalog_entry["schema"],
+        name=catalog_entry["name"],
+        topic=topic_of(spec.name, f"{catalog_entry['schema']}.{catalog_entry['name']}"),
+        key=catalog_entry["key"],
         chosen=spec.tables[given],
         shape=shape,
-        is_partitioned=found["kind"] == "p",
-        filled=found["filled"],
-        children=dict(found["children"]),
-        unpublished=_unpublished(spec, found),
-        unreadable=_unreadable(db, found),
+        is_partitioned=catalog_entry["kind"] == "p",
+        filled=catalog_entry["filled"],
+        children=dict(catalog_entry["children"]),
+        unpublished=_unpublished(spec, catalog_entry),
+        unreadable=_unreadable(db, catalog_entry),
     )
 
 
-def _column(found: list[Any], chosen: list[str] | None, sends_generated: bool) -> Column:
-    name, kind, modifier, is_dropped, generation, base = found
+def _column(attribute: list[Any], chosen: list[str] | None, sends_generated: bool) -> Column:
+    name, type_oid, modifier, is_dropped, generation, base = attribute
     if is_dropped:
         return Column("", 0, 0, "dropped", None)
     if generation and not sends_generated:
-        return Column(name, kind, modifier, "unsent", base)
-    return Column(name, kind, modifier, "kept" if chosen is None or name in chosen else "omitted", base)
+        return Column(name, type_oid, modifier, "unsent", base)
+    return Column(name, type_oid, modifier, "kept" if chosen is None or name in chosen else "omitted", base)
 
 
 def _problem(
-    db: Connection, spec: CaptureSpec, found: dict[str, Any], columns: list[Column], chosen: list[str] | None
+    db: Connection, spec: CaptureSpec, catalog_entry: dict[str, Any], columns: list[Column], chosen: list[str] | None
 ) -> str | None:
     """Return why a table cannot be captured, including the SQL statement that fixes it."""
-    alter = f"run ALTER TABLE {quoted(found['schema'], found['name'])}"
-    key = found["key"]
+    alter = f"run ALTER TABLE {quoted(catalog_entry['schema'], catalog_entry['name'])}"
+    key = catalog_entry["key"]
 
-    if found["kind"] not in ("r", "p"):
+    if catalog_entry["kind"] not in ("r", "p"):
         return "is not a regular table"
-    if found["kind"] == "p" and db.info.server_version < _PARTITIONED_TABLES_VERSION:
+    if catalog_entry["kind"] == "p" and db.info.server_version < _PARTITIONED_TABLES_VERSION:
         return "is partitioned, which needs PostgreSQL 15 or later: name its partitions in tables="
-    for oid, _, _, name, kind, persistence, _ in found["tree"]:
-        subject = "" if oid == found["oid"] else f"has the partition {name}, which "
+    for oid, _, _, name, kind, persistence, _ in catalog_entry["tree"]:
+        subject = "" if oid == catalog_entry["oid"] else f"has the partition {name}, which "
         if kind not in ("r", "p"):
             return f"{subject}is not a regular table"
         if persistence != "p":
             return f"{subject}is unlogged: run ALTER TABLE {name} SET LOGGED"
 
-    if spec.publication is None and not found["is_owned"]:
+    if spec.publication is None and not catalog_entry["is_owned"]:
         advice = f"{alter} OWNER TO {quoted(db.info.user)}, grant that role, or name a publication with publication="
         return f"belongs to another role: {advice}"
 
     if not key:
         return f"has no primary key: {alter} ADD PRIMARY KEY (<columns>)"
-    if found["is_deferrable"]:
+    if catalog_entry["is_deferrable"]:
         return "has a deferrable primary key, so two rows may have the same key within a transaction"
 
     statements = []
-    for oid, _, _, name, kind, _, identity in found["tree"]:
-        if identity != "f" and (kind == "r" or oid == found["oid"]):
+    for oid, _, _, name, kind, _, identity in catalog_entry["tree"]:
+        if identity != "f" and (kind == "r" or oid == catalog_entry["oid"]):
             statements.append(f"ALTER TABLE {name} REPLICA IDENTITY FULL")
     if statements:
         return f"does not log the whole old row: run {'; '.join(statements)}"
 
     if virtual := [
-        name for name, _, _, is_dropped, generation, _ in found["columns"] if generation == "v" and not is_dropped
+        name
+        for name, _, _, is_dropped, generation, _ in catalog_entry["columns"]
+        if generation == "v" and not is_dropped
     ]:
         return f"has a virtual column, so its updates would fail: make {', '.join(virtual)} STORED"
 
@@ -288,34 +290,34 @@ def _problem(
     return None
 
 
-def _unpublished(spec: CaptureSpec, found: dict[str, Any]) -> str | None:
-    name = quoted(found["schema"], found["name"])
+def _unpublished(spec: CaptureSpec, catalog_entry: dict[str, Any]) -> str | None:
+    name = quoted(catalog_entry["schema"], catalog_entry["name"])
     alter = f"ALTER PUBLICATION {quoted(spec.publication_name)}"
-    entries = [entry for entry in found["entries"] if entry[2] is not None]
+    entries = [entry for entry in catalog_entry["entries"] if entry[2] is not None]
     if not entries:
         return f"does not include table {name}: run {alter} ADD TABLE {name}"
 
-    by_root = found["publication"]["pubviaroot"]
+    publishes_via_root = catalog_entry["publication"]["pubviaroot"]
     for oid, published, _, is_limited in entries:
-        if by_root and oid != found["oid"]:
+        if publishes_via_root and oid != catalog_entry["oid"]:
             return f"publishes changes to {name} under the name {published}: name that table in tables="
         if is_limited:
             statements = f"{alter} DROP TABLE {published}; {alter} ADD TABLE {published}"
             return f"publishes only some rows or columns of {published}: name another publication, or run {statements}"
 
-    if found["kind"] == "p" and not by_root:
+    if catalog_entry["kind"] == "p" and not publishes_via_root:
         statement = f"{alter} SET (publish_via_partition_root = true)"
         return f"publishes changes to {name} under the names of its partitions: run {statement}"
     return None
 
 
-def _unreadable(db: Connection, found: dict[str, Any]) -> str | None:
+def _unreadable(db: Connection, catalog_entry: dict[str, Any]) -> str | None:
     role = quoted(db.info.user)
-    if not found["is_readable"]:
+    if not catalog_entry["is_readable"]:
         return (
-            f"is not readable by the capture's role: run GRANT SELECT ON {quoted(found['schema'], found['name'])} "
+            f"is not readable by the capture's role: run GRANT SELECT ON {quoted(catalog_entry['schema'], catalog_entry['name'])} "
             f"TO {role}"
         )
-    if found["hides_rows"]:
+    if catalog_entry["hides_rows"]:
         return f"has row security policies that hide rows from the capture's role: run ALTER ROLE {role} BYPASSRLS"
     return None

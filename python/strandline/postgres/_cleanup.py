@@ -33,11 +33,13 @@ _SINK_TABLES = ("strandline_rejected", "strandline_state")
 
 @contextmanager
 def _connect(job: JobId, listed: ListedJob | None, url: str) -> Iterator[Connection]:
-    expected = None if listed is None else listed["details"].get("database")
+    expected_database = None if listed is None else listed["details"].get("database")
     try:
         with closing(psycopg.connect(url, **connection_options(job, url))) as db:
-            if expected not in (None, db.info.dbname):
-                raise job.error(f"{job.title} uses database {expected!r}, but the URL names {db.info.dbname!r}")
+            if expected_database not in (None, db.info.dbname):
+                raise job.error(
+                    f"{job.title} uses database {expected_database!r}, but the URL names {db.info.dbname!r}"
+                )
             db.execute(f"SET lock_timeout = '{_WAIT_SECONDS}s'")
             yield db
     except psycopg.Error as error:
@@ -90,8 +92,8 @@ def forget_sink(name: str, listed: ListedJob | None, url: str, table: str) -> No
         if "strandline_state" not in existing:
             return
 
-        run = one(db, f"SELECT split_part(run, '@', 1) FROM {prefix}strandline_state WHERE name = $1", name)
-        if listed is not None and listed["owner"] and run and run != listed["owner"]:
+        owner = one(db, f"SELECT split_part(run, '@', 1) FROM {prefix}strandline_state WHERE name = $1", name)
+        if listed is not None and listed["owner"] and owner and owner != listed["owner"]:
             LOG.warning("keeping the checkpoint of %s, because a run on another cluster has written it", job.title)
             return
 

@@ -88,10 +88,10 @@ def end_other_backends(db: Connection, pid: int | None = None) -> None:
 def _parse_url(url: str) -> dict[str, Any] | None:
     """Return the parts of a URL, or `None` if it is malformed. libpq's own message may quote the password."""
     with suppress(psycopg.Error):
-        given = conninfo_to_dict(url)
-        hosts, ports = (str(given.get(part, "")) for part in ("host", "port"))
+        url_parts = conninfo_to_dict(url)
+        hosts, ports = (str(url_parts.get(part, "")) for part in ("host", "port"))
         if "@" not in hosts[1:] and not ports.strip("0123456789,"):
-            return given
+            return url_parts
     return None
 
 
@@ -102,16 +102,16 @@ def _sets_timeouts(url_parts: dict[str, Any]) -> bool:
 
 def connection_options(job: JobId, url: str) -> dict[str, Any]:
     """Return the keywords for `psycopg.connect`. Statements use the placeholders `$1`, `$2` and so on."""
-    if (given := _parse_url(url)) is None:
+    if (url_parts := _parse_url(url)) is None:
         advice = "expected postgresql://user:password@host:5432/database, with %40 for @ and %2F for /"
         raise PipelineError(f"the URL of {job.title} is malformed: {advice}")
 
     defaults = dict(_NETWORK)
-    if not _sets_timeouts(given):
+    if not _sets_timeouts(url_parts):
         defaults["tcp_user_timeout"] = _TCP_USER_TIMEOUT
 
     return {
-        **{name: value for name, value in defaults.items() if name not in given},
+        **{name: value for name, value in defaults.items() if name not in url_parts},
         "application_name": f"strandline {job.kind} {job.name}"[:63],
         "client_encoding": "UTF8",
         "autocommit": True,

@@ -144,8 +144,8 @@ class Decoder:
     def _send(self, changes: events.Changes) -> None:
         if (read := self._reads.get(changes.table.title)) is None:
             self._writer.send(changes.table, changes.take_events())
-        elif taken := changes.take_rows():
-            read.take(taken)
+        elif rows := changes.take_rows():
+            read.take(rows)
 
     def _describe(self, relation: Relation) -> None:
         """Store a Relation message until the table's next change arrives.

@@ -48,18 +48,18 @@ def _string(texts: pa.Array) -> pa.Array:
     return _joined('"', texts, '"')
 
 
-def _json(texts: pa.Array, kind: int) -> pa.Array:
+def _json(texts: pa.Array, type_oid: int) -> pa.Array:
     """Encode each value of a column as JSON."""
-    if kind == BOOLEAN:
+    if type_oid == BOOLEAN:
         texts = pc.if_else(pc.equal(texts, "t"), "true", "false")
-    elif kind in FLOATS:
+    elif type_oid in FLOATS:
         texts = pc.if_else(pc.is_in(texts, pa.array(["NaN", "Infinity", "-Infinity"])), _joined('"', texts, '"'), texts)
-    elif kind in TIMESTAMPS:
+    elif type_oid in TIMESTAMPS:
         iso = pc.replace_substring(pc.replace_substring(texts, " ", "T"), "+00", "Z")
         texts = _joined('"', pc.if_else(pc.ends_with(texts, " BC"), texts, iso), '"')
-    elif kind == BYTEA:
+    elif type_oid == BYTEA:
         texts = _joined('"', pc.utf8_slice_codeunits(texts, 2), '"')
-    elif kind not in INTEGERS:
+    elif type_oid not in INTEGERS:
         texts = _string(texts)
     return texts.fill_null("null")
 
@@ -142,16 +142,16 @@ class Events:
 
         An UPDATE that changes nothing still produces an event, because applications use that to resend a row.
         """
-        cause, key, after, (_, where) = change
+        cause, key, after, (_, origin_text) = change
         if after is None:
             if before is not None and before != NO_ROW:
-                self._events.append((key, before, NO_ROW, "d", where))
+                self._events.append((key, before, NO_ROW, "d", origin_text))
             if before is not None:
-                self._events.append((key, NO_ROW, NO_ROW, _TOMBSTONE, where))
+                self._events.append((key, NO_ROW, NO_ROW, _TOMBSTONE, origin_text))
         elif before is None or before == NO_ROW:
-            self._events.append((key, NO_ROW, after, "c" if cause == "c" else "r", where))
+            self._events.append((key, NO_ROW, after, "c" if cause == "c" else "r", origin_text))
         elif cause == "u" or not is_same_row(before, after):
-            self._events.append((key, before, after, "u", where))
+            self._events.append((key, before, after, "u", origin_text))
 
     def take(self) -> pa.Table | None:
         """Return the events as a table of keys and values, or `None` if there are none."""
@@ -187,10 +187,10 @@ def of_piece(table: Table, rows: bytes) -> Iterator[pa.Table]:
         yield pa.table({"key": _object({name: row[name] for name in table.key}), "after": _object(row)})
 
 
-def snapshot_events(table: Table, rows: pa.Table, where: Origin) -> pa.Table:
+def snapshot_events(table: Table, rows: pa.Table, event_origin: Origin) -> pa.Table:
     """Build event keys and values from rows with `key`, `after` and `before` (null for a new key) columns."""
     operations = pc.if_else(rows["before"].is_null(), "r", "u")
-    values = _values(table, rows["before"].fill_null("null"), rows["after"], operations, where.text)
+    values = _values(table, rows["before"].fill_null("null"), rows["after"], operations, event_origin.text)
     return pa.table({"key": rows["key"], "value": values})
 
 
@@ -213,20 +213,20 @@ class Changes:
         # A flat list of values: each event's old row followed by its new row.
         self._values: Row = []
 
-    def add(self, old: Row | None, new: Row | None, where: Origin) -> None:
+    def add(self, old: Row | None, new: Row | None, event_origin: Origin) -> None:
         """Add an insert, update or delete. An update that changes the key becomes a delete and an insert."""
         if old and new and [old[index] for index in self._key] == [new[index] for index in self._key]:
-            return self._add("u", old, new, where)
+            return self._add("u", old, new, event_origin)
         if old:
-            self._add("d", old, self._nothing, where)
-            self._add(_TOMBSTONE, old, self._nothing, where)
+            self._add("d", old, self._nothing, event_origin)
+            self._add(_TOMBSTONE, old, self._nothing, event_origin)
         if new:
-            self._add("c", self._nothing, new, where)
+            self._add("c", self._nothing, new, event_origin)
         return None
 
-    def _add(self, operation: str, old: Row, new: Row, where: Origin) -> None:
+    def _add(self, operation: str, old: Row, new: Row, event_origin: Origin) -> None:
         self._operations.append(operation)
-        self._origins.append(where)
+        self._origins.append(event_origin)
         self._values += old
         self._values += new
 
@@ -254,8 +254,8 @@ class Changes:
             return None
 
         operations, keys, before, after, origins = self._take()
-        texts = pa.array([event_origin.text for event_origin in origins], pa.string())
-        return pa.table({"key": keys, "value": _values(self.table, before, after, operations, texts)})
+        origin_texts = pa.array([event_origin.text for event_origin in origins], pa.string())
+        return pa.table({"key": keys, "value": _values(self.table, before, after, operations, origin_texts)})
 
     def take_rows(self) -> list[Change]:
         """Drain the buffer into `Change` objects, for when the topic may not contain the old rows."""
@@ -266,7 +266,7 @@ class Changes:
         columns = operations.to_pylist(), keys.cast(pa.binary()).to_pylist(), after.cast(pa.binary()).to_pylist()
 
         changes = []
-        for operation, key, row, where in zip(*columns, origins, strict=True):
+        for operation, key, row, event_origin in zip(*columns, origins, strict=True):
             if operation != _TOMBSTONE:
-                changes.append(Change(operation, key, None if operation == "d" else row, where))
+                changes.append(Change(operation, key, None if operation == "d" else row, event_origin))
         return changes

@@ -57,23 +57,23 @@ class Pieces:
         one of `catalog.OUT_OF_REACH` if the table cannot be locked.
         """
         try:
-            found, [(size,)] = catalog.describe_locked(self._db, self._spec, table, *self._statements(table))
+            described, [(table_bytes,)] = catalog.describe_locked(self._db, self._spec, table, *self._statements(table))
         except psycopg.errors.QueryCanceled:
             self._length = max(1, self._length // 4)
             return table, None
 
         fetched = self._db.execute("FETCH FIRST FROM piece; CLOSE piece").pgresult
-        if found.shape != table.shape or fetched is None:
-            return found, None
+        if described.shape != table.shape or fetched is None:
+            return described, None
         rows = bytes(fetched.get_value(0, 0) or b"")
 
         if self._end is None:
-            self._end = size // self._page_bytes * self._places
+            self._end = table_bytes // self._page_bytes * self._places
         self._position += self._length
 
-        fitting = self._length * PIECE_BYTES // max(1, len(rows))
-        self._length = max(1, min(fitting, 2 * self._length, MOST_PAGES * self._places))
-        return found, rows
+        ideal_length = self._length * PIECE_BYTES // max(1, len(rows))
+        self._length = max(1, min(ideal_length, 2 * self._length, MOST_PAGES * self._places))
+        return described, rows
 
     def _ctid(self, position: int) -> str:
         page, slot = divmod(position, self._places)

@@ -133,24 +133,24 @@ class Read:
                 progress()
 
     def _write(self, changes: Sequence[Change]) -> None:
-        out = events.Events(self.table)
-        self.file.apply(changes, out)
-        self._writer.send(self.table, out.take())
+        new_events = events.Events(self.table)
+        self.file.apply(changes, new_events)
+        self._writer.send(self.table, new_events.take())
 
     def _load(self) -> Iterator[bool]:
         topic = self._runner.client.topic(self.table.topic)
         topics.await_markers(topic, topics.ends(topic), self._runner.pause)
 
-        ends: dict[int, int] = {}
+        last_offsets: dict[int, int] = {}
         scan = topic._job_scan(columns=["partition", "offset", "key", "value"], batch_rows=_LOADED_ROWS)
         for batch in scan.to_batches():
             partitions, offsets, keys, values = (column.to_pylist() for column in batch.columns)
-            ends |= dict(zip(partitions, offsets, strict=True))
+            last_offsets |= dict(zip(partitions, offsets, strict=True))
             latest = dict(zip(keys, values, strict=True))
             self.file.store({key: events.row_of(value) for key, value in latest.items() if key is not None})
             yield True
 
-        self._saved["ends"] = {str(partition): offset + 1 for partition, offset in ends.items()}
+        self._saved["ends"] = {str(partition): offset + 1 for partition, offset in last_offsets.items()}
         self._writer.commit()
 
         self.file.release_memory()
@@ -216,8 +216,8 @@ class Read:
             self._writer.commit()
 
     def _still_open(self, writers: dict[str, int | None]) -> dict[str, int | None]:
-        found = source.writers(self._db, self.table) if writers else {}
-        return {transaction: pid for transaction, pid in found.items() if transaction in writers}
+        current_writers = source.writers(self._db, self.table) if writers else {}
+        return {transaction: pid for transaction, pid in current_writers.items() if transaction in writers}
 
     def _compare_pieces(self) -> Iterator[bool]:
         pieces = Pieces(self._db, self._runner.spec)

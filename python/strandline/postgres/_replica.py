@@ -96,10 +96,12 @@ class Replica:
         self._keys = quoted(target.schema, "strandline_keys")
         self._staged = {column.name: f"c{index}" for index, column in enumerate(target.written)}
 
-        texts = ", ".join(f's.{self._staged[column]}::text COLLATE "C"' for column in target.key)
-        self._key = f"ARRAY[{texts}]"
-        text = f"{self._key}::text"
-        self._id = f"CASE WHEN octet_length({text}) < 2000 THEN {text} ELSE sha256(textsend({text}))::text END"
+        key_texts = ", ".join(f's.{self._staged[column]}::text COLLATE "C"' for column in target.key)
+        self._key = f"ARRAY[{key_texts}]"
+        key_text = f"{self._key}::text"
+        self._id = (
+            f"CASE WHEN octet_length({key_text}) < 2000 THEN {key_text} ELSE sha256(textsend({key_text}))::text END"
+        )
         self._staged_rows = 0
 
     def stage(self, texts: pa.Table) -> None:
@@ -117,8 +119,8 @@ class Replica:
 
         `IS NOT DISTINCT FROM` could use neither an index nor a hash join.
         """
-        tests = ", ".join(f"{value} IS NULL" for value in values.values())
-        for nulls in self._db.execute(f"SELECT DISTINCT {tests} FROM {source} s").fetchall():
+        null_tests = ", ".join(f"{value} IS NULL" for value in values.values())
+        for nulls in self._db.execute(f"SELECT DISTINCT {null_tests} FROM {source} s").fetchall():
             filters = []
             conditions = []
             for (name, value), is_null in zip(values.items(), nulls, strict=True):
@@ -159,8 +161,8 @@ class Replica:
         """Delete the rows whose tracked key meets a condition, and stop tracking them."""
         db = self._db
         create_work_table(db)
-        unlist = f"DELETE FROM {self._keys} k WHERE name = $1 AND {condition} RETURNING key"
-        count = db.execute(f"WITH gone AS ({unlist}) INSERT INTO {_REMOVED} TABLE gone", [self._name]).rowcount
+        delete_keys = f"DELETE FROM {self._keys} k WHERE name = $1 AND {condition} RETURNING key"
+        count = db.execute(f"WITH gone AS ({delete_keys}) INSERT INTO {_REMOVED} TABLE gone", [self._name]).rowcount
         if not count or is_empty(db, self._target):
             return
 
@@ -173,8 +175,8 @@ class Replica:
             raise self._unidentifiable(layout)
 
         try:
-            for rows, match in self._matches(_REMOVED, values):
-                db.execute(f"DELETE FROM {self._table} t USING {_REMOVED} s WHERE {rows} AND {match}")
+            for row_filter, join_condition in self._matches(_REMOVED, values):
+                db.execute(f"DELETE FROM {self._table} t USING {_REMOVED} s WHERE {row_filter} AND {join_condition}")
         except psycopg.DataError as error:
             raise self._unidentifiable(layout) from error
 
@@ -210,16 +212,18 @@ class Replica:
             f"INSERT INTO {self._table} ({names}) OVERRIDING SYSTEM VALUE SELECT {', '.join(self._staged.values())}"
         )
 
-        for rows, match in self._matches(STAGE, {name: f"s.{self._staged[name]}" for name in target.key}):
+        for row_filter, join_condition in self._matches(
+            STAGE, {name: f"s.{self._staged[name]}" for name in target.key}
+        ):
             if assignments:
                 update = f"UPDATE {self._table} t SET {', '.join(assignments)} FROM {STAGE} s"
-                db.execute(f"{update} WHERE {rows} AND {match} AND ({' OR '.join(differences)})")
+                db.execute(f"{update} WHERE {row_filter} AND {join_condition} AND ({' OR '.join(differences)})")
             # Materialized, so that the search for existing rows never scans the rows that are being inserted.
-            new = f"SELECT * FROM {STAGE} s WHERE {rows} AND NOT EXISTS (SELECT FROM {self._table} t WHERE {match})"
-            db.execute(f"WITH new AS MATERIALIZED ({new}) {insert} FROM new WHERE (SELECT count(*) FROM new) > 0")
+            new_rows = f"SELECT * FROM {STAGE} s WHERE {row_filter} AND NOT EXISTS (SELECT FROM {self._table} t WHERE {join_condition})"
+            db.execute(f"WITH new AS MATERIALIZED ({new_rows}) {insert} FROM new WHERE (SELECT count(*) FROM new) > 0")
 
-        listed = f"SELECT $1::text, {self._id}, {self._key} FROM {STAGE} s"
-        db.execute(f"INSERT INTO {self._keys} {listed} ON CONFLICT DO NOTHING", [self._name])
+        staged_keys = f"SELECT $1::text, {self._id}, {self._key} FROM {STAGE} s"
+        db.execute(f"INSERT INTO {self._keys} {staged_keys} ON CONFLICT DO NOTHING", [self._name])
 
     def other_rows(self) -> int:
         """Return how many rows of the table are not part of the snapshot that was just written."""

@@ -31,12 +31,12 @@ _IS_CONSTRAINT = "SELECT true FROM pg_constraint WHERE conrelid = $1::regclass A
 
 def create_table(db: Connection, table: str, version: TableVersion, types: Mapping[str, str]) -> str:
     """Return the statement that creates a replica's table."""
-    parts = [f"{quoted(name)} {kind}" for name, kind in types.items()]
+    definitions = [f"{quoted(name)} {type_name}" for name, type_name in types.items()]
     if version.key:
         # A view's key may be null.
         constraint = "UNIQUE" if version.table.captured is None else "PRIMARY KEY"
-        parts.append(f"{constraint} ({', '.join(map(quoted, version.key))})")
-    return create_statement(db, table, parts)
+        definitions.append(f"{constraint} ({', '.join(map(quoted, version.key))})")
+    return create_statement(db, table, definitions)
 
 
 def _alter(target: Target, actions: list[str]) -> str:
@@ -55,7 +55,7 @@ def add_columns(
     db: Connection, target: Target, types: Mapping[str, str], retired: Collection[str], previous_key: list[str]
 ) -> str:
     """Return a statement that adds columns, makes retired columns nullable, and extends the key if it has grown."""
-    actions = [f"ADD COLUMN {quoted(name)} {kind}" for name, kind in types.items()]
+    actions = [f"ADD COLUMN {quoted(name)} {type_name}" for name, type_name in types.items()]
     if types.keys() & {*target.key}:
         numbers = [column.number for column in target.columns if column.name in previous_key]
         actions += [f"DROP CONSTRAINT {quoted(name)}" for (name,) in db.execute(_UNIQUE_ON, [target.oid, numbers])]
@@ -68,15 +68,15 @@ def rename_column(target: Target, old: str, new: str) -> str:
     return _alter(target, [f"RENAME COLUMN {quoted(old)} TO {quoted(new)}"])
 
 
-def change_type(db: Connection, target: Target, column: Column, kind: str) -> str:
+def change_type(db: Connection, target: Target, column: Column, type_name: str) -> str:
     """Return a statement that converts a column to the source's type. This scans the table, outside any transaction."""
     table = quoted(target.schema, target.name)
     name = quoted(column.name)
-    retype = f"ALTER COLUMN {name} TYPE {kind} USING"
+    retype = f"ALTER COLUMN {name} TYPE {type_name} USING"
 
     with suppress(psycopg.DataError):
-        db.execute(f"SELECT count({name}::text::{kind}) FROM {table}")
-        return _alter(target, [f"{retype} {name}::text::{kind}"])
+        db.execute(f"SELECT count({name}::text::{type_name}) FROM {table}")
+        return _alter(target, [f"{retype} {name}::text::{type_name}"])
 
     discard = [f"ALTER COLUMN {name} DROP DEFAULT", f"{retype} NULL"]
     caution = (
@@ -88,13 +88,13 @@ def change_type(db: Connection, target: Target, column: Column, kind: str) -> st
     return f"{statement} /* discards the column's values, {caution} */"
 
 
-def _resolution(kind: str) -> float | None:
+def _resolution(type_name: str) -> float | None:
     """Return how many digits of precision a type keeps, or `None` if PostgreSQL does not round to that type."""
-    if match := re.match(r"numeric\(\d+,(-?\d+)\)|time(?:stamp)?\((\d)\)", kind):
+    if match := re.match(r"numeric\(\d+,(-?\d+)\)|time(?:stamp)?\((\d)\)", type_name):
         return int(match[1] or match[2])
-    if kind.startswith("time"):
+    if type_name.startswith("time"):
         return 6
-    return {"date": -math.inf, "real": 6, "double precision": 15, "numeric": math.inf}.get(kind)
+    return {"date": -math.inf, "real": 6, "double precision": 15, "numeric": math.inf}.get(type_name)
 
 
 def is_lossy(column: Column, source_type: str) -> bool:

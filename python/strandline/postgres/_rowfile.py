@@ -149,14 +149,14 @@ class RowFile:
         if only_gone:
             query += " AND id NOT IN seen AND key NOT IN fresh"
 
-        [(end,)] = self._db.execute("SELECT max(id) FROM topic")
-        last = 0
+        [(max_id,)] = self._db.execute("SELECT max(id) FROM topic")
+        last_id = 0
         while True:
-            [(first,)] = self._db.execute("SELECT min(id) FROM topic WHERE id > ? AND id <= ?", [last, end])
-            if first is None:
+            [(first_id,)] = self._db.execute("SELECT min(id) FROM topic WHERE id > ? AND id <= ?", [last_id, max_id])
+            if first_id is None:
                 return
-            rows = _take_micro_batch(self._db.execute(f"{query} ORDER BY id", [first, first + MICRO_BATCH_ROWS]))
-            last = rows[-1][2] if rows else first + MICRO_BATCH_ROWS
+            rows = _take_micro_batch(self._db.execute(f"{query} ORDER BY id", [first_id, first_id + MICRO_BATCH_ROWS]))
+            last_id = rows[-1][2] if rows else first_id + MICRO_BATCH_ROWS
             yield [key for key, _, _ in rows]
 
     def held(self, *, only_deleted: bool) -> tuple[list[tuple[bytes, bytes | None]], bool]:

@@ -170,8 +170,8 @@ class Session:
         tables = catalog.describe_all(db, spec)
         if spec.publication is None:
             options = source.publication(db, self.name)
-            is_whole = options is not None and source.has_all_changes(options) and options.get("pubgencols") != "n"
-            if self.writer.lsn and not is_whole:
+            is_complete = options is not None and source.has_all_changes(options) and options.get("pubgencols") != "n"
+            if self.writer.lsn and not is_complete:
                 raise self.runner.lost(f"publication {self.name} was dropped or altered")
             if statements := source.statements_to_publish(db, self.name, tables):
                 # This commit fails if another run, which may capture different tables, has taken over.
@@ -188,9 +188,9 @@ class Session:
         writer = self.writer
         self.runner.ownership.check_topic()
 
-        earlier = set(self.tables)
+        previous_titles = set(self.tables)
         self.tables = {table.title: table for table in self._published_tables()}
-        needs_restart = earlier != set(self.tables)
+        needs_restart = previous_titles != set(self.tables)
         for title in writer.tables.keys() - self.tables.keys():
             self._end_read(title)
             del writer.tables[title]
@@ -323,20 +323,20 @@ class Session:
         """Decode whole transactions until a commit or a table read is due, and then commit if necessary."""
         writer, runner = self.writer, self.runner
         awaited = [read.awaited for read in self.reads.values()] if self.reads else [runner.goal, *runner.awaited]
-        marks = [lsn for lsn in awaited if lsn is not None and lsn > decoder.committed]
+        target_lsns = [lsn for lsn in awaited if lsn is not None and lsn > decoder.committed]
         due_at = (monotonic() if self._has_work else writer.saved_at) + MICRO_BATCH_SECONDS
 
         while True:
             runner.pause(0)
             is_due = monotonic() >= due_at
-            is_hurried = self._has_work and decoder.origin is None
-            has_read = decoder.read(0 if is_hurried else MICRO_BATCH_SECONDS / 2, stops_at_commit=is_due)
+            should_yield = self._has_work and decoder.origin is None
+            has_messages = decoder.read(0 if should_yield else MICRO_BATCH_SECONDS / 2, stops_at_commit=is_due)
             self._check_stream(stream)
             if decoder.origin is None:
-                is_at_mark = bool(marks) and decoder.position >= min(marks)
-                if is_due or is_at_mark or (is_hurried and not has_read):
+                is_at_target = bool(target_lsns) and decoder.position >= min(target_lsns)
+                if is_due or is_at_target or (should_yield and not has_messages):
                     break
 
-        is_wanted = is_at_mark or decoder.is_urgent or monotonic() >= self._compared_at + CHORES
-        if decoder.has_changes or (is_wanted and decoder.position > decoder.committed):
+        needs_checkpoint = is_at_target or decoder.is_urgent or monotonic() >= self._compared_at + CHORES
+        if decoder.has_changes or (needs_checkpoint and decoder.position > decoder.committed):
             decoder.commit()

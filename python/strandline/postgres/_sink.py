@@ -74,9 +74,9 @@ class SinkRunner(DatabaseRunner):
     def new_cursor(self, saved_id: str | None = None) -> InputCursor:
         """Return a cursor on the source topic."""
 
-        def error_for(lost: Discontinuity) -> Exception:
-            advice = lost.advice(f"{self.rebuild_advice()} ({ONLY_RETAINED})")
-            return self.job.error(f"{self.title} cannot continue, because {lost.problem}: {advice}")
+        def error_for(discontinuity: Discontinuity) -> Exception:
+            advice = discontinuity.advice(f"{self.rebuild_advice()} ({ONLY_RETAINED})")
+            return self.job.error(f"{self.title} cannot continue, because {discontinuity.problem}: {advice}")
 
         return InputCursor(self.job, self.client, self.spec.topic, error_for, saved_id=saved_id)
 
@@ -155,10 +155,10 @@ class SinkRunner(DatabaseRunner):
 
     def _schema(self, db: Connection) -> str:
         """Return the schema that contains the sink's bookkeeping tables, even if its own table is missing."""
-        given, dot, _ = self.spec.table.partition(".")
+        first_part, dot, _ = self.spec.table.partition(".")
         if dot:
-            return given
-        return str(one(db, SCHEMA_OF, table_name(given)) or one(db, SCHEMA_OF, "strandline_state") or "public")
+            return first_part
+        return str(one(db, SCHEMA_OF, table_name(first_part)) or one(db, SCHEMA_OF, "strandline_state") or "public")
 
     def saved_status(self) -> PipelineStatus:
         """Return the lag of the checkpoint in the database."""

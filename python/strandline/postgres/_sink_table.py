@@ -62,14 +62,14 @@ class TableMicroBatchLoop:
         """Replicate each new version until the run stops."""
         runner = self._runner
         pace = MicroBatchPace()
-        written = None
+        last_written = None
 
         while True:
             started_at = monotonic()
             version = self._source.await_current()
-            if not version.is_same(written):
+            if not version.is_same(last_written):
                 self._replicate(version)
-                written = version
+                last_written = version
                 pace.note_micro_batch(started_at, monotonic())
             elif self._target is not None:
                 runner.check_claim(self._db, self._target)
@@ -164,7 +164,7 @@ class TableMicroBatchLoop:
 
     def _check_columns(self, target: Target, types: dict[str, str]) -> None:
         existing = {column.name for column in target.columns}
-        if missing := {name: kind for name, kind in types.items() if name not in existing}:
+        if missing := {name: source_type for name, source_type in types.items() if name not in existing}:
             retired = self._retired(target, types)
             problem = f"the table lacks columns ({', '.join(missing)})"
             if len(missing) == len(retired) == 1:
@@ -180,22 +180,22 @@ class TableMicroBatchLoop:
         for column in target.written:
             self._check_type(target, column, types[column.name])
 
-    def _check_type(self, target: Target, column: Column, kind: str) -> None:
+    def _check_type(self, target: Target, column: Column, source_type: str) -> None:
         """Compare a column with the source's type, if either has changed since the last micro-batch."""
-        _, previous_staged, previous_kind = self._layout["columns"].get(column.name, (None, None, None))
-        if column.type_name == kind or (previous_staged, previous_kind) == (column.staged, kind):
+        _, previous_staged, previous_source_type = self._layout["columns"].get(column.name, (None, None, None))
+        if column.type_name == source_type or (previous_staged, previous_source_type) == (column.staged, source_type):
             return
 
-        is_lossy = ddl.is_lossy(column, kind)
-        if not is_lossy and previous_kind in (None, kind):
+        is_lossy = ddl.is_lossy(column, source_type)
+        if not is_lossy and previous_source_type in (None, source_type):
             return
 
-        problem = f"column {column.name} is {column.type_name}, but {kind} in the source"
-        statement = ddl.change_type(self._db, target, column, kind)
+        problem = f"column {column.name} is {column.type_name}, but {source_type} in the source"
+        statement = ddl.change_type(self._db, target, column, source_type)
         if is_lossy:
             problem += ", which rounds or alters values"
             # A lossy type may be intentional if the table was created that way, but a migration must not introduce one.
-            if previous_kind is not None and not ddl.is_lossy(column, previous_kind):
+            if previous_source_type is not None and not ddl.is_lossy(column, previous_source_type):
                 raise self._error(problem, statement)
         self._runner.log_once(statement, f"found that {problem}. To match the source, run {statement}")
 

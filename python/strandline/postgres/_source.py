@@ -49,11 +49,11 @@ def check_server(db: Connection, spec: CaptureSpec) -> None:
         SELECT current_setting('wal_level'), pg_is_in_recovery(), oid::regrole::text, rolreplication OR rolsuper
             OR EXISTS (SELECT FROM pg_roles r WHERE r.rolname = 'rds_replication' AND pg_has_role(r.oid, 'USAGE'))
         FROM pg_roles WHERE rolname = current_user"""
-    [(level, is_standby, role, replicates)] = db.execute(query).fetchall()
+    [(level, is_standby, role, can_replicate)] = db.execute(query).fetchall()
 
     if level != "logical":
         raise refusal(spec, f"wal_level is {level}: run ALTER SYSTEM SET wal_level = logical, and restart the server")
-    if not replicates:
+    if not can_replicate:
         raise refusal(spec, f"its role lacks the REPLICATION attribute: run ALTER ROLE {role} REPLICATION")
     if is_standby:
         raise refusal(spec, "the server is a standby: connect to the primary")
@@ -72,8 +72,8 @@ def check_room(db: Connection, spec: CaptureSpec) -> None:
 
 def publication(db: Connection, name: str) -> dict[str, Any] | None:
     """Return the options of a publication, if it exists."""
-    found: dict[str, Any] | None = one(db, "SELECT to_jsonb(p) FROM pg_publication p WHERE pubname = $1", name)
-    return found
+    options: dict[str, Any] | None = one(db, "SELECT to_jsonb(p) FROM pg_publication p WHERE pubname = $1", name)
+    return options
 
 
 def has_all_changes(options: dict[str, Any]) -> bool:

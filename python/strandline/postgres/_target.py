@@ -190,14 +190,18 @@ def _from_stage(target: Target, *, has_deletes: bool) -> list[str]:
         return [f"{insert} {STAGE}"]
 
     keys = ", ".join(staged[name] for name in target.key)
-    last = f"(SELECT DISTINCT ON ({keys}) * FROM {STAGE} ORDER BY {keys}, turn DESC) s"
-    matches = " AND ".join(f"t.{quoted(name)} = s.{staged[name]}" for name in target.key)
-    deletes = [f"DELETE FROM {table} t USING {last} WHERE s.deleted AND {matches}"] if has_deletes else []
-    others = [
+    latest_rows = f"(SELECT DISTINCT ON ({keys}) * FROM {STAGE} ORDER BY {keys}, turn DESC) s"
+    join_condition = " AND ".join(f"t.{quoted(name)} = s.{staged[name]}" for name in target.key)
+    deletes = [f"DELETE FROM {table} t USING {latest_rows} WHERE s.deleted AND {join_condition}"] if has_deletes else []
+    updated_columns = [
         quoted(column.name)
         for column in target.written
         if column.name not in target.key and not column.is_always_identity
     ]
-    action = "UPDATE SET " + ", ".join(f"{name} = excluded.{name}" for name in others) if others else "NOTHING"
+    action = (
+        "UPDATE SET " + ", ".join(f"{name} = excluded.{name}" for name in updated_columns)
+        if updated_columns
+        else "NOTHING"
+    )
     conflict = f"ON CONFLICT ({', '.join(map(quoted, target.key))}) DO {action}"
-    return [*deletes, f"{insert} {last} WHERE NOT deleted ORDER BY turn {conflict}"]
+    return [*deletes, f"{insert} {latest_rows} WHERE NOT deleted ORDER BY turn {conflict}"]
