@@ -16,8 +16,10 @@ if TYPE_CHECKING:
     from strandline.postgres._database import Connection
     from strandline.postgres._specs import CaptureSpec
 
-# The first PostgreSQL versions that can publish generated columns and whole schemas, respectively.
-GENERATED, _SCHEMAS = 180000, 150000
+# The first PostgreSQL version that can publish generated columns.
+GENERATED = 180000
+# The first version that can publish whole schemas.
+_SCHEMAS = 150000
 # The first version that publishes all changes to a partitioned table. In 14, an old row omits the default of an added
 # column, and a table that was written to before being attached may stay unpublished.
 _PARTITIONED_TABLES_VERSION = 150000
@@ -138,13 +140,14 @@ class Table:
         """
         if (earlier["files"], earlier["entries"]) != (self.shape["files"], self.shape["entries"]):
             return False
-        old = [Column(*column) for column in earlier["columns"]]
-        new = [Column(*column) for column in self.shape["columns"]]
-        if [column._replace(modifier=0) for column in old] != [
-            column._replace(modifier=0) for column in new[: len(old)]
-        ]:
+
+        old_columns = [Column(*column)._replace(modifier=0) for column in earlier["columns"]]
+        new_columns = [Column(*column)._replace(modifier=0) for column in self.shape["columns"]]
+        if new_columns[: len(old_columns)] != old_columns:
             return False
-        return not any(column.use == "dropped" or column.name in self.filled for column in new[len(old) :])
+
+        added_columns = new_columns[len(old_columns) :]
+        return not any(column.use == "dropped" or column.name in self.filled for column in added_columns)
 
 
 def refusal(spec: CaptureSpec, problem: str) -> PipelineError:
@@ -162,13 +165,15 @@ def describe_all(db: Connection, spec: CaptureSpec) -> list[Table]:
     by_topic: dict[str, Table] = {}
     by_oid: dict[int, Table] = {}
     for table in tables:
-        if (other := by_topic.setdefault(table.topic, table)) is not table:
+        other = by_topic.setdefault(table.topic, table)
+        if other is not table:
             raise refusal(spec, f"tables {other.title} and {table.title} map to the same topic {table.topic}")
+
         for oid in table.oids:
-            if (other := by_oid.setdefault(oid, table)) is not table:
-                raise refusal(
-                    spec, f"one of {other.title} and {table.title} is a partition of the other: name only one"
-                )
+            other = by_oid.setdefault(oid, table)
+            if other is not table:
+                problem = f"one of {other.title} and {table.title} is a partition of the other: name only one"
+                raise refusal(spec, problem)
 
     return tables
 
@@ -275,15 +280,17 @@ def _problem(
     if statements:
         return f"does not log the whole old row: run {'; '.join(statements)}"
 
-    if virtual := [
-        name
-        for name, _, _, is_dropped, generation, _ in catalog_entry["columns"]
-        if generation == "v" and not is_dropped
-    ]:
-        return f"has a virtual column, so its updates would fail: make {', '.join(virtual)} STORED"
+    virtual_columns = []
+    for name, _, _, is_dropped, generation, _ in catalog_entry["columns"]:
+        if generation == "v" and not is_dropped:
+            virtual_columns.append(name)
+    if virtual_columns:
+        return f"has a virtual column, so its updates would fail: make {', '.join(virtual_columns)} STORED"
 
-    if not {*key} <= {column.name for column in columns if column.use == "kept"}:
+    captured_names = {column.name for column in columns if column.use == "kept"}
+    if not captured_names.issuperset(key):
         return f"has the key {', '.join(key)}, which must be among its captured columns"
+
     names = {column.name for column in columns}
     if missing := [name for name in chosen or () if name not in names]:
         return f"has no column {missing[0]!r}. If it was dropped or renamed, change tables="
@@ -314,10 +321,8 @@ def _unpublished(spec: CaptureSpec, catalog_entry: dict[str, Any]) -> str | None
 def _unreadable(db: Connection, catalog_entry: dict[str, Any]) -> str | None:
     role = quoted(db.info.user)
     if not catalog_entry["is_readable"]:
-        return (
-            f"is not readable by the capture's role: run GRANT SELECT ON {quoted(catalog_entry['schema'], catalog_entry['name'])} "
-            f"TO {role}"
-        )
+        table = quoted(catalog_entry["schema"], catalog_entry["name"])
+        return f"is not readable by the capture's role: run GRANT SELECT ON {table} TO {role}"
     if catalog_entry["hides_rows"]:
         return f"has row security policies that hide rows from the capture's role: run ALTER ROLE {role} BYPASSRLS"
     return None

@@ -29,6 +29,7 @@ LOG = logging.getLogger("strandline")
 # How long to wait for a lock, or for the server to notice that a slot's reader has disconnected, in seconds.
 _WAIT_SECONDS = 5
 _SINK_TABLES = ("strandline_rejected", "strandline_state")
+_TABLE_EXISTS = "SELECT to_regclass($1) IS NOT NULL"
 
 
 @contextmanager
@@ -84,11 +85,7 @@ def forget_sink(name: str, listed: ListedJob | None, url: str, table: str) -> No
             schema = quoted(table.partition(".")[0])
         prefix = "" if schema is None else f"{schema}."
 
-        existing = [
-            table_to_clean
-            for table_to_clean in _SINK_TABLES
-            if one(db, "SELECT to_regclass($1) IS NOT NULL", prefix + table_to_clean)
-        ]
+        existing = [state_table for state_table in _SINK_TABLES if one(db, _TABLE_EXISTS, prefix + state_table)]
         if "strandline_state" not in existing:
             return
 

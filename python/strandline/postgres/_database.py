@@ -89,7 +89,8 @@ def _parse_url(url: str) -> dict[str, Any] | None:
     """Return the parts of a URL, or `None` if it is malformed. libpq's own message may quote the password."""
     with suppress(psycopg.Error):
         url_parts = conninfo_to_dict(url)
-        hosts, ports = (str(url_parts.get(part, "")) for part in ("host", "port"))
+        hosts = str(url_parts.get("host", ""))
+        ports = str(url_parts.get("port", ""))
         if "@" not in hosts[1:] and not ports.strip("0123456789,"):
             return url_parts
     return None
@@ -102,7 +103,8 @@ def _sets_timeouts(url_parts: dict[str, Any]) -> bool:
 
 def connection_options(job: JobId, url: str) -> dict[str, Any]:
     """Return the keywords for `psycopg.connect`. Statements use the placeholders `$1`, `$2` and so on."""
-    if (url_parts := _parse_url(url)) is None:
+    url_parts = _parse_url(url)
+    if url_parts is None:
         advice = "expected postgresql://user:password@host:5432/database, with %40 for @ and %2F for /"
         raise PipelineError(f"the URL of {job.title} is malformed: {advice}")
 
@@ -118,6 +120,14 @@ def connection_options(job: JobId, url: str) -> dict[str, Any]:
         "prepare_threshold": None,
         "cursor_factory": psycopg.RawCursor,
     }
+
+
+def _apply_settings(db: Connection) -> None:
+    """Override the server's defaults for this session."""
+    version = db.info.server_version
+    timeouts = {name: "0" for name, min_version in _LATER_TIMEOUTS.items() if version >= min_version}
+    statements = [f"SET {name} = '{value}'" for name, value in (timeouts | _SETTINGS).items()]
+    results(db, *statements)
 
 
 class DatabaseRunner(BaseRunner[PipelineStatus]):
@@ -149,10 +159,7 @@ class DatabaseRunner(BaseRunner[PipelineStatus]):
         with closing(psycopg.connect(self._url, **connection_options(self.job, self._url), **options)) as db:
             self._connections.append(db)
             try:
-                timeouts = {
-                    name: "0" for name, min_version in _LATER_TIMEOUTS.items() if db.info.server_version >= min_version
-                }
-                results(db, *(f"SET {name} = '{value}'" for name, value in (timeouts | _SETTINGS).items()))
+                _apply_settings(db)
                 yield db
             finally:
                 self._connections.remove(db)
@@ -185,11 +192,9 @@ class DatabaseRunner(BaseRunner[PipelineStatus]):
         """Return whether another attempt may succeed after this error."""
         if not isinstance(error, psycopg.Error):
             return super().may_pass(error)
-        return (
-            error.sqlstate.startswith(_TRANSIENT_SQLSTATES)
-            if error.sqlstate
-            else isinstance(error, psycopg.OperationalError)
-        )
+        if error.sqlstate:
+            return error.sqlstate.startswith(_TRANSIENT_SQLSTATES)
+        return isinstance(error, psycopg.OperationalError)
 
     @contextmanager
     def explained(self) -> Iterator[None]:

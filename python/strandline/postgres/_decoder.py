@@ -30,8 +30,9 @@ class Doubt(Exception):
 
 def _is_described_by(relation: Relation, table: Table) -> bool:
     """Return whether a Relation message matches the names and types of a table's leading columns."""
-    sent = [(name, kind) for name, (kind, _) in relation.columns.items()]
-    return sent == [(column.name, column.type) for column in columns_of(table.shape, "kept", "omitted")][: len(sent)]
+    sent = [(name, type_oid) for name, (type_oid, _) in relation.columns.items()]
+    expected = [(column.name, column.type) for column in columns_of(table.shape, "kept", "omitted")]
+    return sent == expected[: len(sent)]
 
 
 class Decoder:
@@ -95,19 +96,7 @@ class Decoder:
                         break
                     self.origin = events.origin(lsn, millis)
             elif kind in (_INSERT, _UPDATE, _DELETE):
-                oid = replication.table_of(message)
-                if changes := self._changes.get(oid) or self._admit(oid, self.origin.lsn):
-                    old, new = replication.rows(message)
-                    if old is None and kind != _INSERT:
-                        raise self._writer.runner.lost(
-                            f"table {changes.table.title} was modified without REPLICA IDENTITY FULL"
-                        )
-                    changes.add(old, new, self.origin)
-                    # Add a per-column overhead: a null takes one byte in the message, but the event includes the column
-                    # name.
-                    self._size += len(message) + 64 * len(old or new or ())
-                    if self._size >= events.BATCH_BYTES:
-                        self._flush()
+                self._buffer_change(kind, message, self.origin)
             elif kind == _COMMIT:
                 self.origin = None
                 self.position = replication.commit(message)
@@ -118,6 +107,23 @@ class Decoder:
             elif kind == _TRUNCATE:
                 self._truncate(replication.truncated(message), self.origin)
         return kind is not None
+
+    def _buffer_change(self, kind: int, message: bytes, origin: events.Origin) -> None:
+        """Buffer an Insert, Update or Delete message, unless its table skips the transaction."""
+        oid = replication.table_of(message)
+        changes = self._changes.get(oid) or self._admit(oid, origin.lsn)
+        if changes is None:
+            return
+
+        old, new = replication.rows(message)
+        if old is None and kind != _INSERT:
+            raise self._writer.runner.lost(f"table {changes.table.title} was modified without REPLICA IDENTITY FULL")
+        changes.add(old, new, origin)
+
+        # Add a per-column overhead: a null takes one byte in the message, but the event includes the column name.
+        self._size += len(message) + 64 * len(old or new or ())
+        if self._size >= events.BATCH_BYTES:
+            self._flush()
 
     def commit(self) -> None:
         """Commit the micro-batch, which contains all transactions before `position`."""
@@ -192,7 +198,8 @@ class Decoder:
         spelling = spelling_of(table.key, relation.columns)
         is_usable = has_whole_rows and spelling is not None
 
-        if (read := self._reads.get(table.title)) is None:
+        read = self._reads.get(table.title)
+        if read is None:
             if not self._writer.follow_shape(table) or is_doubtful or not is_usable:
                 raise Doubt([table])
         else:

@@ -26,7 +26,8 @@ if TYPE_CHECKING:
     from strandline.postgres._replication import Row
 
 # The maximum number of values and bytes in a batch.
-BATCH_VALUES, BATCH_BYTES = 120_000, 8 << 20
+BATCH_VALUES = 120_000
+BATCH_BYTES = 8 << 20
 # The placeholder row for a key whose last record has a value but no row, as records from other applications may.
 NO_ROW = b"null"
 _UNESCAPED = bytes(byte for byte in range(32, 256) if byte not in b'"\\')
@@ -69,9 +70,11 @@ def _name(name: str) -> str:
 
 
 def _object(columns: Mapping[str, pa.Array]) -> pa.Array:
-    parts = [
-        part for index, name in enumerate(columns) for part in (f"{',' if index else '{'}{_name(name)}:", columns[name])
-    ]
+    """Encode each row as a JSON object, given the JSON of each column."""
+    parts = []
+    for index, (name, values) in enumerate(columns.items()):
+        separator = "," if index else "{"
+        parts += [f"{separator}{_name(name)}:", values]
     return _joined(*parts, "}")
 
 
@@ -104,7 +107,8 @@ def is_same_row(old: bytes, new: bytes) -> bool:
     """Return whether two rows have the same values, treating a null and a missing field as equal."""
     if old == new:
         return True
-    old_fields, new_fields = _parse_fields(old.decode()), _parse_fields(new.decode())
+    old_fields = _parse_fields(old.decode())
+    new_fields = _parse_fields(new.decode())
     return all(old_fields.get(name) == new_fields.get(name) for name in old_fields.keys() | new_fields.keys())
 
 
@@ -157,12 +161,15 @@ class Events:
         """Return the events as a table of keys and values, or `None` if there are none."""
         if not self._events:
             return None
-        raw_keys, *parts = zip(*self._events, strict=True)
+
+        raw_keys, *fields = zip(*self._events, strict=True)
         keys = pa.array(raw_keys, pa.binary())
         # Keys are valid UTF-8, unless another application wrote them.
         with suppress(pa.ArrowInvalid):
             keys = keys.cast(pa.string())
-        return pa.table({"key": keys, "value": _values(self._table, *(pa.array(part, pa.string()) for part in parts))})
+
+        before, after, operations, origin_texts = (pa.array(field, pa.string()) for field in fields)
+        return pa.table({"key": keys, "value": _values(self._table, before, after, operations, origin_texts)})
 
 
 def of_piece(table: Table, rows: bytes) -> Iterator[pa.Table]:
@@ -184,7 +191,8 @@ def of_piece(table: Table, rows: bytes) -> Iterator[pa.Table]:
 
     for batch in texts.to_batches(max(1, BATCH_VALUES // len(columns))):
         row = {column.name: _json(batch[index + 1], column.type) for index, column in enumerate(columns)}
-        yield pa.table({"key": _object({name: row[name] for name in table.key}), "after": _object(row)})
+        keys = _object({name: row[name] for name in table.key})
+        yield pa.table({"key": keys, "after": _object(row)})
 
 
 def snapshot_events(table: Table, rows: pa.Table, event_origin: Origin) -> pa.Table:
@@ -199,12 +207,13 @@ class Changes:
 
     def __init__(self, table: Table, columns: Mapping[str, list[int]]) -> None:
         """Create an empty buffer. `columns` holds the type OID and modifier of each column in the Relation."""
-        self.table, self._width = table, len(columns)
-        self._captured = {
-            name: (index, kind)
-            for index, (name, (kind, _)) in enumerate(columns.items())
-            if name in (table.chosen or columns)
-        }
+        self.table = table
+        self._width = len(columns)
+        # The position and type OID of each captured column.
+        self._captured: dict[str, tuple[int, int]] = {}
+        for index, (name, (type_oid, _)) in enumerate(columns.items()):
+            if not table.chosen or name in table.chosen:
+                self._captured[name] = (index, type_oid)
 
         self._key = [self._captured[name][0] for name in table.key]
         self._nothing: Row = [None] * self._width
@@ -216,13 +225,14 @@ class Changes:
     def add(self, old: Row | None, new: Row | None, event_origin: Origin) -> None:
         """Add an insert, update or delete. An update that changes the key becomes a delete and an insert."""
         if old and new and [old[index] for index in self._key] == [new[index] for index in self._key]:
-            return self._add("u", old, new, event_origin)
+            self._add("u", old, new, event_origin)
+            return
+
         if old:
             self._add("d", old, self._nothing, event_origin)
             self._add(_TOMBSTONE, old, self._nothing, event_origin)
         if new:
             self._add("c", self._nothing, new, event_origin)
-        return None
 
     def _add(self, operation: str, old: Row, new: Row, event_origin: Origin) -> None:
         self._operations.append(operation)
@@ -230,17 +240,25 @@ class Changes:
         self._values += old
         self._values += new
 
+    def _json_columns(self, row_start: int) -> dict[str, pa.Array]:
+        """Encode the captured columns of the rows that start at `row_start` within each event's values."""
+        event_width = 2 * self._width
+        columns = {}
+        for name, (index, type_oid) in self._captured.items():
+            texts = pa.array(self._values[row_start + index :: event_width], pa.string())
+            columns[name] = _json(texts, type_oid)
+        return columns
+
     def _take(self) -> tuple[pa.Array, pa.Array, pa.Array, pa.Array, list[Origin]]:
         """Drain the buffer, and return its operations, keys, old rows, new rows and origins."""
-        operations, origins = pa.array(self._operations, pa.string()), self._origins
-        old, new = (
-            {
-                name: _json(pa.array(self._values[first + index :: 2 * self._width], pa.string()), kind)
-                for name, (index, kind) in self._captured.items()
-            }
-            for first in (0, self._width)
-        )
-        self._operations, self._origins, self._values = [], [], []
+        operations = pa.array(self._operations, pa.string())
+        origins = self._origins
+        old = self._json_columns(0)
+        new = self._json_columns(self._width)
+
+        self._operations = []
+        self._origins = []
+        self._values = []
 
         is_insert = pc.equal(operations, "c")
         keys = _object({name: pc.if_else(is_insert, new[name], old[name]) for name in self.table.key})
@@ -263,10 +281,11 @@ class Changes:
             return []
 
         operations, keys, _, after, origins = self._take()
-        columns = operations.to_pylist(), keys.cast(pa.binary()).to_pylist(), after.cast(pa.binary()).to_pylist()
+        key_bytes = keys.cast(pa.binary()).to_pylist()
+        rows = after.cast(pa.binary()).to_pylist()
 
         changes = []
-        for operation, key, row, event_origin in zip(*columns, origins, strict=True):
+        for operation, key, row, event_origin in zip(operations.to_pylist(), key_bytes, rows, origins, strict=True):
             if operation != _TOMBSTONE:
                 changes.append(Change(operation, key, None if operation == "d" else row, event_origin))
         return changes

@@ -46,20 +46,24 @@ class CaptureWriter:
         try:
             self.log.send_rows(table.topic, records, key="key", value="value")
         except RefusedRow as refused:
-            error = refused.__cause__
             key = records["key"].cast(pa.binary())[refused.row].as_py().decode(errors="replace")
-            problem = f"was refused: {error}"
-            if isinstance(error, errors.MessageTooLargeError):
-                advice = f"increase the client's max_request_size and max.message.bytes for topic {table.topic}"
-                problem = f"is too large: {advice}"
-            event = f"the event for key {key:.200} of table {table.title}"
-            raise PipelineError(f"{runner.title} stopped because {event} {problem}") from error
+            raise self._rejected_event(table, key, refused.__cause__) from refused.__cause__
 
         ends = self.log.written_ends(table.topic)
         self.tables[table.title]["ends"] |= {str(partition): end for partition, end in ends.items()}
         self._count += records.num_rows
         runner.count(read=records.num_rows)
         runner.newest = newest_rows(records)
+
+    def _rejected_event(self, table: Table, key: str, cause: BaseException | None) -> PipelineError:
+        if isinstance(cause, errors.MessageTooLargeError):
+            advice = f"increase the client's max_request_size and max.message.bytes for topic {table.topic}"
+            problem = f"is too large: {advice}"
+        else:
+            problem = f"was refused: {cause}"
+
+        event = f"the event for key {key:.200} of table {table.title}"
+        return PipelineError(f"{self.runner.title} stopped because {event} {problem}")
 
     def commit(self) -> None:
         """Write the checkpoint and commit the micro-batch."""

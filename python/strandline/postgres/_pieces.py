@@ -20,8 +20,11 @@ if TYPE_CHECKING:
 
 # A piece that takes longer than this is canceled and retried with fewer rows.
 TIMEOUT = "200ms"
-# The initial and maximum piece sizes in pages, and the target piece size in bytes.
-FIRST_PAGES, MOST_PAGES, PIECE_BYTES = 8, 256, 4 << 20
+# The initial and maximum piece sizes, in pages.
+FIRST_PAGES = 8
+MOST_PAGES = 256
+# The target piece size, in bytes.
+PIECE_BYTES = 4 << 20
 # The minimum number of bytes that a row occupies in its page.
 _SMALLEST_ROW = 28
 # Row security policies must raise an error instead of hiding rows, and the plan must read only the piece's pages.
@@ -40,9 +43,9 @@ class Pieces:
         self._db = db
         self._spec = spec
         self._page_bytes: int = one(db, "SELECT current_setting('block_size')::int")
-        self._places = self._page_bytes // _SMALLEST_ROW + 1
+        self._slots_per_page = self._page_bytes // _SMALLEST_ROW + 1
         self._position = 0
-        self._length = FIRST_PAGES * self._places
+        self._length = FIRST_PAGES * self._slots_per_page
         self._end: int | None = None
 
     @property
@@ -68,15 +71,15 @@ class Pieces:
         rows = bytes(fetched.get_value(0, 0) or b"")
 
         if self._end is None:
-            self._end = table_bytes // self._page_bytes * self._places
+            self._end = table_bytes // self._page_bytes * self._slots_per_page
         self._position += self._length
 
         ideal_length = self._length * PIECE_BYTES // max(1, len(rows))
-        self._length = max(1, min(ideal_length, 2 * self._length, MOST_PAGES * self._places))
+        self._length = max(1, min(ideal_length, 2 * self._length, MOST_PAGES * self._slots_per_page))
         return described, rows
 
     def _ctid(self, position: int) -> str:
-        page, slot = divmod(position, self._places)
+        page, slot = divmod(position, self._slots_per_page)
         return f"'({page},{slot})'::tid"
 
     def _statements(self, table: Table) -> list[str]:

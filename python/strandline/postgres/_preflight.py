@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from strandline.errors import PipelineError
 from strandline.postgres._database import one, quoted
+from strandline.postgres._sink_state import table_exists
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -34,29 +35,34 @@ def _grant(db: Connection, table: str, privileges: Sequence[str]) -> str | None:
         function = "has_table_privilege" if privilege == "DELETE" else "has_any_column_privilege"
         if not one(db, f"SELECT {function}($1::text, $2::text)", table, privilege):
             missing.append(privilege)
-    return f"GRANT {', '.join(missing)} ON {table} TO {quoted(db.info.user)}" if missing else None
+    if not missing:
+        return None
+    return f"GRANT {', '.join(missing)} ON {table} TO {quoted(db.info.user)}"
 
 
 def _can_save(db: Connection, spec: SinkSpec, state: str) -> bool:
     """Return whether the role can save the checkpoint. Only the first run inserts it, and only a reset deletes it."""
     if _grant(db, state, ["SELECT", "UPDATE"]):
         return False
-    return bool(one(db, f"SELECT 1 FROM {state} WHERE name = $1", spec.name)) or not _grant(db, state, ["INSERT"])
+    has_checkpoint = bool(one(db, f"SELECT 1 FROM {state} WHERE name = $1", spec.name))
+    return has_checkpoint or not _grant(db, state, ["INSERT"])
 
 
 def check_permissions(db: Connection, spec: SinkSpec, target: Target, more_tables: Iterable[str] = ()) -> None:
     """Reject a role under which no micro-batch could succeed. `more_tables` lists additional bookkeeping tables."""
     role = quoted(db.info.user)
-    state, rejected = (quoted(target.schema, name) for name in ("strandline_state", "strandline_rejected"))
     statements = [_grant(db, quoted(target.schema, target.name), ["INSERT"])]
-    has_state, has_rejected = (one(db, "SELECT to_regclass($1) IS NOT NULL", name) for name in (state, rejected))
+
+    state = quoted(target.schema, "strandline_state")
+    has_state = table_exists(db, state)
+    has_rejected = table_exists(db, quoted(target.schema, "strandline_rejected"))
     if has_state and not _can_save(db, spec, state):
         statements.append(_grant(db, state, ["SELECT", "INSERT", "UPDATE", "DELETE"]))
 
     must_create = not (has_state and has_rejected)
     for name in more_tables:
         table = quoted(target.schema, name)
-        if one(db, "SELECT to_regclass($1) IS NOT NULL", table):
+        if table_exists(db, table):
             statements.append(_grant(db, table, ["SELECT", "INSERT", "UPDATE", "DELETE"]))
         else:
             must_create = True
@@ -67,7 +73,8 @@ def check_permissions(db: Connection, spec: SinkSpec, target: Target, more_table
         statements.append(f"GRANT TEMPORARY ON DATABASE {quoted(db.info.dbname)} TO {role}")
 
     if any(statements):
-        advice = "; ".join(filter(None, [*statements, *_later_grants(db, spec, target, has_rejected)]))
+        statements += _later_grants(db, spec, target, has_rejected)
+        advice = "; ".join(filter(None, statements))
         raise PipelineError(f"sink {spec.name!r} cannot run, because its role lacks a permission: run {advice}")
 
 
@@ -87,12 +94,14 @@ def cautions(db: Connection, spec: SinkSpec, target: Target) -> Iterator[str]:
     if statements := _later_grants(db, spec, target, True):
         yield f"will stop at a record for which its role lacks a permission: run {'; '.join(statements)}"
 
-    for name, owner, other_oid, other, state, is_readable in db.execute(_FOREIGN_KEYS, [target.oid]).fetchall():
+    foreign_keys = db.execute(_FOREIGN_KEYS, [target.oid]).fetchall()
+    for name, owner, other_oid, other, state, is_readable in foreign_keys:
         if not is_readable or one(db, f"SELECT 1 FROM {state} WHERE table_oid = $1", other_oid):
             problem = f"may stop permanently at the foreign key {name} between {table} and {other}"
             reason = "sinks do not write rows in dependency order"
             yield f"{problem}, because {reason}: run ALTER TABLE {owner} DROP CONSTRAINT {quoted(name)}"
 
-    for (child,) in db.execute(_CHILDREN, [target.oid]).fetchall() if target.key else ():
-        problem = f"does not update the rows of the child table {child}, but deletes do apply to them"
-        yield f"{problem}: run ALTER TABLE {child} NO INHERIT {table}"
+    if target.key:
+        for (child,) in db.execute(_CHILDREN, [target.oid]).fetchall():
+            problem = f"does not update the rows of the child table {child}, but deletes do apply to them"
+            yield f"{problem}: run ALTER TABLE {child} NO INHERIT {table}"

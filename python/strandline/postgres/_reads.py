@@ -42,9 +42,10 @@ if TYPE_CHECKING:
     from strandline.postgres._database import Connection
     from strandline.postgres._micro_batch import CaptureWriter
 
-# In seconds: the retry interval when waiting for a lock or for writers to finish, and the delay before logging the
-# wait.
-RETRY, SLOW = 0.05, 2.0
+# The retry interval when waiting for a lock or for writers to finish, in seconds.
+RETRY = 0.05
+# The delay before logging such a wait, in seconds.
+SLOW = 2.0
 _LOADED_ROWS = 8192
 
 
@@ -232,8 +233,9 @@ class Read:
             since = monotonic()
             self.waits_for = None
             self.review(table)
-            for piece in events.of_piece(table, rows) if rows else ():
-                self.file.compare(piece)
+            if rows:
+                for piece in events.of_piece(table, rows):
+                    self.file.compare(piece)
             yield True
 
     def _origin(self) -> events.Origin:

@@ -107,7 +107,8 @@ class Replica:
     def stage(self, texts: pa.Table) -> None:
         """Copy rows into the temporary table, where the server parses their text."""
         names = [name for name in texts.column_names if name in self._staged]
-        copy_rows(self._db, f"{STAGE} ({', '.join(self._staged[name] for name in names)})", texts.select(names))
+        stage_columns = ", ".join(self._staged[name] for name in names)
+        copy_rows(self._db, f"{STAGE} ({stage_columns})", texts.select(names))
         self._staged_rows += texts.num_rows
 
     def _analyze(self, table: str, rows: int) -> None:
@@ -208,18 +209,18 @@ class Replica:
                 differences.append(f'(t.{name}::{column.staged})::text COLLATE "C" IS DISTINCT FROM {value}::text')
 
         names = ", ".join(map(quoted, self._staged))
-        insert = (
-            f"INSERT INTO {self._table} ({names}) OVERRIDING SYSTEM VALUE SELECT {', '.join(self._staged.values())}"
-        )
+        stage_columns = ", ".join(self._staged.values())
+        insert = f"INSERT INTO {self._table} ({names}) OVERRIDING SYSTEM VALUE SELECT {stage_columns}"
+        key_values = {name: f"s.{self._staged[name]}" for name in target.key}
 
-        for row_filter, join_condition in self._matches(
-            STAGE, {name: f"s.{self._staged[name]}" for name in target.key}
-        ):
+        for row_filter, join_condition in self._matches(STAGE, key_values):
             if assignments:
                 update = f"UPDATE {self._table} t SET {', '.join(assignments)} FROM {STAGE} s"
                 db.execute(f"{update} WHERE {row_filter} AND {join_condition} AND ({' OR '.join(differences)})")
+
+            existing_row = f"SELECT FROM {self._table} t WHERE {join_condition}"
+            new_rows = f"SELECT * FROM {STAGE} s WHERE {row_filter} AND NOT EXISTS ({existing_row})"
             # Materialized, so that the search for existing rows never scans the rows that are being inserted.
-            new_rows = f"SELECT * FROM {STAGE} s WHERE {row_filter} AND NOT EXISTS (SELECT FROM {self._table} t WHERE {join_condition})"
             db.execute(f"WITH new AS MATERIALIZED ({new_rows}) {insert} FROM new WHERE (SELECT count(*) FROM new) > 0")
 
         staged_keys = f"SELECT $1::text, {self._id}, {self._key} FROM {STAGE} s"

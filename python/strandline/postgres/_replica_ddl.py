@@ -60,7 +60,9 @@ def add_columns(
         numbers = [column.number for column in target.columns if column.name in previous_key]
         actions += [f"DROP CONSTRAINT {quoted(name)}" for (name,) in db.execute(_UNIQUE_ON, [target.oid, numbers])]
         actions.append(f"ADD UNIQUE ({', '.join(map(quoted, target.key))})")
-    return _alter(target, list(dict.fromkeys(actions + _allow_nulls(db, target, retired))))
+
+    actions += _allow_nulls(db, target, retired)
+    return _alter(target, list(dict.fromkeys(actions)))
 
 
 def rename_column(target: Target, old: str, new: str) -> str:

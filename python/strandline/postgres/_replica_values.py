@@ -44,19 +44,25 @@ FROM unnest($1::bigint[], $2::integer[]) WITH ORDINALITY AS types (id, modifier,
 def _postgres_type(sql_type: Any) -> str:
     if sql_type.id == "decimal":
         return str(sql_type).replace("DECIMAL", "numeric")
-    return "jsonb" if str(sql_type) == "JSON" else _POSTGRES_TYPES.get(sql_type.id, "text")
+    if str(sql_type) == "JSON":
+        return "jsonb"
+    return _POSTGRES_TYPES.get(sql_type.id, "text")
 
 
 def _text_of(value: str, sql_type: Any, *, is_array: bool = False) -> str:
     """Return a DuckDB expression for the text that PostgreSQL parses into the same value."""
     if sql_type.id == "blob":
         return rf"'\x' || hex({value})"
+
     if is_array and sql_type.id in ("list", "array"):
         item = _text_of("item", sql_type.children[0][1])
         literal = rf"""coalesce('"' || replace(replace({item}, '\', '\\'), '"', '\"') || '"', 'NULL')"""
         items = f"coalesce(array_to_string([{literal} FOR item IN {value}], ','), '')"
         return f"CASE WHEN {value} IS NOT NULL THEN '{{' || {items} || '}}' END"
-    return f"CAST(to_json({value}) AS VARCHAR)" if sql_type.id in _NESTED else f"CAST({value} AS VARCHAR)"
+
+    if sql_type.id in _NESTED:
+        return f"CAST(to_json({value}) AS VARCHAR)"
+    return f"CAST({value} AS VARCHAR)"
 
 
 class Values:
@@ -92,7 +98,8 @@ class Values:
         """Yield batches of rows as text, under their target column names."""
         table = version.table
         read = table.rows if table.captured is None else table.captured.texts
-        for batch in read(version.cursor.topic, records, list(dict.fromkeys(version.columns.values()))):
+        source_columns = list(dict.fromkeys(version.columns.values()))
+        for batch in read(version.cursor.topic, records, source_columns):
             yield self._texts(version, target, pa.Table.from_batches([batch]))
 
     def keys(self, version: TableVersion, target: Target, deleted_keys: pa.Table) -> pa.Table | None:

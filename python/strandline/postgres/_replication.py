@@ -52,10 +52,15 @@ class Stream:
         names = quoted(publication).replace("'", "''")
         options = f"(proto_version '1', publication_names '{names}')"
         command = f"START_REPLICATION SLOT {quoted(name)} LOGICAL {lsn >> 32:X}/{lsn & 0xFFFFFFFF:X} {options}"
-        self._connection, self.confirmed, self._replied_at = db.pgconn, lsn, 0.0
+
+        self._connection = db.pgconn
+        self.confirmed = lsn
+        self._replied_at = 0.0
         # The seconds spent waiting since data last arrived.
         self.silence = 0.0
-        if (result := self._connection.exec_(command.encode())).status != ExecStatus.COPY_BOTH:
+
+        result = self._connection.exec_(command.encode())
+        if result.status != ExecStatus.COPY_BOTH:
             raise _error(result)
 
     def messages(self, wait: float) -> Iterator[bytes]:
@@ -123,35 +128,54 @@ class Relation(NamedTuple):
 
 def relation(message: bytes) -> Relation:
     """Parse a Relation message."""
-    offset = message.index(0, message.index(0, START + 5) + 1) + 2
-    has_whole_rows = message[offset - 1 : offset] == b"f"
-    count, offset, columns = struct.unpack_from(">H", message, offset)[0], offset + 2, {}
-    for _ in range(count):
-        end = message.index(0, offset + 1)
-        columns[message[offset + 1 : end].decode()] = [*struct.unpack_from(">Ii", message, end + 1)]
-        offset = end + 9
+    schema_end = message.index(0, START + 5)
+    name_end = message.index(0, schema_end + 1)
+    has_whole_rows = message[name_end + 1 : name_end + 2] == b"f"
+    (column_count,) = struct.unpack_from(">H", message, name_end + 2)
+
+    # Each column is a flags byte, a null-terminated name, a type OID and a type modifier.
+    columns = {}
+    offset = name_end + 4
+    for _ in range(column_count):
+        name_end = message.index(0, offset + 1)
+        name = message[offset + 1 : name_end].decode()
+        columns[name] = list(struct.unpack_from(">Ii", message, name_end + 1))
+        offset = name_end + 9
+
     return Relation(table_of(message), has_whole_rows, columns)
 
 
 def truncated(message: bytes) -> tuple[int, ...]:
     """Return the table OIDs in a Truncate message."""
-    return struct.unpack_from(f">{_LENGTH(message, START + 1)[0]}I", message, START + 6)
+    (count,) = _LENGTH(message, START + 1)
+    return struct.unpack_from(f">{count}I", message, START + 6)
 
 
 def rows(message: bytes) -> tuple[Row | None, Row | None]:
     """Return a change's complete old row and its new row. Unchanged TOASTed values are copied from the old row."""
-    part, offset, old = message[START + 5 : START + 6], START + 6, None
-    if part != b"N":
-        old, offset = _row(message, offset, None)
-        old, offset = old if part == b"O" else None, offset + 1
-    return old, _row(message, offset, old)[0] if offset < len(message) else None
+    # The first row is tagged `N` (new), `O` (the complete old row) or `K` (only the old key).
+    tag = message[START + 5 : START + 6]
+    offset = START + 6
+
+    old = None
+    if tag != b"N":
+        first_row, offset = _row(message, offset, None)
+        if tag == b"O":
+            old = first_row
+        offset += 1  # Skip the new row's tag.
+
+    if offset >= len(message):
+        return old, None
+    new, _ = _row(message, offset, old)
+    return old, new
 
 
 def _row(message: bytes, offset: int, old: Row | None) -> tuple[Row, int]:
-    row: Row = []
-    count, offset = message[offset] << 8 | message[offset + 1], offset + 2
+    column_count = message[offset] << 8 | message[offset + 1]
+    offset += 2
 
-    for index in range(count):
+    row: Row = []
+    for index in range(column_count):
         kind = message[offset]
         if kind == _NULL:
             row.append(None)

@@ -34,8 +34,9 @@ CREATE TABLE held (key BLOB UNIQUE, row BLOB);
 CREATE TABLE seen (id INTEGER PRIMARY KEY);
 CREATE TABLE parts (id INTEGER PRIMARY KEY, rows BLOB);"""
 _UPSERT = "INSERT INTO topic (key, row) VALUES {} ON CONFLICT (key) DO UPDATE SET row = excluded.row"
-# The parameters per statement (even, and within old SQLite's limit), and the maximum rows per micro-batch.
-_PARAMETERS, MICRO_BATCH_ROWS = 998, 20_000
+# The parameters per statement: an even number within old SQLite's limit.
+_PARAMETERS = 998
+MICRO_BATCH_ROWS = 20_000
 
 
 def _take_micro_batch(rows: Iterable[Any]) -> list[Any]:
@@ -89,7 +90,8 @@ class RowFile:
 
     def _upsert(self, rows: Iterable[tuple[bytes, bytes]]) -> None:
         for chunk in _parameters(itertools.chain.from_iterable(rows)):
-            self._db.execute(_UPSERT.format(",".join(["(?,?)"] * (len(chunk) // 2))), chunk)
+            placeholders = ",".join(["(?,?)"] * (len(chunk) // 2))
+            self._db.execute(_UPSERT.format(placeholders), chunk)
 
     def store(self, rows: dict[bytes, bytes | None]) -> None:
         """Record the topic's latest row for each of these keys. `None` is a tombstone."""
@@ -113,7 +115,7 @@ class RowFile:
 
     def apply(self, changes: Sequence[Change], out: Events) -> None:
         """Add the events for `changes` to `out`, using the topic's current row for each key as `before`."""
-        keys = [*{change.key: None for change in changes}]
+        keys = list(dict.fromkeys(change.key for change in changes))
         rows: dict[bytes, bytes | None] = dict(self._find("key, row", "topic", keys))
         for change in changes:
             out.add(rows.get(change.key), change)
@@ -125,8 +127,8 @@ class RowFile:
     def compare(self, piece: pa.Table) -> None:
         """Store the rows of a piece that differ from the topic. `piece` has the columns `key` and `after`."""
         keys = piece["key"].cast(pa.binary()).to_pylist()
-        known = [*self._find("key, row, id", "topic", keys)]
-        self._db.executemany("INSERT OR IGNORE INTO seen VALUES (?)", [(match[2],) for match in known])
+        known = list(self._find("key, row, id", "topic", keys))
+        self._db.executemany("INSERT OR IGNORE INTO seen VALUES (?)", [(row_id,) for _, _, row_id in known])
 
         if known:
             rows = {key: row for key, row, _ in known if row != events.NO_ROW}
@@ -155,7 +157,9 @@ class RowFile:
             [(first_id,)] = self._db.execute("SELECT min(id) FROM topic WHERE id > ? AND id <= ?", [last_id, max_id])
             if first_id is None:
                 return
-            rows = _take_micro_batch(self._db.execute(f"{query} ORDER BY id", [first_id, first_id + MICRO_BATCH_ROWS]))
+
+            candidates = self._db.execute(f"{query} ORDER BY id", [first_id, first_id + MICRO_BATCH_ROWS])
+            rows = _take_micro_batch(candidates)
             last_id = rows[-1][2] if rows else first_id + MICRO_BATCH_ROWS
             yield [key for key, _, _ in rows]
 
@@ -175,8 +179,10 @@ class RowFile:
         if part is None:
             return None
 
-        self._db.execute("DELETE FROM parts WHERE id = ?", [part[0]])
-        rows = pa.ipc.open_stream(part[1]).read_all()
+        part_id, ipc_bytes = part
+        self._db.execute("DELETE FROM parts WHERE id = ?", [part_id])
+        rows = pa.ipc.open_stream(ipc_bytes).read_all()
+
         keys = rows["key"].cast(pa.binary()).to_pylist()
         if fresh := {key for (key,) in self._find("key", "fresh", keys)}:
             rows = rows.filter([key not in fresh for key in keys])

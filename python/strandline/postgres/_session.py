@@ -26,9 +26,10 @@ if TYPE_CHECKING:
     from strandline.postgres._database import Connection
     from strandline.postgres._micro_batch import CaptureWriter
 
-# In seconds: the minimum time between micro-batches, which is also the time slice for table reads, and the maximum time
-# between catalog checks, at which an LSN that advanced without changes is also checkpointed.
-MICRO_BATCH_SECONDS, CHORES = 0.2, 10.0
+# The minimum time between micro-batches, which is also the time slice for table reads, in seconds.
+MICRO_BATCH_SECONDS = 0.2
+# The maximum time between catalog checks, in seconds. A check also checkpoints an LSN that advanced without changes.
+CHORES = 10.0
 # Delay compaction by a week, so that a lagging consumer still sees every change.
 _TOPIC_CONFIGS = TopicConfigs(COMPACTED, tuning={"min.compaction.lag.ms": str(7 * 86_400_000)})
 
@@ -89,15 +90,20 @@ class Session:
             try:
                 self._follow()
             except Doubt as doubt:
-                self.writer.abort()
-                for read in self.reads.values():
-                    read.file.rollback()
-                for table in doubt.tables:
-                    self._start_read(table)
-                self.writer.commit()
+                self._reread(doubt.tables)
 
         self.writer.log.settle_all()
         runner.measure(self.db)
+
+    def _reread(self, tables: list[Table]) -> None:
+        """Abort the open micro-batch, and start a table read for each of these tables."""
+        self.writer.abort()
+        for read in self.reads.values():
+            read.file.rollback()
+
+        for table in tables:
+            self._start_read(table)
+        self.writer.commit()
 
     def _has_ended(self) -> bool:
         return self.runner.goal is not None and self.writer.lsn >= self.runner.goal and not self.reads
@@ -130,24 +136,24 @@ class Session:
         After a failover, the checkpoint may be older than the slot, and each topic may be ahead of or behind the
         checkpoint. The changes that remain in the slot are applied on top of whatever rows the topic contains.
         """
-        writer, client = self.writer, self.runner.client
+        writer = self.writer
+        client = self.runner.client
         state_topic = self.runner.job.state_topic
         lineage = lineage_of_topic(client, state_topic)
         failed_over = state_topic if lineage.has_failed_over(writer.state_topic_id) else None
         writer.state_topic_id = lineage.saved_id
 
-        tables = [
-            described
-            for described in catalog.describe_all(self.db, self.runner.spec)
-            if described.title in writer.tables
-        ]
+        described = catalog.describe_all(self.db, self.runner.spec)
+        tables = [table for table in described if table.title in writer.tables]
         for table in tables:
             saved = writer.tables[table.title]
-            if topics.exists(client, table.topic):
-                lineage = lineage_of_topic(client, table.topic)
-                if lineage.continues(saved["topic_id"]):
-                    failed_over = table.topic if lineage.has_failed_over(saved["topic_id"]) else failed_over
-                    saved["topic_id"] = lineage.saved_id
+            if not topics.exists(client, table.topic):
+                continue
+            lineage = lineage_of_topic(client, table.topic)
+            if lineage.continues(saved["topic_id"]):
+                if lineage.has_failed_over(saved["topic_id"]):
+                    failed_over = table.topic
+                saved["topic_id"] = lineage.saved_id
 
         slot = source.slot(self.db, self.name)
         if failed_over is None or slot is None or slot.confirmed is None:
@@ -166,7 +172,8 @@ class Session:
 
     def _published_tables(self) -> list[Table]:
         """Return the tables, after ensuring that the publication covers all their changes."""
-        db, spec = self.db, self.runner.spec
+        db = self.db
+        spec = self.runner.spec
         tables = catalog.describe_all(db, spec)
         if spec.publication is None:
             options = source.publication(db, self.name)
@@ -244,7 +251,8 @@ class Session:
 
     def _add(self, table: Table) -> None:
         """Add a table to the checkpoint, assuming nothing about the contents of its topic."""
-        writer, client = self.writer, self.runner.client
+        writer = self.writer
+        client = self.runner.client
         self._end_read(table.title)
         writer.log.forget(table.topic)
         ends = topics.once_known(lambda: topics.ends(client.topic(table.topic)), self.runner.pause)
@@ -287,14 +295,14 @@ class Session:
             if not self.writer.tables[title]["reading"]:
                 self._end_read(title)
 
-        self.runner.report(
-            waits_for=next((pending.waits_for for pending in self.reads.values() if pending.waits_for), None)
-        )
+        waits_for = next((read.waits_for for read in self.reads.values() if read.waits_for), None)
+        self.runner.report(waits_for=waits_for)
         self._set_obstacle("read", self.runner.status.waits_for)
 
     def _follow(self) -> None:
         """Stream from the lowest LSN until the goal is reached or the stream must be restarted."""
-        runner, writer = self.runner, self.writer
+        runner = self.runner
+        writer = self.writer
         # A small topic finishes loading here, so its table does not have to be excluded from the stream.
         self._advance_reads()
 
@@ -321,7 +329,8 @@ class Session:
 
     def _run_micro_batch(self, decoder: Decoder, stream: replication.Stream) -> None:
         """Decode whole transactions until a commit or a table read is due, and then commit if necessary."""
-        writer, runner = self.writer, self.runner
+        writer = self.writer
+        runner = self.runner
         awaited = [read.awaited for read in self.reads.values()] if self.reads else [runner.goal, *runner.awaited]
         target_lsns = [lsn for lsn in awaited if lsn is not None and lsn > decoder.committed]
         due_at = (monotonic() if self._has_work else writer.saved_at) + MICRO_BATCH_SECONDS

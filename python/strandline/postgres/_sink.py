@@ -125,17 +125,22 @@ class SinkRunner(DatabaseRunner):
         self._check_database(has_topic_source=not is_table and not may_be_table)
 
         if is_table is None:
-            if isinstance(self._start, str) and self._start == "latest":
-                # If the topic is created later, all of its records are new.
-                self._start = "earliest"
-            if self.until is None:
-                is_table = table_source.await_source(self, source)
-            else:
-                is_table = table_source.is_table(self.client, source)
+            is_table = self._await_source()
             if may_be_table and not is_table:
                 self._check_database(has_topic_source=True)
+
         if is_table:
             self._table = self._table_source()
+
+    def _await_source(self) -> bool:
+        """Wait for a source that does not exist yet, unless the run has `until`. Return whether it is a table."""
+        if isinstance(self._start, str) and self._start == "latest":
+            # If the topic is created later, all of its records are new.
+            self._start = "earliest"
+
+        if self.until is None:
+            return table_source.await_source(self, self.spec.topic)
+        return table_source.is_table(self.client, self.spec.topic)
 
     def _check_database(self, *, has_topic_source: bool) -> None:
         with self.connect() as db:
@@ -175,9 +180,10 @@ class SinkRunner(DatabaseRunner):
             return self._topic_status(checkpoint)
 
         try:
-            return self.status._with(lag=self._table_source().current().lag(bookmark_of(checkpoint, layout)))
+            lag = self._table_source().current().lag(bookmark_of(checkpoint, layout))
         except NotReady as error:
             return self.status._with(waits_for=f"an input: {error}")
+        return self.status._with(lag=lag)
 
     def _topic_status(self, checkpoint: Checkpoint | None) -> PipelineStatus:
         topic = self.spec.topic

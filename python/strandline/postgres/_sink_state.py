@@ -137,8 +137,11 @@ class Claim:
             # If another process has taken the lock in the meantime, the next attempt terminates its backend too.
             db.execute("SET LOCAL lock_timeout = '5s'")
             saved = load(db, target.schema, runner.name, lock=True)
-            runner.check_owner(None if saved is None else saved.run.partition("@")[0] or None)
-            self._run = f"{runner.id}@{one(db, _STATE_LOCATION, _state_table(target.schema))}"
+            owner = None if saved is None else saved.run.partition("@")[0]
+            runner.check_owner(owner or None)
+
+            location = one(db, _STATE_LOCATION, _state_table(target.schema))
+            self._run = f"{runner.id}@{location}"
             checkpoint = resume(saved)
             if saved is not None:
                 self._update(db, target, checkpoint, saved.run)
@@ -156,7 +159,9 @@ class Claim:
 
         runner = self._runner
         state = _state_table(target.schema)
-        has_moved = saved.run.partition("@")[2] not in ("", self._run.partition("@")[2])
+        saved_location = saved.run.partition("@")[2]
+        current_location = self._run.partition("@")[2]
+        has_moved = saved_location not in ("", current_location)
         if not has_moved or not one(db, _IS_OLDER.format(state=state), target.oid, runner.name):
             statement = f"UPDATE {state} SET table_oid = {target.oid} WHERE name = '{runner.name}'"
             problem = f"table {target.name} is not the one that it has written before"
@@ -175,7 +180,8 @@ class Claim:
 
     def check(self, db: Connection, target: Target) -> None:
         """Stop if another run or a reset has replaced the checkpoint."""
-        if one(db, f"SELECT run FROM {_state_table(target.schema)} WHERE name = $1", self._runner.name) != self._run:
+        owner = one(db, f"SELECT run FROM {_state_table(target.schema)} WHERE name = $1", self._runner.name)
+        if owner != self._run:
             raise self._runner.replaced()
 
     def count_on_commit(self, checkpoint: Checkpoint, **counts: int) -> None:

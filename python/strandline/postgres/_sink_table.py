@@ -212,7 +212,8 @@ class TableMicroBatchLoop:
             key=version.key,
             digest=self._layout["digest"],
         )
-        changes = version.changes_since(bookmark_of(self._checkpoint, layout) if layout == self._layout else None)
+        bookmark = bookmark_of(self._checkpoint, layout) if layout == self._layout else None
+        changes = version.changes_since(bookmark)
         layout["digest"] = version.bookmark().digest
         checkpoint = Checkpoint(version.table.topic, version.cursor.id_to_save, version.ends, time.time())
 
@@ -248,7 +249,8 @@ class TableMicroBatchLoop:
             else:
                 changes = None
 
-        for texts in self._values.rows(version, target, version.snapshot() if changes is None else changes.upserts):
+        records = version.snapshot() if changes is None else changes.upserts
+        for texts in self._values.rows(version, target, records):
             runner.pause(0)
             replica.stage(texts)
             written += texts.num_rows

@@ -92,7 +92,8 @@ def describe_all(db: Connection, spec: SinkSpec) -> Target | None:
     query = "SELECT nspname, relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid = $1::oid"
     [(schema, name)] = db.execute(query, [oid]).fetchall()
     columns = [Column(*row) for row in db.execute(_COLUMNS, [oid])]
-    return Target(oid, schema, name, columns, [column for column in columns if not column.is_generated], [])
+    writable = [column for column in columns if not column.is_generated]
+    return Target(oid, schema, name, columns, written=writable, key=[])
 
 
 def describe(db: Connection, spec: SinkSpec) -> Target | None:
@@ -125,7 +126,8 @@ def create_statement(db: Connection, table: str, definitions: list[str]) -> str:
 
 def missing_index(db: Connection, target: Target) -> str | None:
     """Return the statement that creates a unique index on the key, unless the table has one."""
-    if {*target.key} in [{*names} for (names,) in db.execute(_UNIQUE, [target.oid])]:
+    unique_keys = [set(names) for (names,) in db.execute(_UNIQUE, [target.oid])]
+    if set(target.key) in unique_keys:
         return None
     return f"CREATE UNIQUE INDEX ON {quoted(target.schema, target.name)} ({', '.join(map(quoted, target.key))})"
 
@@ -168,7 +170,8 @@ def try_to_write(db: Connection, target: Target, rows: pa.Table, *, is_last: boo
         if target.is_staged:
             copy_rows(db, STAGE, rows.select([*staged, "deleted", "turn"]))
             statements = _from_stage(target, has_deletes=bool(pc.any(rows["deleted"]).as_py()))
-            statements += [] if is_last else [f"DELETE FROM {STAGE}"]
+            if not is_last:
+                statements.append(f"DELETE FROM {STAGE}")
         else:
             names = ", ".join(quoted(column.name) for column in target.written)
             copy_rows(db, f"{quoted(target.schema, target.name)} ({names})", rows.select(staged))
@@ -183,7 +186,8 @@ def try_to_write(db: Connection, target: Target, rows: pa.Table, *, is_last: boo
 
 def _from_stage(target: Target, *, has_deletes: bool) -> list[str]:
     """Return the statements that apply the rows of the temporary table."""
-    table, names = quoted(target.schema, target.name), ", ".join(quoted(column.name) for column in target.written)
+    table = quoted(target.schema, target.name)
+    names = ", ".join(quoted(column.name) for column in target.written)
     staged = {column.name: f"c{index}" for index, column in enumerate(target.written)}
     insert = f"INSERT INTO {table} ({names}) OVERRIDING SYSTEM VALUE SELECT {', '.join(staged.values())} FROM"
     if not target.key:
@@ -191,17 +195,21 @@ def _from_stage(target: Target, *, has_deletes: bool) -> list[str]:
 
     keys = ", ".join(staged[name] for name in target.key)
     latest_rows = f"(SELECT DISTINCT ON ({keys}) * FROM {STAGE} ORDER BY {keys}, turn DESC) s"
-    join_condition = " AND ".join(f"t.{quoted(name)} = s.{staged[name]}" for name in target.key)
-    deletes = [f"DELETE FROM {table} t USING {latest_rows} WHERE s.deleted AND {join_condition}"] if has_deletes else []
-    updated_columns = [
-        quoted(column.name)
-        for column in target.written
-        if column.name not in target.key and not column.is_always_identity
-    ]
-    action = (
-        "UPDATE SET " + ", ".join(f"{name} = excluded.{name}" for name in updated_columns)
-        if updated_columns
-        else "NOTHING"
-    )
-    conflict = f"ON CONFLICT ({', '.join(map(quoted, target.key))}) DO {action}"
-    return [*deletes, f"{insert} {latest_rows} WHERE NOT deleted ORDER BY turn {conflict}"]
+    statements = []
+    if has_deletes:
+        join_condition = " AND ".join(f"t.{quoted(name)} = s.{staged[name]}" for name in target.key)
+        statements.append(f"DELETE FROM {table} t USING {latest_rows} WHERE s.deleted AND {join_condition}")
+
+    statements.append(f"{insert} {latest_rows} WHERE NOT deleted ORDER BY turn {_on_conflict(target)}")
+    return statements
+
+
+def _on_conflict(target: Target) -> str:
+    """Return the clause that turns an INSERT into an upsert."""
+    assignments = []
+    for column in target.written:
+        if column.name not in target.key and not column.is_always_identity:
+            assignments.append(f"{quoted(column.name)} = excluded.{quoted(column.name)}")
+
+    action = f"UPDATE SET {', '.join(assignments)}" if assignments else "NOTHING"
+    return f"ON CONFLICT ({', '.join(map(quoted, target.key))}) DO {action}"
