@@ -20,6 +20,7 @@ def decode(texts: pa.ChunkedArray, kind: pa.DataType) -> tuple[pa.ChunkedArray, 
     texts = texts.cast(pa.string())
     is_valid = pc.match_substring_regex(texts, _FLOAT if is_float else _HEX)
     texts = pc.if_else(is_valid, texts, None)
+
     if is_float:
         values = texts.cast(kind)
         has_overflowed = pc.and_not(pc.is_inf(values), pc.ends_with(texts, "Infinity"))

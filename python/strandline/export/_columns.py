@@ -65,6 +65,7 @@ def continued(known: pa.Schema, rows: pa.Table, advice: Callable[[], str]) -> pa
             earlier = known.field(field.name).type
             problem = f"column {field.name!r} was written as {earlier}, but the new rows have the type {field.type}"
             raise ValueError(f"{problem}: declare the previous type, or {advice()}")
+
     if rows.schema.equals(known) or not known.names:
         return rows
     return pa.concat_tables([empty_table(known), rows], promote_options="permissive")
@@ -80,6 +81,7 @@ def _is_compatible(known: pa.DataType, new: pa.DataType) -> bool:
         return _is_compatible(known.key_type, new.key_type) and _is_compatible(known.item_type, new.item_type)
     if types.is_nested(known) and known.id == new.id and known.num_fields == 1:
         return _is_compatible(known.value_type, new.value_type)
+
     for is_kind in (types.is_signed_integer, types.is_floating):
         if is_kind(known) and is_kind(new):
             return bool(new.bit_width <= known.bit_width)

@@ -23,6 +23,7 @@ def sampled_fields(topic: Topic, records: NativeScan, value_format: str) -> list
         scan = latest.shaped(topic, records, value_format=value_format, columns=["value"], errors="null")
     except ValueError:
         return []
+
     names = [name for name, content in scan._native.columns if content == "field"]
     for added in ("op", "source_time") if value_format == "debezium" else ():
         column = f"debezium.{added}" if f"debezium.{added}" in names else added

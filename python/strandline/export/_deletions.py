@@ -23,9 +23,11 @@ def key_values(key: Any, fields: list[str]) -> list[Any] | None:
     if isinstance(key, str) and key.lstrip().startswith("{"):
         with suppress(ValueError, RecursionError):
             parsed = json.loads(key, parse_float=str, parse_int=str)
+
     # Kafka Connect's JSON converter wraps the key in a schema envelope.
     if isinstance(parsed, dict) and parsed.keys() == {"schema", "payload"}:
         parsed = parsed["payload"]
+
     if isinstance(parsed, dict):
         return [parsed[name] for name in fields] if {*fields} <= parsed.keys() else None
     return [key] if key is not None and len(fields) == 1 else None

@@ -58,15 +58,18 @@ class DeltaTarget(Target):
         lineage = cursor.lineage
         partitions = list(cursor.log().ranges)
         saved = self.positions(state, lineage, partitions)
+
         lineage.check_failovers(spec.job, spec.target, store.failovers(lineage))
         if not self._is_blank and store.partition_columns != spec.partition_columns:
             advice = f"pass partition_by={self._partitioning_source()}, or {self.relocation_advice()}"
             raise ValueError(f"table {spec.target} is partitioned by {store.partition_columns}: {advice}")
+
         if startup == "position":
             cursor.positions = cursor.rewound(dict.fromkeys(partitions, 0) | from_saved(state["first"]))
         else:
             cursor.positions = cursor.rewound(saved)
             self._verify(state, cursor, startup, store.offsets(lineage, partitions))
+
         state["unfinished"] = None
         if startup == "position" or cursor.positions != saved or store.failovers(lineage) < len(lineage.failovers):
             self.write(None, state, cursor, cursor.positions)
@@ -75,6 +78,7 @@ class DeltaTarget(Target):
         """Return Python source for the `partition_by` that matches the table."""
         declared = [] if self.spec.schema is None else pa.schema(self.spec.schema).names
         times = [field.name for field in self._store.schema if pa.types.is_temporal(field.type)]
+
         parts = []
         for name in self._store.partition_columns:
             column, _, unit = name.rpartition("_")
@@ -97,6 +101,7 @@ class DeltaTarget(Target):
                 self.warn_of_existing_rows()
         elif is_behind:
             self.runner.log_once("behind", f"is re-exporting rows that are missing from {target}")
+
         checkpointed = from_saved(state["offsets"])
         is_ahead = any(offset > checkpointed.get(partition, 0) for partition, offset in offsets.items())
         if is_ahead and startup == "checkpoint" and not cursor.has_failed_over:
@@ -104,6 +109,7 @@ class DeltaTarget(Target):
             if self._store.mark("digest") not in (None, cursor.fingerprint(offsets)):
                 problem = f"{target} contains records missing from this cluster (for example, after a restore or fork)"
                 raise self.would_duplicate(problem, checkpointed)
+
         self._warn_of_foreign_change()
 
     def _check_not_exported(self, cursor: InputCursor) -> None:
@@ -115,6 +121,7 @@ class DeltaTarget(Target):
         contents = self._store.mark("contents")
         if contents == Contents.TABLE:
             raise self.would_duplicate(f"{target} is the replica of a view or captured table", "earliest")
+
         ends = {partition: self._store.mark(f"end/{partition}") or 0 for partition in cursor.log().ranges}
         has_same_end = self._store.mark("payload") == _payload_digest(cursor.last_records(ends))
         if contents == Contents.TOPIC and has_same_end and cursor.unread(ends):
@@ -146,6 +153,7 @@ class DeltaTarget(Target):
             rows = latest_rows(rows, self.spec.key)
         output = visible(rows)
         output = output.cast(delta_schema(output.schema))
+
         known = self.columns(state)
         if self.spec.schema is not None:
             # Other columns of the table keep their values.
@@ -158,14 +166,17 @@ class DeltaTarget(Target):
         store = self._store
         key = self.spec.key
         is_blank = self._is_blank
+
         if store.reopen():
             if self._is_blank != is_blank:
                 raise Overtaken(f"another process has created or replaced table {self.spec.target}")
             self._warn_of_foreign_change()
+
         last_records = cursor.last_records(ends)
         marks = marks_for(cursor.lineage, ends, Contents.TOPIC, digest(last_records))
         marks["payload"] = _payload_digest(last_records)
         marks |= {f"end/{partition}": ends.get(partition, 0) for partition in cursor.known_ranges}
+
         if rows is None:
             if not is_blank:
                 store.append(None, marks)
@@ -184,6 +195,7 @@ class DeltaTarget(Target):
         may_have_foreign_rows = store.may_have_foreign_rows()
         version = store.version
         store.clear(lineage, partitions)
+
         if may_have_foreign_rows:
             problem = f"deleted rows from {self.spec.target} that another writer may have added"
             self.runner.log_once("cleared", f"{problem}. To undo this, call restore({version}) on the DeltaTable")

@@ -35,11 +35,13 @@ class DeltaOptions:
         """Return the options with credentials that are valid now, or `None` for a local table."""
         if self._target is None or self._objects is None:
             return None
+
         options = self._objects.resolved_options()
         if options.keys().isdisjoint(("timeout", "azure_timeout", "google_timeout")):
             options["retry_timeout"] = _RETRY_TIMEOUT
         if self._allows_metadata or not self._target.scheme.startswith("s3"):
             return options
+
         sdk_features = [name for name in _SDK_VARIABLES if name in os.environ]
         if _is_true(options, "aws_s3_express") and "aws_endpoint" not in options:
             sdk_features.append("aws_s3_express")
@@ -55,6 +57,7 @@ class DeltaOptions:
                 # Static credentials could expire during a long commit.
                 for name in _ACCESS_KEY:
                     options.pop(name, None)
+
         return options
 
 

@@ -179,6 +179,7 @@ class DeltaStore:
         offsets: dict[int, int] = {}
         if self.mark("contents") == Contents.CLEARED:
             return offsets
+
         for partition in partitions:
             offset = self.mark(f"{lineage.ids[0]}/{partition}")
             if offset is not None and offset != _NO_OFFSET:
@@ -194,6 +195,7 @@ class DeltaStore:
         """Describe a commit by another writer that changed rows after this export's last commit, if there is one."""
         if self._table is None or self.mark("contents") is None:
             return None
+
         with self._translate_errors():
             # The history is read lazily, newest first.
             for commit in self._table.history():
@@ -259,6 +261,7 @@ class DeltaStore:
 
         rows = pa.RecordBatchReader.from_batches(schema, stream())
         properties = {_FILE_SIZE_PROPERTY: str(FILE_BYTES)} if is_keyed else {}
+
         try:
             if self._table is None:
                 self._create(rows, marks, properties)
@@ -295,6 +298,7 @@ class DeltaStore:
         """Upsert rows with distinct keys, and delete those whose `DELETED` column is true."""
         assert self._table is not None
         version = self._table.version()
+
         with self._translate_errors():
             merge = self._table.merge(
                 rows.rename_columns({DELETED: _DELETED_FLAG}),
@@ -309,6 +313,7 @@ class DeltaStore:
             merge = merge.when_matched_delete(f"source.{_DELETED_FLAG}")
             merge = merge.when_matched_update(columns)
             merge.when_not_matched_insert(columns, f"NOT source.{_DELETED_FLAG}").execute()
+
         if self._table.version() == version:
             # A merge that changes no row commits nothing.
             self.append(None, marks)
@@ -318,6 +323,7 @@ class DeltaStore:
         """Delete all rows, and clear the topic's offsets in the same commit."""
         if self._table is None:
             return
+
         marks = {"contents": int(Contents.CLEARED)}
         if lineage is not None:
             marks = marks_for(lineage, dict.fromkeys(partitions, _NO_OFFSET), Contents.CLEARED, 0)

@@ -35,9 +35,11 @@ def delta_type(column: str, kind: pa.DataType) -> pa.DataType:
         return pa.binary()
     if types.is_date(kind):
         return pa.date32()
+
     is_plain = types.is_signed_integer(kind) or kind in (pa.bool_(), pa.float32(), pa.float64())
     if is_plain or types.is_decimal128(kind) or kind in _WIDER:
         return _WIDER.get(kind, kind)
+
     advice = "pa.string()"
     if types.is_timestamp(kind):
         microseconds = 'pa.timestamp("us", "UTC")' if kind.tz else 'pa.timestamp("us")'

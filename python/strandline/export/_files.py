@@ -136,6 +136,7 @@ def _has_linked(path: Path, content: bytes) -> bool:
         descriptor = os.open(path.parent, os.O_WRONLY | os.O_TMPFILE, 0o666)
     except (AttributeError, OSError):
         return False
+
     with os.fdopen(descriptor, "wb") as file:
         file.write(content)
         file.flush()

@@ -68,6 +68,7 @@ class ParquetTarget(Target):
         batch_numbers = self._micro_batches_of_files(names)
         last_file = max(batch_numbers, key=batch_numbers.__getitem__, default="")
         last_micro_batch = batch_numbers.get(last_file, 0)
+
         cursor.lineage.check_failovers(spec.job, spec.target, last_micro_batch // MICRO_BATCHES_PER_FAILOVER)
         if last_micro_batch > state["step"] and (cursor.has_failed_over or startup == "position"):
             # The user has chosen to keep these files, or the other site wrote them after the checkpoint was copied.
@@ -80,6 +81,7 @@ class ParquetTarget(Target):
         elif not batch_numbers and state["fields"] and state["target"] != spec.target:
             problem = f"it has written to {state['target']}, and {spec.target} has none of its files"
             raise ValueError(f"{problem}: move the files there, or call reset() to write all rows again")
+
         if startup in ("new", "reset") and any(name.endswith(".parquet") for name in names):
             self.warn_of_existing_rows()
         self._count_files(state, batch_numbers)
@@ -109,6 +111,7 @@ class ParquetTarget(Target):
         for name in self.spec.partition_columns:
             if "string" not in str(rows[name].type):
                 continue
+
             is_empty = pc.equal(rows[name], "")
             if pc.any(is_empty).as_py():
                 change = f"writes empty strings in the partition column {name!r} as null"
@@ -120,12 +123,14 @@ class ParquetTarget(Target):
         """Conform rows to the columns and types of the files written so far."""
         if state.get("hive_paths"):
             rows = self._without_empty_partition_values(rows)
+
         known = self.columns(state)
         if self.spec.schema is not None:
             # Omit columns that were removed from the declared schema. Without a declared schema, missing columns are
             # kept, because records written with other registry schema versions may still contain them.
             known = pa.schema([field for field in known if field.name in rows.column_names])
         rows = columns.continued(known, visible(rows), self.relocation_advice)
+
         # Fail on a type that Parquet does not support before the micro-batch is checkpointed.
         parquet.write_table(rows.slice(0, 0), pa.MockOutputStream())
         return rows
@@ -139,6 +144,7 @@ class ParquetTarget(Target):
             name = f"{self.spec.name}-{state['step']:010}"
             if path:
                 name += f"-{zlib.crc32('/'.join(path).encode()):08x}"
+
             content = pa.BufferOutputStream()
             parquet.write_table(part, content)
             self._files.put("/".join([*path, f"{name}.parquet"]), content.getvalue().to_pybytes())

@@ -34,6 +34,7 @@ def with_time_parts(spec: ExportSpec, rows: pa.Table) -> pa.Table:
             column = TIMESTAMP
         elif column not in names:
             raise ValueError(f"partition_by names {column!r}, but the columns are {', '.join(names)}")
+
         kind = rows[column].type
         if isinstance(part, TimePart):
             if part.name in names:
@@ -41,6 +42,7 @@ def with_time_parts(spec: ExportSpec, rows: pa.Table) -> pa.Table:
             rows = rows.append_column(part.name, _time_part(part, rows[column]))
         elif pa.types.is_nested(kind) or "binary" in str(kind):
             raise ValueError(f"partition_by names {column!r}, whose type {kind} cannot be a partition value")
+
     if {*names} <= {*spec.partition_columns}:
         raise ValueError("partition_by names all columns: at least one must remain for the files")
     return rows
@@ -52,6 +54,7 @@ def _time_part(part: TimePart, times: pa.ChunkedArray) -> pa.ChunkedArray:
     if not pa.types.is_timestamp(times.type):
         advice = "declare it as a timestamp in the schema, or cast it in the view"
         raise ValueError(f"partition_by uses the {part.unit} of {part.column!r}, whose type is {times.type}: {advice}")
+
     # Timestamps with a time zone are stored in UTC, so dropping the zone gives UTC boundaries.
     starts = pc.floor_temporal(times.cast(pa.timestamp(times.type.unit)), unit=part.unit)
     if part.unit == "day":
@@ -71,6 +74,7 @@ def _escaped(text: str, hive_paths: bool) -> str:
     for character in text:
         is_literal = character.isalnum() or (hive_paths and not character.isascii())
         escaped += character if is_literal else quote(character, safe="")
+
     # Some readers treat the string NULL as null, and Windows strips a trailing dot.
     if escaped.lower() == "null":
         return f"%{ord(escaped[0]):02X}{escaped[1:]}"
@@ -84,6 +88,7 @@ def misfits(spec: ExportSpec, rows: pa.Table, *, hive_paths: bool = True) -> Ite
         if "string" not in str(cells.type):
             continue
         cells = cells.cast(pa.string())
+
         for text in pc.unique(cells).drop_null().to_pylist():
             # deltalake percent-encodes every non-ASCII byte, and stores an empty string as null.
             name = f"{column}={quote(text, safe='')}"
@@ -104,13 +109,16 @@ def by_directory(spec: ExportSpec, rows: pa.Table, *, hive_paths: bool) -> Itera
     if not names:
         yield [], rows
         return
+
     values = pa.table([*rows.select(names).columns, row_numbers(rows.num_rows)], [*names, OWN])
     groups = values.group_by(names, use_threads=False).aggregate([(OWN, "list")])
     numbers = groups[f"{OWN}_list"].combine_chunks()
+
     rows = rows.drop_columns(names)
     if groups.num_rows > 1:
         # Reorder once for all partitions, because each `take` on a chunked column costs as much as copying the column.
         rows = rows.take(numbers.flatten())
+
     value_strings = [groups[name].cast(pa.string()).to_pylist() for name in names]
     first = 0
     for count, *partition_values in zip(pc.list_value_length(numbers).to_pylist(), *value_strings, strict=True):

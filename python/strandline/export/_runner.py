@@ -84,6 +84,7 @@ class ExportRunner(BaseRunner[JobStatus]):
             from strandline.export._delta import DeltaTarget
 
             return DeltaTarget(self.spec, self)
+
         from strandline.export._parquet import ParquetTarget
 
         return ParquetTarget(self.spec, self)
@@ -113,6 +114,7 @@ class ExportRunner(BaseRunner[JobStatus]):
         if spec.format != "delta":
             problem = f"{spec.topic} is a table with updates and deletes, and a Parquet directory is append-only"
             raise self.job.error(f'{self.title} cannot run, because {problem}: pass format="delta"')
+
         table_source.reject_options(self, spec.topic, spec.topic_options())
         columns = {name: name for name in spec.columns} if isinstance(spec.columns, list) else spec.columns
         return TableSource(self, spec.topic, columns, spec.key)
@@ -154,6 +156,7 @@ class ExportRunner(BaseRunner[JobStatus]):
         """Check for a takeover and send a heartbeat if they are due, and return whether they were."""
         if monotonic() < self._housekeeping_at:
             return False
+
         self.ownership.check()
         log.heartbeat()
         self._housekeeping_at = monotonic() + _HOUSEKEEPING_INTERVAL
@@ -193,6 +196,7 @@ class ExportRunner(BaseRunner[JobStatus]):
     def prepare(self) -> None:
         """Check access to the target, and wait for the source."""
         self._await_target()
+
         try:
             is_table = table_source.is_table(self.client, self.spec.topic)
         except errors.UnknownTopicOrPartitionError:
@@ -202,6 +206,7 @@ class ExportRunner(BaseRunner[JobStatus]):
                 # If the topic is created later, all of its records are new.
                 self._start = "earliest"
             is_table = table_source.await_source(self, self.spec.topic)
+
         if is_table:
             self._table = self._table_source()
 
@@ -209,6 +214,7 @@ class ExportRunner(BaseRunner[JobStatus]):
         """Resume from the checkpoint with a new producer."""
         if self._table is not None:
             self._input_topic = self._table.await_current().table.topic
+
         with (
             self._explained(),
             self.ownership.new_log([self._input_topic]) as log,
@@ -269,6 +275,7 @@ class ExportRunner(BaseRunner[JobStatus]):
         if not lineage.continues(state["id"]):
             waits_for = lineage.remedy(self.spec.topic)
             state = self._first_state(self._start)
+
         cursor = self.new_cursor(state["id"])
         log = cursor.log()
         if startup == "position":
@@ -285,11 +292,13 @@ class ExportRunner(BaseRunner[JobStatus]):
         if is_table and start is not None:
             table_source.reject_options(self, self.spec.topic, ["start"])
         restart = None if start is None else self._first_state(start)
+
         with self._explained():
             # This rejects the state of another kind of job.
             saved = FORMAT.last(self.job, self.client) or {}
             if clear and self.spec.format == "delta" and is_table is not False:
                 self._check_clearable(saved)
+
             with self.ownership.new_log([self.spec.topic] if is_table is False else []) as log:
                 saved = log.load() or {}
                 layout = layout_of(saved)

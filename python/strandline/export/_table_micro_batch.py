@@ -65,11 +65,13 @@ class TableMicroBatchLoop:
         version = self._source.await_current()
         self._verify(version)
         self._warn_of_new_source()
+
         bookmark = bookmark_of(self._store, version)
         self._commit(version, dict.fromkeys(version.ends, 0) if bookmark is None else bookmark.offsets)
         self._log.settle_all()
         runner.note_id_saved()
         runner.note_begun()
+
         with closing(Converter()) as converter:
             while True:
                 self._replicate(version, TableRows(self._spec, version, converter))
@@ -86,6 +88,7 @@ class TableMicroBatchLoop:
         spec = self._spec
         if not self._state.get("is_table") or self._state.get("target") != spec.target:
             return
+
         previous = self._state["settings"]["topic"]
         if previous != spec.topic and self._store.has_rows:
             change = f"previously replicated {previous}, and is replacing those rows with {spec.topic}"
@@ -114,9 +117,11 @@ class TableMicroBatchLoop:
         lineage.check_failovers(spec.job, spec.target, store.failovers(lineage))
         if store.failovers(lineage) < len(lineage.failovers):
             self._runner.warn_of_failover(version.table.topic)
+
         check_written(spec, store, version)
         if store.mark("contents") == Contents.TABLE or not store.has_rows:
             return
+
         # A keyed export of the table's own topic holds the same rows, so nothing is lost by replacing them.
         settings = self._state.get("settings", {})
         if not settings.get("key") or settings.get("topic") != version.table.topic:
@@ -128,14 +133,17 @@ class TableMicroBatchLoop:
         store = self._store
         store.reopen()
         self._verify(version)
+
         changes = version.changes_since(self._trusted_bookmark(version, rows))
         if changes is not None and not changes.record_count:
             return
+
         marks = marks_for(version.cursor.lineage, version.ends, Contents.TABLE, version.bookmark().digest)
         changed_rows = None if changes is None else rows.for_merge(changes)
         if changes is None or changed_rows is None:
             self._write_snapshot(version, rows, marks)
             return
+
         store.merge(changed_rows, version.key, marks)
         self._runner.newest = newest_rows(visible(changed_rows))
         self._runner.count(read=changes.record_count, written=changed_rows.num_rows)

@@ -43,6 +43,7 @@ class TableRows:
         self._spec = spec
         self._version = version
         self._converter = converter
+
         self._sources = list(dict.fromkeys(version.columns.values()))
         self._casts = {}
         for name in self._sources:
@@ -51,6 +52,7 @@ class TableRows:
             is_text = version.table.schema.field(name).type == pa.string()
             if storable != str(sql_type) or (is_text and storable != "VARCHAR"):
                 self._casts[name] = f"CAST(CAST({quoted(name)} AS {sql_type}) AS {storable})"
+
         no_rows = self._typed(empty_table(version.table.schema).select(self._sources))
         self.schema = partitioning.with_time_parts(spec, no_rows).schema
 
@@ -92,6 +94,7 @@ class TableRows:
         column = batch.select([name])
         if self._problem(column) is None:
             return
+
         index = bisect_left(range(len(column)), True, key=lambda last: self._problem(column[: last + 1]) is not None)
         version = self._version
         partition_sources = [part if isinstance(part, str) else part.column for part in self._spec.partition_by]
@@ -108,6 +111,7 @@ class TableRows:
             for name in self._sources:
                 self._check_column(batch, name)
             raise
+
         rows = partitioning.with_time_parts(self._spec, rows)
         for is_invalid, reason in partitioning.misfits(self._spec, rows):
             row = self._describe_row(batch, pc.index(is_invalid, True).as_py())
@@ -131,10 +135,12 @@ class TableRows:
             size += batch.nbytes
             if size > MERGE_BYTES:
                 return None
+
         upserts = pa.Table.from_batches(batches, self.schema)
         upserts = upserts.append_column(DELETED, pa.repeat(FALSE, upserts.num_rows))
         if changes.deleted_keys is None:
             return upserts
+
         keys = self._converter.decode_keys(self._version.table, changes.deleted_keys)
         if keys is None:
             return None
@@ -145,6 +151,7 @@ class TableRows:
             return None
         if has_unsupported_date(deletions):
             return None
+
         deletions = deletions.append_column(DELETED, pa.repeat(TRUE, deletions.num_rows))
         rows = pa.concat_tables([deletions, upserts], promote_options="default").select(upserts.column_names)
         # Record keys such as 1.0 and 1.00 decode to the same value, and then the upsert wins.
