@@ -62,8 +62,8 @@ def continued(known: pa.Schema, rows: pa.Table, advice: Callable[[], str]) -> pa
     """
     for field in rows.schema:
         if field.name in known.names and not _is_compatible(known.field(field.name).type, field.type):
-            earlier = known.field(field.name).type
-            problem = f"column {field.name!r} was written as {earlier}, but the new rows have the type {field.type}"
+            known_type = known.field(field.name).type
+            problem = f"column {field.name!r} was written as {known_type}, but the new rows have the type {field.type}"
             raise ValueError(f"{problem}: declare the previous type, or {advice()}")
 
     if rows.schema.equals(known) or not known.names:

@@ -16,35 +16,35 @@ _DAYS = range(-719_162, 2_932_897)
 _MICROSECONDS_PER_DAY = 86_400_000_000
 
 
-def delta_type(column: str, kind: pa.DataType) -> pa.DataType:
+def delta_type(column: str, data_type: pa.DataType) -> pa.DataType:
     """Return the Delta type that stores every value of an Arrow type, or raise `ValueError`."""
     types = pa.types
-    if types.is_struct(kind):
-        return pa.struct([(field.name, delta_type(column, field.type)) for field in kind])
-    if types.is_map(kind):
-        return pa.map_(delta_type(column, kind.key_type), delta_type(column, kind.item_type))
-    if types.is_list(kind) or types.is_large_list(kind) or types.is_fixed_size_list(kind):
-        return pa.list_(delta_type(column, kind.value_type))
-    if types.is_dictionary(kind):
-        return delta_type(column, kind.value_type)
-    if types.is_timestamp(kind) and kind.unit != "ns":
-        return pa.timestamp("us", kind.tz and "UTC")
-    if types.is_string(kind) or types.is_large_string(kind):
+    if types.is_struct(data_type):
+        return pa.struct([(field.name, delta_type(column, field.type)) for field in data_type])
+    if types.is_map(data_type):
+        return pa.map_(delta_type(column, data_type.key_type), delta_type(column, data_type.item_type))
+    if types.is_list(data_type) or types.is_large_list(data_type) or types.is_fixed_size_list(data_type):
+        return pa.list_(delta_type(column, data_type.value_type))
+    if types.is_dictionary(data_type):
+        return delta_type(column, data_type.value_type)
+    if types.is_timestamp(data_type) and data_type.unit != "ns":
+        return pa.timestamp("us", data_type.tz and "UTC")
+    if types.is_string(data_type) or types.is_large_string(data_type):
         return pa.string()
-    if types.is_binary(kind) or types.is_large_binary(kind) or types.is_fixed_size_binary(kind):
+    if types.is_binary(data_type) or types.is_large_binary(data_type) or types.is_fixed_size_binary(data_type):
         return pa.binary()
-    if types.is_date(kind):
+    if types.is_date(data_type):
         return pa.date32()
 
-    is_plain = types.is_signed_integer(kind) or kind in (pa.bool_(), pa.float32(), pa.float64())
-    if is_plain or types.is_decimal128(kind) or kind in _WIDER:
-        return _WIDER.get(kind, kind)
+    is_plain = types.is_signed_integer(data_type) or data_type in (pa.bool_(), pa.float32(), pa.float64())
+    if is_plain or types.is_decimal128(data_type) or data_type in _WIDER:
+        return _WIDER.get(data_type, data_type)
 
     advice = "pa.string()"
-    if types.is_timestamp(kind):
-        microseconds = 'pa.timestamp("us", "UTC")' if kind.tz else 'pa.timestamp("us")'
+    if types.is_timestamp(data_type):
+        microseconds = 'pa.timestamp("us", "UTC")' if data_type.tz else 'pa.timestamp("us")'
         advice = f"{microseconds}, or as pa.string() if the values have nanosecond digits"
-    raise ValueError(f"column {column!r} has the type {kind}, which Delta cannot store: declare it as {advice}")
+    raise ValueError(f"column {column!r} has the type {data_type}, which Delta cannot store: declare it as {advice}")
 
 
 def delta_schema(schema: pa.Schema) -> pa.Schema:

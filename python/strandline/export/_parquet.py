@@ -90,13 +90,13 @@ class ParquetTarget(Target):
     def _count_files(self, state: ExportState, batch_numbers: dict[str, int]) -> None:
         """Warn once if exported files are missing. Another tool may have compacted or expired them."""
         is_finished = state["unfinished"] is None
-        found = sum(is_finished or batch_number < state["step"] for batch_number in batch_numbers.values())
+        file_count = sum(is_finished or batch_number < state["step"] for batch_number in batch_numbers.values())
         # A checkpoint without a file count only tells us whether at least one file was written.
-        expected = state.get("files", 1 if state["fields"] and is_finished else 0)
-        if found < expected:
-            problem = f"found that {self.spec.target} lacks files it had exported ({found:,} remain)"
+        expected_count = state.get("files", 1 if state["fields"] and is_finished else 0)
+        if file_count < expected_count:
+            problem = f"found that {self.spec.target} lacks files it had exported ({file_count:,} remain)"
             self.runner.log_once("behind", f"{problem}. If that was not intended, {self.rebuild_advice()}")
-        state["files"] = found
+        state["files"] = file_count
 
     def has_exported_rows(self, cursor: InputCursor) -> bool:
         """Return whether the target contains rows that this export has written."""

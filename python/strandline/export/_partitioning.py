@@ -35,13 +35,13 @@ def with_time_parts(spec: ExportSpec, rows: pa.Table) -> pa.Table:
         elif column not in names:
             raise ValueError(f"partition_by names {column!r}, but the columns are {', '.join(names)}")
 
-        kind = rows[column].type
+        data_type = rows[column].type
         if isinstance(part, TimePart):
             if part.name in names:
                 raise ValueError(f"partition_by would add the column {part.name!r}, which already exists")
             rows = rows.append_column(part.name, _time_part(part, rows[column]))
-        elif pa.types.is_nested(kind) or "binary" in str(kind):
-            raise ValueError(f"partition_by names {column!r}, whose type {kind} cannot be a partition value")
+        elif pa.types.is_nested(data_type) or "binary" in str(data_type):
+            raise ValueError(f"partition_by names {column!r}, whose type {data_type} cannot be a partition value")
 
     if {*names} <= {*spec.partition_columns}:
         raise ValueError("partition_by names all columns: at least one must remain for the files")
@@ -110,18 +110,18 @@ def by_directory(spec: ExportSpec, rows: pa.Table, *, hive_paths: bool) -> Itera
         yield [], rows
         return
 
-    values = pa.table([*rows.select(names).columns, row_numbers(rows.num_rows)], [*names, OWN])
-    groups = values.group_by(names, use_threads=False).aggregate([(OWN, "list")])
-    numbers = groups[f"{OWN}_list"].combine_chunks()
+    keys = pa.table([*rows.select(names).columns, row_numbers(rows.num_rows)], [*names, OWN])
+    groups = keys.group_by(names, use_threads=False).aggregate([(OWN, "list")])
+    group_rows = groups[f"{OWN}_list"].combine_chunks()
 
     rows = rows.drop_columns(names)
     if groups.num_rows > 1:
         # Reorder once for all partitions, because each `take` on a chunked column costs as much as copying the column.
-        rows = rows.take(numbers.flatten())
+        rows = rows.take(group_rows.flatten())
 
     value_strings = [groups[name].cast(pa.string()).to_pylist() for name in names]
     first = 0
-    for count, *partition_values in zip(pc.list_value_length(numbers).to_pylist(), *value_strings, strict=True):
+    for count, *partition_values in zip(pc.list_value_length(group_rows).to_pylist(), *value_strings, strict=True):
         yield (
             list(map(partial(directory_name, hive_paths=hive_paths), names, partition_values)),
             rows.slice(first, count),

@@ -102,9 +102,9 @@ class ExportRunner(BaseRunner[JobStatus]):
     def new_cursor(self, saved_id: str | None = None) -> InputCursor:
         """Return a cursor on the source topic."""
 
-        def error_for(lost: Discontinuity) -> Exception:
-            advice = lost.advice(self.new_target().rebuild_advice())
-            return self.job.error(f"{self.title} cannot continue, because {lost.problem}: {advice}")
+        def error_for(discontinuity: Discontinuity) -> Exception:
+            advice = discontinuity.advice(self.new_target().rebuild_advice())
+            return self.job.error(f"{self.title} cannot continue, because {discontinuity.problem}: {advice}")
 
         spec = self.spec
         return InputCursor(self.job, self.client, spec.topic, error_for, partitions=spec.partitions, saved_id=saved_id)

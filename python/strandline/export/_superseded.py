@@ -34,8 +34,8 @@ class Superseded:
                 rows = pa.concat_tables(parts, promote_options="permissive")
                 latest = latest_rows(rows, key)
 
-            rest = [(partition, batch.ends.get(partition, first), end) for partition, first, end in records.ranges]
-            records = records.within([(partition, first, end) for partition, first, end in rest if first < end])
+            remaining = [(partition, batch.ends.get(partition, first), end) for partition, first, end in records.ranges]
+            records = records.within([(partition, first, end) for partition, first, end in remaining if first < end])
 
         if latest is not None:
             self._kept.append(latest.select([PARTITION, OFFSET]).rename_columns(["partition", "offset"]))
