@@ -61,8 +61,10 @@ def continued(known: pa.Schema, rows: pa.Table, advice: Callable[[], str]) -> pa
     `advice` returns the fix that the error suggests.
     """
     for field in rows.schema:
-        if field.name in known.names and not _is_compatible(known.field(field.name).type, field.type):
-            known_type = known.field(field.name).type
+        if field.name not in known.names:
+            continue
+        known_type = known.field(field.name).type
+        if not _is_compatible(known_type, field.type):
             problem = f"column {field.name!r} was written as {known_type}, but the new rows have the type {field.type}"
             raise ValueError(f"{problem}: declare the previous type, or {advice()}")
 

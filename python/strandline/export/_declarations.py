@@ -25,9 +25,10 @@ def sampled_fields(topic: Topic, records: NativeScan, value_format: str) -> list
         return []
 
     names = [name for name, content in scan._native.columns if content == "field"]
-    for added in ("op", "source_time") if value_format == "debezium" else ():
-        column = f"debezium.{added}" if f"debezium.{added}" in names else added
-        names = [name for name in names if name != column]
+    if value_format == "debezium":
+        for metadata_name in ("op", "source_time"):
+            column = f"debezium.{metadata_name}" if f"debezium.{metadata_name}" in names else metadata_name
+            names = [name for name in names if name != column]
     return [scan.schema.field(name).with_name(name.removeprefix("value.")) for name in names]
 
 

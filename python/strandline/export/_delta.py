@@ -71,7 +71,8 @@ class DeltaTarget(Target):
             self._verify(state, cursor, startup, store.offsets(lineage, partitions))
 
         state["unfinished"] = None
-        if startup == "position" or cursor.positions != saved or store.failovers(lineage) < len(lineage.failovers):
+        has_new_failover = store.failovers(lineage) < len(lineage.failovers)
+        if startup == "position" or cursor.positions != saved or has_new_failover:
             self.write(None, state, cursor, cursor.positions)
 
     def _partitioning_source(self) -> str:
@@ -89,7 +90,8 @@ class DeltaTarget(Target):
     def _verify(self, state: ExportState, cursor: InputCursor, startup: Startup, offsets: dict[int, int]) -> None:
         """Check that the table, whose stored offsets are `offsets`, is consistent with the checkpoint."""
         target = self.spec.target
-        finished = cursor.rewound(from_saved(state.get("finished") or state["unfinished"] or state["offsets"]))
+        saved_offsets = state.get("finished") or state["unfinished"] or state["offsets"]
+        finished = cursor.rewound(from_saved(saved_offsets))
         is_behind = startup == "checkpoint" and bool(cursor.unread(finished))
         if not offsets and self._store.has_rows:
             is_first_use = startup != "checkpoint" or state["target"] != target

@@ -298,11 +298,12 @@ class DeltaStore:
         """Upsert rows with distinct keys, and delete those whose `DELETED` column is true."""
         assert self._table is not None
         version = self._table.version()
+        predicate = " AND ".join(_join_condition(name, rows[name]) for name in key)
 
         with self._translate_errors():
             merge = self._table.merge(
                 rows.rename_columns({DELETED: _DELETED_FLAG}),
-                " AND ".join(_join_condition(name, rows[name]) for name in key),
+                predicate,
                 source_alias="source",
                 target_alias="target",
                 merge_schema=True,

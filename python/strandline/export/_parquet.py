@@ -50,8 +50,12 @@ class ParquetTarget(Target):
 
     def _micro_batches_of_files(self, names: list[str]) -> dict[str, int]:
         """Map each file that belongs to this export to its micro-batch number."""
-        matches = map(self._own_name.fullmatch, names)
-        return {match[0]: int(match["number"]) for match in matches if match and self._is_parquet(match[0])}
+        batch_numbers = {}
+        for name in names:
+            match = self._own_name.fullmatch(name)
+            if match is not None and self._is_parquet(name):
+                batch_numbers[name] = int(match["number"])
+        return batch_numbers
 
     def _is_parquet(self, name: str) -> bool:
         """Check the contents of a local file. In an object store, that would cost a request for each file."""

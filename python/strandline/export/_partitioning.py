@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import TYPE_CHECKING
 from urllib.parse import quote
 
@@ -65,7 +64,8 @@ def _time_part(part: TimePart, times: pa.ChunkedArray) -> pa.ChunkedArray:
 
 def directory_name(column: str, value: str | None, *, hive_paths: bool) -> str:
     """Return the directory name for a value. Without `hive_paths`, spell it as earlier releases did."""
-    return f"{_escaped(column, hive_paths)}={_NULL if value is None else _escaped(value, hive_paths)}"
+    escaped_value = _NULL if value is None else _escaped(value, hive_paths)
+    return f"{_escaped(column, hive_paths)}={escaped_value}"
 
 
 def _escaped(text: str, hive_paths: bool) -> str:
@@ -78,7 +78,9 @@ def _escaped(text: str, hive_paths: bool) -> str:
     # Some readers treat the string NULL as null, and Windows strips a trailing dot.
     if escaped.lower() == "null":
         return f"%{ord(escaped[0]):02X}{escaped[1:]}"
-    return escaped.removesuffix(".") + "%2E" if escaped.endswith(".") else escaped
+    if escaped.endswith("."):
+        return escaped.removesuffix(".") + "%2E"
+    return escaped
 
 
 def misfits(spec: ExportSpec, rows: pa.Table, *, hive_paths: bool = True) -> Iterator[tuple[pa.ChunkedArray, str]]:
@@ -90,17 +92,23 @@ def misfits(spec: ExportSpec, rows: pa.Table, *, hive_paths: bool = True) -> Ite
         cells = cells.cast(pa.string())
 
         for text in pc.unique(cells).drop_null().to_pylist():
-            # deltalake percent-encodes every non-ASCII byte, and stores an empty string as null.
-            name = f"{column}={quote(text, safe='')}"
-            if spec.format == "parquet":
-                name = directory_name(column, text, hive_paths=hive_paths)
-            if len(name.encode()) > _MAX_BYTES:
-                problem = TOO_LONG
-            elif text == _NULL or (spec.format == "delta" and not text):
-                problem = f"is {text!r}, which {MEANS_NULL}"
-            else:
-                continue
-            yield pc.equal(cells, text).fill_null(False), f"its {column} {problem}"
+            problem = _partition_value_problem(spec, column, text, hive_paths=hive_paths)
+            if problem is not None:
+                yield pc.equal(cells, text).fill_null(False), f"its {column} {problem}"
+
+
+def _partition_value_problem(spec: ExportSpec, column: str, text: str, *, hive_paths: bool) -> str | None:
+    if spec.format == "parquet":
+        name = directory_name(column, text, hive_paths=hive_paths)
+    else:
+        # deltalake percent-encodes every non-ASCII byte, and stores an empty string as null.
+        name = f"{column}={quote(text, safe='')}"
+
+    if len(name.encode()) > _MAX_BYTES:
+        return TOO_LONG
+    if text == _NULL or (spec.format == "delta" and not text):
+        return f"is {text!r}, which {MEANS_NULL}"
+    return None
 
 
 def by_directory(spec: ExportSpec, rows: pa.Table, *, hive_paths: bool) -> Iterator[tuple[list[str], pa.Table]]:
@@ -119,11 +127,10 @@ def by_directory(spec: ExportSpec, rows: pa.Table, *, hive_paths: bool) -> Itera
         # Reorder once for all partitions, because each `take` on a chunked column costs as much as copying the column.
         rows = rows.take(group_rows.flatten())
 
+    row_counts = pc.list_value_length(group_rows).to_pylist()
     value_strings = [groups[name].cast(pa.string()).to_pylist() for name in names]
-    first = 0
-    for count, *partition_values in zip(pc.list_value_length(group_rows).to_pylist(), *value_strings, strict=True):
-        yield (
-            list(map(partial(directory_name, hive_paths=hive_paths), names, partition_values)),
-            rows.slice(first, count),
-        )
-        first += count
+    first_row = 0
+    for row_count, *values in zip(row_counts, *value_strings, strict=True):
+        path = [directory_name(name, value, hive_paths=hive_paths) for name, value in zip(names, values, strict=True)]
+        yield path, rows.slice(first_row, row_count)
+        first_row += row_count

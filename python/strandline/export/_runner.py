@@ -231,7 +231,9 @@ class ExportRunner(BaseRunner[JobStatus]):
         """Return the checkpoint that a topic export starts from, and the kind of startup."""
         if saved is not None and "offsets" in saved and saved["settings"]["topic"] == self.spec.topic:
             return saved, "position" if saved.get("is_reset") else "checkpoint"
-        return self._first_state(self._start), "new" if saved is None or "run" in saved else "reset"
+
+        was_reset = saved is not None and "run" not in saved
+        return self._first_state(self._start), "reset" if was_reset else "new"
 
     def _first_state(self, start: Any) -> ExportState:
         cursor = self.new_cursor()
@@ -282,7 +284,9 @@ class ExportRunner(BaseRunner[JobStatus]):
             positions = from_saved(state["first"])
         else:
             positions = self.new_target().positions(state, lineage, list(log.ranges))
-        return JobStatus(lag=topics.unread_records(log, cursor.rewound(positions)))._with(waits_for=waits_for)
+
+        lag = topics.unread_records(log, cursor.rewound(positions))
+        return JobStatus(lag=lag)._with(waits_for=waits_for)
 
     def reset(self, start: Any, *, clear: bool) -> None:
         """Replace the checkpoint, which stops the run that owns it."""
@@ -299,23 +303,32 @@ class ExportRunner(BaseRunner[JobStatus]):
             if clear and self.spec.format == "delta" and is_table is not False:
                 self._check_clearable(saved)
 
-            with self.ownership.new_log([self.spec.topic] if is_table is False else []) as log:
-                saved = log.load() or {}
-                layout = layout_of(saved)
-                if clear or restart is None:
-                    log.commit({"layout": layout})
-                    log.settle_all()
-                if clear:
-                    self._clear(has_topic=is_table is False)
-                if restart is not None:
-                    restart["is_reset"] = True
-                    restart["layout"] = layout
-                    if not clear and saved.get("settings") == restart["settings"]:
-                        # The remaining files still determine the column types and the next file name.
-                        restart["fields"] = saved.get("fields")
-                        restart["step"] = saved.get("step", 0)
-                    log.commit(restart)
-                    log.settle_all()
+            input_topics = [self.spec.topic] if is_table is False else []
+            with self.ownership.new_log(input_topics) as log:
+                self._replace_checkpoint(log, restart, clear=clear, has_topic=is_table is False)
+
+    def _replace_checkpoint(
+        self, log: StateLog[ExportState], restart: ExportState | None, *, clear: bool, has_topic: bool
+    ) -> None:
+        """Discard the checkpoint, optionally clear the target, and commit `restart` if there is one."""
+        saved = log.load() or {}
+        layout = layout_of(saved)
+        if clear or restart is None:
+            log.commit({"layout": layout})
+            log.settle_all()
+
+        if clear:
+            self._clear(has_topic=has_topic)
+
+        if restart is not None:
+            restart["is_reset"] = True
+            restart["layout"] = layout
+            if not clear and saved.get("settings") == restart["settings"]:
+                # The remaining files still determine the column types and the next file name.
+                restart["fields"] = saved.get("fields")
+                restart["step"] = saved.get("step", 0)
+            log.commit(restart)
+            log.settle_all()
 
     def _check_clearable(self, saved: ExportState) -> None:
         from strandline.export._delta_store import DeltaStore

@@ -96,10 +96,12 @@ class TableRows:
             return
 
         index = bisect_left(range(len(column)), True, key=lambda last: self._problem(column[: last + 1]) is not None)
+
         version = self._version
         partition_sources = [part if isinstance(part, str) else part.column for part in self._spec.partition_by]
+        required_columns = [version.columns.get(target) for target in [*version.key, *partition_sources]]
         advice = "Change the value in the source"
-        if name not in map(version.columns.get, [*version.key, *partition_sources]):
+        if name not in required_columns:
             advice += ", convert the source column to text, or exclude the column with columns="
         value = f"column {name!r} is {_format_value(batch, name, index)} in {self._describe_row(batch, index)}"
         raise ValueError(f"{value}, and {self._problem(column.slice(index, 1))}. {advice}") from None
