@@ -71,6 +71,7 @@ class Database:
         with ExitStack() as stack:
             temporary = tempfile.TemporaryDirectory(prefix="strandline-view-", ignore_cleanup_errors=True)
             directory = self._directory = Path(stack.enter_context(temporary))
+
             config: Any = {
                 "python_enable_replacements": False,
                 "threads": 1,
@@ -81,10 +82,12 @@ class Database:
             # In a notebook that cannot show a progress bar, DuckDB raises an error even when disabling it.
             with suppress(duckdb.InvalidInputException):
                 self.connection.execute("SET enable_progress_bar = false")
+
             file = directory / "inputs.duckdb"
             literal = str(file).replace("'", "''")
             self.connection.execute(f"ATTACH '{literal}' AS {quoted(_FILE)} (RECOVERY_MODE 'no_wal_writes')")
             _try_unlink(file)
+
             self._resources = stack.pop_all()
 
     def close(self) -> None:
@@ -107,6 +110,7 @@ class Database:
         path = self._directory / f"rows-{next(self._numbers)}.arrow"
         with pa.OSFile(str(path), "wb") as file, pa.ipc.new_stream(file, rows.schema) as writer:
             writer.write_table(rows)
+
         with pa.memory_map(str(path)) as file:
             mapped = pa.ipc.open_stream(file).read_all()
         self._spilled = [spilled for spilled in (*self._spilled, path) if not _try_unlink(spilled)]

@@ -42,14 +42,17 @@ class ResultDisplay:
         version = (checkpoint["id"], checkpoint["ends"])
         if version == self._shown or (started_at < self._next_read and not is_final):
             return self._page
+
         try:
             rows, count = self._read(checkpoint)
         except (errors.KafkaError, errors.JobError, errors.ClosedError) as error:
             return f"{self._page}<p>Could not read the latest result: {html.escape(str(error))}</p>"
+
         total = "1 row" if count == 1 else f"{count:,} rows"
         caption = total if count == rows.num_rows else f"First {rows.num_rows} of {total}"
         self._page = f"{html_table(_with_readable_floats(rows))}<p>{caption}</p>"
         self._shown = version
+
         if count > _LARGE_RESULT:
             self._next_read = monotonic() + _REST_FACTOR * (monotonic() - started_at)
         return self._page
@@ -58,6 +61,7 @@ class ResultDisplay:
         table = view_tables.table_of(self._name, checkpoint, ())
         assert table is not None
         found = job_tables.locate(self._client, ("views", self._name), table)
+
         with duckdb.connect(config={"threads": 1}) as connection:
             connection.execute("SET TimeZone = 'UTC'")
             relation = job_tables.relation(connection, self._client, found, None)

@@ -42,6 +42,7 @@ def _catalog() -> tuple[set[str], dict[str, str]]:
     """
     with duckdb.connect(config={"threads": 1}) as connection:
         functions = connection.execute(query).fetchall()
+
     volatile = {name for name, is_volatile, _ in functions if is_volatile}
     macros = {name: definition for name, _, definition in functions if definition}
     # `error` is marked volatile only to prevent constant folding.
@@ -53,11 +54,13 @@ def unstable_calls(query: str, expanding: frozenset[str] = frozenset()) -> Unsta
     volatile_functions, macros = _catalog()
     clock = volatile = None
     tokens = list(syntax.tokens(duckdb, query))
+
     for index, token in enumerate(tokens):
         name = token.text.lower()
         previous = tokens[index - 1].text.lower() if index else ""
         if name in _CLOCK_KEYWORDS and previous not in (".", "as"):
             clock = name
+
         if index + 1 == len(tokens) or tokens[index + 1].text != "(":
             continue
         # With one argument, `age` subtracts from the current date.

@@ -74,6 +74,7 @@ def declared(by: list[str], types: Mapping[str, str], input_columns: Mapping[Nam
     """Return the grouping for `by=`, given the type of each result column."""
     columns = [column_of(list(types), name, "by") for name in by]
     expression = _hash_of(columns, types)
+
     inputs = {}
     for name, available in input_columns.items():
         if set(map(str.lower, by)) <= set(map(str.lower, available)):
@@ -87,9 +88,11 @@ def obstacle(read: syntax.Reads, calls: UnstableCalls, known_tables: Collection[
     """Return why the query's syntax rules out derived groups, if it does."""
     if len(read.trees) != 1 or read.trees[0]["type"] != "SELECT_NODE":
         return "the query is not a single SELECT"
+
     select = read.trees[0]
     if select["cte_map"]["map"]:
         return "the query uses a common table expression"
+
     for node in syntax.nodes(select):
         for kind in (node.get("class"), node.get("type")):
             if isinstance(kind, str) and kind in _UNSUPPORTED_NODES:
@@ -98,12 +101,14 @@ def obstacle(read: syntax.Reads, calls: UnstableCalls, known_tables: Collection[
             return "the query uses a collation"
         if node.get("sample"):
             return "the query uses a sample"
+
     if not _has_group_by(select):
         return "the query has no GROUP BY"
     if len(select["group_sets"]) > 1:
         return "the query has several grouping sets"
     if calls.clock or calls.volatile:
         return f"the query calls {calls.clock or calls.volatile}, whose value can change between refreshes"
+
     for table in _tables(select["from_table"]):
         if table["type"] != "BASE_TABLE" or _name_of(table) not in known_tables:
             return "the query reads a file or a table function"
@@ -164,9 +169,11 @@ class Deriver:
         items = [(column, item) for column, item in self._items() if columns is None or column in columns]
         items = [(column, self._substituted(_without_schema(item, name), equivalents)) for column, item in items]
         items = [(column, item) for column, item in items if self._uses_only(item, table)]
+
         expressions = dict(self._row_expressions(items, table))
         if not expressions:
             return None
+
         # An expression may fail on a row that the WHERE clause excludes. The group of such a row is irrelevant.
         values = [f"TRY({syntax.expression_sql(self._connection, item)})" for item in expressions.values()]
         params = syntax.params_of(list(expressions.values()), self._params)
@@ -193,6 +200,7 @@ class Deriver:
                 from_table=source,
                 cte_map=self._select["cte_map"],
             )
+
             params = syntax.params_of([item, source, self._select["cte_map"]], self._params)
             try:
                 # WHERE rejects aggregates and `unnest`, even inside a macro.
@@ -218,8 +226,10 @@ class Deriver:
             return
         yield from self._equalities(source["left"])
         yield from self._equalities(source["right"])
+
         if source["join_type"] != "INNER":
             return
+
         for column in map(str.lower, source["using_columns"]):
             yield self._resolve(source["left"], (column,)), self._resolve(source["right"], (column,))
         for left, right in _equated_references(source["condition"]):
@@ -229,6 +239,7 @@ class Deriver:
         """Map other tables' columns to the column of `table` that has the same value in every joined row."""
         source = self._select["from_table"]
         preserved = set(map(_alias_of, _preserved_tables(source)))
+
         neighbors: dict[_Column, list[_Column]] = {}
         for left, right in self._equalities(source):
             if left is None or right is None or not {left.alias, right.alias} <= preserved:
@@ -254,6 +265,7 @@ class Deriver:
         # A lambda's parameter can hide a column.
         if not equivalents or any(node.get("class") == "LAMBDA" for node in nodes):
             return item
+
         for node in nodes:
             if node.get("class") != "COLUMN_REF":
                 continue
@@ -270,6 +282,7 @@ class Deriver:
         source = self._select["from_table"]
         others = [other for other in _tables(source) if other is not table]
         uses_table = False
+
         for first, *rest in _references(item):
             if rest and first == _alias_of(table):
                 uses_table = True
@@ -295,6 +308,7 @@ class Deriver:
         """Return whether all tables with this column are joined on it, so that they agree on its value."""
         if source["type"] != "JOIN":
             return True
+
         left = self._types_in(source["left"], column)
         right = self._types_in(source["right"], column)
         is_joined = source["ref_type"] == "NATURAL" or column in map(str.lower, source["using_columns"])

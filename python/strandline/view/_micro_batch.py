@@ -47,12 +47,14 @@ class MicroBatchLoop:
         # Whether the next refresh must be a full one, and whether it must wait for new records.
         self._is_first = True
         self._lacks_records = False
+
         self._state: ViewState = runner.ownership.load(log) or {}
         if not self._state and topics.exists(log.client, self._spec.name):
             # The first checkpoint claims the topic, which allows `delete(outputs=True)` to remove it.
             log.check_compacted(self._spec.name)
         self._state["run"] = runner.id
         self._type_changes = view_warnings.TypeChanges(self._state.get("input_types", {}))
+
         log.commit(self._state)
         log.settle_all()
         runner.note_id_saved()
@@ -79,11 +81,13 @@ class MicroBatchLoop:
                 if runner.until is not None:
                     raise errors.JobError(f"{runner.title} cannot run: {error}") from error
                 self._show_wait(f"an input: {error}")
+
             if not runner.begun.is_set() or runner.until is not None:
                 self.settle()
             runner.note_begun()
             if runner.until is not None:
                 return
+
             if seconds := self._pace.rest(monotonic()):
                 runner.rest(seconds)
             else:
@@ -117,10 +121,12 @@ class MicroBatchLoop:
         has_changes = self._query.poll()
         if has_changes:
             self._check_topic()
+
         is_full = self._is_first or self._pace.is_whole_due(started_at)
         if has_changes or (is_full and not self._lacks_records):
             self._lacks_records = False
             self._refresh(started_at, is_full=is_full)
+
         if self._pace.is_check_due(monotonic()) and not self._is_first:
             self.check()
 
@@ -128,15 +134,18 @@ class MicroBatchLoop:
         self._query.update()
         for warning in self._type_changes.detect(self._query):
             LOG.warning("%s: %s", self._runner.title, warning)
+
         if not is_full and self._refresh_groups():
             self._pace.note_micro_batch(started_at, monotonic(), None)
             return
+
         query_started_at = monotonic()
         try:
             result = self._verified_full_result() if self._is_first and self._spec.by else self._query.whole()
         except duckdb.BinderException as error:
             raise duckdb.BinderException("\n".join([str(error), *self._type_changes.current])) from None
         duration = monotonic() - query_started_at
+
         self._write_full_result(result)
         self._pace.note_micro_batch(started_at, monotonic(), duration)
         if not self._spec.by:
@@ -159,6 +168,7 @@ class MicroBatchLoop:
             self._encoded(self._query.whole())
             self._fall_back("an incremental refresh failed", error)
             return False
+
         self._output.write(result, changes)
         self._output.kept.assign_groups(changes.upserts)
         self._commit(result, changes, "incremental_refreshes")
@@ -181,6 +191,7 @@ class MicroBatchLoop:
             if self._spec.by:
                 raise
             self._fall_back("its groups could not be computed", error)
+
         encoded = self._encoded(result)
         self._output.decode(self._state, result)
         changes = self._output.kept.changes(encoded)
@@ -204,10 +215,12 @@ class MicroBatchLoop:
         started_at = monotonic()
         whole, halves = self._refresher.whole_and_halves()
         encoded = self._encoded(whole)
+
         if halves:
             in_parts = pa.concat_tables(map(self._encoded, halves))
             if (difference := results.first_difference(in_parts, encoded)) is not None:
                 raise self._wrong_declaration(difference)
+
         self._pace.note_check(started_at, monotonic())
         return whole
 
@@ -217,6 +230,7 @@ class MicroBatchLoop:
             # The query may depend on the time, which has advanced since the last refresh.
             self._verified_full_result()
             return
+
         started_at = monotonic()
         whole = self._query.whole()
         if (difference := results.first_difference(self._output.kept.rows(), self._encoded(whole))) is not None:
@@ -226,6 +240,7 @@ class MicroBatchLoop:
             if self._spec.by:
                 self.settle()
                 raise self._wrong_declaration(difference)
+
         self._pace.note_check(started_at, monotonic())
 
     def _wrong_declaration(self, difference: str) -> ValueError:
@@ -241,11 +256,13 @@ class MicroBatchLoop:
         """Commit the open transaction with a new checkpoint, and increment the status counter named `counter`."""
         runner = self._runner
         refresher = self._refresher
+
         for kind, warning in view_warnings.after_refresh(self._spec, self._query, refresher):
             runner.log_once(kind, warning)
         if (runner.status.mode, runner.status.mode_reason) != (refresher.mode, refresher.reason):
             runner.report(mode=refresher.mode, mode_reason=refresher.reason)
             runner.publisher.note_change()
+
         offsets = self._query.read_ends()
         self._state = {
             **self._output.location(),
@@ -262,6 +279,7 @@ class MicroBatchLoop:
         local_offsets = {key: offset for key, offset in offsets.items() if key[0] in self._query.known_topics}
         self._log.commit(self._state, local_offsets)
         runner.checkpoint = self._state
+
         runner.report(lag=0, waits_for=None)
         written = changes.upserts.num_rows + len(changes.deleted_keys)
         runner.count(read=self._query.take_read_count(), written=written, **{counter: 1})

@@ -29,6 +29,7 @@ def ordering_of(connection: Any, query: str, read: syntax.Reads, columns: list[s
     statement = read.trees[-1] if read.trees else _last_statement(connection, query)
     if statement is None:
         return Ordering([], "in its last statement")
+
     keys: list[SortKey] = []
     for modifier in statement["modifiers"]:
         for term in modifier.get("orders", ()):
@@ -69,6 +70,7 @@ def _columns_of(connection: Any, expression: Node, statement: Node, columns: lis
     text = syntax.expression_sql(connection, expression)
     reference = [part.lower() for part in expression.get("column_names", ())]
     named = [column for column in columns if [column.lower()] == reference[-1:]]
+
     if text == "COLUMNS(*)":
         # This is how DuckDB represents ORDER BY ALL.
         found = columns
@@ -80,6 +82,7 @@ def _columns_of(connection: Any, expression: Node, statement: Node, columns: lis
         found = named
     else:
         found = [column for column, item in items.items() if _is_same(item, expression, statement)][:1]
+
     # A stored column loses its collation.
     is_collated = any(node.get("collation") for node in syntax.nodes([items.get(column) for column in found]))
     return [] if is_collated else found
@@ -105,8 +108,10 @@ def _is_same(first: Any, second: Any, statement: Node) -> bool:
         return len(first) == len(second) and all(_is_same(*pair, statement) for pair in zip(first, second, strict=True))
     if not isinstance(first, dict) or not isinstance(second, dict):
         return bool(first == second)
+
     if first.get("class") == second.get("class") == "COLUMN_REF":
         short, long = sorted(([part.lower() for part in node["column_names"]] for node in (first, second)), key=len)
         return short == long or (short == long[1:] and long[0] in _table_aliases(statement))
+
     fields = [field for field in first if field not in _IGNORED_FIELDS]
     return all(_is_same(first[field], second.get(field), statement) for field in fields)

@@ -40,11 +40,13 @@ class ResultTopic:
         """Create the topic unless it exists, and read its rows."""
         self._spec = spec
         self._log = log
+
         log.forget(spec.name)
         log.create(spec.name, partitions=1, configs=CONFIGS)
         log.check_compacted(spec.name)
         log.settle(spec.name)
         self._upgrade_configs()
+
         self.lineage = lineage_of_topic(log.client, spec.name)
         self._topic = log.client.topic(spec.name)
         records = latest.at_checkpoint(self._topic._job_scan(columns=["offset"])._native)
@@ -70,6 +72,7 @@ class ResultTopic:
         ends = self._log.written_ends(name)
         if self._has_fetched or not any(ends.values()):
             return
+
         partition = max(ends, key=ends.__getitem__)
         scan = self._topic.scan(columns=["key"], isolation_level="read_uncommitted")
         last_record = scan._native.within([(partition, ends[partition] - 1, ends[partition])])
@@ -89,6 +92,7 @@ class ResultTopic:
         """Convert the loaded values to JSON for comparison. Values with another schema or format will be rewritten."""
         if self._undecoded is None:
             return
+
         rows = self.kept.rows()
         values = pa.nulls(rows.num_rows, pa.large_binary())
         if (state.get("columns"), state.get("value_format")) == (result.columns, self._spec.value_format):
@@ -96,6 +100,7 @@ class ResultTopic:
             assert table is not None
             batches = table.rows(self._topic, self._undecoded, table.schema.names)
             values = json_of(pa.Table.from_batches(batches, table.schema))
+
         self.kept = KeptResult(rows["key"], values, rows["offset"])
         self._undecoded = None
 
@@ -113,6 +118,7 @@ class ResultTopic:
         self.delete(changes.deleted_keys)
         if not changes.upserts.num_rows:
             return
+
         self.kept.upsert(changes.upserts, self._log.written_ends(name).get(0, 0))
         if self._spec.value_format == "json":
             self._log.send(name, changes.upserts.select(["key", "value"]), key="key", value="value")

@@ -24,14 +24,17 @@ def may_overwrite(client: Connected, name: str, saved_id: str | None) -> bool:
     lineage = lineage_of_topic(client, name)
     if saved_id is not None and lineage.continues(saved_id):
         return True
+
     topic = client.topic(name)
     keys = topic.scan(columns=["key"]).limit(1).to_pyarrow()["key"].to_pylist()
     if not keys:
         return True
+
     has_view_keys = (keys[0] or b"").startswith(b"{")
     if saved_id is not None and lineage.is_hidden:
         # Without permission to read the configs, only the keys can identify a migrated result.
         return has_view_keys
+
     configs = configs_for_check(client, name, "whether a topic stores the result of a deleted view")
     has_view_configs = any(expected.items() <= configs.items() for expected in (CONFIGS.preferred, EARLIER_CONFIGS))
     return has_view_configs and topic.num_partitions == 1 and has_view_keys

@@ -40,11 +40,13 @@ class Refresher:
         self.ordering = Ordering([])
         # The cached statement that refreshes derived groups.
         self._statement: str | None = None
+
         # The plan's basis: the result columns, the number of input loads, and the largest input.
         self._columns: list[list[str]] = []
         self._load_count = 0
         self._largest: Name | None = None
         self._reloaded: set[Name] = set()
+
         self._obstacle = obstacle or grouping.obstacle(query.read, self.calls, query.table_names)
         candidates = {} if self._obstacle else grouping.candidates(query.read.trees[0])
         for name, query_input in query.inputs.items():
@@ -63,8 +65,10 @@ class Refresher:
                 "no GROUP BY column in the result is computed from one input that occurs once "
                 "and is not on the nullable side of a join"
             )
+
         origin = "by=" if self._query.by else "GROUP BY"
         reason = f"{origin} splits {self.grouped_inputs()} into independent groups"
+
         others = [".".join(name) for name in self._query.inputs if name not in self.grouping.inputs]
         if others:
             reason += f"; a change in {' or '.join(others)} triggers a full refresh"
@@ -105,9 +109,11 @@ class Refresher:
         largest = max(query.inputs, key=lambda name: len(query.inputs[name].rows.index), default=None)
         if (result.columns, query.load_count, largest) == (self._columns, self._load_count, self._largest):
             return
+
         self._largest = largest
         self._columns = result.columns
         self._load_count = query.load_count
+
         self.ordering = ordering_of(query.database.connection, query.spec.text, query.read, result.rows.column_names)
         self._use(self._declared(result) if query.by else self._derived())
         if largest is not None and self.mode == "full" and not query.by:
@@ -163,18 +169,22 @@ class Refresher:
         query = self._query
         if self.grouping is None or query.load_count != self._load_count:
             return None
+
         grouped = self.grouping.inputs
         if any(query.inputs[name].has_changed for name in query.inputs.keys() - grouped.keys()):
             return None
+
         groups = self.take_touched_groups()
         for name in grouped:
             index = query.inputs[name].rows.index
             if index.count_group_rows(groups) > min(_MAX_ROWS, max(_FEW_ROWS, _MAX_SHARE * len(index))):
                 return None
+
         query.gather(grouped, groups)
         result = self._run_declared() if query.by else self._run_derived(self.grouping)
         if result is None:
             return None
+
         is_affected = pc.is_in(result.groups, groups)
         if pc.all(is_affected, min_count=0).as_py():
             return groups, result
@@ -218,6 +228,7 @@ class Refresher:
         self.plan(whole)
         if any(half.columns != whole.columns for half in halves):
             return whole, []
+
         lower, upper = map(self.with_groups, halves)
         bound = integer(middle - 2**64 if middle >= 2**63 else middle).cast(pa.uint64(), safe=False)
         return whole, [lower.filter(pc.less_equal(lower.groups, bound)), upper.filter(pc.greater(upper.groups, bound))]

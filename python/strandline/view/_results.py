@@ -77,11 +77,13 @@ def encoded(result: Result, key: list[str]) -> pa.Table:
     keys = json_of(rows.select([column_of(rows.column_names, name, "key") for name in key]))
     if not key and rows.num_rows > 1:
         raise InvalidKey(f"the query returns {rows.num_rows:,} rows")
+
     distinct = RowIndex()
     distinct.apply(keys)
     if distinct.head_count() < len(keys):
         counts = pc.value_counts(keys)
         raise _duplicate(counts.filter(pc.greater(counts.field("counts"), 1)).field("values")[0])
+
     table = pa.Table.from_arrays([keys, json_of(rows)], ["key", "value"])
     return table if result.groups is None else table.append_column("group", result.groups)
 
@@ -112,11 +114,13 @@ class KeptResult:
         table = self._table
         replaced = table.live_rows() if groups is None else table.index.group_rows(groups)
         old = table.store.take(replaced)
+
         matches = table.index.find(new["key"])
         positions = table.live_positions(matches) if groups is None else pc.index_in(matches, replaced)
         if positions.null_count > matches.null_count:
             # The key already belongs to a row in another group.
             raise _duplicate(new["key"].filter(pc.and_(matches.is_valid(), positions.is_null()))[0])
+
         is_changed = pc.not_equal(old["value"].take(positions), new["value"]).fill_null(TRUE)
         deleted_keys = old["key"].slice(0, 0)
         if len(matches) - matches.null_count < len(replaced):
@@ -148,6 +152,7 @@ def first_difference(in_parts: pa.Table, whole: pa.Table) -> str | None:
     extra_keys = in_parts["key"].filter(pc.invert(pc.is_in(in_parts["key"], combined(whole["key"]))))
     if len(extra_keys):
         return f"the full query returns no row for the key {extra_keys[0].as_py().decode():.200}"
+
     partial_values = in_parts["value"].take(pc.index_in(whole["key"], combined(in_parts["key"])))
     differs = pc.not_equal(partial_values, whole["value"]).fill_null(TRUE)
     for partial, full in zip(partial_values.filter(differs), whole["value"].filter(differs), strict=True):

@@ -61,6 +61,7 @@ class ViewRunner(BaseRunner[ViewStatus]):
         query = self.spec.query
         if self._inputs is None:
             self._inputs = sorted(names.possible_topics(query.text, query.tables))
+
         status = self.status
         details = {} if status.mode is None else {"refresh": status.mode, "refresh_reason": str(status.mode_reason)}
         params = query.params.values() if isinstance(query.params, Mapping) else query.params or ()
@@ -84,11 +85,13 @@ class ViewRunner(BaseRunner[ViewStatus]):
         """Record the resolved inputs. Topics in other clusters do not count toward the published lag."""
         sources = [source.source for source in query.inputs.values()]
         sources = [source for source in sources if source.topic.name in query.known_topics]
+
         unrestricted = {source.topic.name for source in sources if not source.partitions}
         partitions: dict[str, set[int]] = {}
         for source in sources:
             if source.topic.name not in unrestricted:
                 partitions.setdefault(source.topic.name, set()).update(source.partitions or ())
+
         self._partitions = {topic: sorted(numbers) for topic, numbers in partitions.items()}
         self._inputs = sorted({source.topic.name for source in sources})
 
@@ -117,6 +120,7 @@ class ViewRunner(BaseRunner[ViewStatus]):
         if not clear and stored.FORMAT.last(self.job, self.client) is None:
             # There is nothing to reset, and writing a checkpoint would claim the topic.
             return
+
         timeout = longest_transaction(self.client)
         with closing(StateLog(self.job, self.client, stored.FORMAT, transaction_timeout_ms=timeout)) as log:
             state = log.load() or {}
@@ -158,6 +162,7 @@ class ViewRunner(BaseRunner[ViewStatus]):
             self.prepare()
             self._query = query
             self._note_inputs(query)
+
             inputs = [table.source.topic.name for table in query.inputs.values()]
             if self.name in inputs:
                 raise ValueError(f"its query reads topic {self.name}, which stores its own result: rename the view")

@@ -56,6 +56,7 @@ class ViewSpec:
             if name.lower() not in keys:
                 message = f"by contains {name!r}, but key is {self.key}: each column of by must be in key"
                 raise ValueError(f"{job.title}: {message}")
+
         if self.every is not None and self.every <= 0:
             raise ValueError(f"{job.title}: every is {self.every:g} s: expected a positive interval")
         if self.value_format not in _FORMATS:

@@ -58,6 +58,7 @@ class InputRows:
         self._group_hash = None
         self._table_end = 0
         self._removed = []
+
         self._slot.set(without_views(empty))
         columns = f"*, 0::BIGINT AS {quoted(_ROW)}"
         self._database.execute(f"CREATE OR REPLACE TABLE {self._table} AS SELECT {columns} FROM ({self.gathered_sql})")
@@ -118,6 +119,7 @@ class InputRows:
             self._database.execute(statement, removed=removed)
             self._database.note_changed(removed.num_rows)
             self._removed = []
+
         if self._store is not None:
             for numbers, rows in self._store.live_chunks(self.index, self._table_end):
                 self._pause(0)
@@ -128,6 +130,7 @@ class InputRows:
         """Reclaim the space of removed rows if they are the majority. Call this only between refreshes."""
         if not self.index.needs_compaction():
             return
+
         if self._store is None:
             self.sync()
             renumbered = f"SELECT * REPLACE (row_number() OVER () - 1 AS {quoted(_ROW)}) FROM {self._table}"
@@ -138,6 +141,7 @@ class InputRows:
             self._database.execute(f"CREATE OR REPLACE TABLE {self._table} AS FROM {self._table} LIMIT 0")
             self._table_end = 0
             self._removed = []
+
         self.index.compact(keep_tombstones=keep_tombstones)
         self._grouped_end = len(self.index)
 
@@ -155,6 +159,7 @@ class InputRows:
         """Assign new rows to groups, and return the groups that have changed since the last call."""
         assert self._store is not None
         assert self._group_hash is not None
+
         expression, alias, params = self._group_hash
         query = f"SELECT {expression} FROM ({self.gathered_sql}) AS {quoted(alias)}"
         for numbers, rows in self._store.live_chunks(self.index, self._grouped_end):

@@ -26,12 +26,14 @@ def after_refresh(spec: ViewSpec, query: LiveQuery, refresher: Refresher) -> Ite
         loss = f"is missing records from {topic}-{partition} before offset {first}, which were deleted"
         advice = "a view reflects only retained records. For an all-time total, use a pipeline with sl.state"
         yield "retention", f"{loss}: {advice}"
+
     clock = refresher.calls.clock
     if spec.query.has_sliding_start and not all(query_input.source.is_keyed for query_input in query.inputs.values()):
         clock = f"start={spec.query.start!r}"
     if clock is not None and spec.every is None:
         problem = f"depends on the current time through {clock}, but is refreshed only when records arrive"
         yield "clock", f'{problem}: pass an interval such as every="10s"'
+
     if (lost := refresher.ordering.lost) is not None:
         problem = f"does not preserve ORDER BY {lost}, which is not a plain column of the result"
         yield "order", f"{problem}: select that value as a column, or sort when you read the view"
@@ -55,6 +57,7 @@ class TypeChanges:
         self._load_count = query.load_count
         reported = self.current
         self.current = []
+
         tables = {".".join(name): query_input for name, query_input in query.inputs.items()}
         self.expected = {table: self._compare(table, tables[table], query.read.columns) for table in tables}
         return [warning for warning in self.current if warning not in reported]
@@ -63,6 +66,7 @@ class TypeChanges:
         source = query_input.source
         is_inferred = isinstance(source, TopicSource) and source.is_inferred
         fields = [field for field in query_input.schema if used is None or field.name.lower() in used]
+
         previous = self.expected.get(table, {})
         expected = {}
         query_input.has_degraded_types = False

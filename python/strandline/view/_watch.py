@@ -42,11 +42,13 @@ def results_of(client: Connected, spec: QuerySpec, limit: int | None) -> Iterato
     shown = None
     stale_tables: set[Name] = set()
     next_stale_check = monotonic()
+
     with closing(LiveQuery(client, spec, [], time.sleep)) as query:
         while True:
             if monotonic() >= next_stale_check:
                 stale_tables = stale.warn(client, _job_tables(query), query.known_topics, stale_tables)
                 next_stale_check = monotonic() + _STALE_CHECK
+
             started_at = monotonic()
             with suppress(LacksRecords, NotReady):
                 if query.poll() or pace.is_whole_due(started_at):
@@ -59,4 +61,5 @@ def results_of(client: Connected, spec: QuerySpec, limit: int | None) -> Iterato
                     if shown is None or not rows.equals(shown):
                         shown = rows
                         yield rows
+
             time.sleep(pace.rest(monotonic()))
