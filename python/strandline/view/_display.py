@@ -60,11 +60,11 @@ class ResultDisplay:
     def _read(self, checkpoint: ViewState) -> tuple[pa.Table, int]:
         table = view_tables.table_of(self._name, checkpoint, ())
         assert table is not None
-        found = job_tables.locate(self._client, ("views", self._name), table)
+        location = job_tables.locate(self._client, ("views", self._name), table)
 
         with duckdb.connect(config={"threads": 1}) as connection:
             connection.execute("SET TimeZone = 'UTC'")
-            relation = job_tables.relation(connection, self._client, found, None)
+            relation = job_tables.relation(connection, self._client, location, None)
             return as_table(carried(relation.limit(SHOWN_ROWS))), len(relation)
 
 

@@ -69,9 +69,9 @@ def unstable_calls(query: str, expanding: frozenset[str] = frozenset()) -> Unsta
         elif name in volatile_functions:
             volatile = f"{name}()"
         elif name in macros and name not in expanding:
-            hidden = unstable_calls(macros[name], expanding | {name})
-            clock = f"{name}()" if hidden.clock else clock
-            volatile = f"{name}()" if hidden.volatile else volatile
+            macro_calls = unstable_calls(macros[name], expanding | {name})
+            clock = f"{name}()" if macro_calls.clock else clock
+            volatile = f"{name}()" if macro_calls.volatile else volatile
     return UnstableCalls(clock, volatile)
 
 

@@ -207,7 +207,7 @@ class Deriver:
                 probe = self._connection.sql(f"{select} WHERE ({expression}) IS NULL LIMIT 0", params=params or None)
             except (duckdb.BinderException, duckdb.ParserException, duckdb.CatalogException):
                 continue
-            if [syntax.type_sql(kind) for kind in probe.types] == [self._types[column]]:
+            if [syntax.type_sql(sql_type) for sql_type in probe.types] == [self._types[column]]:
                 yield column, item
 
     def _resolve(self, source: Node, reference: Name) -> _Column | None:
@@ -256,7 +256,7 @@ class Deriver:
                 if neighbor not in equivalents:
                     equivalents[neighbor] = equivalents[column]
                     pending.append(neighbor)
-        return {column: own for column, own in equivalents.items() if column != own}
+        return {column: equivalent for column, equivalent in equivalents.items() if column != equivalent}
 
     def _substituted(self, item: Node, equivalents: Mapping[_Column, _Column]) -> Node:
         """Return a copy of an expression in which columns are replaced by their equivalents."""
@@ -270,8 +270,8 @@ class Deriver:
             if node.get("class") != "COLUMN_REF":
                 continue
             column = self._resolve(self._select["from_table"], names.lowered(node["column_names"]))
-            if column is not None and (own := equivalents.get(column)) is not None:
-                query = f"SELECT CAST({quoted(own.alias, own.name)} AS {column.type})"
+            if column is not None and (equivalent := equivalents.get(column)) is not None:
+                query = f"SELECT CAST({quoted(equivalent.alias, equivalent.name)} AS {column.type})"
                 [cast] = syntax.reads(duckdb, self._connection, query).trees[0]["select_list"]
                 del node["column_names"]
                 node.update(cast, alias=node["alias"])
@@ -299,9 +299,9 @@ class Deriver:
         types = set()
         for table in _tables(source):
             relation = self._connection.sql(f"FROM {quoted(*_name_of(table))}")
-            for name, kind in zip(relation.columns, relation.types, strict=True):
+            for name, sql_type in zip(relation.columns, relation.types, strict=True):
                 if name.lower() == column:
-                    types.add(str(kind))
+                    types.add(str(sql_type))
         return types
 
     def _is_unambiguous(self, source: Node, column: str) -> bool:

@@ -213,8 +213,8 @@ class MicroBatchLoop:
     def _verified_full_result(self) -> Result:
         """Return the full result, after verifying `by` against the results for two halves of the groups."""
         started_at = monotonic()
-        whole, halves = self._refresher.whole_and_halves()
-        encoded = self._encoded(whole)
+        full_result, halves = self._refresher.whole_and_halves()
+        encoded = self._encoded(full_result)
 
         if halves:
             in_parts = pa.concat_tables(map(self._encoded, halves))
@@ -222,7 +222,7 @@ class MicroBatchLoop:
                 raise self._wrong_declaration(difference)
 
         self._pace.note_check(started_at, monotonic())
-        return whole
+        return full_result
 
     def check(self) -> None:
         """Compare the incrementally maintained result with the full query, and correct it if they differ."""
@@ -232,11 +232,11 @@ class MicroBatchLoop:
             return
 
         started_at = monotonic()
-        whole = self._query.whole()
-        if (difference := results.first_difference(self._output.kept.rows(), self._encoded(whole))) is not None:
+        full_result = self._query.whole()
+        if (difference := results.first_difference(self._output.kept.rows(), self._encoded(full_result))) is not None:
             if not self._spec.by:
                 self._fall_back("an incremental refresh disagreed with the full query", difference)
-            self._write_full_result(whole)
+            self._write_full_result(full_result)
             if self._spec.by:
                 self.settle()
                 raise self._wrong_declaration(difference)

@@ -73,19 +73,19 @@ def _columns_of(connection: Any, expression: Node, statement: Node, columns: lis
 
     if text == "COLUMNS(*)":
         # This is how DuckDB represents ORDER BY ALL.
-        found = columns
+        matches = columns
     elif text.removeprefix("#").isdecimal():
-        found = [columns[int(text.removeprefix("#")) - 1]]
+        matches = [columns[int(text.removeprefix("#")) - 1]]
     elif (named and len(reference) == 1) or (
         named and named[0] not in items and _selects_all_of(statement, reference[-2])
     ):
-        found = named
+        matches = named
     else:
-        found = [column for column, item in items.items() if _is_same(item, expression, statement)][:1]
+        matches = [column for column, item in items.items() if _is_same(item, expression, statement)][:1]
 
     # A stored column loses its collation.
-    is_collated = any(node.get("collation") for node in syntax.nodes([items.get(column) for column in found]))
-    return [] if is_collated else found
+    is_collated = any(node.get("collation") for node in syntax.nodes([items.get(column) for column in matches]))
+    return [] if is_collated else matches
 
 
 def _selects_all_of(statement: Node, table: str) -> bool:

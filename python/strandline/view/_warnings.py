@@ -70,10 +70,10 @@ class TypeChanges:
         previous = self.expected.get(table, {})
         expected = {}
         query_input.has_degraded_types = False
-        for path, kind in _leaves(field for field in fields if field.name not in (PARTITION, OFFSET, TIMESTAMP)):
-            if _is_numeric(kind) or pa.types.is_temporal(kind):
-                expected[path] = "numeric" if _is_numeric(kind) else "temporal"
-            elif path in previous and kind in _TEXT_TYPES:
+        for path, data_type in _leaves(field for field in fields if field.name not in (PARTITION, OFFSET, TIMESTAMP)):
+            if _is_numeric(data_type) or pa.types.is_temporal(data_type):
+                expected[path] = "numeric" if _is_numeric(data_type) else "temporal"
+            elif path in previous and data_type in _TEXT_TYPES:
                 self.current.append(_became_text(table, path, previous[path], is_inferred=is_inferred))
                 if is_inferred:
                     expected[path] = previous[path]
@@ -81,8 +81,10 @@ class TypeChanges:
         return expected
 
 
-def _became_text(table: str, column: str, was: str, *, is_inferred: bool) -> str:
-    problem = f"column {json.dumps(column)} of {table} changed from {was} to text, so it is compared alphabetically"
+def _became_text(table: str, column: str, previous_kind: str, *, is_inferred: bool) -> str:
+    problem = (
+        f"column {json.dumps(column)} of {table} changed from {previous_kind} to text, so it is compared alphabetically"
+    )
     advice = "convert it with TRY_CAST in the query"
     if is_inferred:
         advice += ', or declare the fields of all input topics with schema= and pass errors="null"'
@@ -91,12 +93,12 @@ def _became_text(table: str, column: str, was: str, *, is_inferred: bool) -> str
 
 def _leaves(fields: Iterable[pa.Field], prefix: str = "") -> Iterator[tuple[str, pa.DataType]]:
     for field in fields:
-        kind = getattr(field.type, "storage_type", field.type)
-        if kind.num_fields:
-            yield from _leaves(map(kind.field, range(kind.num_fields)), f"{prefix}{field.name}.")
+        data_type = getattr(field.type, "storage_type", field.type)
+        if data_type.num_fields:
+            yield from _leaves(map(data_type.field, range(data_type.num_fields)), f"{prefix}{field.name}.")
         else:
-            yield prefix + field.name, kind
+            yield prefix + field.name, data_type
 
 
-def _is_numeric(kind: pa.DataType) -> bool:
-    return bool(pa.types.is_integer(kind) or pa.types.is_floating(kind) or pa.types.is_decimal(kind))
+def _is_numeric(data_type: pa.DataType) -> bool:
+    return bool(pa.types.is_integer(data_type) or pa.types.is_floating(data_type) or pa.types.is_decimal(data_type))
