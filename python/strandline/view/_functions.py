@@ -61,8 +61,10 @@ def unstable_calls(query: str, expanding: frozenset[str] = frozenset()) -> Unsta
         if name in _CLOCK_KEYWORDS and previous not in (".", "as"):
             clock = name
 
-        if index + 1 == len(tokens) or tokens[index + 1].text != "(":
+        is_call = index + 1 < len(tokens) and tokens[index + 1].text == "("
+        if not is_call:
             continue
+
         # With one argument, `age` subtracts from the current date.
         if name in _CLOCK_FUNCTIONS or (name == "age" and _has_one_argument(tokens[index + 1 :])):
             clock = f"{name}()"
@@ -70,8 +72,10 @@ def unstable_calls(query: str, expanding: frozenset[str] = frozenset()) -> Unsta
             volatile = f"{name}()"
         elif name in macros and name not in expanding:
             macro_calls = unstable_calls(macros[name], expanding | {name})
-            clock = f"{name}()" if macro_calls.clock else clock
-            volatile = f"{name}()" if macro_calls.volatile else volatile
+            if macro_calls.clock:
+                clock = f"{name}()"
+            if macro_calls.volatile:
+                volatile = f"{name}()"
     return UnstableCalls(clock, volatile)
 
 

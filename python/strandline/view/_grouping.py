@@ -122,7 +122,9 @@ def _has_group_by(select: Node) -> bool:
 
 
 def _tables(source: Node) -> list[Node]:
-    return _tables(source["left"]) + _tables(source["right"]) if source["type"] == "JOIN" else [source]
+    if source["type"] != "JOIN":
+        return [source]
+    return _tables(source["left"]) + _tables(source["right"])
 
 
 def _preserved_tables(source: Node) -> Iterator[Node]:
@@ -212,12 +214,14 @@ class Deriver:
 
     def _resolve(self, source: Node, reference: Name) -> _Column | None:
         """Return the column that a reference names in a FROM clause, unless it is ambiguous or a struct field."""
+        qualifier = reference[:-1]
+        name = reference[-1]
+
         matches = []
         for table in _tables(source):
-            if reference[:-1] in ((), (_alias_of(table),), _name_of(table)):
-                matches += [
-                    _Column(_alias_of(table), reference[-1], kind) for kind in self._types_in(table, reference[-1])
-                ]
+            alias = _alias_of(table)
+            if qualifier in ((), (alias,), _name_of(table)):
+                matches += [_Column(alias, name, sql_type) for sql_type in self._types_in(table, name)]
         return matches[0] if len(matches) == 1 else None
 
     def _equalities(self, source: Node) -> Iterator[tuple[_Column | None, _Column | None]]:

@@ -233,7 +233,8 @@ class MicroBatchLoop:
 
         started_at = monotonic()
         full_result = self._query.whole()
-        if (difference := results.first_difference(self._output.kept.rows(), self._encoded(full_result))) is not None:
+        difference = results.first_difference(self._output.kept.rows(), self._encoded(full_result))
+        if difference is not None:
             if not self._spec.by:
                 self._fall_back("an incremental refresh disagreed with the full query", difference)
             self._write_full_result(full_result)

@@ -37,7 +37,9 @@ def ordering_of(connection: Any, query: str, read: syntax.Reads, columns: list[s
             if not sorted_columns:
                 return Ordering(keys, syntax.expression_sql(connection, term["expression"]))
             for column in sorted_columns:
-                keys.append(SortKey(column, term["type"] == "DESCENDING", "FIRST" in term["null_order"]))
+                is_descending = term["type"] == "DESCENDING"
+                nulls_first = "FIRST" in term["null_order"]
+                keys.append(SortKey(column, is_descending, nulls_first))
     return Ordering(keys)
 
 
@@ -76,9 +78,10 @@ def _columns_of(connection: Any, expression: Node, statement: Node, columns: lis
         matches = columns
     elif text.removeprefix("#").isdecimal():
         matches = [columns[int(text.removeprefix("#")) - 1]]
-    elif (named and len(reference) == 1) or (
-        named and named[0] not in items and _selects_all_of(statement, reference[-2])
-    ):
+    elif named and len(reference) == 1:
+        matches = named
+    elif named and named[0] not in items and _selects_all_of(statement, reference[-2]):
+        # The column comes from `table.*`.
         matches = named
     else:
         matches = [column for column, item in items.items() if _is_same(item, expression, statement)][:1]

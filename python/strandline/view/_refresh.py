@@ -177,7 +177,8 @@ class Refresher:
         groups = self.take_touched_groups()
         for name in grouped:
             index = query.inputs[name].rows.index
-            if index.count_group_rows(groups) > min(_MAX_ROWS, max(_FEW_ROWS, _MAX_SHARE * len(index))):
+            max_rows = min(_MAX_ROWS, max(_FEW_ROWS, _MAX_SHARE * len(index)))
+            if index.count_group_rows(groups) > max_rows:
                 return None
 
         query.gather(grouped, groups)
@@ -204,7 +205,7 @@ class Refresher:
         query = self._query
         if self._statement is None:
             types = _types(self._columns)
-            casts = [carrier_cast(name, query.database.connection.sqltype(kind)) for name, kind in types.items()]
+            casts = [carrier_cast(name, query.database.connection.sqltype(text)) for name, text in types.items()]
             source = f"({query.text}\n) AS result({', '.join(map(quoted, types))})"
             self._statement = f"SELECT {', '.join(casts)}, {derived.result_hash} AS {quoted(_GROUP)} FROM {source}"
         rows = query.database.fetch(self._statement, query.spec.params)
@@ -230,8 +231,11 @@ class Refresher:
             return whole, []
 
         lower, upper = map(self.with_groups, halves)
-        bound = integer(middle - 2**64 if middle >= 2**63 else middle).cast(pa.uint64(), safe=False)
-        return whole, [lower.filter(pc.less_equal(lower.groups, bound)), upper.filter(pc.greater(upper.groups, bound))]
+        signed_middle = middle - 2**64 if middle >= 2**63 else middle
+        bound = integer(signed_middle).cast(pa.uint64(), safe=False)
+        lower = lower.filter(pc.less_equal(lower.groups, bound))
+        upper = upper.filter(pc.greater(upper.groups, bound))
+        return whole, [lower, upper]
 
     def _middle_group(self, declared: Grouping) -> int:
         """Return a hash value that splits the groups into two non-empty halves, if there are at least two groups."""

@@ -82,7 +82,8 @@ def encoded(result: Result, key: list[str]) -> pa.Table:
     distinct.apply(keys)
     if distinct.head_count() < len(keys):
         counts = pc.value_counts(keys)
-        raise _duplicate(counts.filter(pc.greater(counts.field("counts"), 1)).field("values")[0])
+        duplicate_keys = counts.filter(pc.greater(counts.field("counts"), 1)).field("values")
+        raise _duplicate(duplicate_keys[0])
 
     table = pa.Table.from_arrays([keys, json_of(rows)], ["key", "value"])
     return table if result.groups is None else table.append_column("group", result.groups)

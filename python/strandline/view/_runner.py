@@ -83,7 +83,7 @@ class ViewRunner(BaseRunner[ViewStatus]):
 
     def _note_inputs(self, query: LiveQuery) -> None:
         """Record the resolved inputs. Topics in other clusters do not count toward the published lag."""
-        sources = [source.source for source in query.inputs.values()]
+        sources = [query_input.source for query_input in query.inputs.values()]
         sources = [source for source in sources if source.topic.name in query.known_topics]
 
         unrestricted = {source.topic.name for source in sources if not source.partitions}
@@ -166,13 +166,12 @@ class ViewRunner(BaseRunner[ViewStatus]):
             inputs = [table.source.topic.name for table in query.inputs.values()]
             if self.name in inputs:
                 raise ValueError(f"its query reads topic {self.name}, which stores its own result: rename the view")
-            with (
-                self.ownership.new_log(inputs, transaction_timeout_ms=longest_transaction(self.client)) as log,
-                closing(
-                    Arrivals(self.client, self.pause, self.stopping.future, on_idle=self.note_progress)
-                ) as arrivals,
-            ):
-                MicroBatchLoop(self, log, query).run(arrivals)
+
+            timeout_ms = longest_transaction(self.client)
+            with self.ownership.new_log(inputs, transaction_timeout_ms=timeout_ms) as log:
+                arrivals = Arrivals(self.client, self.pause, self.stopping.future, on_idle=self.note_progress)
+                with closing(arrivals):
+                    MicroBatchLoop(self, log, query).run(arrivals)
 
     def _resolved_query(self) -> LiveQuery:
         """Return the query, once all its tables exist."""

@@ -65,12 +65,14 @@ class TypeChanges:
     def _compare(self, table: str, query_input: Input, used: frozenset[str] | None) -> dict[str, str]:
         source = query_input.source
         is_inferred = isinstance(source, TopicSource) and source.is_inferred
-        fields = [field for field in query_input.schema if used is None or field.name.lower() in used]
+        fields = [field for field in query_input.schema if field.name not in (PARTITION, OFFSET, TIMESTAMP)]
+        if used is not None:
+            fields = [field for field in fields if field.name.lower() in used]
 
         previous = self.expected.get(table, {})
         expected = {}
         query_input.has_degraded_types = False
-        for path, data_type in _leaves(field for field in fields if field.name not in (PARTITION, OFFSET, TIMESTAMP)):
+        for path, data_type in _leaves(fields):
             if _is_numeric(data_type) or pa.types.is_temporal(data_type):
                 expected[path] = "numeric" if _is_numeric(data_type) else "temporal"
             elif path in previous and data_type in _TEXT_TYPES:
