@@ -50,6 +50,7 @@ def narrow(scan: NativeScan, comparisons: Iterator[Comparison]) -> NativeScan:
     if scan.most is not None:
         # The limit applies before the filter, so narrowing the scan would change the result.
         return scan
+
     shown = dict(scan.columns)
     bounds = _Bounds()
     for name, operator, value in comparisons:
@@ -63,6 +64,7 @@ def narrow(scan: NativeScan, comparisons: Iterator[Comparison]) -> NativeScan:
         if (low is None or partition >= low) and (high is None or partition <= high)
     }
     narrowed = scan.within([(partition, start, end) for partition, (start, end) in ranges.items() if start < end])
+
     since = bounds.least.get("timestamp", 0)
     if since > 0:
         narrowed = narrowed.filtered_since(min(since, _LAST_TIME))
@@ -136,6 +138,7 @@ def _of_text(text: str) -> Iterator[Comparison]:
         for part in parts:
             yield from _of_text(part)
         return
+
     found = _COMPARISON.fullmatch(inside)
     value = _pyarrow_constant(found["value"]) if found else None
     if found and value is not None:
@@ -169,5 +172,6 @@ def _pyarrow_constant(text: str) -> int | None:
     found = re.fullmatch(r"(\d{4}-\d\d-\d\d \d\d:\d\d:\d\d)(?:\.(\d{3})0*)?Z", text)
     if not found:
         return None
+
     moment = dt.datetime.strptime(found[1], "%Y-%m-%d %H:%M:%S").replace(tzinfo=dt.timezone.utc)
     return int(moment.timestamp()) * 1000 + int(found[2] or 0)

@@ -155,6 +155,7 @@ class ScanConversions:
 
             if "nrows" in options:
                 raise TypeError(f"unexpected keyword argument 'nrows': use limit({options['nrows']}).to_pandas()")
+
             with Display(progress, self._native.topic) as report:
                 table = reading.table(self._native, True, report)
             frame = to_frame(table, **options)

@@ -65,6 +65,7 @@ class ScanDataset(ds.Dataset):  # type: ignore[misc]  # pyarrow has no type stub
         scan = self._pushed_down(columns, filter)
         if batch_size is not None:
             options["batch_size"] = batch_size
+
         reader = _Guarded(reading.schema(scan), map(pa.record_batch, reading.complete(scan, False))).to_reader()
         return ds.Scanner.from_batches(reader, columns=columns, filter=filter, **options)
 

@@ -30,12 +30,15 @@ def last(scan: NativeScan, rows: int) -> NativeScan:
     ranges = scan.tails(min(rows, sys.maxsize)).ranges
     if sum(start < end for _, start, end in ranges) < 2:
         return scan.within(ranges)
+
     pyarrow = needs("pyarrow", "tail() of several partitions")
     table = reading.table(scan.untracked().within(ranges).records(), False)
     times = table["timestamp"].cast(pyarrow.int64()).fill_null(-1).to_pylist()
+
     remaining: dict[int, list[tuple[int, int]]] = {}
     for partition, time, offset in zip(table["partition"].to_pylist(), times, table["offset"].to_pylist(), strict=True):
         remaining.setdefault(partition, []).append((time, offset))
+
     starts = {}
     for _ in range(min(rows, table.num_rows)):
         _, newest = max((records[-1][0], partition) for partition, records in remaining.items() if records)

@@ -36,6 +36,7 @@ def to_frame(table: pa.Table, **options: Any) -> pd.DataFrame:
     # `types_mapper` keeps in Arrow.
     if has_mapper or any(not is_view(kind) and has(kind, is_view) for kind in table.schema.types):
         table = without_views(table)
+
     converted = {} if has_mapper else _convert_special_columns(table, "integer_object_nulls" not in options)
     others = table.drop_columns([*converted])
     # Disable `self_destruct`: reusing the table would crash the process, and `table` keeps the buffers alive anyway.
@@ -46,6 +47,7 @@ def to_frame(table: pa.Table, **options: Any) -> pd.DataFrame:
         for index, name in enumerate(others.column_names):
             others = others.set_column(index, name, _convertible(others.select([index]), options)[0])
         frame = others.to_pandas(**options)
+
     columns = {name: converted[name] if name in converted else frame[name] for name in table.column_names}
     # Arrow memory is read-only, so the constructor below copies each column. It skips time zone-aware columns, so copy
     # those here.
@@ -67,6 +69,7 @@ def restore_dtypes(frame: pd.DataFrame, table: pa.Table, scan: NativeScan) -> pd
             name = f"value.{name}"
         if name not in contents:
             continue
+
         if isinstance(frame[name].dtype, pd.CategoricalDtype):
             details = column["metadata"] or {}
             # Values outside the declared categories are kept.

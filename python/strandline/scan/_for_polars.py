@@ -32,6 +32,7 @@ def scan_polars(scan: NativeScan) -> pl.LazyFrame:
         if with_columns is not None:
             needed_columns = set(with_columns) | set(predicate.meta.root_names() if predicate is not None else ())
             wanted = reading.only(wanted, needed_columns)
+
         for frame in frames(wanted):
             if predicate is not None:
                 frame = frame.filter(predicate)

@@ -129,6 +129,7 @@ def topic(topic: Topic, admin: Admin) -> str:
         overview = in_time(lambda: _overview(admin, admin.describe_topics([topic.name])))
     except KafkaError as error:
         return page(repr(topic), (), ()) + failure("list the partitions", error)
+
     sizes, failures = _sizes_or_failure(overview)
     try:
         timeline = sparkline(wait_for_timeline())

@@ -29,6 +29,7 @@ def latest(topic: Topic | DataDirTopic, as_of: int | None, options: dict[str, An
     options = dict(options or {})
     record_options = {name: options.pop(name) for name in RECORD_OPTIONS if name in options}
     records = topic.scan(**record_options)._native
+
     is_whole = record_options.get("start") in (None, "earliest")
     has_end = record_options.get("end") not in (None, "latest")
     with Display():
@@ -68,6 +69,7 @@ def _warn_of_deleted(topic: Topic | DataDirTopic, records: NativeScan) -> None:
     if truncated and isinstance(topic, Topic):
         cleared_offsets = cleared.offsets(topic, records)
         truncated = [(partition, start) for partition, start in truncated if start > cleared_offsets.get(partition, 0)]
+
     if truncated and _may_have_retention(topic):
         warnings.warn(
             f"retention or DeleteRecords has deleted the records of {records.topic}-{truncated[0][0]} before offset "

@@ -35,6 +35,7 @@ def write(scan: NativeScan, where: Any, progress: Progress, options: dict[str, A
     if not is_remote:
         where = convert.path("path", where)
         is_remote = "://" in where
+
     with _upload_on_exit(where, filesystem) if is_remote else _replace_on_exit(Path(where)) as file:
         rows = _write(scan, file, progress, options, whole=True)
         if rows is None:
@@ -92,6 +93,7 @@ def _upload_on_exit(where: Any, filesystem: Any) -> Iterator[Path]:
     with tempfile.TemporaryDirectory(prefix="strandline-") as directory:
         part = Path(directory) / "part.parquet"
         yield part
+
         with part.open("rb") as source:
             if hasattr(where, "write"):
                 shutil.copyfileobj(source, where)
@@ -112,11 +114,13 @@ def _replace_on_exit(target: Path) -> Iterator[Path]:
         # Devices and pipes cannot be replaced, so write to them directly.
         yield target
         return
+
     # If the target is a symbolic link, replace the file, not the link.
     target = target.resolve()
     handle, name = tempfile.mkstemp(prefix=f".{target.name}.", suffix=".part", dir=target.parent)
     os.close(handle)
     part = Path(name)
+
     try:
         yield part
         _copy_permissions(target, part)

@@ -37,12 +37,14 @@ def cells(scan: NativeScan, rows: int) -> Cells:
     """Read the first rows of a scan. Keys and values use the "auto" format unless one was specified."""
     needs("pyarrow", "showing rows")
     scan = scan.limit(rows)
+
     try:
         shown = scan.displayed()
         table = reading.table(shown, False)
     except (InvalidRecordError, SchemaRegistryError, ValueError) as error:
         # Fall back to the scan's own formats. If the error was unrelated to "auto", this raises it again.
         return of_table(reading.table(scan, False), f"shown as bytes: {error}")
+
     formats = zip(("key_format", "value_format"), scan.formats, shown.formats, strict=True)
     chosen = ", ".join(f'{name}="{new}"' for name, old, new in formats if old != new)
     return of_table(table, chosen and f"shown with {chosen}")
@@ -69,6 +71,7 @@ def _cell(scalar: pyarrow.Scalar) -> str:
     except (OverflowError, ValueError):
         # A producer can send any integer as a timestamp, including values that `datetime` cannot represent.
         value = getattr(scalar, "value", "a time out of range")
+
     if isinstance(value, bytes | str):
         value = value[: _WIDTH + 1]
     text = _printable("null" if value is None else str(value))

@@ -75,9 +75,11 @@ def held_for_queries(scan: NativeScan) -> tuple[NativeScan, pyarrow.Table | Trac
         return scan, _placeholder_rows(scan.count())
     if not scan.is_inferred or scan.estimated_size() > _CHECKED_BYTES:
         return scan, None
+
     module = needs("pyarrow", "sql")
     reader = scan.untracked().widening_batches(False)
     held = _hold_if_small(reader)
+
     if reader.outgrown:
         wider, held = (None, None) if held is None else scan.widen(reader, held)
         if wider is None or held is None:
@@ -85,6 +87,7 @@ def held_for_queries(scan: NativeScan) -> tuple[NativeScan, pyarrow.Table | Trac
         scan = wider
     if held is None:
         return scan, None
+
     rows = module.Table.from_batches(map(module.record_batch, held), schema(scan))
     if scan.is_tracked:
         from strandline.scan._tracked_table import TrackedTable

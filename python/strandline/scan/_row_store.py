@@ -47,6 +47,7 @@ class RowStore:
         if not rows.num_rows:
             return
         self._count += rows.num_rows
+
         is_full = sum(chunk.get_total_buffer_size() for chunk in (*self._open, rows)) >= _CHUNK_BYTES
         while self._open and (is_full or self._open[-1].num_rows < 2 * rows.num_rows + _SMALL_ROWS):
             rows = pa.concat_tables([self._open.pop(), rows])
@@ -66,6 +67,7 @@ class RowStore:
         """Return the rows with these int64 numbers, which must be in ascending order."""
         if not len(rows):
             return empty_table(self.schema)
+
         numbers = memoryview(rows.buffers()[1].slice(8 * rows.offset, 8 * len(rows))).cast("q")
         parts = []
         start = 0
@@ -107,6 +109,7 @@ class KeyedTable:
         if self.index.needs_compaction():
             self.store = self.store.compacted(self.index)
             self.index.compact(keep_tombstones=False)
+
         self.index.apply(keys, tombstones=tombstones)
         added = self.index.commit().offsets
         self.store.append(rows if len(added) == rows.num_rows else rows.take(added))

@@ -44,6 +44,7 @@ class _Request:
             if other in self.options:
                 given = {name: self.options.get(name), other: self.options.pop(other)}
                 self.options[name] = str(convert.either(**given))
+
         if unknown := [name for name in self.options if name not in _OPTIONS]:
             raise ValueError(
                 f"unknown option {unknown[0]}: expected one of {', '.join(_OPTIONS)}. Spark shows options in plans "
@@ -70,6 +71,7 @@ class _Request:
     def scan(self, start: Any, end: Any, schema: pa.Schema | None = None, **more: Any) -> sl.Scan:
         """Return a scan. If Spark's `schema` is given, it is used for JSON values instead of inferring one again."""
         options: dict[str, Any] = {name: self.options[name] for name in _SCAN_OPTIONS if name in self.options}
+
         if schema is not None and options.get("value_format") == "json":
             metadata_columns = (*_METADATA_COLUMNS, "error") if options.get("errors") == "column" else _METADATA_COLUMNS
             fields = [
