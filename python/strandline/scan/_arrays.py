@@ -15,14 +15,14 @@ if TYPE_CHECKING:
 _WITHOUT_VIEWS = {pa.string_view(): pa.large_string(), pa.binary_view(): pa.large_binary()}
 
 
-def has(kind: pa.DataType, test: Callable[[pa.DataType], bool]) -> bool:
+def has(data_type: pa.DataType, test: Callable[[pa.DataType], bool]) -> bool:
     """Return whether `test` is true for a type or any of its nested types."""
     parts = (
-        [kind.value_type]
-        if pa.types.is_dictionary(kind)
-        else [kind.field(index).type for index in range(kind.num_fields)]
+        [data_type.value_type]
+        if pa.types.is_dictionary(data_type)
+        else [data_type.field(index).type for index in range(data_type.num_fields)]
     )
-    return test(kind) or any(has(part, test) for part in parts)
+    return test(data_type) or any(has(part, test) for part in parts)
 
 
 def parts_of(structs: pa.StructArray) -> list[pa.Array]:
@@ -73,9 +73,9 @@ def alike_names(fields: Iterable[pa.Field], path: str = "") -> Iterator[tuple[st
         yield from alike_names(map(field.type.field, range(field.type.num_fields)), f"{path}{field.name}.")
 
 
-def is_view(kind: pa.DataType) -> bool:
+def is_view(data_type: pa.DataType) -> bool:
     """Return whether a type is `string_view` or `binary_view`."""
-    return kind in _WITHOUT_VIEWS
+    return data_type in _WITHOUT_VIEWS
 
 
 def without_views(table: pa.Table) -> pa.Table:

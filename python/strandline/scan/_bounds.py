@@ -51,11 +51,11 @@ def narrow(scan: NativeScan, comparisons: Iterator[Comparison]) -> NativeScan:
         # The limit applies before the filter, so narrowing the scan would change the result.
         return scan
 
-    shown = dict(scan.columns)
+    contents = dict(scan.columns)
     bounds = _Bounds()
     for name, operator, value in comparisons:
-        if name in shown:
-            bounds.add(shown[name], operator, value)
+        if name in contents:
+            bounds.add(contents[name], operator, value)
     first, last = bounds.least.get("offset"), bounds.greatest.get("offset")
     low, high = bounds.least.get("partition"), bounds.greatest.get("partition")
     ranges = {
@@ -139,10 +139,10 @@ def _of_text(text: str) -> Iterator[Comparison]:
             yield from _of_text(part)
         return
 
-    found = _COMPARISON.fullmatch(inside)
-    value = _pyarrow_constant(found["value"]) if found else None
-    if found and value is not None:
-        yield found["name"], found["operator"], value
+    match = _COMPARISON.fullmatch(inside)
+    value = _pyarrow_constant(match["value"]) if match else None
+    if match and value is not None:
+        yield match["name"], match["operator"], value
 
 
 def _unwrapped(text: str) -> str:
@@ -169,9 +169,9 @@ def _pyarrow_constant(text: str) -> int | None:
     """Parse an integer, or a whole-millisecond UTC timestamp as epoch milliseconds. Return `None` otherwise."""
     if re.fullmatch(r"-?\d+", text):
         return int(text)
-    found = re.fullmatch(r"(\d{4}-\d\d-\d\d \d\d:\d\d:\d\d)(?:\.(\d{3})0*)?Z", text)
-    if not found:
+    match = re.fullmatch(r"(\d{4}-\d\d-\d\d \d\d:\d\d:\d\d)(?:\.(\d{3})0*)?Z", text)
+    if not match:
         return None
 
-    moment = dt.datetime.strptime(found[1], "%Y-%m-%d %H:%M:%S").replace(tzinfo=dt.timezone.utc)
-    return int(moment.timestamp()) * 1000 + int(found[2] or 0)
+    moment = dt.datetime.strptime(match[1], "%Y-%m-%d %H:%M:%S").replace(tzinfo=dt.timezone.utc)
+    return int(moment.timestamp()) * 1000 + int(match[2] or 0)

@@ -111,14 +111,16 @@ class ScanDataset(ds.Dataset):  # type: ignore[misc]  # pyarrow has no type stub
     ) -> tuple[pa.Schema, Iterator[pa.RecordBatch]]:
         """Return the result's schema, and a lazy iterator over its batches."""
         scan = self._pushed_down(columns, filter)
-        chosen = {name: value for name, value in options.items() if value is not None}
-        chosen |= {"columns": columns, "filter": filter, "use_threads": False}
-        schema = ds.dataset(reading.schema(scan).empty_table()).scanner(**chosen).projected_schema
+        scanner_options = {name: value for name, value in options.items() if value is not None}
+        scanner_options |= {"columns": columns, "filter": filter, "use_threads": False}
+        schema = ds.dataset(reading.schema(scan).empty_table()).scanner(**scanner_options).projected_schema
 
         def batches() -> Iterator[pa.RecordBatch]:
             for batch in map(pa.record_batch, reading.complete(scan, False)):
                 # Yield an empty batch if no row matches, so that the consumer can stop after any input batch.
-                yield from ds.dataset(batch).to_table(**chosen).to_batches() or [pa.RecordBatch.from_pylist([], schema)]
+                yield from ds.dataset(batch).to_table(**scanner_options).to_batches() or [
+                    pa.RecordBatch.from_pylist([], schema)
+                ]
 
         return schema, batches()
 

@@ -38,21 +38,23 @@ def to_frame(table: pa.Table, **options: Any) -> pd.DataFrame:
         table = without_views(table)
 
     converted = {} if has_mapper else _convert_special_columns(table, "integer_object_nulls" not in options)
-    others = table.drop_columns([*converted])
+    plain_columns = table.drop_columns([*converted])
     # Disable `self_destruct`: reusing the table would crash the process, and `table` keeps the buffers alive anyway.
     options = {"split_blocks": True, "integer_object_nulls": True, **options, "self_destruct": False}
     try:
-        frame = others.to_pandas(**options)
+        frame = plain_columns.to_pandas(**options)
     except (ValueError, OverflowError):
-        for index, name in enumerate(others.column_names):
-            others = others.set_column(index, name, _convertible(others.select([index]), options)[0])
-        frame = others.to_pandas(**options)
+        for index, name in enumerate(plain_columns.column_names):
+            plain_columns = plain_columns.set_column(
+                index, name, _convertible(plain_columns.select([index]), options)[0]
+            )
+        frame = plain_columns.to_pandas(**options)
 
     columns = {name: converted[name] if name in converted else frame[name] for name in table.column_names}
     # Arrow memory is read-only, so the constructor below copies each column. It skips time zone-aware columns, so copy
     # those here.
     columns |= {name: column.copy() for name, column in columns.items() if isinstance(column.dtype, pd.DatetimeTZDtype)}
-    for field in others.schema:
+    for field in plain_columns.schema:
         if has(field.type, _is_list_of_numbers) and frame[field.name].dtype == object:
             columns[field.name] = np.fromiter(map(_writable, frame[field.name]), dtype=object, count=len(frame))
     return pd.DataFrame(columns, index=frame.index, copy=True)
@@ -60,9 +62,9 @@ def to_frame(table: pa.Table, **options: Any) -> pd.DataFrame:
 
 def restore_dtypes(frame: pd.DataFrame, table: pa.Table, scan: NativeScan) -> pd.DataFrame:
     """Restore the pandas dtypes recorded in a declared schema's metadata, as `read_parquet` does."""
-    described = json.loads(scan.declared_metadata("pandas") or "{}")
+    metadata = json.loads(scan.declared_metadata("pandas") or "{}")
     contents = dict(scan.columns)
-    for column in described.get("columns", ()):
+    for column in metadata.get("columns", ()):
         name = column["field_name"]
         # A value field that is named like a metadata column has the prefix `value.`.
         if contents.get(name) == name and f"value.{name}" in contents:
@@ -100,17 +102,19 @@ class _ExactArray(pd.arrays.ArrowExtensionArray):  # type: ignore[misc]  # panda
         return cells
 
 
-def _changes_in_numpy(kind: pa.DataType) -> bool:
+def _changes_in_numpy(data_type: pa.DataType) -> bool:
     """Return whether conversion to NumPy may turn nested integers into floats, or nested times into integers."""
-    return bool(pa.types.is_nested(kind)) and (has(kind, pa.types.is_integer) or _has_nanos_in_objects(kind))
+    return bool(pa.types.is_nested(data_type)) and (
+        has(data_type, pa.types.is_integer) or _has_nanos_in_objects(data_type)
+    )
 
 
-def _has_nanos_in_objects(kind: pa.DataType) -> bool:
-    return has(kind, pa.types.is_struct) and has(kind, _is_in_nanos)
+def _has_nanos_in_objects(data_type: pa.DataType) -> bool:
+    return has(data_type, pa.types.is_struct) and has(data_type, _is_in_nanos)
 
 
-def _is_in_nanos(kind: pa.DataType) -> bool:
-    return getattr(kind, "unit", None) == "ns" and not pa.types.is_time(kind)
+def _is_in_nanos(data_type: pa.DataType) -> bool:
+    return getattr(data_type, "unit", None) == "ns" and not pa.types.is_time(data_type)
 
 
 def with_exact_cells(frame: pd.DataFrame) -> pd.DataFrame:
@@ -121,8 +125,10 @@ def with_exact_cells(frame: pd.DataFrame) -> pd.DataFrame:
     return frame
 
 
-def _is_list_of_numbers(kind: pa.DataType) -> bool:
-    return bool(kind.num_fields == 1 and hasattr(kind, "value_type") and pa.types.is_primitive(kind.value_type))
+def _is_list_of_numbers(data_type: pa.DataType) -> bool:
+    return bool(
+        data_type.num_fields == 1 and hasattr(data_type, "value_type") and pa.types.is_primitive(data_type.value_type)
+    )
 
 
 def _writable(cell: Any) -> Any:
@@ -134,19 +140,21 @@ def _writable(cell: Any) -> Any:
     return type(cell)(map(_writable, cell)) if type(cell) in (list, tuple) else cell
 
 
-def stable_type(kind: pa.DataType) -> Any:
+def stable_type(data_type: pa.DataType) -> Any:
     """Return a pandas dtype for all values of `kind`, including null, or `None` to use pyarrow's default."""
-    if pa.types.is_integer(kind):
+    if pa.types.is_integer(data_type):
         # `Int64` for int64, `UInt8` for uint8.
-        return pd.api.types.pandas_dtype(str(kind).replace("uint", "UInt").replace("int", "Int"))
-    if pa.types.is_boolean(kind):
+        return pd.api.types.pandas_dtype(str(data_type).replace("uint", "UInt").replace("int", "Int"))
+    if pa.types.is_boolean(data_type):
         return pd.BooleanDtype()
-    return pd.ArrowDtype(kind) if pa.types.is_nested(kind) and has(kind, _changes_as_object) else None
+    return pd.ArrowDtype(data_type) if pa.types.is_nested(data_type) and has(data_type, _changes_as_object) else None
 
 
-def _changes_as_object(kind: pa.DataType) -> bool:
+def _changes_as_object(data_type: pa.DataType) -> bool:
     """Return whether nested values of this type lose information when converted to an object column."""
-    return bool(pa.types.is_map(kind) or pa.types.is_temporal(kind) or kind in (pa.float32(), pa.float16()))
+    return bool(
+        pa.types.is_map(data_type) or pa.types.is_temporal(data_type) or data_type in (pa.float32(), pa.float16())
+    )
 
 
 def _convertible(column: pa.Table, options: dict[str, Any]) -> pa.Table:
@@ -173,8 +181,8 @@ def _convertible(column: pa.Table, options: dict[str, Any]) -> pa.Table:
     return column
 
 
-def _is_time(kind: pa.DataType) -> bool:
-    return bool(pa.types.is_date(kind) or pa.types.is_time(kind) or pa.types.is_timestamp(kind))
+def _is_time(data_type: pa.DataType) -> bool:
+    return bool(pa.types.is_date(data_type) or pa.types.is_time(data_type) or pa.types.is_timestamp(data_type))
 
 
 def _convert_special_columns(table: pa.Table, exact: bool) -> dict[str, Any]:
@@ -184,9 +192,9 @@ def _convert_special_columns(table: pa.Table, exact: bool) -> dict[str, Any]:
         if exact and pa.types.is_integer(column.type) and column.null_count:
             converted[name] = stable_type(column.type).__from_arrow__(column)
         elif _is_empty(column):
-            nothing = np.empty(0, dtype=object)
-            nothing.setflags(write=False)
-            converted[name] = np.fromiter(repeat(nothing, table.num_rows), dtype=object, count=table.num_rows)
+            empty_list = np.empty(0, dtype=object)
+            empty_list.setflags(write=False)
+            converted[name] = np.fromiter(repeat(empty_list, table.num_rows), dtype=object, count=table.num_rows)
         elif pa.types.is_nested(column.type) and has(column.type, _is_lossy_when_nested):
             # If a time is out of range for Python, leave the column to `_convertible`, which uses strings.
             with suppress(ValueError, OverflowError):
@@ -194,9 +202,9 @@ def _convert_special_columns(table: pa.Table, exact: bool) -> dict[str, Any]:
     return converted
 
 
-def _is_lossy_when_nested(kind: pa.DataType) -> bool:
+def _is_lossy_when_nested(data_type: pa.DataType) -> bool:
     """Return whether pyarrow drops this type's time zone inside a list, or makes it an integer inside a struct."""
-    return bool(getattr(kind, "tz", None)) or _is_in_nanos(kind)
+    return bool(getattr(data_type, "tz", None)) or _is_in_nanos(data_type)
 
 
 def _is_empty(column: pa.ChunkedArray) -> bool:

@@ -46,8 +46,8 @@ def scan_polars(scan: NativeScan) -> pl.LazyFrame:
 def to_polars(scan: NativeScan, progress: Progress = False) -> pl.DataFrame:
     """Read the whole scan."""
     scan, batches = reading.whole(scan, True, progress)
-    read = [pl.DataFrame(batch) for batch in batches]
-    return pl.concat(read, rechunk=False) if read else _empty(scan)
+    dataframes = [pl.DataFrame(batch) for batch in batches]
+    return pl.concat(dataframes, rechunk=False) if dataframes else _empty(scan)
 
 
 def frames(scan: NativeScan) -> Iterator[pl.DataFrame]:

@@ -46,8 +46,8 @@ def cells(scan: NativeScan, rows: int) -> Cells:
         return of_table(reading.table(scan, False), f"shown as bytes: {error}")
 
     formats = zip(("key_format", "value_format"), scan.formats, shown.formats, strict=True)
-    chosen = ", ".join(f'{name}="{new}"' for name, old, new in formats if old != new)
-    return of_table(table, chosen and f"shown with {chosen}")
+    detected = ", ".join(f'{name}="{new}"' for name, old, new in formats if old != new)
+    return of_table(table, detected and f"shown with {detected}")
 
 
 def of_table(table: pyarrow.Table, note: str = "") -> Cells:
@@ -60,9 +60,9 @@ def _printable(text: str) -> str:
     return text if text.isprintable() else repr(text)
 
 
-def _type(kind: pyarrow.DataType) -> str:
+def _type(data_type: pyarrow.DataType) -> str:
     # Omit the memory layout, which is irrelevant here, and the nested types, which are too long.
-    return str(kind).replace("large_", "").replace("_view", "").partition("<")[0]
+    return str(data_type).replace("large_", "").replace("_view", "").partition("<")[0]
 
 
 def _cell(scalar: pyarrow.Scalar) -> str:

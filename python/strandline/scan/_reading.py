@@ -31,21 +31,21 @@ def batches(scan: NativeScan, views: bool, progress: Progress = False) -> Iterat
 def whole(scan: NativeScan, views: bool, progress: Progress) -> tuple[NativeScan, list[NativeBatch]]:
     """Read all batches, widening the schema if necessary. Return the final scan and its batches."""
     reader = scan.widening_batches(views)
-    read = list(reported(reader, progress, scan.topic))
+    held = list(reported(reader, progress, scan.topic))
     if not reader.outgrown:
-        return scan, read
+        return scan, held
 
-    wider, widened = scan.widen(reader, read)
+    wider, widened = scan.widen(reader, held)
     if wider is not None and widened is not None:
         return wider, widened
-    del read
+    del held
 
     if wider is not None:
         reader = wider.batches(views, whole=True)
-        read = list(reported(reader, progress, scan.topic))
+        held = list(reported(reader, progress, scan.topic))
         if not reader.outgrown:
-            return wider, read
-        del read
+            return wider, held
+        del held
 
     scan = scan.widened()
     return scan, list(batches(scan, views, progress))
@@ -117,8 +117,8 @@ def _placeholder_rows(count: int) -> pyarrow.Table:
     """Return a table that takes no memory, for a query such as count(*). DuckDB requires at least one column."""
     module = needs("pyarrow", "sql")
     block = module.record_batch({"row": module.nulls(_COUNT_BLOCK_ROWS)})
-    blocks, rest = divmod(count, _COUNT_BLOCK_ROWS)
-    rows: pyarrow.Table = module.Table.from_batches([block] * blocks + [block[:rest]])
+    blocks, remainder = divmod(count, _COUNT_BLOCK_ROWS)
+    rows: pyarrow.Table = module.Table.from_batches([block] * blocks + [block[:remainder]])
     return rows
 
 
@@ -152,15 +152,15 @@ def for_names(scan: NativeScan, wanted: Collection[str] | None) -> NativeScan:
 
 def schema(scan: NativeScan, views: bool = False) -> pyarrow.Schema:
     """Return the schema of the batches."""
-    found: pyarrow.Schema = needs("pyarrow", "Scan.schema").schema(Exported(scan, views))
-    return found
+    arrow_schema: pyarrow.Schema = needs("pyarrow", "Scan.schema").schema(Exported(scan, views))
+    return arrow_schema
 
 
 def table(scan: NativeScan, views: bool, progress: Progress = False) -> pyarrow.Table:
     """Read the whole scan into a table."""
     module = needs("pyarrow", "Scan.to_pyarrow")
-    scan, read = whole(scan, views, progress)
-    result: pyarrow.Table = module.Table.from_batches(map(module.record_batch, read), schema(scan, views))
+    scan, native_batches = whole(scan, views, progress)
+    result: pyarrow.Table = module.Table.from_batches(map(module.record_batch, native_batches), schema(scan, views))
     return result
 
 

@@ -26,10 +26,10 @@ def runs(partitions: pa.ChunkedArray) -> Iterator[tuple[int, int, int]]:
 def selected(records: NativeScan, partitions: pa.ChunkedArray, offsets: pa.ChunkedArray) -> NativeScan:
     """Return a scan of only the given records, which must be sorted by partition and offset."""
     numbers = offsets.combine_chunks()
-    kept = {}
+    offset_bytes = {}
     ranges = []
     for partition, start, end in runs(partitions):
         part = numbers[start:end]
-        kept[partition] = part.buffers()[1].slice(8 * part.offset, 8 * len(part)).to_pybytes()
+        offset_bytes[partition] = part.buffers()[1].slice(8 * part.offset, 8 * len(part)).to_pybytes()
         ranges.append((partition, part[0].as_py(), part[-1].as_py() + 1))
-    return records.within(ranges).keeping(kept)
+    return records.within(ranges).keeping(offset_bytes)

@@ -40,9 +40,9 @@ class _Request:
         self.options = {name.lower().replace(".", "_").removeprefix("kafka_"): value for name, value in options.items()}
         for alias in {"subscribe", "path"} & self.options.keys():
             self.options["topic"] = self.options.pop(alias)
-        for name, other in (("key_format", "key"), ("value_format", "value"), ("isolation_level", "isolation")):
-            if other in self.options:
-                given = {name: self.options.get(name), other: self.options.pop(other)}
+        for name, alias in (("key_format", "key"), ("value_format", "value"), ("isolation_level", "isolation")):
+            if alias in self.options:
+                given = {name: self.options.get(name), alias: self.options.pop(alias)}
                 self.options[name] = str(convert.either(**given))
 
         if unknown := [name for name in self.options if name not in _OPTIONS]:
