@@ -174,7 +174,9 @@ class Scan(ScanConversions):
     def _parts(self, count: int | None = None) -> list[Scan]:
         """Split the scan into tasks for Dask, Ray or Spark."""
         offsets = sum(end - start for start, end in self._ranges.values())
-        return self._split(max(1, len(self._ranges), offsets // _SPLIT_OFFSETS) if count is None else count)
+        if count is None:
+            count = max(1, len(self._ranges), offsets // _SPLIT_OFFSETS)
+        return self._split(count)
 
     def count(self) -> int:
         """Count the records without decoding them.

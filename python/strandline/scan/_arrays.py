@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 import pyarrow as pa
@@ -17,12 +18,11 @@ _WITHOUT_VIEWS = {pa.string_view(): pa.large_string(), pa.binary_view(): pa.larg
 
 def has(data_type: pa.DataType, test: Callable[[pa.DataType], bool]) -> bool:
     """Return whether `test` is true for a type or any of its nested types."""
-    parts = (
-        [data_type.value_type]
-        if pa.types.is_dictionary(data_type)
-        else [data_type.field(index).type for index in range(data_type.num_fields)]
-    )
-    return test(data_type) or any(has(part, test) for part in parts)
+    if pa.types.is_dictionary(data_type):
+        children = [data_type.value_type]
+    else:
+        children = [data_type.field(index).type for index in range(data_type.num_fields)]
+    return test(data_type) or any(has(child, test) for child in children)
 
 
 def parts_of(structs: pa.StructArray) -> list[pa.Array]:
@@ -37,31 +37,39 @@ def parts_of(structs: pa.StructArray) -> list[pa.Array]:
 
 def replaced(data: pa.Table, test: Callable[[pa.DataType], bool], change: Callable[[pa.Array], pa.Array]) -> pa.Table:
     """Apply `change` to every array in the table, at any depth, whose type satisfies `test`."""
-
-    def within(array: pa.Array) -> pa.Array:
-        kind = array.type
-        if test(kind) or not has(kind, test):
-            return change(array) if test(kind) else array
-        if pa.types.is_dictionary(kind):
-            return pa.DictionaryArray.from_arrays(array.indices, within(array.dictionary), ordered=kind.ordered)
-        mask = array.is_null()
-        if pa.types.is_struct(kind):
-            return pa.StructArray.from_arrays(
-                [*map(within, parts_of(array))], [child.name for child in kind], mask=mask
-            )
-        if pa.types.is_fixed_size_list(kind):
-            return within(array.cast(pa.list_(kind.value_field)))
-        # Copy the offsets, because Arrow cannot combine a null mask with the offsets of a slice.
-        ends = pc.add(array.offsets, pa.scalar(0, array.offsets.type))
-        if pa.types.is_map(kind):
-            return pa.MapArray.from_arrays(ends, within(array.keys), within(array.items), mask=mask)
-        return type(array).from_arrays(ends, within(array.values), mask=mask)
-
     for index, field in enumerate(data.schema):
         if has(field.type, test):
-            column = pa.chunked_array([*map(within, data[index].chunks or [pa.nulls(0, field.type)])])
+            chunks = data[index].chunks or [pa.nulls(0, field.type)]
+            column = pa.chunked_array([_replaced_array(chunk, test, change) for chunk in chunks])
             data = data.set_column(index, field.with_type(column.type), column)
     return data
+
+
+def _replaced_array(
+    array: pa.Array, test: Callable[[pa.DataType], bool], change: Callable[[pa.Array], pa.Array]
+) -> pa.Array:
+    data_type = array.type
+    if test(data_type):
+        return change(array)
+    if not has(data_type, test):
+        return array
+
+    recurse = partial(_replaced_array, test=test, change=change)
+    if pa.types.is_dictionary(data_type):
+        return pa.DictionaryArray.from_arrays(array.indices, recurse(array.dictionary), ordered=data_type.ordered)
+    if pa.types.is_fixed_size_list(data_type):
+        return recurse(array.cast(pa.list_(data_type.value_field)))
+
+    mask = array.is_null()
+    if pa.types.is_struct(data_type):
+        children = [recurse(child) for child in parts_of(array)]
+        return pa.StructArray.from_arrays(children, [field.name for field in data_type], mask=mask)
+
+    # Copy the offsets, because Arrow cannot combine a null mask with the offsets of a slice.
+    offsets = pc.add(array.offsets, pa.scalar(0, array.offsets.type))
+    if pa.types.is_map(data_type):
+        return pa.MapArray.from_arrays(offsets, recurse(array.keys), recurse(array.items), mask=mask)
+    return type(array).from_arrays(offsets, recurse(array.values), mask=mask)
 
 
 def alike_names(fields: Iterable[pa.Field], path: str = "") -> Iterator[tuple[str, str]]:

@@ -44,6 +44,9 @@ class _Bounds:
             upper = value - 1 if operator == "<" else value
             self.greatest[column] = min(upper, self.greatest.get(column, upper))
 
+    def allows(self, column: str, value: int) -> bool:
+        return self.least.get(column, value) <= value <= self.greatest.get(column, value)
+
 
 def narrow(scan: NativeScan, comparisons: Iterator[Comparison]) -> NativeScan:
     """Restrict the scan to the offsets that can satisfy the comparisons."""
@@ -56,20 +59,24 @@ def narrow(scan: NativeScan, comparisons: Iterator[Comparison]) -> NativeScan:
     for name, operator, value in comparisons:
         if name in contents:
             bounds.add(contents[name], operator, value)
-    first, last = bounds.least.get("offset"), bounds.greatest.get("offset")
-    low, high = bounds.least.get("partition"), bounds.greatest.get("partition")
-    ranges = {
-        partition: (start if first is None else max(start, first), end if last is None else min(end, last + 1))
-        for partition, start, end in scan.ranges
-        if (low is None or partition >= low) and (high is None or partition <= high)
-    }
-    narrowed = scan.within([(partition, start, end) for partition, (start, end) in ranges.items() if start < end])
+
+    ranges = []
+    for partition, start, end in scan.ranges:
+        if "offset" in bounds.least:
+            start = max(start, bounds.least["offset"])
+        if "offset" in bounds.greatest:
+            end = min(end, bounds.greatest["offset"] + 1)
+        if start < end and bounds.allows("partition", partition):
+            ranges.append((partition, start, end))
+    narrowed = scan.within(ranges)
 
     since = bounds.least.get("timestamp", 0)
     if since > 0:
         narrowed = narrowed.filtered_since(min(since, _LAST_TIME))
     until = bounds.greatest.get("timestamp", _LAST_TIME)
-    return narrowed.mostly_before(max(until, 0) + 1) if until < _LAST_TIME else narrowed
+    if until < _LAST_TIME:
+        narrowed = narrowed.mostly_before(max(until, 0) + 1)
+    return narrowed
 
 
 def of_polars(predicate: pl.Expr) -> Iterator[Comparison]:
@@ -147,20 +154,28 @@ def _of_text(text: str) -> Iterator[Comparison]:
 
 def _unwrapped(text: str) -> str:
     """Remove the parentheses that enclose the whole expression."""
-    while text.startswith("(") and len(_split(text[1:-1], ")", stray=True)) == 1 and text.endswith(")"):
+    # In `(a) and (b)`, the outer parentheses are not a pair: removing them leaves an unmatched `)`.
+    while text.startswith("(") and text.endswith(")") and len(_split(text[1:-1], ")")) == 1:
         text = text[1:-1].strip()
     return text
 
 
-def _split(text: str, separator: str, *, stray: bool = False) -> list[str]:
-    """Split at each `separator` outside parentheses. With `stray`, the separator is an unmatched `)`."""
-    parts, depth, start, position = [], 0, 0, 0
+def _split(text: str, separator: str) -> list[str]:
+    """Split at each `separator` outside parentheses."""
+    parts = []
+    depth = 0
+    start = 0
+    position = 0
     while position < len(text):
         if depth == 0 and text.startswith(separator, position):
             parts.append(text[start:position])
             position = start = position + len(separator)
             continue
-        depth += {"(": 1, ")": -1}.get(text[position], 0) if not (stray and depth == 0 and text[position] == ")") else 0
+
+        if text[position] == "(":
+            depth += 1
+        elif text[position] == ")":
+            depth -= 1
         position += 1
     return [*parts, text[start:]]
 

@@ -30,5 +30,8 @@ def offsets(topic: Topic, records: NativeScan) -> dict[int, int]:
         values = [text for key, text in zip(*marks.to_pydict().values(), strict=True) if key == KEY.encode()]
     except (KafkaError, ImportError):
         return {}
-    last = json.loads(values[-1]) if values and values[-1] else {}
-    return dict(enumerate(last["offsets"])) if last.get("id") == records.state()["topic_id"] else {}
+
+    marker = json.loads(values[-1]) if values and values[-1] else {}
+    if marker.get("id") != records.state()["topic_id"]:
+        return {}
+    return dict(enumerate(marker["offsets"]))

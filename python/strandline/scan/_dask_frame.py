@@ -61,20 +61,23 @@ def _to_arrow(frame: pd.DataFrame, **options: Any) -> pa.Table:
     table = _TO_ARROW(frame, **options)
     metadata = table.schema.pandas_metadata
     columns = [column for column in (metadata or {}).get("columns", ()) if _is_unparsable(column["numpy_type"])]
+    if not columns:
+        return table
+
     for column in columns:
         column["numpy_type"] = "object"
-    return (
-        table.replace_schema_metadata({**table.schema.metadata, b"pandas": json.dumps(metadata)}) if columns else table
-    )
+    return table.replace_schema_metadata({**table.schema.metadata, b"pandas": json.dumps(metadata)})
 
 
 def _from_arrow(meta: pd.DataFrame, table: pa.Table, **options: Any) -> Any:
-    dtypes = {
-        dtype.pyarrow_dtype: dtype
-        for dtype in meta.dtypes
-        if isinstance(dtype, pd.ArrowDtype) and _is_unparsable(str(dtype))
-    }
-    return _FROM_ARROW(meta, table, **({"types_mapper": dtypes.get} if dtypes else {}) | options)
+    dtypes = {}
+    for dtype in meta.dtypes:
+        if isinstance(dtype, pd.ArrowDtype) and _is_unparsable(str(dtype)):
+            dtypes[dtype.pyarrow_dtype] = dtype
+
+    if dtypes:
+        options.setdefault("types_mapper", dtypes.get)
+    return _FROM_ARROW(meta, table, **options)
 
 
 to_pyarrow_table_dispatch.register(pd.DataFrame, _to_arrow)

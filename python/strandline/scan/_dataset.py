@@ -66,7 +66,8 @@ class ScanDataset(ds.Dataset):  # type: ignore[misc]  # pyarrow has no type stub
         if batch_size is not None:
             options["batch_size"] = batch_size
 
-        reader = _Guarded(reading.schema(scan), map(pa.record_batch, reading.complete(scan, False))).to_reader()
+        batches = map(pa.record_batch, reading.complete(scan, False))
+        reader = _Guarded(reading.schema(scan), batches).to_reader()
         return ds.Scanner.from_batches(reader, columns=columns, filter=filter, **options)
 
     def to_batches(
@@ -117,10 +118,9 @@ class ScanDataset(ds.Dataset):  # type: ignore[misc]  # pyarrow has no type stub
 
         def batches() -> Iterator[pa.RecordBatch]:
             for batch in map(pa.record_batch, reading.complete(scan, False)):
+                matching = ds.dataset(batch).to_table(**scanner_options).to_batches()
                 # Yield an empty batch if no row matches, so that the consumer can stop after any input batch.
-                yield from ds.dataset(batch).to_table(**scanner_options).to_batches() or [
-                    pa.RecordBatch.from_pylist([], schema)
-                ]
+                yield from matching or [pa.RecordBatch.from_pylist([], schema)]
 
         return schema, batches()
 

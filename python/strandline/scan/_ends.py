@@ -41,8 +41,9 @@ def last(scan: NativeScan, rows: int) -> NativeScan:
 
     starts = {}
     for _ in range(min(rows, table.num_rows)):
-        _, newest = max((records[-1][0], partition) for partition, records in remaining.items() if records)
-        _, starts[newest] = remaining[newest].pop()
+        _, newest_partition = max((records[-1][0], partition) for partition, records in remaining.items() if records)
+        _, offset = remaining[newest_partition].pop()
+        starts[newest_partition] = offset
     return scan.within([(partition, starts.get(partition, end), end) for partition, _, end in ranges])
 
 

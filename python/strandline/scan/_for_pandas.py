@@ -92,9 +92,11 @@ class _ExactArray(pd.arrays.ArrowExtensionArray):  # type: ignore[misc]  # panda
     """An Arrow-backed array that passes nested values to `apply` and `map` without pyarrow's lossy conversion."""
 
     def to_numpy(self, *arguments: Any, **options: Any) -> Any:
-        cells, column = super().to_numpy(*arguments, **options), self.__arrow_array__()
+        cells = super().to_numpy(*arguments, **options)
+        column = self.__arrow_array__()
         if cells.dtype == object and _changes_in_numpy(column.type):
-            cells, is_valid = cells.copy(), ~self.isna()
+            cells = cells.copy()
+            is_valid = ~self.isna()
             if _has_nanos_in_objects(column.type):
                 cells[is_valid] = np.fromiter(column.drop_null().to_pylist(), dtype=object)
             else:
@@ -134,10 +136,14 @@ def _is_list_of_numbers(data_type: pa.DataType) -> bool:
 def _writable(cell: Any) -> Any:
     """Return a cell with writable copies of its numeric arrays, which pyarrow leaves in read-only Arrow memory."""
     if isinstance(cell, np.ndarray):
-        return np.fromiter(map(_writable, cell), dtype=object, count=len(cell)) if cell.dtype == object else cell.copy()
+        if cell.dtype != object:
+            return cell.copy()
+        return np.fromiter(map(_writable, cell), dtype=object, count=len(cell))
     if isinstance(cell, dict):
         return {name: _writable(part) for name, part in cell.items()}
-    return type(cell)(map(_writable, cell)) if type(cell) in (list, tuple) else cell
+    if type(cell) in (list, tuple):
+        return type(cell)(map(_writable, cell))
+    return cell
 
 
 def stable_type(data_type: pa.DataType) -> Any:
@@ -147,7 +153,9 @@ def stable_type(data_type: pa.DataType) -> Any:
         return pd.api.types.pandas_dtype(str(data_type).replace("uint", "UInt").replace("int", "Int"))
     if pa.types.is_boolean(data_type):
         return pd.BooleanDtype()
-    return pd.ArrowDtype(data_type) if pa.types.is_nested(data_type) and has(data_type, _changes_as_object) else None
+    if pa.types.is_nested(data_type) and has(data_type, _changes_as_object):
+        return pd.ArrowDtype(data_type)
+    return None
 
 
 def _changes_as_object(data_type: pa.DataType) -> bool:

@@ -40,10 +40,12 @@ def sparkline(spans: Sequence[TimeSpan]) -> str:
     if not spans:
         return ""
     peak = max(span.records for span in spans) or 1
-    # Round up, so that every non-empty interval gets a visible bar.
-    bars = (_BARS[-(-span.records * (len(_BARS) - 1) // peak)] if span.records else " " for span in spans)
-    first, last = (f"{time:%Y-%m-%d %H:%M:%S}" for time in (spans[0].start, spans[-1].end))
-    return f"{first} |{''.join(bars)}| {last}"
+    bars = ""
+    for span in spans:
+        # Round up, so that every non-empty interval gets a visible bar.
+        height = -(-span.records * (len(_BARS) - 1) // peak)
+        bars += _BARS[height] if span.records else " "
+    return f"{spans[0].start:%Y-%m-%d %H:%M:%S} |{bars}| {spans[-1].end:%Y-%m-%d %H:%M:%S}"
 
 
 def cluster(cluster: Cluster | Client) -> str:
@@ -98,12 +100,14 @@ def _sizes(admin: Admin, topics: Sequence[TopicDescription]) -> dict[TopicPartit
     }
     if not leaders:
         return {}
-    return {
-        TopicPartition(replica.topic, replica.partition): replica.size
-        for log_dir in admin._describe_log_dirs_for(list(leaders))
-        for replica in log_dir.replicas
-        if not replica.is_future and leaders.get((replica.topic, replica.partition)) == log_dir.broker
-    }
+
+    sizes = {}
+    for log_dir in admin._describe_log_dirs_for(list(leaders)):
+        for replica in log_dir.replicas:
+            is_leader = leaders.get((replica.topic, replica.partition)) == log_dir.broker
+            if is_leader and not replica.is_future:
+                sizes[TopicPartition(replica.topic, replica.partition)] = replica.size
+    return sizes
 
 
 def _sizes_or_failure(overview: _Overview) -> tuple[dict[TopicPartition, int] | None, str]:

@@ -33,7 +33,8 @@ def latest(topic: Topic | DataDirTopic, as_of: int | None, options: dict[str, An
     is_whole = record_options.get("start") in (None, "earliest")
     has_end = record_options.get("end") not in (None, "latest")
     with Display():
-        return shaped(topic, select(topic, records, as_of, is_whole=is_whole, has_end=has_end), **options)
+        selected = select(topic, records, as_of, is_whole=is_whole, has_end=has_end)
+        return shaped(topic, selected, **options)
 
 
 def select(
@@ -71,9 +72,10 @@ def _warn_of_deleted(topic: Topic | DataDirTopic, records: NativeScan) -> None:
         truncated = [(partition, start) for partition, start in truncated if start > cleared_offsets.get(partition, 0)]
 
     if truncated and _may_have_retention(topic):
+        partition, start = truncated[0]
         warnings.warn(
-            f"retention or DeleteRecords has deleted the records of {records.topic}-{truncated[0][0]} before offset "
-            f"{truncated[0][1]}, so keys may be missing: cleanup.policy=compact keeps the last record of each key",
+            f"retention or DeleteRecords has deleted the records of {records.topic}-{partition} before offset "
+            f"{start}, so keys may be missing: cleanup.policy=compact keeps the last record of each key",
             stacklevel=4,
         )
 

@@ -36,7 +36,8 @@ def write(scan: NativeScan, where: Any, progress: Progress, options: dict[str, A
         where = convert.path("path", where)
         is_remote = "://" in where
 
-    with _upload_on_exit(where, filesystem) if is_remote else _replace_on_exit(Path(where)) as file:
+    destination = _upload_on_exit(where, filesystem) if is_remote else _replace_on_exit(Path(where))
+    with destination as file:
         rows = _write(scan, file, progress, options, whole=True)
         if rows is None:
             rows = _write(scan.widened(), file, progress, options, whole=False)

@@ -81,7 +81,9 @@ def held_for_queries(scan: NativeScan) -> tuple[NativeScan, pyarrow.Table | Trac
     held = _hold_if_small(reader)
 
     if reader.outgrown:
-        wider, held = (None, None) if held is None else scan.widen(reader, held)
+        if held is None:
+            return scan.widened(), None
+        wider, held = scan.widen(reader, held)
         if wider is None or held is None:
             return scan.widened(), None
         scan = wider

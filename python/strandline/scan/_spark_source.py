@@ -42,8 +42,8 @@ class _Request:
             self.options["topic"] = self.options.pop(alias)
         for name, alias in (("key_format", "key"), ("value_format", "value"), ("isolation_level", "isolation")):
             if alias in self.options:
-                given = {name: self.options.get(name), alias: self.options.pop(alias)}
-                self.options[name] = str(convert.either(**given))
+                spellings = {name: self.options.get(name), alias: self.options.pop(alias)}
+                self.options[name] = str(convert.either(**spellings))
 
         if unknown := [name for name in self.options if name not in _OPTIONS]:
             raise ValueError(
@@ -93,9 +93,14 @@ def _field_name(column: str, metadata_columns: tuple[str, ...]) -> str:
     return short if short in metadata_columns else column
 
 
+def _partition_offsets(checkpoint: dict[str, Any]) -> dict[int, int]:
+    return {int(key): offset for key, offset in checkpoint.items() if key != "topic_id"}
+
+
 class _Reader:
     def __init__(self, request: _Request, schema: Any) -> None:
-        self.request, self.schema = request, to_arrow_schema(schema, timezone="UTC")
+        self.request = request
+        self.schema = to_arrow_schema(schema, timezone="UTC")
 
     def read(self, partition: Any) -> Iterator[pa.RecordBatch]:
         """Yield a split's rows, cast to Spark's schema. Columns that the split does not have are filled with nulls."""
@@ -111,7 +116,8 @@ class _Reader:
 
 class _BatchReader(_Reader, DataSourceReader):  # type: ignore[misc]
     def partitions(self) -> list[Any]:
-        start, end = self.request.position("start", "earliest"), self.request.position("end", "latest")
+        start = self.request.position("start", "earliest")
+        end = self.request.position("end", "latest")
         return self.request.partitions(self.request.scan(start, end, self.schema))
 
 
@@ -129,12 +135,13 @@ class _StreamReader(_Reader, DataSourceStreamReader):  # type: ignore[misc]
         return self._offsets("latest")
 
     def partitions(self, start: dict[str, Any], end: dict[str, Any]) -> list[Any]:
-        first, last = (
-            {int(key): offset for key, offset in offsets.items() if key != "topic_id"} for offsets in (start, end)
-        )
+        first = _partition_offsets(start)
+        last = _partition_offsets(end)
         scan = self.request.scan(first, UncheckedEnds(last), self.schema, partitions=sorted(last), strict=True)
+
         is_truncated = any(
-            scan._ranges[index][1] < offset or offset < first.get(index, 0) for index, offset in last.items()
+            scan._ranges[partition][1] < offset or offset < first.get(partition, 0)
+            for partition, offset in last.items()
         )
         if is_truncated or start["topic_id"] != scan._native.state()["topic_id"]:
             raise ValueError(
