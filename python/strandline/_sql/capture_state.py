@@ -106,6 +106,7 @@ def spelling_of(key: Sequence[str], types: Mapping[str, Sequence[int]]) -> list[
     for name in key:
         if name not in types:
             return None
+
         kind, modifier = types[name]
         if kind in INTEGERS:
             spelling.append([BIGINT])

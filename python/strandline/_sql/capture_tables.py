@@ -57,10 +57,12 @@ def table_of(job: str, state: CaptureState, rest: Name) -> JobTable | None:
     tables = saved_tables(state)
     if (title := _title_of(job, ".".join(rest), tables)) is None:
         return None
+
     saved = tables[title]
     if saved["reading"]:
         advice = 'Retry after the capture has caught up, for example with run(until="latest")'
         raise NotReady(f"capture {job!r} has yet to read table {title}, so its topic may lack rows. {advice}")
+
     columns = {column.name: column for column in columns_of(saved["shape"], "kept")}
     bases = {name: _base_of(column)[0] for name, column in columns.items()}
     captured = CapturedColumns(f"{job}.{title}", columns)
@@ -111,6 +113,7 @@ def _arrow_type(column: Column) -> pa.DataType:
         return _ARROW_TYPES.get(kind, pa.string())
     if modifier < 0:
         return pa.decimal128(_DIGITS, _SCALE)
+
     precision, scale = types.precision_and_scale(modifier)
     digits = max(precision - scale, 0) + max(scale, 0)
     if digits > _DIGITS:
@@ -183,6 +186,7 @@ def _decimals(texts: pa.Array, wanted: Any) -> pa.Array:
     fits = pc.match_substring_regex(texts, rf"^-?(0|\d{{0,{whole}}})(\.\d{{0,{wanted.scale}}}0*)?$")
     if misfits := texts.filter(pc.invert(fits)):
         raise ValueError(f"{misfits[0].as_py():.60} is not a DECIMAL({wanted.precision},{wanted.scale})")
+
     if (pc.max(pc.binary_length(texts)).as_py() or 0) > _DIGITS:
         texts = pc.replace_substring_regex(texts, r"(\.\d+?)0+$", r"\1")
     return texts.cast(wanted)

@@ -57,6 +57,7 @@ def jobs_of(name: Name, known: Collection[str]) -> Iterable[tuple[str, Name]]:
 def find(client: Readable, names: Iterable[Name], known: Collection[str]) -> dict[Name, Found]:
     """Look up the names that refer to job tables. `known` lists the cluster's topics. Raises `NotReady`."""
     states: dict[str, dict[str, Any]] = {}
+
     found = {}
     for name in names:
         for job, rest in jobs_of(name, known):
@@ -157,6 +158,7 @@ def _ends_in(client: Readable, scan: Any, name: Name, table: JobTable) -> dict[i
     # Topic configs are not available from a data directory, so only the end offsets can be checked there.
     if isinstance(client, DataDir) or Lineage((own_id,)).is_own(table.saved_id):
         return dict(table.ends)
+
     lineage = lineage_of(client, scan)
     if not lineage.continues(table.saved_id):
         problem = f"topic {table.topic} was recreated"
@@ -170,6 +172,7 @@ def relation(connection: Any, client: Readable, found: Found, wanted: Collection
     table = found.table
     topic = client.topic(table.topic)
     columns = table.columns_for_query(wanted)
+
     kept = latest.at_checkpoint(found.live_records)
     schema = pa.schema([table.schema.field(name) for name in columns])
     rows = pa.Table.from_batches(table.rows(topic, kept, columns), schema)

@@ -47,6 +47,7 @@ def _missing_from_capture(client: Connected, name: Name) -> Obstacle | None:
     state = cast("CaptureState", job_tables.state_of(client, capture))
     if not str(state.get("format")).startswith("capture-"):
         return None
+
     tables = sorted(state.get("tables", {}))
     if any(topic_of(capture, table) == source for table in tables):
         return None
@@ -56,6 +57,7 @@ def _missing_from_capture(client: Connected, name: Name) -> Obstacle | None:
             return None
     elif capture_tables.topic_behind(capture, state, name[1:]) is not None:
         return None
+
     problem = f"{source}, which capture {capture!r} does not provide"
     if not tables:
         return Obstacle(f"{problem} until it runs")

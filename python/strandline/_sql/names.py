@@ -62,10 +62,12 @@ def resolve(
             topics[key] = client.topic(found[0]), found[1]
         else:
             others.append(name)
+
     of_jobs = find(client, others, known)
     for name in others:
         if read.is_exact and name not in of_jobs:
             _check_exists(duckdb, connection, client, name, known)
+
     frames = {name: table for name, table in tables.items() if not isinstance(table, Topic | DataDirTopic)}
     return Tables(frames, topics, {lowered(name): found for name, found in of_jobs.items()})
 
@@ -90,6 +92,7 @@ def _check_exists(duckdb: Any, connection: Any, client: Readable, name: Name, kn
     except (duckdb.CatalogException, duckdb.BinderException):
         if (reason := why_missing(client, name, known)) is not None:
             raise UnknownTopicOrPartitionError(reason) from None
+
         if len(name) == 2 and name[0].lower() == "views":
             _check_permission(client, name, known)
             message = f"table {'.'.join(name)} does not exist: view not found (check the name, or run the view first)"
@@ -117,6 +120,7 @@ def _check_permission(client: Readable, name: Name, known: Collection[str], advi
     """Raise if the cluster hides a topic that this name may refer to. A broker lists only the permitted topics."""
     if isinstance(client, DataDir):
         return
+
     prefix = name[0].lower() if len(name) > 1 else None
     if prefix == "views":
         candidates = [state_topic_of(name[1])]
@@ -184,6 +188,7 @@ def possible_topics(query: str, given: Mapping[str, Any]) -> set[str]:
     for parts in table_names(query):
         has_prefix = len(parts) > 1 and parts[0].lower() in ("latest", "views")
         topics.add(".".join(parts[1:] if has_prefix else parts))
+
     for name, table in given.items():
         topics.discard(name)
         if isinstance(table, Topic):

@@ -60,6 +60,7 @@ class Pushdown:
         # DuckDB renames a column whose name differs only in case from another.
         if table is None or len(names) < len(scan.columns):
             return scan
+
         for select in syntax.nodes(self._trees):
             if select.get("type") != "SELECT_NODE" or not _keeps_rows(select["from_table"], table):
                 continue
@@ -87,21 +88,25 @@ class Pushdown:
         if select["from_table"] is table:
             prefixes.append([])
         columns = {column.lower(): (column, content) for column, content in scan.columns}
+
         for reference, operator, operands in _conditions(select["where_clause"]):
             *prefix, last = map(str.lower, reference["column_names"])
             column, content = columns.get(last, ("", ""))
             if prefix not in prefixes or content not in ("partition", "offset", "timestamp"):
                 continue
+
             # The query runs later, when the current time is greater. That can only raise a lower bound, so lower bounds
             # are safe.
             takes_clock = operator in (">", ">=") and columns.keys().isdisjoint(_CLOCKS)
             if not all(_is_constant(operand) or (takes_clock and _follows_clock(operand)) for operand in operands):
                 continue
+
             is_time = content == "timestamp"
             values = [self._integer(operand, is_time) for operand in operands]
             known = [value for value in values if value is not None]
             if len(known) < len(values):
                 continue
+
             if len(known) == 1 and not is_time:
                 yield column, operator, known[0]
                 continue
@@ -117,6 +122,7 @@ class Pushdown:
             return None
         if select["aggregate_handling"] != "STANDARD_HANDLING":
             return None
+
         match select["modifiers"]:
             case [] if select is self._trees[-1]:
                 rows = self._limit
@@ -139,6 +145,7 @@ class Pushdown:
         parts = [node for node in syntax.nodes(expressions) if "class" in node]
         if any(node["class"] not in _ROW_WISE_CLASSES for node in parts):
             return False
+
         functions = {node["function_name"].lower() for node in parts if node["class"] == "FUNCTION"}
         if functions and not _SCALARS:
             query = (

@@ -45,6 +45,7 @@ def is_table(client: Connected, source: str) -> bool:
             return False
     except (errors.TopicAuthorizationFailedError, errors.InvalidTopicError) as error:
         unavailable = error
+
     name = parse(source)
     problem = f"topic {source} does not exist"
     if len(name) > 1:
@@ -108,6 +109,7 @@ class TableSource:
         self._name = parse(source)
         self._columns = columns
         self._key = key
+
         known = runner.client.topics(internal=True)
         self._state_topics = [state_topic_of(job) for job, _ in job_tables.jobs_of(self._name, known)]
         # The end offsets of the upstream job's state topics before the last lookup. Any later record may be a new
@@ -138,6 +140,7 @@ class TableSource:
             for topic in self._state_topics:
                 with suppress(errors.UnknownTopicOrPartitionError):
                     self.seen_ends[topic, 0] = runner.client.topic(topic).scan(columns=["offset"]).positions[0]
+
             try:
                 version = self.current()
             except NotReady as error:

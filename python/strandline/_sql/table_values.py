@@ -42,11 +42,13 @@ class Converter:
         names = [name for name in rows.column_names if name in expressions]
         if not names:
             return rows
+
         select_list = ", ".join(f"{expressions[name]} AS {quoted(name)}" for name in names)
         try:
             converted = as_table(self._connection.from_arrow(rows.select(names)).project(select_list))
         except (self._duckdb.Error, OSError) as error:
             raise ValueError(f"a value in {', '.join(names)} cannot be converted: {error}") from None
+
         for name, column in zip(names, converted.columns, strict=True):
             rows = rows.set_column(rows.column_names.index(name), name, column)
         return rows
@@ -56,6 +58,7 @@ class Converter:
         try:
             if table.captured is not None:
                 return pa.Table.from_batches(map(table.captured.decode, texts.to_batches()))
+
             expressions = {}
             for name in texts.column_names:
                 stored = table.schema.field(name).type

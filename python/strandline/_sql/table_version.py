@@ -76,6 +76,7 @@ class TableVersion:
         self._records = found.live_records
         self._log = self.cursor.log()
         self.ends = self.cursor.rewound(dict.fromkeys(self._log._ranges, 0) | dict(self.table.ends))
+
         # The source column of each target column.
         self.columns = {column: column for column in self.table.schema.names}
         if columns is not None:
@@ -143,6 +144,7 @@ class TableVersion:
         """Return the records after a bookmark, or `None` if this version is not a continuation of the bookmark."""
         if bookmark is None:
             return None
+
         ranges = []
         for partition, (first, _) in self._log._ranges.items():
             position = bookmark.offsets.get(partition, 0)
@@ -161,6 +163,7 @@ class TableVersion:
         records = self._records_since(bookmark)
         if records is None:
             return None
+
         topic = self.cursor.topic
         upserts = latest.at_checkpoint(records)
         reader = latest.shaped(topic, records, columns=["key"], tombstones="deleted")._native.batches(False)
@@ -171,6 +174,7 @@ class TableVersion:
             tombstones.update(pc.drop_null(batch["key"].filter(batch["deleted"])).to_pylist())
         if reader.has_gaps or (count and not self.key):
             return None
+
         if tombstones:
             for batch in latest.shaped(topic, upserts, columns=["key"]).to_batches():
                 tombstones.difference_update(batch["key"].to_pylist())

@@ -52,6 +52,7 @@ def upstream_of(client: Connected, topic: str, pause: Callable[[float], object])
         state = last_record(states)
     except (errors.UnknownTopicOrPartitionError, errors.TopicAuthorizationFailedError, TypeError, ValueError):
         return None
+
     if not isinstance(state, dict) or state.get("format") != FORMAT.written:
         return None
     for title, saved in state.get("tables", {}).items():

@@ -60,6 +60,7 @@ def table_of(job: str, state: ViewState, rest: Name) -> JobTable | None:
         return None
     if "columns" not in state:
         raise NotReady(f"view {job!r} has no result yet: run it, or wait for its first refresh")
+
     schema, sql_types = _types(tuple((name, kind) for name, kind in state["columns"]))
     ends = {int(partition): end for partition, end in state["ends"].items()}
     key = tuple(state["key"]) if "key" in state else None
