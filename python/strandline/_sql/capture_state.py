@@ -107,15 +107,15 @@ def spelling_of(key: Sequence[str], types: Mapping[str, Sequence[int]]) -> list[
         if name not in types:
             return None
 
-        kind, modifier = types[name]
-        if kind in INTEGERS:
+        type_oid, modifier = types[name]
+        if type_oid in INTEGERS:
             spelling.append([BIGINT])
-        elif kind in (TEXT, VARCHAR):
+        elif type_oid in (TEXT, VARCHAR):
             spelling.append([TEXT])
-        elif kind == NUMERIC and modifier >= 0:
+        elif type_oid == NUMERIC and modifier >= 0:
             spelling.append([NUMERIC, precision_and_scale(modifier)[1], 0])
         else:
-            spelling.append([kind, modifier])
+            spelling.append([type_oid, modifier])
     return spelling
 
 

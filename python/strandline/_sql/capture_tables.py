@@ -64,7 +64,7 @@ def table_of(job: str, state: CaptureState, rest: Name) -> JobTable | None:
         raise NotReady(f"capture {job!r} has yet to read table {title}, so its topic may lack rows. {advice}")
 
     columns = {column.name: column for column in columns_of(saved["shape"], "kept")}
-    bases = {name: _base_of(column)[0] for name, column in columns.items()}
+    base_types = {name: _base_of(column)[0] for name, column in columns.items()}
     captured = CapturedColumns(f"{job}.{title}", columns)
     return JobTable(
         topic=topic_of(job, title),
@@ -72,7 +72,7 @@ def table_of(job: str, state: CaptureState, rest: Name) -> JobTable | None:
         ends={int(partition): end for partition, end in saved["ends"].items()},
         schema=pa.schema([(name, _arrow_type(column)) for name, column in columns.items()]),
         rows=captured.rows,
-        sql_types={name: _SQL_TYPES[kind] for name, kind in bases.items() if kind in _SQL_TYPES},
+        sql_types={name: _SQL_TYPES[type_oid] for name, type_oid in base_types.items() if type_oid in _SQL_TYPES},
         key=tuple(saved["key"]),
         captured=captured,
     )
@@ -88,10 +88,10 @@ def _title_of(job: str, name: str, titles: Collection[str]) -> str | None:
     """Resolve a name to a `SCHEMA.TABLE` title, preferring an exact-case match and then the `public` schema."""
     for normalize in (str, str.lower):
         for prefix in ("", "public."):
-            if found := [title for title in titles if normalize(title) == normalize(prefix + name)]:
-                return _only(job, name, found)
-        if found := [title for title in titles if normalize(title.partition(".")[2]) == normalize(name)]:
-            return _only(job, name, found)
+            if matches := [title for title in titles if normalize(title) == normalize(prefix + name)]:
+                return _only(job, name, matches)
+        if matches := [title for title in titles if normalize(title.partition(".")[2]) == normalize(name)]:
+            return _only(job, name, matches)
     return None
 
 
@@ -108,9 +108,9 @@ def _base_of(column: Column) -> list[int]:
 
 
 def _arrow_type(column: Column) -> pa.DataType:
-    kind, modifier = _base_of(column)
-    if kind != types.NUMERIC:
-        return _ARROW_TYPES.get(kind, pa.string())
+    type_oid, modifier = _base_of(column)
+    if type_oid != types.NUMERIC:
+        return _ARROW_TYPES.get(type_oid, pa.string())
     if modifier < 0:
         return pa.decimal128(_DIGITS, _SCALE)
 
@@ -157,22 +157,22 @@ def _typed(title: str, column: Column, texts: pa.Array) -> pa.Array:
 
     A domain's values are in PostgreSQL's text format, even if its base type has a native JSON form.
     """
-    kind, wanted = _base_of(column)[0], _arrow_type(column)
+    type_oid, arrow_type = _base_of(column)[0], _arrow_type(column)
     try:
-        if kind == types.BOOLEAN:
+        if type_oid == types.BOOLEAN:
             return pc.starts_with(texts, "t")
-        if kind == types.BYTEA:
+        if type_oid == types.BYTEA:
             return pa.array(
                 [text if text is None else bytes.fromhex(text.removeprefix("\\x")) for text in texts.to_pylist()],
-                wanted,
+                arrow_type,
             )
-        if kind == types.INTERVAL:
-            return pa.array([text and _interval(text) for text in texts.to_pylist()], wanted)
-        if kind == types.NUMERIC:
-            return _decimals(texts, wanted)
-        if kind in (types.DATE, *types.TIMESTAMPS) and pc.any(pc.ends_with(texts, " BC")).as_py():
+        if type_oid == types.INTERVAL:
+            return pa.array([text and _interval(text) for text in texts.to_pylist()], arrow_type)
+        if type_oid == types.NUMERIC:
+            return _decimals(texts, arrow_type)
+        if type_oid in (types.DATE, *types.TIMESTAMPS) and pc.any(pc.ends_with(texts, " BC")).as_py():
             return pc.replace_substring_regex(texts, r"^(\S+)(.*) BC$", r"\1 (BC)\2")
-        return texts.cast(wanted)
+        return texts.cast(arrow_type)
     except (ValueError, OverflowError) as error:
         advice = "exclude the column, or change its value or type in the database"
         raise JobError(
@@ -180,16 +180,18 @@ def _typed(title: str, column: Column, texts: pa.Array) -> pa.Array:
         ) from None
 
 
-def _decimals(texts: pa.Array, wanted: Any) -> pa.Array:
+def _decimals(texts: pa.Array, decimal_type: Any) -> pa.Array:
     # Arrow's own check misses some overflows from numbers with too many digits.
-    whole = wanted.precision - wanted.scale
-    fits = pc.match_substring_regex(texts, rf"^-?(0|\d{{0,{whole}}})(\.\d{{0,{wanted.scale}}}0*)?$")
-    if misfits := texts.filter(pc.invert(fits)):
-        raise ValueError(f"{misfits[0].as_py():.60} is not a DECIMAL({wanted.precision},{wanted.scale})")
+    integer_digits = decimal_type.precision - decimal_type.scale
+    fits = pc.match_substring_regex(texts, rf"^-?(0|\d{{0,{integer_digits}}})(\.\d{{0,{decimal_type.scale}}}0*)?$")
+    if out_of_range := texts.filter(pc.invert(fits)):
+        raise ValueError(
+            f"{out_of_range[0].as_py():.60} is not a DECIMAL({decimal_type.precision},{decimal_type.scale})"
+        )
 
     if (pc.max(pc.binary_length(texts)).as_py() or 0) > _DIGITS:
         texts = pc.replace_substring_regex(texts, r"(\.\d+?)0+$", r"\1")
-    return texts.cast(wanted)
+    return texts.cast(decimal_type)
 
 
 def _interval(text: str) -> tuple[int, int, int]:

@@ -173,8 +173,8 @@ def relation(connection: Any, client: Readable, found: Found, wanted: Collection
     topic = client.topic(table.topic)
     columns = table.columns_for_query(wanted)
 
-    kept = latest.at_checkpoint(found.live_records)
+    current_records = latest.at_checkpoint(found.live_records)
     schema = pa.schema([table.schema.field(name) for name in columns])
-    rows = pa.Table.from_batches(table.rows(topic, kept, columns), schema)
+    rows = pa.Table.from_batches(table.rows(topic, current_records, columns), schema)
     typed = connection.from_arrow(rows).project(table.select_list(columns))
     return typed.order(table.order_by()) if table.order else typed

@@ -46,7 +46,7 @@ def resolve(
     """
     tables: dict[Name, Any] = {(name.lower(),): table for name, table in given.items()}
     topics: dict[Name, tuple[Topic | DataDirTopic, bool]] = {}
-    others = []
+    unresolved = []
     for name in read.tables:
         key = lowered(name)
         if isinstance(table := tables.get(key), Topic | DataDirTopic):
@@ -61,10 +61,10 @@ def resolve(
                 )
             topics[key] = client.topic(found[0]), found[1]
         else:
-            others.append(name)
+            unresolved.append(name)
 
-    of_jobs = find(client, others, known)
-    for name in others:
+    of_jobs = find(client, unresolved, known)
+    for name in unresolved:
         if read.is_exact and name not in of_jobs:
             _check_exists(duckdb, connection, client, name, known)
 
@@ -81,8 +81,8 @@ def _topic(name: Name, known: Collection[str]) -> tuple[str, bool] | None:
     """Return the topic that a name refers to, and whether it selects only the latest record for each key."""
     is_latest = len(name) > 1 and name[0].lower() == "latest"
     wanted = ".".join(name[is_latest:])
-    alike = [wanted] if wanted in known else [topic for topic in known if topic.lower() == wanted.lower()]
-    return (alike[0], is_latest) if len(alike) == 1 and len(name) <= 2 else None
+    matches = [wanted] if wanted in known else [topic for topic in known if topic.lower() == wanted.lower()]
+    return (matches[0], is_latest) if len(matches) == 1 and len(name) <= 2 else None
 
 
 def _check_exists(duckdb: Any, connection: Any, client: Readable, name: Name, known: Collection[str]) -> None:

@@ -74,13 +74,13 @@ class Pushdown:
 
     def _only_reference(self, name: syntax.Name) -> Node | None:
         """Return the query's only reference to a table, or `None` if the query may also read the table elsewhere."""
-        found = []
+        references = []
         for node in syntax.nodes(self._trees):
             if node.get("function_name") in ("query", "query_table"):
                 return None
             if node.get("type") == "BASE_TABLE" and tuple(map(str.lower, syntax.table_name(node))) == name:
-                found.append(node)
-        return found[0] if len(found) == 1 else None
+                references.append(node)
+        return references[0] if len(references) == 1 else None
 
     def _comparisons(self, select: Node, table: Node, scan: NativeScan) -> Iterator[bounds.Comparison]:
         """Yield the bounds that a SELECT's WHERE clause places on the table's columns."""
@@ -97,24 +97,24 @@ class Pushdown:
 
             # The query runs later, when the current time is greater. That can only raise a lower bound, so lower bounds
             # are safe.
-            takes_clock = operator in (">", ">=") and columns.keys().isdisjoint(_CLOCKS)
-            if not all(_is_constant(operand) or (takes_clock and _follows_clock(operand)) for operand in operands):
+            allows_clock = operator in (">", ">=") and columns.keys().isdisjoint(_CLOCKS)
+            if not all(_is_constant(operand) or (allows_clock and _follows_clock(operand)) for operand in operands):
                 continue
 
             is_time = content == "timestamp"
             values = [self._integer(operand, is_time) for operand in operands]
-            known = [value for value in values if value is not None]
-            if len(known) < len(values):
+            constants = [value for value in values if value is not None]
+            if len(constants) < len(values):
                 continue
 
-            if len(known) == 1 and not is_time:
-                yield column, operator, known[0]
+            if len(constants) == 1 and not is_time:
+                yield column, operator, constants[0]
                 continue
             # A time may have a fraction of a millisecond.
             if operator in (">", ">=", "=="):
-                yield column, ">=", min(known)
+                yield column, ">=", min(constants)
             if operator in ("<", "<=", "=="):
-                yield column, "<=", max(known) + is_time
+                yield column, "<=", max(constants) + is_time
 
     def _needed_rows(self, select: Node) -> int | None:
         """Return how many table rows a SELECT without a WHERE clause needs, or `None` if it may need all of them."""
@@ -127,9 +127,9 @@ class Pushdown:
             case [] if select is self._trees[-1]:
                 rows = self._limit
             case [{"type": "LIMIT_MODIFIER"} as limit] if limit.get("limit_type", "ROW_COUNT") == "ROW_COUNT":
-                taken = self._count(limit["limit"])
-                skipped = self._count(limit["offset"]) if limit.get("offset") else 0
-                rows = None if taken is None or skipped is None else taken + skipped
+                limit_rows = self._count(limit["limit"])
+                offset_rows = self._count(limit["offset"]) if limit.get("offset") else 0
+                rows = None if limit_rows is None or offset_rows is None else limit_rows + offset_rows
             case _:
                 return None
         return rows if rows is not None and self._is_row_by_row(select["select_list"]) else None
@@ -158,10 +158,10 @@ class Pushdown:
         """Evaluate a constant expression as an integer (whole milliseconds for a time), or return `None`."""
         execute = self._connection.execute
         params = syntax.params_of(expression, self._params)
-        shown = "epoch_us(constant::TIMESTAMPTZ)" if is_time else "constant::VARCHAR"
+        converted = "epoch_us(constant::TIMESTAMPTZ)" if is_time else "constant::VARCHAR"
         try:
             text = syntax.select_sql(self._connection, select_list=[expression])
-            value = execute(f"SELECT {shown} FROM ({text}) constants(constant)", params).fetchall()[0][0]
+            value = execute(f"SELECT {converted} FROM ({text}) constants(constant)", params).fetchall()[0][0]
             return value // 1000 if is_time else int(value)
         except (self._duckdb.Error, TypeError, ValueError):
             # Leave it to the query itself to report an invalid constant.

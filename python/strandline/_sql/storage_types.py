@@ -20,32 +20,32 @@ _REFUSED = ("union", "variant")
 def carried(relation: Any) -> Any:
     """Cast each column of a relation to its carrier."""
     columns = list(zip(relation.columns, relation.types, strict=True))
-    if all(carrier_of(name, kind) == str(kind) for name, kind in columns):
+    if all(carrier_of(name, sql_type) == str(sql_type) for name, sql_type in columns):
         return relation
-    return relation.project(", ".join(carrier_cast(name, kind) for name, kind in columns))
+    return relation.project(", ".join(carrier_cast(name, sql_type) for name, sql_type in columns))
 
 
-def carrier_cast(column: str, kind: Any) -> str:
+def carrier_cast(column: str, sql_type: Any) -> str:
     """Return the select list item that casts a column to its carrier."""
-    return f"CAST({quoted(column)} AS {carrier_of(column, kind)}) AS {quoted(column)}"
+    return f"CAST({quoted(column)} AS {carrier_of(column, sql_type)}) AS {quoted(column)}"
 
 
-def carrier_of(column: str, kind: Any, as_text: tuple[str, ...] = ()) -> str:
+def carrier_of(column: str, sql_type: Any, as_text: tuple[str, ...] = ()) -> str:
     """Return the carrier of a type, as SQL. Intervals, UUIDs, other rare types and those in `as_text` become text."""
-    if kind.id in _SELF_CARRIERS and kind.id not in as_text:
-        return str(kind)
-    if kind.id == "hugeint":
+    if sql_type.id in _SELF_CARRIERS and sql_type.id not in as_text:
+        return str(sql_type)
+    if sql_type.id == "hugeint":
         return "DECIMAL(38,0)"
-    if kind.id in ("list", "array"):
-        return f"{carrier_of(column, kind.children[0][1], as_text)}[]"
-    if kind.id == "map":
-        key, value = (carrier_of(column, child, as_text) for _, child in kind.children)
+    if sql_type.id in ("list", "array"):
+        return f"{carrier_of(column, sql_type.children[0][1], as_text)}[]"
+    if sql_type.id == "map":
+        key, value = (carrier_of(column, child, as_text) for _, child in sql_type.children)
         return f"MAP({key}, {value})"
-    if kind.id in ("struct", "tuple"):
+    if sql_type.id in ("struct", "tuple"):
         fields = []
-        for number, (name, child) in enumerate(kind.children, 1):
+        for number, (name, child) in enumerate(sql_type.children, 1):
             fields.append(f"{quoted(name or f'element{number}')} {carrier_of(column, child, as_text)}")
         return f"STRUCT({', '.join(fields)})"
-    if kind.id in _REFUSED:
-        raise ValueError(f"column {column!r} has the type {kind}, which cannot be stored: cast it to another type")
+    if sql_type.id in _REFUSED:
+        raise ValueError(f"column {column!r} has the type {sql_type}, which cannot be stored: cast it to another type")
     return "VARCHAR"

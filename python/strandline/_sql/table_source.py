@@ -80,13 +80,13 @@ def await_source(runner: BaseRunner[Any], source: str) -> bool:
     while True:
         runner.wait_for(describe_missing(source))
         try:
-            found = is_table(runner.client, source)
+            source_is_table = is_table(runner.client, source)
         except errors.KafkaError as error:
             if not error.retriable and not isinstance(error, errors.UnknownTopicOrPartitionError):
                 raise
         else:
             runner.report(waits_for=None)
-            return found
+            return source_is_table
 
 
 def reject_options(runner: BaseRunner[Any], source: str, options: Sequence[str]) -> None:
@@ -160,11 +160,11 @@ class TableSource:
 
     def await_written(self, pause: Callable[[float], object]) -> None:
         """Wait, in another thread, until the target is current. Offsets alone would miss a change of columns."""
-        began = monotonic()
+        started_at = monotonic()
         while True:
             if (written := self._written) is not None:
                 version, looked_up_at = written
                 with suppress(NotReady):
-                    if looked_up_at > began or self.current().is_same(version):
+                    if looked_up_at > started_at or self.current().is_same(version):
                         return
             pause(_POLL)

@@ -72,8 +72,8 @@ class JobTable(NamedTuple):
         expressions = []
         for column in columns:
             name = quoted(column)
-            kind = self.sql_types.get(column)
-            expressions.append(name if kind is None else f"CAST({name} AS {kind}) AS {name}")
+            sql_type = self.sql_types.get(column)
+            expressions.append(name if sql_type is None else f"CAST({name} AS {sql_type}) AS {name}")
         return ", ".join(expressions)
 
 

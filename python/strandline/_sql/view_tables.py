@@ -61,7 +61,7 @@ def table_of(job: str, state: ViewState, rest: Name) -> JobTable | None:
     if "columns" not in state:
         raise NotReady(f"view {job!r} has no result yet: run it, or wait for its first refresh")
 
-    schema, sql_types = _types(tuple((name, kind) for name, kind in state["columns"]))
+    schema, sql_types = _types(tuple((name, sql_type) for name, sql_type in state["columns"]))
     ends = {int(partition): end for partition, end in state["ends"].items()}
     key = tuple(state["key"]) if "key" in state else None
     starts = {int(partition): start for partition, start in state.get("starts", {}).items()}
@@ -83,18 +83,20 @@ def _types(columns: tuple[tuple[str, str], ...]) -> tuple[pa.Schema, dict[str, s
     with needs("duckdb", "a view").connect() as connection:
         connection.execute("SET TimeZone = 'UTC'")
         # The type strings come from a topic, so have DuckDB parse them before they are interpolated into a query.
-        kinds = {name: connection.sqltype(text) for name, text in columns}
-        nulls = [f"CAST(NULL AS {carrier_of(name, kind)}) AS {quoted(name)}" for name, kind in kinds.items()]
+        sql_types = {name: connection.sqltype(text) for name, text in columns}
+        nulls = [
+            f"CAST(NULL AS {carrier_of(name, sql_type)}) AS {quoted(name)}" for name, sql_type in sql_types.items()
+        ]
         schema = as_table(connection.sql(f"SELECT {', '.join(nulls)} LIMIT 0")).schema
-        return schema, {name: str(kind) for name, kind in kinds.items()}
+        return schema, {name: str(sql_type) for name, sql_type in sql_types.items()}
 
 
 def _rows(
     schema: pa.Schema, value_format: str, topic: Topic | DataDirTopic, records: NativeScan, names: list[str]
 ) -> Iterator[pa.RecordBatch]:
-    chosen = pa.schema([schema.field(name) for name in names])
+    selected_schema = pa.schema([schema.field(name) for name in names])
     columns: Any = {name: f"value.{name}" for name in names}
     read_format = "json" if value_format == "json" else "schema"
-    scan = latest.shaped(topic, records, value_format=read_format, schema=chosen, columns=columns)
+    scan = latest.shaped(topic, records, value_format=read_format, schema=selected_schema, columns=columns)
     for batch in scan.to_batches():
-        yield batch if batch.schema == chosen else batch.cast(chosen)
+        yield batch if batch.schema == selected_schema else batch.cast(selected_schema)
