@@ -47,8 +47,10 @@ _SQL_TYPES = {
     types.JSON: "JSON",
     types.JSONB: "JSON",
 }
-# The maximum decimal precision, and the scale to use if a `numeric` is unconstrained or exceeds that precision.
-_DIGITS, _SCALE = 38, 18
+# The maximum decimal precision.
+_DIGITS = 38
+# The scale to use if a `numeric` is unconstrained or exceeds that precision.
+_SCALE = 18
 _INTERVAL = re.compile(r"P(?:(-?\d+)Y)?(?:(-?\d+)M)?(?:(-?\d+)D)?(?:T(?:(-?\d+)H)?(?:(-?\d+)M)?(?:(-?[\d.]+)S)?)?")
 
 
@@ -157,15 +159,15 @@ def _typed(title: str, column: Column, texts: pa.Array) -> pa.Array:
 
     A domain's values are in PostgreSQL's text format, even if its base type has a native JSON form.
     """
-    type_oid, arrow_type = _base_of(column)[0], _arrow_type(column)
+    type_oid = _base_of(column)[0]
+    arrow_type = _arrow_type(column)
+
     try:
         if type_oid == types.BOOLEAN:
             return pc.starts_with(texts, "t")
         if type_oid == types.BYTEA:
-            return pa.array(
-                [text if text is None else bytes.fromhex(text.removeprefix("\\x")) for text in texts.to_pylist()],
-                arrow_type,
-            )
+            values = [None if text is None else bytes.fromhex(text.removeprefix("\\x")) for text in texts.to_pylist()]
+            return pa.array(values, arrow_type)
         if type_oid == types.INTERVAL:
             return pa.array([text and _interval(text) for text in texts.to_pylist()], arrow_type)
         if type_oid == types.NUMERIC:

@@ -45,11 +45,13 @@ def jobs_of(name: Name, known: Collection[str]) -> Iterable[tuple[str, Name]]:
     meanings = [(name[0], name[1:])] if len(name) > 1 else []
     if len(name) == 2 and name[0].lower() == "views":
         meanings.insert(0, (name[1], ()))
+
     for job, rest in meanings:
         topic = state_topic_of(job)
-        matches = (
-            [topic] if topic in known else [candidate for candidate in known if candidate.lower() == topic.lower()]
-        )
+        if topic in known:
+            matches = [topic]
+        else:
+            matches = [candidate for candidate in known if candidate.lower() == topic.lower()]
         if len(matches) == 1:
             yield matches[0][: len(job)], rest
 
@@ -142,14 +144,16 @@ def locate(client: Readable, name: Name, table: JobTable) -> Found:
         scan = topic._job_scan(columns=["offset"])
         ends = _ends_in(client, scan, name, table)
         if all(scan._ranges.get(partition, (0, 0))[1] >= end for partition, end in ends.items()):
-            records: NativeScan = scan._native.within([(index, 0, ends.get(index, 0)) for index in scan._ranges])
-            # If a failover has rewound the ends, rows before the saved starts are current again.
-            starts = table.starts if ends == table.ends else {}
-            live_records = records.within([(index, starts.get(index, 0), ends.get(index, 0)) for index in scan._ranges])
-            return Found(table, records, live_records)
+            break
         if monotonic() >= deadline:
             raise NotReady(f"table {'.'.join(name)} is incomplete: topic {table.topic} lacks the last commit")
         time.sleep(_POLL / 4)
+
+    records: NativeScan = scan._native.within([(partition, 0, ends.get(partition, 0)) for partition in scan._ranges])
+    # If a failover has rewound the ends, rows before the saved starts are current again.
+    starts = table.starts if ends == table.ends else {}
+    live_ranges = [(partition, starts.get(partition, 0), ends.get(partition, 0)) for partition in scan._ranges]
+    return Found(table, records, records.within(live_ranges))
 
 
 def _ends_in(client: Readable, scan: Any, name: Name, table: JobTable) -> dict[int, int]:

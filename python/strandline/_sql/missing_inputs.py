@@ -20,23 +20,28 @@ if TYPE_CHECKING:
 def first_missing(client: Connected, inputs: Iterable[Name], *, are_tables: bool = False) -> Obstacle | None:
     """Return an obstacle for the first missing input. `are_tables` means that no name can refer to a future topic."""
     for name in inputs:
-        if len(name) < 2 or not topics.is_topic_name(name[0]):
-            continue
-        is_view = name[0].lower() == "views"
-        job = name[1] if is_view else name[0]
-        obstacle = None
-        if topics.exists(client, state_topic_of(job)):
-            obstacle = None if is_view else _missing_from_capture(client, name)
-        elif is_view or are_tables:
-            known = client.topics()
-            if ".".join(name) not in known and not any(job_tables.jobs_of(name, known)):
-                # A service starts a table's readers before its writer.
-                obstacle = Obstacle(
-                    f"table {'.'.join(name)}, whose job {job!r} does not exist: check the name, or run it"
-                )
+        obstacle = _obstacle_for(client, name, is_table=are_tables)
         if obstacle is not None:
             return obstacle
     return None
+
+
+def _obstacle_for(client: Connected, name: Name, *, is_table: bool) -> Obstacle | None:
+    if len(name) < 2 or not topics.is_topic_name(name[0]):
+        return None
+
+    is_view = name[0].lower() == "views"
+    job = name[1] if is_view else name[0]
+    if topics.exists(client, state_topic_of(job)):
+        return None if is_view else _missing_from_capture(client, name)
+    if not is_view and not is_table:
+        return None
+
+    known = client.topics()
+    if ".".join(name) in known or any(job_tables.jobs_of(name, known)):
+        return None
+    # A service starts a table's readers before its writer.
+    return Obstacle(f"table {'.'.join(name)}, whose job {job!r} does not exist: check the name, or run it")
 
 
 def _missing_from_capture(client: Connected, name: Name) -> Obstacle | None:

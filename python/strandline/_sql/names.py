@@ -53,13 +53,14 @@ def resolve(
             topics[key] = table, False
         elif key in tables:
             continue
-        elif found := _topic(name, known):
-            if key in topics and topics[key][0].name != found[0]:
+        elif match := _topic(name, known):
+            topic, is_latest = match
+            if key in topics and topics[key][0].name != topic:
                 raise ValueError(
-                    f"DuckDB ignores case, so topics {topics[key][0].name} and {found[0]} collide: pass one under "
-                    f"another name, as in sql(query, other=client.topic({found[0]!r}))"
+                    f"DuckDB ignores case, so topics {topics[key][0].name} and {topic} collide: pass one under "
+                    f"another name, as in sql(query, other=client.topic({topic!r}))"
                 )
-            topics[key] = client.topic(found[0]), found[1]
+            topics[key] = client.topic(topic), is_latest
         else:
             unresolved.append(name)
 
@@ -79,10 +80,13 @@ def lowered(name: Name) -> Name:
 
 def _topic(name: Name, known: Collection[str]) -> tuple[str, bool] | None:
     """Return the topic that a name refers to, and whether it selects only the latest record for each key."""
+    if len(name) > 2:
+        return None
+
     is_latest = len(name) > 1 and name[0].lower() == "latest"
-    wanted = ".".join(name[is_latest:])
+    wanted = ".".join(name[1:] if is_latest else name)
     matches = [wanted] if wanted in known else [topic for topic in known if topic.lower() == wanted.lower()]
-    return (matches[0], is_latest) if len(matches) == 1 and len(name) <= 2 else None
+    return (matches[0], is_latest) if len(matches) == 1 else None
 
 
 def _check_exists(duckdb: Any, connection: Any, client: Readable, name: Name, known: Collection[str]) -> None:
@@ -97,23 +101,33 @@ def _check_exists(duckdb: Any, connection: Any, client: Readable, name: Name, kn
             _check_permission(client, name, known)
             message = f"table {'.'.join(name)} does not exist: view not found (check the name, or run the view first)"
             raise UnknownTopicOrPartitionError(message) from None
+
         wanted = ".".join(name[1:] if len(name) > 1 and name[0].lower() == "latest" else name)
         user_topics = [topic for topic in known if not topic.startswith("__")]
-        by_case = {topic.lower(): topic for topic in user_topics}
-        close = [by_case[candidate] for candidate in difflib.get_close_matches(wanted.lower(), by_case)]
-        similar = [*dict.fromkeys(close + [topic for topic in user_topics if wanted.lower() in topic.lower()])]
-        listed = [
-            candidate if candidate.isidentifier() else f'"{candidate}"' for candidate in (similar or user_topics)[:10]
-        ]
-        if similar:
-            advice = f"did you mean {' or '.join(listed)}?"
-        elif user_topics:
-            more = f" and {len(user_topics) - 10:,} more" if len(user_topics) > 10 else ""
-            advice = f"the topics are {', '.join(listed)}{more}"
-        else:
-            advice = "the cluster has no topics"
+        similar = _similar_topics(wanted, user_topics)
+        advice = _topic_advice(similar, user_topics)
         _check_permission(client, name, known, f" ({advice})" if similar else "")
         raise UnknownTopicOrPartitionError(f'topic "{wanted}" not found ({advice})') from None
+
+
+def _similar_topics(wanted: str, topics: list[str]) -> list[str]:
+    """Return the topics whose names are close to `wanted`, followed by those that contain it."""
+    by_lowercase = {topic.lower(): topic for topic in topics}
+    close = [by_lowercase[candidate] for candidate in difflib.get_close_matches(wanted.lower(), by_lowercase)]
+    containing = [topic for topic in topics if wanted.lower() in topic.lower()]
+    return list(dict.fromkeys(close + containing))
+
+
+def _topic_advice(similar: list[str], topics: list[str]) -> str:
+    """Suggest the `similar` topics, or else list the cluster's topics."""
+    if not topics:
+        return "the cluster has no topics"
+
+    listed = [topic if topic.isidentifier() else f'"{topic}"' for topic in (similar or topics)[:10]]
+    if similar:
+        return f"did you mean {' or '.join(listed)}?"
+    more = f" and {len(topics) - 10:,} more" if len(topics) > 10 else ""
+    return f"the topics are {', '.join(listed)}{more}"
 
 
 def _check_permission(client: Readable, name: Name, known: Collection[str], advice: str = "") -> None:

@@ -66,6 +66,7 @@ class Converter:
                     expressions[name] = f"unhex({quoted(name)})"
                 elif stored != pa.string():
                     expressions[name] = f"CAST({quoted(name)} AS {table.sql_types[name]})"
-            return self.convert(texts, expressions).cast(pa.schema(map(table.schema.field, texts.column_names)))
+            schema = pa.schema(map(table.schema.field, texts.column_names))
+            return self.convert(texts, expressions).cast(schema)
         except (JobError, ValueError, pa.ArrowException):
             return None

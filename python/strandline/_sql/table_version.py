@@ -119,9 +119,8 @@ class TableVersion:
         """Everything that requires a new snapshot when it changes."""
         columns = []
         for target, source in self.columns.items():
-            columns.append(
-                (target, source, self.table.sql_types.get(source) or str(self.table.schema.field(source).type))
-            )
+            column_type = self.table.sql_types.get(source) or str(self.table.schema.field(source).type)
+            columns.append((target, source, column_type))
         lineage = self.cursor.lineage
         return columns, self.key, lineage.ids[0], len(lineage.failovers)
 
@@ -151,7 +150,10 @@ class TableVersion:
             if not first <= position <= self.ends[partition]:
                 return None
             ranges.append((partition, position, self.ends[partition]))
-        return self._log._native.within(ranges) if self._bookmark_at(bookmark.offsets) == bookmark else None
+
+        if self._bookmark_at(bookmark.offsets) != bookmark:
+            return None
+        return self._log._native.within(ranges)
 
     def lag(self, bookmark: Bookmark | None) -> int:
         """Return the number of records that a replica must read to reach this version."""

@@ -62,9 +62,9 @@ class JobTable(NamedTuple):
         """Return the terms of the table's ORDER BY clause, or an empty string."""
         terms = []
         for column, descending, nulls_first in self.order:
-            terms.append(
-                f"{quoted(column)} {'DESC' if descending else 'ASC'} NULLS {'FIRST' if nulls_first else 'LAST'}"
-            )
+            direction = "DESC" if descending else "ASC"
+            null_order = "FIRST" if nulls_first else "LAST"
+            terms.append(f"{quoted(column)} {direction} NULLS {null_order}")
         return ", ".join(terms)
 
     def select_list(self, columns: Iterable[str]) -> str:

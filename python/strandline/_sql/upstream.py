@@ -43,11 +43,13 @@ def upstream_of(client: Connected, topic: str, pause: Callable[[float], object])
     """
     capture = topic.partition(".")[0]
     states = client.topic(state_topic_of(capture))
+    if capture == topic:
+        return None
+
     try:
         # Commit markers reach the topics one at a time, so the state topic's marker may arrive last.
-        if capture == topic or not topics.await_markers(
-            states, topics.ends(states), pause, monotonic() + MARKER_TIMEOUT
-        ):
+        has_markers = topics.await_markers(states, topics.ends(states), pause, monotonic() + MARKER_TIMEOUT)
+        if not has_markers:
             return None
         state = last_record(states)
     except (errors.UnknownTopicOrPartitionError, errors.TopicAuthorizationFailedError, TypeError, ValueError):
