@@ -36,16 +36,20 @@ def _field_metadata(kind: Kind) -> dict[str, str] | None:
     notes = {}
     if kind.choices and kind.word in ("string", "int64"):
         notes["strandline.choices"] = json.dumps([str(choice) for choice in kind.choices])
+
     if (field := kind.of_model) is None:
         return notes or None
+
     for path in field.sources:
         if len(path) > 1:
             problem = f"field {field.name} has the alias path {'.'.join(map(str, path))}, which scans do not support"
             warnings.warn(f"{problem}: declare the enclosing object and select the path with columns=", stacklevel=1)
+
     sources = [path[0] for path in field.sources if len(path) == 1]
     names = [*dict.fromkeys([*sources, field.alias or field.name, field.name])]
     if names != [field.name]:
         notes["strandline.names"] = json.dumps(names)
+
     if (default := field.default_json()) is not None:
         notes["strandline.default"] = default
     if field.is_required and not (kind.is_nullable or field.is_excluded):

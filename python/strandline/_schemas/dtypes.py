@@ -28,6 +28,7 @@ def to_arrow(dtypes: Any) -> pyarrow.Schema:
     empty = pd.DataFrame({str(name): pd.Series(dtype=dtype) for name, dtype in dtypes.items()})
     schema = pa.Table.from_pandas(empty, preserve_index=False).schema
     described = schema.pandas_metadata
+
     fields = []
     for field, column, dtype in zip(schema, described["columns"], empty.dtypes, strict=True):
         kind = field.type

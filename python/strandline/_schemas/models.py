@@ -44,6 +44,7 @@ def fields_of(model: Any) -> list[ModelField]:
     """Return a model's declared fields, followed by its computed fields."""
     if not hasattr(model, "model_fields"):
         return _dataclass_fields(model)
+
     fields = []
     for name, info in model.model_fields.items():
         default = info.default
@@ -61,6 +62,7 @@ def fields_of(model: Any) -> list[ModelField]:
             is_excluded=info.exclude is True,
         )
         fields.append(field)
+
     for name, info in model.model_computed_fields.items():
         alias = written_alias(model, name, info.alias)
         fields.append(ModelField(name, _return_type(info), alias=alias, is_computed=True))
@@ -77,6 +79,7 @@ def _dataclass_fields(model: Any) -> list[ModelField]:
         hints = get_type_hints(model, include_extras=True)
     except NameError as error:
         raise TypeError(f"cannot resolve a type annotation of {model.__name__}: {error}") from error
+
     fields = []
     for field in dataclasses.fields(model):
         default = field.default if field.default_factory is MISSING else _constant_default(field.default_factory)
