@@ -33,12 +33,12 @@ def to_arrow(kind: Kind, *, has_notes: bool) -> pyarrow.DataType:
 
 
 def _field_metadata(kind: Kind) -> dict[str, str] | None:
-    notes = {}
+    metadata = {}
     if kind.choices and kind.word in ("string", "int64"):
-        notes["strandline.choices"] = json.dumps([str(choice) for choice in kind.choices])
+        metadata["strandline.choices"] = json.dumps([str(choice) for choice in kind.choices])
 
     if (field := kind.of_model) is None:
-        return notes or None
+        return metadata or None
 
     for path in field.sources:
         if len(path) > 1:
@@ -48,10 +48,10 @@ def _field_metadata(kind: Kind) -> dict[str, str] | None:
     sources = [path[0] for path in field.sources if len(path) == 1]
     names = [*dict.fromkeys([*sources, field.alias or field.name, field.name])]
     if names != [field.name]:
-        notes["strandline.names"] = json.dumps(names)
+        metadata["strandline.names"] = json.dumps(names)
 
     if (default := field.default_json()) is not None:
-        notes["strandline.default"] = default
+        metadata["strandline.default"] = default
     if field.is_required and not (kind.is_nullable or field.is_excluded):
-        notes["strandline.required"] = ""
-    return notes or None
+        metadata["strandline.required"] = ""
+    return metadata or None

@@ -27,17 +27,17 @@ def to_arrow(dtypes: Any) -> pyarrow.Schema:
 
     empty = pd.DataFrame({str(name): pd.Series(dtype=dtype) for name, dtype in dtypes.items()})
     schema = pa.Table.from_pandas(empty, preserve_index=False).schema
-    described = schema.pandas_metadata
+    metadata = schema.pandas_metadata
 
     fields = []
-    for field, column, dtype in zip(schema, described["columns"], empty.dtypes, strict=True):
-        kind = field.type
+    for field, column, dtype in zip(schema, metadata["columns"], empty.dtypes, strict=True):
+        data_type = field.type
         if isinstance(dtype, pd.CategoricalDtype):
             # The topic may contain more categories than this DataFrame.
-            kind = pa.dictionary(pa.int64(), kind.value_type)
+            data_type = pa.dictionary(pa.int64(), data_type.value_type)
             categories = dtype.categories.tolist()
             if all(isinstance(category, str | int | float) for category in categories):
                 column["metadata"]["categories"] = categories
         # The object dtype has no element type, so default to string.
-        fields.append(field.with_type(pa.string() if pa.types.is_null(kind) else kind))
-    return pa.schema(fields, metadata={"pandas": json.dumps(described)})
+        fields.append(field.with_type(pa.string() if pa.types.is_null(data_type) else data_type))
+    return pa.schema(fields, metadata={"pandas": json.dumps(metadata)})
