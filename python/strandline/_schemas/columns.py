@@ -16,20 +16,20 @@ def to_arrow(kind: Kind, *, has_notes: bool) -> pyarrow.DataType:
     """Return the Arrow type for reading a `Kind`. Every field is nullable, because a record may omit it."""
     import pyarrow as pa
 
-    def part(field_kind: Kind, name: str) -> pyarrow.Field:
-        return pa.field(
-            name, to_arrow(field_kind, has_notes=has_notes), metadata=_field_metadata(field_kind) if has_notes else None
-        )
+    def to_field(field_kind: Kind, name: str) -> pyarrow.Field:
+        data_type = to_arrow(field_kind, has_notes=has_notes)
+        return pa.field(name, data_type, metadata=_field_metadata(field_kind) if has_notes else None)
 
     if kind.word in ("uuid", "union"):
         return pa.string()
     if kind.word == "struct":
-        return pa.struct(
-            [part(child, child.name) for child in kind.parts if not (child.of_model and child.of_model.is_computed)]
-        )
+        stored = [child for child in kind.parts if not (child.of_model and child.of_model.is_computed)]
+        return pa.struct([to_field(child, child.name) for child in stored])
     if kind.word == "list_":
-        return pa.list_(part(kind.parts[0], "item"))
-    return getattr(pa, kind.word)(*kind.arguments, *(to_arrow(child, has_notes=has_notes) for child in kind.parts))
+        return pa.list_(to_field(kind.parts[0], "item"))
+
+    children = [to_arrow(child, has_notes=has_notes) for child in kind.parts]
+    return getattr(pa, kind.word)(*kind.arguments, *children)
 
 
 def _field_metadata(kind: Kind) -> dict[str, str] | None:
