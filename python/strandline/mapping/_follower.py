@@ -72,6 +72,7 @@ class Follower:
         )
         # When the latest check that the reader has reached began.
         self.fresh_at = monotonic()
+
         self._client = client
         self._formats = formats
         self._topic_id: str | None = None
@@ -82,6 +83,7 @@ class Follower:
         self._finished: Future[None] = Future()
         # A running future cannot be cancelled by one of its waiters.
         self._finished.set_running_or_notify_cancel()
+
         # Protects `failure` from concurrent writers, and the attributes below.
         self._lock = threading.RLock()
         self._is_stopped = False
@@ -239,6 +241,7 @@ class Follower:
         deletion_count = reader.records.deletion_count
         admin = self._client.async_admin()
         count = None
+
         try:
             count = await self._count_partitions()
             if added := [TopicPartition(self.topic, index) for index in range(len(reader.partitions), count)]:
@@ -250,6 +253,7 @@ class Follower:
                 raise
             self._last_error = error
             return None
+
         self._last_error = None
         return _Check(number, began_at, ends, deletion_count)
 

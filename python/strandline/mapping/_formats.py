@@ -92,6 +92,7 @@ class Formats:
         if key_format in _STRUCTURED:
             is_encoded = key_format == "json" and isinstance(key, bytes)
             return _hashable(json.loads(key) if is_encoded else key)  # type: ignore[arg-type]
+
         if isinstance(key, bytes) or key is None:
             return key
         if key_format in _NUMBERS:
