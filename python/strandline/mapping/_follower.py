@@ -246,7 +246,9 @@ class Follower:
             count = await self._count_partitions()
             if added := [TopicPartition(self.topic, index) for index in range(len(reader.partitions), count)]:
                 reader.add_partitions(await admin.earliest_offsets(added))
-            ends = await (reader.consumer if number == _LOAD else admin).latest_offsets(reader.partitions)
+            # The consumer's end offsets stop at the first open transaction, and the admin client's do not.
+            offset_source = reader.consumer if number == _LOAD else admin
+            ends = await offset_source.latest_offsets(reader.partitions)
         except errors.KafkaError as error:
             is_deleted = count is None and isinstance(error, errors.UnknownTopicOrPartitionError)
             if is_deleted or not error.retriable or not self._is_loaded:
