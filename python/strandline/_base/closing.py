@@ -5,10 +5,10 @@
 
 from __future__ import annotations
 
-import operator
 import sys
 import threading
 import weakref
+from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from strandline._base.system import can_inspect_other_threads
@@ -119,33 +119,51 @@ def _is_signal_handler(frame: FrameType) -> bool:
 class Polled(list[Any]):
     """The messages returned by a poll.
 
-    Tracks iteration, because a loop that exits early leaves messages unprocessed.
+    Tracks iteration, because a loop that exits early leaves messages unprocessed. Only an exhausted iterator has
+    finished: one that has returned the last message may still be waiting for the loop's body.
     """
 
     __slots__ = ("_loops",)
-    # The most recent iterator, and the client's `LoopWatch`.
-    _loops: tuple[list[Iterator[Any]], Any]
+    # The unfinished iterations, and the client's `LoopWatch`.
+    _loops: tuple[list[weakref.ref[_LoopEnd]], Any]
 
     def __iter__(self) -> Iterator[Any]:
-        """Start a tracked iteration.
+        """Start a tracked iteration."""
+        return self._track(super().__iter__())
 
-        Only the latest counts, because an earlier loop may have just logged the messages.
-        """
-        loop = super().__iter__()
-        if hasattr(self, "_loops"):
-            loops, watch = self._loops
-            loops[:] = [loop]
-            loop = watch.watch(loop)
-        return loop
+    def __reversed__(self) -> Iterator[Any]:
+        """Start a tracked iteration from the last message."""
+        return self._track(super().__reversed__())
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle and copy as a plain list."""
         return list, (self[:],)
 
+    def _track(self, messages: Iterator[Any]) -> Iterator[Any]:
+        if not hasattr(self, "_loops"):
+            return messages
+        loops, watch = self._loops
+        loop: Iterator[Any] = watch.watch(chain(messages, _LoopEnd(loops)))
+        return loop
 
-def has_stopped_early(loops: list[Iterator[Any]]) -> bool:
-    """Return whether the latest iteration over a poll result stopped before the last message."""
-    return any(map(operator.length_hint, loops))
+
+class _LoopEnd:
+    """An empty iterable that follows the messages of one iteration, and so detects when that is exhausted."""
+
+    def __init__(self, loops: list[weakref.ref[_LoopEnd]]) -> None:
+        """Register an iteration. It supersedes the abandoned ones, which may only have searched the messages."""
+        self._loops = loops
+        loops[:] = [*(loop for loop in loops if loop() is not None), weakref.ref(self)]
+
+    def __iter__(self) -> Iterator[Any]:
+        """Mark the iteration as finished, along with any that it contained. An enclosing loop stays unfinished."""
+        self._loops[:] = [loop for loop in self._loops if loop() not in (self, None)]
+        return iter(())
+
+
+def has_stopped_early(loops: list[weakref.ref[_LoopEnd]]) -> bool:
+    """Return whether an iteration over a poll result is unfinished."""
+    return bool(loops)
 
 
 class TaskEnd:

@@ -12,7 +12,7 @@ import multiprocessing
 import signal
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import strandline as sl
@@ -77,6 +77,12 @@ def process_message(offset: int, close: Callable[[], object]) -> bool:
 ORDERLY = ("close", "block", "client block", "exit", "atexit", "unsubscribe")
 
 
+def poll_until_last(consumer: sl.Consumer) -> Iterator[sl.Message]:
+    """Yield each poll's messages. The last loop ends by exhaustion, because a `break` would redeliver them."""
+    while LAST not in collected or END.startswith("idle"):
+        yield from consumer.poll(2)
+
+
 def read() -> None:
     client = sl.connect(ADDRESS)
     reader: Any
@@ -86,7 +92,7 @@ def read() -> None:
     else:
         reader = client.consumer(**READER)
         reader.subscribe([TOPIC], on_revoke=store)
-        messages = reader if CLIENT == "consumer" else (polled for _ in iter(int, 1) for polled in reader.poll(2))
+        messages = reader if CLIENT == "consumer" else poll_until_last(reader)
         offsets = (message.offset for message in messages)
     kept.append(reader)
     if END.startswith("atexit"):
@@ -97,7 +103,8 @@ def read() -> None:
     try:
         with contextlib.suppress(sl.errors.ClosedError), block or contextlib.nullcontext():
             for offset in offsets:
-                if not process_message(offset, client.close if "client" in END else reader.close):
+                should_continue = process_message(offset, client.close if "client" in END else reader.close)
+                if not should_continue and CLIENT != "poll":
                     break
     finally:
         if END in ("close", "finally"):

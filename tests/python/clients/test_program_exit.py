@@ -157,15 +157,15 @@ def test_exception_preserves_explicit_commits_and_seeks(
     assert committed(cluster, ten) == expected
 
 
-@pytest.mark.parametrize(("last", "expected"), [(1, 0), (3, 4)])
+@pytest.mark.parametrize(("last", "expected"), [(1, 0), (3, 0), (4, 4)])
 def test_polled_batch_is_committed_only_if_fully_iterated(
     cluster: sl.Cluster, ten: sl.Topic, last: int, expected: int
 ) -> None:
     with cluster.consumer(ten.name, group_id=ten.name, **EARLY) as consumer:
         messages = consumer.poll(4, timeout=None)
-        assert pickle.loads(pickle.dumps(messages))[last].offset == last
+        assert pickle.loads(pickle.dumps(messages)) == messages
         assert sum(message.offset for message in messages) == 6
-        assert next(message for message in messages if message.offset == last)
+        assert any(message.offset == last for message in messages) == (last < 4)
     assert committed(cluster, ten) == expected
 
 
