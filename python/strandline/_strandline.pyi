@@ -3793,6 +3793,8 @@ class Message:
     @property
     def leader_epoch(self) -> int | None:
         """The epoch of the leader that wrote the record, or `None` if the broker did not report it."""
+    @property
+    def _size(self) -> int: ...
     def _repr_html_(self) -> str: ...
     def __eq__(self, other: object, /) -> bool: ...
     def __ne__(self, other: object, /) -> bool: ...
@@ -4360,7 +4362,73 @@ class Consumer(_Consumers):
         [0, 2, 4]
         """
     def _poll(self, inbox: list[Message] | None, seconds: float) -> bool: ...
+    def process_batches(
+        self,
+        handler: Callable[[list[Message]], object],
+        *,
+        max_records: int = 100,
+        max_wait: Duration = 0.1,
+        workers: int = 1,
+        order: Literal["key", "partition", "none"] = "key",
+        retries: int = 5,
+        backoff: Duration = 1.0,
+        dead_letter: TopicName | None = None,
+        progress: Progress = False,
+    ) -> ProcessResult:
+        """Process batches of messages in a thread pool, with retries and at-least-once delivery.
+
+        This works like `process`, but `handler` receives a list of messages, which can come from several
+        partitions. All of them are complete when `handler` returns.
+
+        If the handler raises an exception, the whole batch is retried. After the last retry, the batch is
+        split repeatedly to find the messages that fail alone. Only those are sent to `dead_letter`.
+
+        Parameters
+        ----------
+        handler : callable
+            Function to call with each non-empty list of `Message` objects. Passing an `async` function
+            raises `TypeError`; use `AsyncConsumer.process_batches` instead.
+        max_records : int, default 100
+            Maximum number of messages in a batch. A batch also ends once it contains 32 MiB.
+        max_wait : float, str or timedelta, default 0.1
+            How long an idle worker waits for a partial batch to fill, in seconds.
+        workers : int, default 1
+            Number of worker threads.
+        order : {"key", "partition", "none"}, default "key"
+            Ordering guarantee, as for `process`. Messages with the same key, or from the same partition, can
+            share a batch, where they appear in order.
+        retries : int, default 5
+            Maximum number of retries for a failed batch, and for each message that then fails alone.
+        backoff : float, str or timedelta, default 1.0
+            Delay before the first retry, in seconds. The delay doubles with each retry, up to one minute.
+        dead_letter : str or Topic, optional
+            Dead-letter topic for messages that exhaust their retries. The `__dlq.errors.*` headers record
+            each message's origin and error.
+        progress : bool or callable, default False
+            Pass `True` to show a tqdm progress bar, or a function to be called as `progress(done, failed)`
+            after each batch.
+
+        Returns
+        -------
+        ProcessResult
+            The number of messages that succeeded (`done`) and that exhausted their retries (`failed`).
+
+        Examples
+        --------
+        >>> import strandline as sl
+        >>> with sl.Cluster() as cluster:
+        ...     with cluster.producer() as producer:
+        ...         for number in range(5):
+        ...             _ = producer.send("numbers", str(number))
+        ...     options = {"group_id": "sum", "start": "earliest", "stop_at_end": True}
+        ...     with cluster.consumer("numbers", **options) as consumer:
+        ...         consumer.process_batches(lambda batch: print(len(batch)), max_records=3, max_wait="5s")
+        3
+        2
+        ProcessResult(done=5, failed=0)
+        """
     def _begin_processing(self, processor: object) -> str | None: ...
+    def _max_poll_interval(self) -> float: ...
     def _rewind(self, positions: dict[tuple[str, int], int]) -> None: ...
     def _end_processing(self, processor: object, positions: dict[tuple[str, int], int]) -> None: ...
     def _producer(self) -> Producer: ...
@@ -4515,7 +4583,62 @@ class AsyncConsumer(_Consumers):
             The number of messages that succeeded (`done`) and that exhausted their retries (`failed`).
         """
     def _poll(self, inbox: list[Message] | None, seconds: float) -> Coroutine[Any, Any, bool]: ...
+    def process_batches(
+        self,
+        handler: Callable[[list[Message]], Awaitable[object]],
+        *,
+        max_records: int = 100,
+        max_wait: Duration = 0.1,
+        workers: int = 1,
+        order: Literal["key", "partition", "none"] = "key",
+        retries: int = 5,
+        backoff: Duration = 1.0,
+        dead_letter: TopicName | None = None,
+        progress: Progress = False,
+    ) -> Coroutine[Any, Any, ProcessResult]:
+        """Process batches of messages concurrently, with retries and at-least-once delivery.
+
+        This is the asyncio version of `Consumer.process_batches`, with the same retry and commit behavior.
+        Cancelling the calling task also cancels the running handlers, and their messages are not committed.
+
+        Parameters
+        ----------
+        handler : callable
+            Coroutine function to await with each non-empty list of `Message` objects. A regular function
+            also works, but blocks the event loop.
+        max_records : int, default 100
+            Maximum number of messages in a batch. A batch also ends once it contains 32 MiB.
+        max_wait : float, str or timedelta, default 0.1
+            How long an idle worker waits for a partial batch to fill, in seconds.
+        workers : int, default 1
+            Maximum number of batches to process concurrently.
+        order : {"key", "partition", "none"}, default "key"
+            Ordering guarantee, as for `process`. Messages with the same key, or from the same partition, can
+            share a batch, where they appear in order.
+        retries : int, default 5
+            Maximum number of retries for a failed batch, and for each message that then fails alone.
+        backoff : float, str or timedelta, default 1.0
+            Delay before the first retry, in seconds. The delay doubles with each retry, up to one minute.
+        dead_letter : str or Topic, optional
+            Dead-letter topic for messages that exhaust their retries. The `__dlq.errors.*` headers record
+            each message's origin and error.
+        progress : bool or callable, default False
+            Pass `True` to show a tqdm progress bar, or a function to be called as `progress(done, failed)`
+            after each batch.
+
+        Returns
+        -------
+        ProcessResult
+            The number of messages that succeeded (`done`) and that exhausted their retries (`failed`).
+        """
+    @property
+    def getmany(self) -> NoReturn:
+        """Not available: use `process_batches` or `poll` instead of aiokafka's `getmany`."""
+    @property
+    def consume(self) -> NoReturn:
+        """Not available: use `process_batches` or `poll` instead of confluent-kafka's `consume`."""
     def _begin_processing(self, processor: object) -> str | None: ...
+    def _max_poll_interval(self) -> float: ...
     def _rewind(self, positions: dict[tuple[str, int], int]) -> None: ...
     def _end_processing(self, processor: object, positions: dict[tuple[str, int], int]) -> None: ...
     def _producer(self) -> AsyncProducer: ...
@@ -7385,6 +7508,8 @@ class NativeQueue:
         """Like `next`, for asyncio."""
     def begin_run(self, has_dead_letters: bool) -> None:
         """Note that `run` begins. The queue is closed when it ends."""
+    def set_batch_size(self, records: int) -> None:
+        """Fetch at least this many messages at a time."""
     def take_last(self) -> QueueMessage | None:
         """Return a message that has arrived with its last delivery, also after `stop`."""
     def flush(self) -> None:

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class _Tracing:
-    #: Opens the span in which a handler processes a message. Set by `strandline.opentelemetry`.
+    #: Opens the span in which a handler processes a message or a batch. Set by `strandline.opentelemetry`.
     span: Callable[[Any], AbstractContextManager[None]] | None = None
 
 
@@ -36,14 +36,17 @@ class WrongHandler(BaseException):
         self.error = TypeError(error_message)
 
 
-_NEEDS_LOOP = "threads cannot await it, so use async_queue(...).run or async_consumer(...).process, or a plain def"
+_NEEDS_LOOP = (
+    "threads cannot await it, so call this method on async_queue(...) or async_consumer(...), or use a plain def"
+)
 _YIELDS = "its body would never run, so it must return instead of yield"
 
 
-def check(handler: Any, *, is_async: bool) -> None:
-    """Raise `TypeError` if inspection shows that the handler cannot process a message."""
+def check(handler: Any, *, is_async: bool, is_batched: bool) -> None:
+    """Raise `TypeError` if inspection shows that the handler cannot process a message, or a batch."""
+    argument = "list of messages" if is_batched else "message"
     if not callable(handler):
-        error_message = f"handler is {handler!r}: it must be a function that takes a message"
+        error_message = f"handler is {handler!r}: it must be a function that takes a {argument}"
         raise TypeError(error_message)
     function = handler
     while isinstance(function, partial):
@@ -63,12 +66,12 @@ def check(handler: Any, *, is_async: bool) -> None:
     try:
         signature.bind(None)
     except TypeError as error:
-        error_message = f"handler {handler!r} cannot be called with one message: {error}"
+        error_message = f"handler {handler!r} cannot be called with one {argument}: {error}"
         raise TypeError(error_message) from None
 
 
 def traced(handler: Callable[[Any], object], *, is_async: bool) -> Callable[[Any], object]:
-    """Return a handler that runs in each message's span, or `handler` itself if tracing is off."""
+    """Return a handler that runs in the span of its message or batch, or `handler` itself if tracing is off."""
     span = TRACING.span
     if span is None:
         return handler

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, TypeAlias
 from strandline.types import CommittedOffset, TopicPartition
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Container, Iterable
 
     from strandline._strandline import Message
 
@@ -52,11 +52,11 @@ class _Progress:
         # Ranges completed before this member was assigned the partition, in reverse order.
         self.inherited = inherited[::-1]
 
-    def commit(self, also_done: int | None = None) -> CommittedOffset:
+    def commit(self, also_done: Container[int] = ()) -> CommittedOffset:
         # Other threads admit and finish messages concurrently. Reading in this order ensures that no message appears
         # done early.
         inherited, end, epoch = self.inherited[::-1], self.next, self.epoch
-        holes = sorted(offset for offset in self.open.copy() if offset < end and offset != also_done)
+        holes = sorted(offset for offset in self.open.copy() if offset < end and offset not in also_done)
         done = [(hole + 1, after - 1) for hole, after in pairwise([*holes, end]) if after > hole + 1]
         done += [(max(first, end), last) for first, last in inherited if last >= end]
         offset = holes[0] if holes else end
@@ -126,11 +126,17 @@ class Ledger:
         """Return the offsets to commit."""
         return {TopicPartition(*name): progress.commit() for name, progress in self._partitions.copy().items()}
 
-    def offsets_with(self, message: Message) -> dict[TopicPartition, CommittedOffset]:
-        """Return the offset to commit for a message's partition, treating that message as done."""
-        name = TopicPartition(message.topic, message.partition)
-        progress = self._partitions.get(name)
-        return {} if progress is None else {name: progress.commit(message.offset)}
+    def offsets_with(self, messages: Iterable[Message]) -> dict[TopicPartition, CommittedOffset]:
+        """Return the offsets to commit for the partitions of these messages, treating the messages as done."""
+        done: dict[TopicPartition, set[int]] = {}
+        for message in messages:
+            done.setdefault(TopicPartition(message.topic, message.partition), set()).add(message.offset)
+
+        offsets = {}
+        for name, done_offsets in done.items():
+            if progress := self._partitions.get(name):
+                offsets[name] = progress.commit(done_offsets)
+        return offsets
 
     def is_open(self, message: Message) -> bool:
         """Return whether a message is admitted and not done."""
@@ -153,6 +159,11 @@ class Ledger:
         self.sought -= names
         for name in names:
             self._partitions.pop(name, None)
+
+
+def covers(committed: CommittedOffset, offset: int) -> bool:
+    """Return whether a commit marks the message at this offset as done."""
+    return committed.offset > offset or any(first <= offset <= last for first, last in listed(committed))
 
 
 def listing(offset: int, done: list[Range]) -> str:

@@ -1,7 +1,8 @@
 """Worker pools that process messages concurrently, using threads or asyncio tasks.
 
-A loop adds messages while the pool has capacity. A worker calls the handler and reports the result to an `Outcomes`.
-The first error that is not specific to a message stops the pool before any other attempt starts.
+A loop adds messages while the pool has capacity. A worker calls the handler with one message or a batch, and
+reports the result to an `Outcomes`. The first error that is not specific to a message stops the pool before any other
+attempt starts.
 """
 
 from __future__ import annotations
@@ -10,30 +11,32 @@ import asyncio
 import logging
 import threading
 from collections import deque
+from contextlib import nullcontext
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeVar
 
 from strandline._base.clock import monotonic
 from strandline._workers.control import CURRENT, TICK, complete
 from strandline._workers.handlers import WrongHandler, await_for, check, traced, wait_for
-from strandline._workers.reporting import FailureLog, location
-from strandline._workers.schedule import M, Schedule
+from strandline._workers.reporting import FailureLog, batch_location
+from strandline._workers.schedule import MAX_BYTES, M, Schedule
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Hashable
+    from collections.abc import Callable, Hashable, Sequence
+    from contextlib import AbstractContextManager
 
     from strandline._strandline import Message
     from strandline._workers.control import Control
     from strandline._workers.schedule import Task
 
 LOG = logging.getLogger("strandline")
-# Maximum number of failed messages awaiting a retry, per worker.
+# Maximum number of failed messages or batches awaiting a retry, per worker.
 PATIENCE = 10
 # How long a task whose handler never suspends may block the event loop before yielding, in seconds.
 TIME_SLICE = 0.02
 
-# The message that the current handler is processing.
-CURRENT_MESSAGE: ContextVar[Message | None] = ContextVar("strandline_message", default=None)
+# The messages that the current handler is processing.
+CURRENT_MESSAGES: ContextVar[Sequence[Message]] = ContextVar("strandline_messages", default=())
 
 
 class Rules(NamedTuple):
@@ -43,15 +46,26 @@ class Rules(NamedTuple):
     workers: int
     retries: int
     backoff: float
+    # `None` if the handler takes one message instead of a list.
+    max_records: int | None = None
+    max_wait: float = 0.0
+
+    @property
+    def batch_size(self) -> int:
+        """The maximum number of messages in one handler call."""
+        return self.max_records or 1
 
     def check(self, *, is_async: bool) -> None:
         """Raise a `ValueError` if a number is out of range, and a `TypeError` for a handler of the wrong kind."""
-        for name, minimum in (("workers", 1), ("retries", 0), ("backoff", 0)):
+        minimums = {"workers": 1, "retries": 0, "backoff": 0}
+        if self.max_records is not None:
+            minimums.update(max_records=1, max_wait=0)
+        for name, minimum in minimums.items():
             given = getattr(self, name)
             if not given >= minimum:
                 error_message = f"{name} is {given}: it must be at least {minimum}"
                 raise ValueError(error_message)
-        check(self.handler, is_async=is_async)
+        check(self.handler, is_async=is_async, is_batched=self.max_records is not None)
 
 
 T = TypeVar("T", contravariant=True)
@@ -66,8 +80,8 @@ class Outcomes(Protocol[T]):
     def counts_as(self, message: T, *, is_done: bool) -> bool | None:
         """Classify a message after its final attempt: `True` for done, `False` for failed, `None` for neither."""
 
-    async def is_committed(self, message: T) -> bool:
-        """Return whether the handler's own transaction has committed the message, which makes it done."""
+    async def is_committed(self, messages: Sequence[T]) -> bool:
+        """Return whether the handler's own transaction has committed its messages, which makes them done."""
 
     def finish(self, message: T) -> bool:
         """Handle a message whose handler returned. Return `False` if `give_up` must be called for it anyway."""
@@ -86,18 +100,21 @@ class Pool(Generic[M]):
     """State shared by both pool types. It is protected by a lock (threads) or by the event loop (tasks)."""
 
     is_async: bool
+    _lock: AbstractContextManager[object]
 
     def __init__(self, rules: Rules, ahead: int, outcomes: Outcomes[M], control: Control) -> None:
         """Create a pool in which `ahead` messages may wait for a worker."""
         self.rules = rules
         self.outcomes = outcomes
         self.control = control
-        self.schedule: Schedule[M] = Schedule(rules.backoff)
+        self.schedule: Schedule[M] = Schedule(rules.backoff, rules.batch_size, rules.max_wait)
+        self._is_batched = rules.max_records is not None
         self._failures = FailureLog(rules.retries + 1)
         self.done = self.failed = 0
-        # Called with the `done` and `failed` counts after each message.
+        # Called with the `done` and `failed` counts after each message or batch.
         self.report: Callable[[int, int], object] | None = None
-        self._most = rules.workers + ahead
+        self._most = rules.workers * rules.batch_size + ahead
+        self._max_retrying = PATIENCE * rules.workers
         # Low watermark. After waiting, the loop can add several messages at once, which amortizes the cost of the wait.
         self._low = self._most - ahead // 4
 
@@ -105,17 +122,50 @@ class Pool(Generic[M]):
         """Start the workers."""
         raise NotImplementedError
 
-    def add(self, message: M, ordering_key: Hashable = None, *, alone: bool = False) -> None:
-        """Add a message."""
+    def _wake(self, count: int) -> None:
+        """Wake up to `count` idle workers. The caller holds the lock."""
         raise NotImplementedError
 
-    def drop(self, which: Callable[[M], bool]) -> None:
-        """Drop the matching messages. In-flight messages finish their current attempt."""
-        raise NotImplementedError
+    def add(
+        self, messages: Sequence[M], ordering_key: Callable[[M], Hashable] | None = None, *, alone: bool = False
+    ) -> None:
+        """Add messages. Only a single message can run `alone`."""
+        schedule = self.schedule
+        with self._lock:
+            schedule.is_flushing = False
+            for message in messages:
+                key = None if ordering_key is None else ordering_key(message)
+                schedule.add(message, key, message._size, alone=alone)
+            self._wake(len(messages))
+
+    def flush(self) -> None:
+        """Start partial batches without waiting, until more messages are added."""
+        with self._lock:
+            self.schedule.is_flushing = True
+            if self.schedule.ready:
+                self._wake(1)
+
+    def drop(self, which: Callable[[M], bool]) -> list[Task[M]]:
+        """Drop the matching messages. Return the running tasks that this affects, which finish their attempt."""
+        with self._lock:
+            running = self.schedule.drop(which)
+            # A dropped message may have blocked a message of another partition.
+            self._wake(len(self.schedule.ready))
+            return running
+
+    def reclaim(self, task: Task[M], message: M) -> bool:
+        """Let a task's attempt count for a message that was dropped. Return `False` if that attempt has failed."""
+        with self._lock:
+            is_reclaimed = self.schedule.reclaim(task, message)
+            if is_reclaimed and task not in self.schedule.running:
+                self.outcomes.finish(message)
+            return is_reclaimed
 
     def count_failed(self) -> None:
         """Count a message that failed without any attempt."""
-        raise NotImplementedError
+        with self._lock:
+            self.failed += 1
+            self._report()
 
     async def wait(self, condition: Callable[[], object]) -> bool:
         """Wait until the condition holds, for at most one `TICK`. Return whether it holds."""
@@ -143,55 +193,101 @@ class Pool(Generic[M]):
         return not schedule.size or (control.is_stopping and not schedule.running) or control.is_abandoned
 
     def _has(self, messages: int) -> bool:
-        """Return whether at least this many messages are pending, too many await a retry, or one runs in isolation."""
-        schedule, failed = self.schedule, self.schedule.failed
-        return schedule.size - failed >= messages or failed >= PATIENCE * self.rules.workers or bool(schedule.alone)
+        """Return whether this many messages are pending, or another limit keeps the pool from accepting more."""
+        schedule = self.schedule
+        return (
+            schedule.size - schedule.failed >= messages
+            or schedule.waiting_bytes >= MAX_BYTES
+            or len(schedule.retries) >= self._max_retrying
+            or schedule.alone is not None
+        )
 
     async def _after_failure(self, task: Task[M], error: BaseException) -> bool | None:
         """Handle a handler's exception.
 
-        Return `None` to retry, `False` if the message failed, or `True` if it is done.
+        Return `None` to retry or split the task, `False` if its message failed, or `True` if it is done.
         """
-        message = task.message
+        error = self._attempt_error(task, error)
+        messages = task.messages
+        place = batch_location(messages)
+        if await self.outcomes.is_committed(messages):
+            text = "%s was committed by its handler's transaction, and the handler then raised: %r"
+            LOG.warning(text, place, error, exc_info=error)
+            await self._finish(messages, task)
+            return True
+
+        decided = [message for message in messages if self.outcomes.is_decided(message)]
+        if len(decided) == len(messages):
+            LOG.warning("%s was acknowledged by its handler, which then raised: %r", place, error, exc_info=error)
+            if self._is_batched:
+                await self._finish(messages, task)
+                return True
+        else:
+            await self._finish(decided, task)
+            task.settled = decided
+            if self._plan_retry(task, error):
+                return None
+        await self.outcomes.give_up(messages[0], error, task.failures + 1)
+        return False
+
+    def _attempt_error(self, task: Task[M], error: BaseException) -> Exception:
+        """Return the exception with which an attempt failed. Raise any that must stop the pool instead."""
         if isinstance(error, asyncio.CancelledError):
-            cause, error = error, RuntimeError(f"the handler raised {error!r}")
-            error.__cause__ = cause
+            failure = RuntimeError(f"the handler raised {error!r}")
+            failure.__cause__ = error
+            return failure
         if isinstance(error, WrongHandler):
             raise error.error
-        if not isinstance(error, Exception):
-            if not isinstance(error, KeyboardInterrupt):
+        if isinstance(error, Exception):
+            return error
+        if not isinstance(error, KeyboardInterrupt):
+            for message in task.messages:
                 self.outcomes.crashed(message)
-            raise error
-        place = location(message)
-        if await self.outcomes.is_committed(message):
-            LOG.warning(
-                "%s was committed by its handler's transaction, and the handler then raised: %r",
-                place,
-                error,
-                exc_info=error,
-            )
-            return self.outcomes.finish(message)
-        if self.outcomes.is_decided(message):
-            LOG.warning("%s was acknowledged by its handler, which then raised: %r", place, error, exc_info=error)
+        raise error
+
+    def _plan_retry(self, task: Task[M], error: Exception) -> bool:
+        """Log a failed attempt, and return whether there is another. Only a message that fails alone is given up."""
+        is_batch = len(task.messages) > 1
+        has_retries = task.failures < self.rules.retries
+        if is_batch and task.is_part:
+            self._failures.log_part(task.messages, error)
         else:
-            self._failures.log(message, task.failures + 1, error)
-            if task.failures < self.rules.retries:
-                return None
-        await self.outcomes.give_up(message, error, task.failures + 1)
-        return False
+            self._failures.log(task.messages, task.failures + 1, error)
+        task.must_split = is_batch and (task.is_part or not has_retries)
+
+        # The fate of a message whose partition was released is up to its next owner.
+        is_released = task.is_overdue and bool(task.dropped)
+        return is_batch or has_retries or is_released
+
+    async def _finish(self, messages: Sequence[M], task: Task[M]) -> None:
+        for message in messages:
+            if not self.outcomes.finish(message):
+                await self.outcomes.give_up(message, None, task.failures + 1)
 
     def _end(self, task: Task[M], is_done: bool | None) -> None:
         """Record the result of an attempt: done (`True`), failed permanently (`False`) or to be retried (`None`)."""
         if is_done is None:
+            self._count(task.settled, is_done=True)
             self.schedule.again(task, monotonic())
             return
+        if task.is_reclaimed:
+            # The worker may have reported these messages just before they were reclaimed.
+            for message in task.messages:
+                self.outcomes.finish(message)
         self.schedule.end(task)
-        if (counted := self.outcomes.counts_as(task.message, is_done=is_done)) is not None:
-            self._count(is_done=counted)
+        self._count(task.messages, is_done=is_done)
 
-    def _count(self, *, is_done: bool) -> None:
-        self.done += is_done
-        self.failed += not is_done
+    def _count(self, messages: Sequence[M], *, is_done: bool) -> None:
+        has_changed = False
+        for message in messages:
+            if (counted := self.outcomes.counts_as(message, is_done=is_done)) is not None:
+                self.done += counted
+                self.failed += not counted
+                has_changed = True
+        if has_changed and self.report is not None:
+            self._report()
+
+    def _report(self) -> None:
         if self.report is not None:
             try:
                 self.report(self.done, self.failed)
@@ -207,9 +303,9 @@ class Threads(Pool[M]):
     def __init__(self, rules: Rules, ahead: int, outcomes: Outcomes[M], control: Control) -> None:
         """Create a pool in which `ahead` messages may wait for a worker."""
         super().__init__(rules, ahead, outcomes, control)
-        self._lock = threading.Lock()
-        self._idle = threading.Condition(self._lock)
-        self._loop = threading.Condition(self._lock)
+        self._lock = lock = threading.Lock()
+        self._idle = threading.Condition(lock)
+        self._loop = threading.Condition(lock)
         # The condition that the loop is waiting for. Workers wake the loop only when it holds.
         self._awaited: Callable[[], object] | None = None
 
@@ -218,21 +314,8 @@ class Threads(Pool[M]):
         for number in range(self.rules.workers):
             threading.Thread(target=self._work, name=f"strandline-worker-{number}", daemon=True).start()
 
-    def add(self, message: M, ordering_key: Hashable = None, *, alone: bool = False) -> None:
-        """Add a message."""
-        with self._lock:
-            self.schedule.add(message, ordering_key, alone=alone)
-            self._idle.notify()
-
-    def drop(self, which: Callable[[M], bool]) -> None:
-        """Drop the matching messages."""
-        with self._lock:
-            self.schedule.drop(which)
-
-    def count_failed(self) -> None:
-        """Count a message that failed without any attempt."""
-        with self._lock:
-            self._count(is_done=False)
+    def _wake(self, count: int) -> None:
+        self._idle.notify(count)
 
     async def wait(self, condition: Callable[[], object]) -> bool:
         """Block until the condition holds, for at most one `TICK`."""
@@ -254,19 +337,21 @@ class Threads(Pool[M]):
         outcomes = self.outcomes
         task, is_done = None, None
         while (task := self._next(task, is_done)) is not None:
-            message = task.message
-            CURRENT_MESSAGE.set(message)
+            messages = task.messages
+            CURRENT_MESSAGES.set(messages)
             try:
                 if task is self.schedule.alone:
                     complete(outcomes.isolate())
                 try:
-                    if (result := handler(message)) is not None:
+                    # The handler gets a copy of the list, which it may change.
+                    if (result := handler(messages[:] if self._is_batched else messages[0])) is not None:
                         wait_for(result)
                 except BaseException as error:  # it may belong to the message
                     is_done = complete(self._after_failure(task, error))
                     continue
-                if not outcomes.finish(message):
-                    complete(outcomes.give_up(message, None, task.failures + 1))
+                for message in messages:
+                    if not outcomes.finish(message):
+                        complete(outcomes.give_up(message, None, task.failures + 1))
                 is_done = True
             except BaseException as error:  # the caller raises it
                 self.control.stop(error)
@@ -282,14 +367,20 @@ class Threads(Pool[M]):
                 if is_done is None or was_alone:
                     # Wake idle workers so that they recompute when the next attempt is due.
                     self._idle.notify_all()
+            while True:
+                is_stopping = self.control.is_stopping
+                now = monotonic()
+                task = None if is_stopping else schedule.next(now)
+                # Both the end of an attempt and the start of one can make room.
                 if self._awaited is not None and self._awaited():
                     self._loop.notify()
-            while not self.control.is_stopping:
-                now = monotonic()
-                if (task := schedule.next(now)) is not None:
-                    return task
+                if task is not None or is_stopping:
+                    break
                 self._idle.wait(schedule.rest(now))
-            return None
+            if self._is_batched and schedule.ready:
+                # The end of a batch can unblock more messages than this worker has taken.
+                self._wake(1)
+            return task
 
 
 class _Bell:
@@ -338,6 +429,7 @@ class Tasks(Pool[M]):
     def __init__(self, rules: Rules, ahead: int, outcomes: Outcomes[M], control: Control) -> None:
         """Create a pool in which `ahead` messages may wait for a worker."""
         super().__init__(rules, ahead, outcomes, control)
+        self._lock = nullcontext()
         self._idle = _Bell()
         self._loop = _Bell()
         self._awaited: Callable[[], object] | None = None
@@ -350,24 +442,16 @@ class Tasks(Pool[M]):
             self._tasks.append(asyncio.create_task(self._work()))
             self._tasks[-1].add_done_callback(self._ended)
 
-    def add(self, message: M, ordering_key: Hashable = None, *, alone: bool = False) -> None:
-        """Add a message."""
-        self.schedule.add(message, ordering_key, alone=alone)
-        self._idle.ring()
-
-    def drop(self, which: Callable[[M], bool]) -> None:
-        """Drop the matching messages."""
-        self.schedule.drop(which)
-
-    def count_failed(self) -> None:
-        """Count a message that failed without any attempt."""
-        self._count(is_done=False)
+    def _wake(self, count: int) -> None:
+        for _ in range(min(count, self.rules.workers)):
+            self._idle.ring()
 
     async def wait(self, condition: Callable[[], object]) -> bool:
         """Wait until the condition holds, for at most one `TICK`."""
         if not condition():
             self._awaited = condition
             await self._loop.wait(TICK)
+            self._awaited = None
         return bool(condition())
 
     def is_idle(self) -> bool:
@@ -402,19 +486,27 @@ class Tasks(Pool[M]):
                 now = monotonic()
                 if now - suspended > TIME_SLICE:
                     # The loop must poll and commit, even if no handler ever suspends.
+                    self._wake_loop()
                     await asyncio.sleep(0)
                     suspended = monotonic()
-                elif (task := schedule.next(now)) is None:
+                    continue
+
+                task = schedule.next(now)
+                # Both the end of an attempt and the start of one can make room.
+                self._wake_loop()
+                if task is None:
                     await self._idle.wait(schedule.rest(now))
                     suspended = monotonic()
-                else:
-                    was_alone = task is schedule.alone
-                    is_done = await self._try(task, handler)
-                    self._end(task, is_done)
-                    if is_done is None or was_alone:
-                        self._idle.ring_all()
-                    if self._awaited is not None and self._awaited():
-                        self._loop.ring()
+                    continue
+                if self._is_batched and schedule.ready:
+                    # The end of a batch can unblock more messages than this worker has taken.
+                    self._idle.ring()
+
+                was_alone = task is schedule.alone
+                is_done = await self._try(task, handler)
+                self._end(task, is_done)
+                if is_done is None or was_alone:
+                    self._idle.ring_all()
         except BaseException as error:  # the caller raises it
             self.control.stop(None if self._is_closed and isinstance(error, asyncio.CancelledError) else error)
             if isinstance(error, KeyboardInterrupt | asyncio.CancelledError):
@@ -422,13 +514,19 @@ class Tasks(Pool[M]):
             if task is not None:
                 self.schedule.running.discard(task)
 
+    def _wake_loop(self) -> None:
+        """Wake the loop if the condition that it awaits holds."""
+        if self._awaited is not None and self._awaited():
+            self._awaited = None
+            self._loop.ring()
+
     async def _try(self, task: Task[M], handler: Callable[[Any], object]) -> bool | None:
-        message = task.message
-        CURRENT_MESSAGE.set(message)
+        messages = task.messages
+        CURRENT_MESSAGES.set(messages)
         if task is self.schedule.alone:
             await self.outcomes.isolate()
         try:
-            await await_for(handler(message))
+            await await_for(handler(messages[:] if self._is_batched else messages[0]))
         except BaseException as error:  # it may belong to the message
             if isinstance(error, asyncio.CancelledError):
                 await self._after_cancellation()
@@ -436,8 +534,9 @@ class Tasks(Pool[M]):
                 # Treat the handler as cancelled, regardless of what it raised.
                 raise asyncio.CancelledError from error
             return await self._after_failure(task, error)
-        if not self.outcomes.finish(message):
-            await self.outcomes.give_up(message, None, task.failures + 1)
+        for message in messages:
+            if not self.outcomes.finish(message):
+                await self.outcomes.give_up(message, None, task.failures + 1)
         return True
 
     async def _after_cancellation(self) -> None:

@@ -1,4 +1,4 @@
-"""Implements `Consumer.process` and `AsyncConsumer.process`: concurrent processing with safe offset commits.
+"""Implements `process` and `process_batches` on consumers: concurrent processing with safe offset commits.
 
 The loop keeps polling even when it cannot accept messages, so that the member stays in its group. While the loop runs,
 the consumer commits only offsets from the `Ledger`.
@@ -14,17 +14,26 @@ from strandline import errors
 from strandline._base.clock import monotonic
 from strandline._strandline import AsyncConsumer, Message
 from strandline._workers.control import CURRENT, TICK, Control, complete
-from strandline._workers.ledger import Ledger, listed
-from strandline._workers.pool import CURRENT_MESSAGE, Rules
-from strandline._workers.reporting import FIRST_WARNING, WARNING_INTERVAL, HandlerWait, describe, location
+from strandline._workers.ledger import Ledger, covers, listed
+from strandline._workers.overdue import Overdue
+from strandline._workers.pool import CURRENT_MESSAGES, Rules
+from strandline._workers.reporting import (
+    FIRST_WARNING,
+    WARNING_INTERVAL,
+    HandlerWait,
+    batch_location,
+    describe,
+    location,
+)
 from strandline._workers.runner import Runner
 from strandline.types import TopicPartition
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Hashable
+    from collections.abc import Callable, Container, Hashable, Sequence
     from typing import Literal, TypeAlias
 
     from strandline._strandline import Consumer
+    from strandline._workers.schedule import Task
     from strandline.scan import Progress
     from strandline.types import CommittedOffset, ProcessResult
 
@@ -36,6 +45,10 @@ LOG = logging.getLogger("strandline")
 INTERVAL = 1.0
 # How long to retry the final commit while the group is rebalancing, in seconds.
 PATIENCE = 30.0
+# The number of messages that may wait for a worker: enough to keep all workers busy even when many share a key.
+READ_AHEAD = 1000
+# The part of `max.poll.interval.ms` that a rebalance reserves for committing and rejoining, in seconds.
+REJOIN_TIME = 30.0
 # Errors that a commit returns during a rebalance, or after the group has removed the member.
 REBALANCING = (
     errors.RebalanceInProgressError,
@@ -49,18 +62,17 @@ REBALANCING = (
 class Processor(Runner[Message]):
     """One call of `process`. The public methods that are not inherited from `Runner` are called by the consumer."""
 
-    # Read far enough ahead to keep all workers busy even when many messages share a key.
-    ahead = 1000
-
     def __init__(self, consumer: Consumer | AsyncConsumer, rules: Rules, order: _Order) -> None:
         """Check the arguments."""
         if order not in ("key", "partition", "none"):
             error_message = f"order is {order!r}: it must be 'key', 'partition' or 'none'"
             raise ValueError(error_message)
-        super().__init__(rules, Control(), is_async=isinstance(consumer, AsyncConsumer))
+        is_async = isinstance(consumer, AsyncConsumer)
+        super().__init__(rules, Control(), is_async=is_async, ahead=max(READ_AHEAD, rules.batch_size))
         self.consumer = consumer
         self.order = order
         self.ledger = Ledger()
+        self.overdue = Overdue()
         self.group_id: str | None = None
         self.committed: dict[TopicPartition, CommittedOffset] = {}
         # Assigned partitions that have delivered no message yet, but already have a committed offset.
@@ -68,8 +80,8 @@ class Processor(Runner[Message]):
         self.next_commit = monotonic() + INTERVAL
         self.has_begun = False
         self.closes = False
-        # The last message whose handler has sent offsets to a transaction, by partition.
-        self.transacted: dict[tuple[str, int], Message] = {}
+        # The messages of the last handler that has sent offsets to a transaction, by partition.
+        self.transacted: dict[tuple[str, int], Sequence[Message]] = {}
         # The offsets that those handlers sent to their transactions.
         self.sent: dict[TopicPartition, CommittedOffset] = {}
 
@@ -84,6 +96,7 @@ class Processor(Runner[Message]):
             elif await pool.result(self.consumer._poll(ledger.inbox, TICK)):
                 if pool.is_idle():
                     return
+                pool.flush()
                 await self._wait(pool.is_idle)
             await self._admit()
             await self._commit_if_due()
@@ -99,9 +112,10 @@ class Processor(Runner[Message]):
             except Exception as wrong:  # the caller raises it, after the handlers have ended
                 self.fail(wrong)
         # A handler may have been cancelled after its transaction.
-        for message in list(self.transacted.values()):
-            if self.ledger.is_open(message) and not self.control.is_abandoned and await self.is_committed(message):
-                self.ledger.finish(message)
+        for messages in list(self.transacted.values()):
+            if self._has_open(messages) and not self.control.is_abandoned and await self.is_committed(messages):
+                for message in messages:
+                    self.finish(message)
         deadline = monotonic() + PATIENCE
         warn_at = monotonic() + FIRST_WARNING
         while error := await self._commit():
@@ -138,14 +152,24 @@ class Processor(Runner[Message]):
         return self.ledger.offsets()
 
     def transaction_offsets(self) -> dict[TopicPartition, CommittedOffset]:
-        """Return the offsets for `send_offsets(consumer)`. Inside a handler, its own message counts as done."""
-        message = CURRENT_MESSAGE.get()
-        if message is None or CURRENT.get() is not self.control:
+        """Return the offsets for `send_offsets(consumer)`. Inside a handler, its own messages count as done."""
+        messages = CURRENT_MESSAGES.get()
+        if not messages or CURRENT.get() is not self.control:
             return self.ledger.offsets()
-        self.transacted[message.topic, message.partition] = message
+        for message in messages:
+            if message in self.overdue.tasks:
+                # The member is still in its group, so the coordinator would not fence this transaction.
+                error_message = (
+                    f"the partition of {location(message)} was revoked while its handler ran, so the message is "
+                    "redelivered: abort the transaction. To let rebalances wait longer, raise max_poll_interval_ms"
+                )
+                raise errors.IllegalGenerationError(error_message)
+
+        for message in messages:
+            self.transacted[message.topic, message.partition] = messages
         # Postpone the periodic commit, which could otherwise overwrite the transaction's offsets.
         self.next_commit = monotonic() + INTERVAL
-        offsets = self.ledger.offsets_with(message)
+        offsets = self.ledger.offsets_with(messages)
         self.sent.update(offsets)
         return offsets
 
@@ -162,13 +186,11 @@ class Processor(Runner[Message]):
         if change == "assigned":
             await self._call(callback, partitions)
             return
-        pool, names = self.pool, set(partitions)
-        pool.drop(lambda message: (message.topic, message.partition) in names)
-        wait = HandlerWait("the rebalance")
-        while not await pool.wait(lambda: not any(task.is_dropped for task in pool.schedule.running)):
-            wait.warn_if_due(pool.schedule)
-            if self.control.is_abandoned or pool.is_idle():
-                break
+        names = set(partitions)
+        self._prune_overdue(names)
+        running = self.pool.drop(lambda message: (message.topic, message.partition) in names)
+        overdue = await self._wait_for_revoked(running)
+
         # The consumer keeps these partitions until its next poll, and would commit their positions if closed before
         # then.
         self.consumer._rewind({name: offset for name, offset in self.ledger.positions().items() if name in names})
@@ -179,9 +201,48 @@ class Processor(Runner[Message]):
                 )
             await self._call(callback, partitions)
         finally:
+            for task in overdue:
+                self.overdue.add(task)
             self.ledger.forget(names)
             self.placed -= names
             self.committed = {name: offset for name, offset in self.committed.items() if name not in names}
+
+    async def _wait_for_revoked(self, tasks: list[Task[Message]]) -> list[Task[Message]]:
+        """Wait for the handlers of revoked partitions while the group allows it. Return the tasks that still run."""
+        pool = self.pool
+
+        def unfinished() -> list[Task[Message]]:
+            return [task for task in tasks if task.dropped and task in pool.schedule.running]
+
+        if not tasks:
+            return []
+        poll_interval = self.consumer._max_poll_interval()
+        timeout = max(poll_interval - REJOIN_TIME, poll_interval / 2)
+        deadline = monotonic() + timeout
+
+        wait = HandlerWait("the rebalance")
+        while not await pool.wait(lambda: not unfinished()):
+            wait.warn_if_due(pool.schedule)
+            if self.control.is_abandoned or pool.is_idle():
+                break
+            if monotonic() >= deadline and (overdue := unfinished()):
+                LOG.warning(
+                    "the rebalance continues after %g s without %d running handler(s), including the one for %s, so "
+                    "another member may process the same messages: to wait longer, raise max_poll_interval_ms",
+                    timeout,
+                    len(overdue),
+                    batch_location(overdue[0].messages),
+                )
+                return overdue
+        return []
+
+    def _prune_overdue(self, revoked: set[TopicPartition]) -> None:
+        """Forget the overdue messages whose handlers have ended, unless their partition is about to be read again."""
+        if not self.overdue.tasks:
+            return
+        unread = {name for name in {*self.consumer.assignment(), *revoked} if name not in self.ledger}
+        running = self.pool.schedule.running
+        self.overdue.retain(lambda message, task: task in running or (message.topic, message.partition) in unread)
 
     async def _call(self, callback: Any, partitions: list[TopicPartition]) -> None:
         """Run the user's callback in the thread or task that called `process`."""
@@ -218,8 +279,21 @@ class Processor(Runner[Message]):
                 return
             for partition, first in new.items():
                 self.ledger.begin(partition, first, known.get(partition))
-        for message in self.ledger.admit():
-            self.pool.add(message, self._ordering_key(message))
+        messages = self.ledger.admit()
+        if self.overdue.tasks:
+            messages = [message for message in messages if not self._reclaim(message)]
+        if messages:
+            self.pool.add(messages, self._ordering_key)
+
+    def _reclaim(self, message: Message) -> bool:
+        """Return whether a handler that outlasted a rebalance has processed this message, or still does."""
+        task = self.overdue.claim(message, self._ordering_key(message))
+        if task is None or (message.topic, message.partition) in self.ledger.sought:
+            return False
+        return self.pool.reclaim(task, message)
+
+    def _has_open(self, messages: Sequence[Message]) -> bool:
+        return any(map(self.ledger.is_open, messages))
 
     def _ordering_key(self, message: Message) -> Hashable:
         if self.order == "partition":
@@ -240,7 +314,7 @@ class Processor(Runner[Message]):
     async def _commit_if_due(self) -> None:
         if monotonic() >= self.next_commit:
             # A transaction may have committed a message whose handler has not returned yet.
-            ahead = {name for name, message in self.transacted.copy().items() if self.ledger.is_open(message)}
+            ahead = {name for name, messages in self.transacted.copy().items() if self._has_open(messages)}
             error = await self._commit(ahead) or await self._commit_quiet_partitions()
             self.next_commit = monotonic() + INTERVAL
             if error is not None:
@@ -289,24 +363,29 @@ class Processor(Runner[Message]):
         """Return `False`, because only queue handlers acknowledge messages themselves."""
         return False
 
-    async def is_committed(self, message: Message) -> bool:
-        """Return whether the offsets that the message's handler sent to a transaction were committed."""
-        name = TopicPartition(message.topic, message.partition)
+    async def is_committed(self, messages: Sequence[Message]) -> bool:
+        """Return whether the offsets that the handler of these messages sent to a transaction were committed."""
+        # A transaction is atomic, so any one of its messages shows whether all are committed.
+        samples = {TopicPartition(message.topic, message.partition): message for message in messages}
+        names = [name for name in samples if self.transacted.get(name) is messages]
         # After a seek, the committed offsets may come from an earlier pass.
-        if self.transacted.get(name) is not message or name not in self.sent or name in self.ledger.sought:
+        names = [name for name in names if name in self.sent and name not in self.ledger.sought]
+        if not names:
             return False
         try:
-            known = (await self.pool.result(self.consumer.committed([name]))).get(name)
+            committed = await self.pool.result(self.consumer.committed(names))
         except errors.KafkaError as error:
             LOG.warning("could not check whether a transaction committed a message, so it is retried: %s", error)
             return False
-        if known is None or known[:2] != self.sent[name][:2]:
-            return False
-        return known.offset > message.offset or any(first <= message.offset <= last for first, last in listed(known))
+        return any(
+            known[:2] == self.sent[name][:2] and covers(known, samples[name].offset)
+            for name, known in committed.items()
+        )
 
     def finish(self, message: Message) -> bool:
-        """Mark a message as done."""
-        self.ledger.finish(message)
+        """Mark a message as done. An overdue message is marked only when it is redelivered."""
+        if not (self.overdue.tasks and message in self.overdue.tasks):
+            self.ledger.finish(message)
         return True
 
     async def give_up(self, message: Message, error: Exception, tries: int) -> None:
@@ -318,7 +397,7 @@ class Processor(Runner[Message]):
                 LOG.error(text, location(message), tries, describe(error))
             raise error
         await self.dead_letters.write(message, self.group_id or "", tries, error)
-        self.ledger.finish(message)
+        self.finish(message)
 
     def crashed(self, _message: Message) -> None:
         """Do nothing. The message stays uncommitted, so the next run starts with it."""
@@ -326,7 +405,7 @@ class Processor(Runner[Message]):
 
 def process(
     consumer: Consumer,
-    handler: Callable[[Message], object],
+    handler: Callable[[Any], object],
     *,
     workers: int,
     order: _Order,
@@ -334,15 +413,17 @@ def process(
     backoff: float,
     dead_letter: str | None,
     progress: Progress,
+    max_records: int | None = None,
+    max_wait: float = 0.0,
 ) -> ProcessResult:
-    """See `Consumer.process`."""
-    processor = Processor(consumer, Rules(handler, workers, retries, backoff), order)
+    """See `Consumer.process`, and `Consumer.process_batches`, which passes `max_records`."""
+    processor = Processor(consumer, Rules(handler, workers, retries, backoff, max_records, max_wait), order)
     return processor.run(dead_letter, consumer._producer, progress, "messages", "messages")
 
 
 async def process_later(
     consumer: AsyncConsumer,
-    handler: Callable[[Message], object],
+    handler: Callable[[Any], object],
     *,
     workers: int,
     order: _Order,
@@ -350,7 +431,9 @@ async def process_later(
     backoff: float,
     dead_letter: str | None,
     progress: Progress,
+    max_records: int | None = None,
+    max_wait: float = 0.0,
 ) -> ProcessResult:
-    """See `AsyncConsumer.process`."""
-    processor = Processor(consumer, Rules(handler, workers, retries, backoff), order)
+    """See `AsyncConsumer.process`, and `AsyncConsumer.process_batches`, which passes `max_records`."""
+    processor = Processor(consumer, Rules(handler, workers, retries, backoff, max_records, max_wait), order)
     return await processor.run_later(dead_letter, consumer._producer, progress, "messages", "messages")

@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING
 from strandline._base.clock import monotonic
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from strandline._strandline import Message
     from strandline._workers.schedule import M, Schedule
 
@@ -40,8 +42,14 @@ def location(message: Message) -> str:
     return f"{message.topic}-{message.partition} at offset {message.offset}"
 
 
+def batch_location(messages: Sequence[Message]) -> str:
+    """Return the location of a single message, or the size of a batch and where it starts."""
+    first = location(messages[0])
+    return first if len(messages) == 1 else f"a batch of {len(messages)} messages that starts with {first}"
+
+
 class FailureLog:
-    """Logs the first exception for each message as a warning with its traceback. Thread-safe."""
+    """Logs the first exception for each message or batch as a warning with its traceback. Thread-safe."""
 
     def __init__(self, attempts: int) -> None:
         """Create the log for a pool that calls the handler up to `attempts` times per message."""
@@ -50,14 +58,18 @@ class FailureLog:
         self._window_end = monotonic() + WINDOW
         self._counts: Counter[type[Exception]] = Counter()
 
-    def log(self, message: Message, attempt: int, error: Exception) -> None:
+    def log(self, messages: Sequence[Message], attempt: int, error: Exception) -> None:
         """Log a failed attempt. Attempts are counted from 1."""
-        text = f"handler failed on {location(message)} (attempt {attempt} of {self._attempts})"
+        text = f"handler failed on {batch_location(messages)} (attempt {attempt} of {self._attempts})"
         if attempt > 1 or (count := self._count(error)) > MAX_TRACEBACKS:
             LOG.info("%s: %s", text, describe(error))
             return
         note = "; similar errors are logged at INFO level for up to a minute" if count == MAX_TRACEBACKS else ""
         LOG.warning("%s: %s%s", text, describe(error), note, exc_info=error)
+
+    def log_part(self, messages: Sequence[Message], error: Exception) -> None:
+        """Log the only attempt at a part of a split batch."""
+        LOG.info("handler failed on %s, which is split again: %s", batch_location(messages), describe(error))
 
     def _count(self, error: Exception) -> int:
         with self._lock:
@@ -105,4 +117,4 @@ class HandlerWait:
             LOG.warning(text, self._waiter, now - self._began)
             return
         text = "%s has been waiting %d s for %d running handler(s), including the one for %s"
-        LOG.warning(text, self._waiter, now - self._began, len(running), location(running[0].message))
+        LOG.warning(text, self._waiter, now - self._began, len(running), batch_location(running[0].messages))

@@ -44,17 +44,14 @@ def _closing_clients(control: Control) -> Iterator[None]:
 
 
 class Runner(Generic[M]):
-    """One call of `run` or `process`. Also implements `Outcomes` for its pool."""
+    """One call of `process` or `process_batches`. Also implements `Outcomes` for its pool."""
 
-    # Maximum number of messages that may wait for a worker.
-    ahead = 0
-
-    def __init__(self, rules: Rules, control: Control, *, is_async: bool) -> None:
-        """Check the rules, and create the pool."""
+    def __init__(self, rules: Rules, control: Control, *, is_async: bool, ahead: int = 0) -> None:
+        """Check the rules, and create a pool in which `ahead` messages may wait for a worker."""
         rules.check(is_async=is_async)
         self.control = control
         outcomes: Any = self
-        self.pool: Pool[M] = (Tasks if is_async else Threads)(rules, self.ahead, outcomes, control)
+        self.pool: Pool[M] = (Tasks if is_async else Threads)(rules, ahead, outcomes, control)
         self.supervisor = None if is_async else Supervisor(control, self._watch)
         self._shutdown: HandlerWait | None = None
         self._timer: asyncio.TimerHandle | None = None

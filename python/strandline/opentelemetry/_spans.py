@@ -44,6 +44,17 @@ def _position(message: Message) -> dict[str, Any]:
     return {"messaging.destination.partition.id": str(message.partition), "messaging.kafka.offset": message.offset}
 
 
+def _links(contexts: Iterable[context.Context]) -> list[Link]:
+    """Return a link to each span that was extracted from a record's headers."""
+    senders = [trace.get_current_span(extracted).get_span_context() for extracted in contexts]
+    return [Link(sender) for sender in senders if sender.is_remote]
+
+
+def _common_topic(messages: Iterable[Message]) -> str | None:
+    topics = {message.topic for message in messages}
+    return topics.pop() if len(topics) == 1 else None
+
+
 def end(span: trace.Span, error: BaseException | None = None) -> None:
     """End a span. Cancellation and interrupts do not count as errors."""
     with _guarded():
@@ -130,10 +141,8 @@ class Spans:
         """Record one span that links to each message's sender. A single message's sender is also the parent."""
         with _guarded():
             contexts = [_extract(message.headers) for message in messages]
-            senders = [trace.get_current_span(extracted).get_span_context() for extracted in contexts]
-            links = [Link(sender) for sender in senders if sender.is_remote]
-            topics = {message.topic for message in messages}
-            topic = topics.pop() if len(topics) == 1 else None
+            links = _links(contexts)
+            topic = _common_topic(messages)
             if len(messages) == 1:
                 parent, attributes = contexts[0], _position(messages[0])
             else:
@@ -149,10 +158,19 @@ class Spans:
             return ActiveSpan(span, parent)
         return None
 
+    def start_batch(self, messages: Sequence[Message]) -> ActiveSpan | None:
+        """Start a span that links to each message's sender, and make it current. It inherits no message's baggage."""
+        with _guarded():
+            links = _links([_extract(message.headers) for message in messages])
+            attributes = {"messaging.batch.message_count": len(messages)}
+            span = self._start("process", SpanKind.CONSUMER, _common_topic(messages), attributes, links=links)
+            return ActiveSpan(span, None)
+        return None
+
     @contextmanager
-    def process(self, message: Message) -> Iterator[None]:
-        """Run a block in a message's span, and record the block's exception."""
-        span = self.start_process(message)
+    def process(self, received: Message | list[Message]) -> Iterator[None]:
+        """Run a block in the span of a message or a batch, and record the block's exception."""
+        span = self.start_batch(received) if isinstance(received, list) else self.start_process(received)
         failure = None
         try:
             yield

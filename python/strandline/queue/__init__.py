@@ -17,6 +17,7 @@ to edith
 
 from __future__ import annotations
 
+import operator
 import sys
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -62,6 +63,14 @@ class Counts(NamedTuple):
     late: int
 
 
+def _batching(max_records: int, max_wait: Duration) -> tuple[int, float]:
+    """Convert the arguments that `process_batches` adds to those of `process`."""
+    if not hasattr(max_records, "__index__"):
+        error_message = f"max_records is {max_records!r}: it must be an integer"
+        raise TypeError(error_message)
+    return operator.index(max_records), convert.seconds("max_wait", max_wait)
+
+
 class _Base:
     """The base class of `Queue` and `AsyncQueue`."""
 
@@ -93,8 +102,8 @@ class _Base:
         if self._runner is not None:
             self._runner.control.stop()
 
-    def _begin(self, handler: Callable[[QueueMessage], object], *numbers: Any, is_async: bool) -> QueueRunner:
-        """Create the runner for a `process` call. `numbers` are the worker count, retry count and backoff."""
+    def _begin(self, handler: Callable[[Any], object], *numbers: Any, is_async: bool) -> QueueRunner:
+        """Create the runner for `process` or `process_batches`. `numbers` are the remaining fields of `Rules`."""
         # Import lazily, because the worker modules take longer to load than the rest of the package.
         from strandline._workers.pool import Rules
         from strandline.queue._runner import QueueRunner
@@ -130,7 +139,8 @@ class Queue(_Base):
     4.2 or later.
 
     All group members read from all partitions. Each message is locked for one member until it is
-    accepted, released or rejected, so a slow message does not block the others.
+    accepted, released or rejected, so other workers continue past a slow message. They can get at most
+    `share.partition.max.record.locks` offsets ahead of it, 2,000 by default.
 
     To handle messages, call `process`, or create the queue with `acknowledgement="explicit"` and wrap the
     loop body in `with message:`. If the body raises an exception, the message is released for redelivery.
@@ -231,6 +241,74 @@ class Queue(_Base):
         return runner.run(dead_letter, self._native.producer, progress, ", ".join(self.topics), "jobs")
 
     run = process
+
+    def process_batches(
+        self,
+        handler: Callable[[list[QueueMessage]], object],
+        *,
+        max_records: int = 100,
+        max_wait: Duration = 0.1,
+        workers: int = 1,
+        retries: int = 5,
+        backoff: Duration = 1.0,
+        dead_letter: TopicName | None = None,
+        progress: Progress = False,
+    ) -> ProcessResult:
+        """Process batches of messages in a thread pool until stopped, then close the queue.
+
+        This works like `process`, but `handler` receives a list of messages. When it returns, all messages
+        that it has not acknowledged itself are accepted.
+
+        If the handler raises an exception, the unacknowledged messages are retried together. After the last
+        retry, the batch is split repeatedly to find the messages that fail alone. Only those are sent to
+        `dead_letter`, or rejected if there is no dead-letter topic.
+
+        Parameters
+        ----------
+        handler : callable
+            Function to call with each non-empty list of `QueueMessage` objects. Passing an `async` function
+            raises `TypeError`; use `AsyncQueue.process_batches` instead.
+        max_records : int, default 100
+            Maximum number of messages in a batch. A batch also ends once it contains 32 MiB.
+        max_wait : float, str or timedelta, default 0.1
+            How long an idle worker waits for a partial batch to fill, in seconds.
+        workers : int, default 1
+            Number of worker threads.
+        retries : int, default 5
+            Maximum number of retries for a failed batch, and for each message that then fails alone.
+        backoff : float, str or timedelta, default 1.0
+            Delay before the first retry, in seconds. The delay doubles with each retry, up to one minute.
+        dead_letter : str or Topic, optional
+            Dead-letter topic for messages that exhaust their retries, are rejected, or reach the group's
+            delivery limit. The `__dlq.errors.*` headers record each message's origin and error.
+        progress : bool or callable, default False
+            Pass `True` to show a tqdm progress bar, or a function to be called as `progress(done, failed)`
+            after each batch.
+
+        Returns
+        -------
+        ProcessResult
+            The number of messages that succeeded (`done`) and that exhausted their retries or were rejected
+            (`failed`). Released messages are not counted.
+
+        Examples
+        --------
+        >>> import strandline as sl
+        >>> with sl.Cluster() as cluster:
+        ...     with cluster.producer() as producer:
+        ...         for name in ("ada", "grace", "edith"):
+        ...             _ = producer.send("emails", name)
+        ...     queue = cluster.queue("emails", group_id="senders", idle_timeout=1)
+        ...     queue.process_batches(lambda batch: print(len(batch)), max_records=2, max_wait="5s")
+        2
+        1
+        ProcessResult(done=3, failed=0)
+        """
+        dead_letter = None if dead_letter is None else convert.topic("dead_letter", dead_letter)
+        backoff = convert.seconds("backoff", backoff)
+        batching = _batching(max_records, max_wait)
+        runner = self._begin(handler, workers, retries, backoff, *batching, is_async=False)
+        return runner.run(dead_letter, self._native.producer, progress, ", ".join(self.topics), "jobs")
 
     def close(self) -> None:
         """Send pending acknowledgements, return unfinished messages and leave the group.
@@ -350,6 +428,59 @@ class AsyncQueue(_Base):
         )
 
     run = process
+
+    async def process_batches(
+        self,
+        handler: Callable[[list[QueueMessage]], Awaitable[object]],
+        *,
+        max_records: int = 100,
+        max_wait: Duration = 0.1,
+        workers: int = 1,
+        retries: int = 5,
+        backoff: Duration = 1.0,
+        dead_letter: TopicName | None = None,
+        progress: Progress = False,
+    ) -> ProcessResult:
+        """Process batches of messages concurrently until stopped, then close the queue.
+
+        This is the asyncio version of `Queue.process_batches`. Cancelling the calling task cancels the
+        running handlers and returns their messages to the group.
+
+        Parameters
+        ----------
+        handler : callable
+            Coroutine function to await with each non-empty list of `QueueMessage` objects. A regular
+            function also works, but blocks the event loop.
+        max_records : int, default 100
+            Maximum number of messages in a batch. A batch also ends once it contains 32 MiB.
+        max_wait : float, str or timedelta, default 0.1
+            How long an idle worker waits for a partial batch to fill, in seconds.
+        workers : int, default 1
+            Maximum number of batches to process concurrently.
+        retries : int, default 5
+            Maximum number of retries for a failed batch, and for each message that then fails alone.
+        backoff : float, str or timedelta, default 1.0
+            Delay before the first retry, in seconds. The delay doubles with each retry, up to one minute.
+        dead_letter : str or Topic, optional
+            Dead-letter topic for messages that exhaust their retries, are rejected, or reach the group's
+            delivery limit. The `__dlq.errors.*` headers record each message's origin and error.
+        progress : bool or callable, default False
+            Pass `True` to show a tqdm progress bar, or a function to be called as `progress(done, failed)`
+            after each batch.
+
+        Returns
+        -------
+        ProcessResult
+            The number of messages that succeeded (`done`) and that exhausted their retries or were rejected
+            (`failed`). Released messages are not counted.
+        """
+        dead_letter = None if dead_letter is None else convert.topic("dead_letter", dead_letter)
+        backoff = convert.seconds("backoff", backoff)
+        batching = _batching(max_records, max_wait)
+        runner = self._begin(handler, workers, retries, backoff, *batching, is_async=True)
+        return await runner.run_later(
+            dead_letter, self._native.producer_later, progress, ", ".join(self.topics), "jobs"
+        )
 
     async def close(self) -> None:
         """Send pending acknowledgements, return unfinished messages and leave the group.

@@ -1,4 +1,4 @@
-"""Implements `Queue.process` and `AsyncQueue.process`: runs handlers, and acknowledges each message by its outcome.
+"""Implements `process` and `process_batches` on queues: runs handlers, and acknowledges each message by its outcome.
 
 The native queue keeps each message locked until it is acknowledged, and returns all remaining messages on shutdown.
 
@@ -23,6 +23,8 @@ from strandline._workers.runner import Runner
 from strandline.errors import ClosedError, InvalidRequestError
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from strandline._strandline import NativeQueue
     from strandline._workers.pool import Rules
 
@@ -48,6 +50,7 @@ class QueueRunner(Runner[QueueMessage]):
         """Feed messages to the pool until the queue is idle and all messages are done."""
         native, pool, control = self.native, self.pool, self.control
         self.has_begun = True
+        native.set_batch_size(pool.rules.batch_size)
         native.begin_run(self.dead_letters is not None)
         while not control.is_stopping:
             if pool.is_full():
@@ -58,13 +61,14 @@ class QueueRunner(Runner[QueueMessage]):
             elif (job := await native.next_later(None) if pool.is_async else native.next(None)) is None:
                 if native.ended or pool.is_idle():
                     break
+                pool.flush()
                 # The broker does not lock messages far beyond a slow one, so more may arrive once it finishes.
                 while not native.ended and not await pool.wait(pool.is_idle):
                     await self._rescue()
             elif job._is_last and self.dead_letters is not None:
                 await self._give_up_untried(job)
             else:
-                pool.add(job, alone=job._is_suspect)
+                pool.add([job], alone=job._is_suspect)
                 if job._is_suspect:
                     await self._wait_for(job)
         while not native.ended and not await pool.wait(pool.is_idle):
@@ -139,7 +143,7 @@ class QueueRunner(Runner[QueueMessage]):
         else:
             self._declined[id(job)] = False
 
-    async def is_committed(self, _job: QueueMessage) -> bool:
+    async def is_committed(self, _jobs: Sequence[QueueMessage]) -> bool:
         """Return `False`, because messages are never acknowledged in a transaction."""
         return False
 

@@ -183,6 +183,28 @@ def test_failed_handler_and_its_dead_letter_stay_in_the_trace(
     assert traces.parents(f"{topic.name}-dead") == sent
 
 
+@pytest.mark.parametrize("is_async", [False, True])
+def test_batch_has_one_span_that_links_to_its_senders(
+    traces: Traces, cluster: sl.Cluster, topic: sl.Topic, sent: list[int], is_async: bool
+) -> None:
+    current = []
+
+    def handle(_batch: object) -> None:
+        current.append(current_span_id())
+
+    if is_async:
+        queue = cluster.async_queue(topic, group_id=topic.name)
+        asyncio.run(queue.process_batches(handle, max_records=2, max_wait=30, progress=lambda *_: queue.stop()))
+    else:
+        with cluster.consumer(topic, start="earliest", stop_at_end=True) as consumer:
+            consumer.process_batches(handle, max_records=2, max_wait=30)
+
+    [span] = traces.named("process")
+    assert current == [span.context.span_id]
+    assert [link.context.span_id for link in span.links] == sent
+    assert span.attributes["messaging.batch.message_count"] == 2
+
+
 def test_poll_has_one_span(traces: Traces, cluster: sl.Cluster, topic: sl.Topic, sent: list[int]) -> None:
     with cluster.consumer(topic, start="earliest") as consumer:
         messages = consumer.poll(timeout=30)

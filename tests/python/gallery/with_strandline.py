@@ -1,5 +1,8 @@
 """Gallery programs that use Strandline's client, including programs that rely on its built-in guarantees."""
 
+from collections.abc import Sequence
+from functools import partial
+
 import strandline as sl
 from shop import database, save
 from strandline.explore import Run
@@ -62,6 +65,39 @@ def process_in_transactions(run: Run) -> None:
     ):
         consumer.subscribe(["orders"])
         consumer.process(bill, retries=0)
+
+
+def process_batches(run: Run) -> None:
+    with sl.Consumer(group_id="billing", **run.consumer_config("strandline")) as consumer:
+        consumer.subscribe(["orders"])
+        consumer.process_batches(partial(save_all, run), max_records=2, max_wait="10ms", workers=2)
+
+
+def process_batches_in_transactions(run: Run) -> None:
+    def bill(batch: list[sl.Message]) -> None:
+        with producer.transaction() as tx:
+            for message in batch:
+                producer.send("invoices", message.value)
+            tx.send_offsets(consumer)
+
+    producer = sl.Producer(transactional_id="billing", **run.producer_config("strandline"))
+    with (
+        producer,
+        sl.Consumer(group_id="billing", enable_auto_commit=False, **run.consumer_config("strandline")) as consumer,
+    ):
+        consumer.subscribe(["orders"])
+        consumer.process_batches(bill, max_records=2, max_wait="10ms", retries=0)
+
+
+def queue_batches(run: Run) -> None:
+    with sl.connect(run.bootstrap_servers) as client:
+        queue = client.queue("orders", group_id="billing")
+        queue.process_batches(partial(save_all, run), max_records=2, max_wait="10ms", workers=2)
+
+
+def save_all(run: Run, batch: Sequence[sl.Message]) -> None:
+    for message in batch:
+        save(run, message.value)
 
 
 def queue_run(run: Run) -> None:

@@ -127,6 +127,9 @@ def test_all_faults_give_the_right_verdict_in_each_round(round_number: int, name
 OWN = {
     "process": (with_strandline.process, {"outcome": shop.saved}),
     "process_in_transactions": (with_strandline.process_in_transactions, {"expect": "exactly_once"}),
+    "process_batches": (with_strandline.process_batches, {"outcome": shop.saved}),
+    "process_batches_in_transactions": (with_strandline.process_batches_in_transactions, {"expect": "exactly_once"}),
+    "queue_batches": (with_strandline.queue_batches, {"outcome": shop.saved}),
     "queue_run": (with_strandline.queue_run, {"outcome": shop.saved}),
     "pipeline": (
         with_pipeline.pipeline,

@@ -24,13 +24,15 @@ def reader(cluster: sl.Cluster, topic: sl.Topic, prefix: str = "", **configs: An
 
 
 def work(cluster: sl.Cluster, topic: sl.Topic, kind: str, handler: Any, count: int, **options: Any) -> Any:
-    """Process `count` messages in a group named after the topic."""
+    """Process `count` messages in a group named after the topic, in batches if `max_records` is given."""
     prefix, method = "async_" * kind.startswith("async"), kind.split()[-1]
     if method == "run":
         client = getattr(cluster, f"{prefix}queue")(topic.name, group_id=topic.name, idle_timeout=WAIT)
         options["progress"] = lambda done, failed: done + failed == count and client.stop()
     else:
         client = reader(cluster, topic, prefix)
+    if "max_records" in options:
+        method = "process_batches"
 
     async def main() -> Any:
         async with client:

@@ -1,4 +1,4 @@
-"""Invariants of `run` and `process`, with threads and asyncio, however and wherever they are stopped.
+"""Invariants of `process` and `process_batches`, with threads and asyncio, however and wherever they are stopped.
 
 A model records which messages the handlers have completed, and is compared with the group's state after each stop.
 `make soak` runs more examples and interrupts at every line.
@@ -28,7 +28,10 @@ from support.soak import IS_SOAK, TIMES, sample
 PACKAGE = str(Path(sl.__file__).parent)
 FILES = {str(file) for file in Path(PACKAGE, "_workers").glob("*.py") if file.stem not in ("__init__", "loops")}
 KINDS = ["process", "async process", "run", "async run"]
+# The same four with `process_batches`.
+BATCH_KINDS = [kind.replace("process", "batch process").replace("run", "batch run") for kind in KINDS]
 KEYS = 3
+MAX_RECORDS = 4
 NAMES = itertools.count()
 
 Line = tuple[str, int]
@@ -64,6 +67,7 @@ class Workload:
 
     def __init__(self, cluster: sl.Cluster, kind: str, topic: str | None = None, count: int = 0) -> None:
         self.cluster, self.kind = cluster, kind
+        self.batch_size = MAX_RECORDS if "batch" in kind else 1
         self.group = f"model-{next(NAMES)}"
         self.topic = topic or cluster.create_topic(self.group).name
         self.count = count
@@ -88,27 +92,35 @@ class Workload:
         options: dict[str, Any] = {"workers": workers, "retries": 1, "backoff": 0}
         if how == "stop before a retry":
             options.update(backoff=60)
+        method = self.kind.split()[-1]
+        if "batch" in self.kind:
+            method = "process_batches"
+            options.update(max_records=MAX_RECORDS, max_wait=0.001)
         client = self.client()
 
-        def begin(message: Any) -> bool:
+        def as_list(received: Any) -> list[sl.Message]:
+            return received if "batch" in self.kind else [received]
+
+        def begin(messages: list[sl.Message]) -> bool:
             """Record a handler call, and return whether it should trigger the stop."""
-            self.most_deliveries = max(self.most_deliveries, getattr(message, "deliveries", 1))
+            deliveries = [getattr(message, "deliveries", 1) for message in messages]
+            self.most_deliveries = max(self.most_deliveries, *deliveries)
             is_due = next(tries) == after
             if is_due and how == "fail" and self.kind.endswith("process"):
-                failing.add(message.offset)
+                failing.add(messages[len(messages) // 2].offset)
             if is_due and how == "cancelled handler":
                 raise asyncio.CancelledError
-            if message.offset in failing or (is_due and how == "fail"):
+            if any(message.offset in failing for message in messages) or (is_due and how == "fail"):
                 raise FailureError
             return is_due
 
-        def end(message: sl.Message) -> None:
-            self.done.append(message.offset)
+        def end(messages: list[sl.Message]) -> None:
+            self.done.extend([message.offset for message in messages])
             if self.kind.endswith("run") and len(set(self.done)) == self.count:
                 client.stop()
 
-        def handle(message: sl.Message) -> None:
-            if begin(message):
+        def handle(received: object) -> None:
+            if begin(as_list(received)):
                 if how == "close":
                     closers.append(threading.Thread(target=client.close))
                     closers[-1].start()
@@ -117,15 +129,15 @@ class Workload:
                 elif how == "stop before a retry":
                     client.close()
                     raise FailureError
-            end(message)
+            end(as_list(received))
 
         async def main() -> None:
             running = asyncio.current_task()
             assert running is not None
             closing = []
 
-            async def handle(message: sl.Message) -> None:
-                if begin(message):
+            async def handle(received: object) -> None:
+                if begin(as_list(received)):
                     if how == "close":
                         closing.append(asyncio.create_task(client.close()))
                     elif how == "cancel":
@@ -135,17 +147,17 @@ class Workload:
                         await client.close()
                         raise FailureError
                 await asyncio.sleep(0)
-                end(message)
+                end(as_list(received))
 
             async with client:
-                await getattr(client, self.kind.split()[-1])(handle, **options)
+                await getattr(client, method)(handle, **options)
 
         with contextlib.suppress(FailureError, asyncio.CancelledError):
             if self.kind.startswith("async"):
                 asyncio.run(main())
             else:
                 with client:
-                    getattr(client, self.kind)(handle, **options)
+                    getattr(client, method)(handle, **options)
         for closer in closers:
             closer.join()
 
@@ -197,7 +209,7 @@ def explore(cluster: sl.Cluster, kind: str, examples: int, *, shrinks: bool = Tr
         @rule(lines=st.integers(0, 600), workers=st.integers(1, 4))
         def interrupt(self, lines: int, workers: int) -> None:
             seen = itertools.count()
-            self.load.repeats += kind.startswith("async")
+            self.load.repeats += kind.startswith("async") * self.load.batch_size
             with interrupted(lambda _: next(seen) == lines):
                 self.load.work(workers=workers)
 
@@ -239,7 +251,7 @@ def interrupt_each_line(cluster: sl.Cluster, kind: str, files: set[str] = FILES,
     chosen = [line for line in lines if line[0] in files]
     for line, visit in itertools.product(chosen[::step], range(1 + TIMES // 5)):
         load, visits = Workload(cluster, kind, first.topic, first.count), itertools.count()
-        load.repeats = kind.startswith("async")
+        load.repeats = kind.startswith("async") * load.batch_size
         try:
             with interrupted(lambda current: current == line and next(visits) == visit):  # noqa: B023
                 load.work("cancelled handler", 1)
@@ -257,14 +269,16 @@ pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 
 @pytest.mark.soak
 @pytest.mark.timeout(3000 if IS_SOAK else 300)
-@pytest.mark.parametrize("kind", sample(KINDS, in_ci=["async process", "run"]))
+@pytest.mark.parametrize(
+    "kind", sample(KINDS + BATCH_KINDS, in_ci=["async process", "run", "batch process", "async batch run"])
+)
 def test_invariants_hold_after_random_stops(cluster: sl.Cluster, kind: str) -> None:
     explore(cluster, kind, 8 * TIMES if IS_SOAK else 4)
 
 
 @pytest.mark.soak
 @pytest.mark.timeout(3000 if IS_SOAK else 300)
-@pytest.mark.parametrize("kind", sample(KINDS, in_ci=["process", "async run"]))
+@pytest.mark.parametrize("kind", sample(KINDS + BATCH_KINDS, in_ci=["process", "async run", "async batch process"]))
 def test_invariants_hold_after_an_interrupt_at_each_line(cluster: sl.Cluster, kind: str) -> None:
     # With asyncio, the entire worker loop (about 500 lines) runs in the calling thread.
     step = 1 if IS_SOAK else 11 if kind.startswith("async") else 5

@@ -1,0 +1,145 @@
+"""The schedule's rules for batches, checked against a model with seeded random events."""
+
+import random
+from collections import defaultdict
+from collections.abc import Hashable
+
+import pytest
+
+import strandline as sl
+from strandline._workers.overdue import Overdue
+from strandline._workers.schedule import MAX_BYTES, Schedule, Task
+
+
+def message(offset: int, partition: int = 0) -> sl.Message:
+    return sl.Message("orders", partition, offset)
+
+
+def offsets(task: Task[sl.Message] | None) -> list[int]:
+    return [] if task is None else [message.offset for message in task.messages]
+
+
+class Model:
+    """Applies random events to a schedule, and checks each task against the unfinished messages."""
+
+    def __init__(self, seed: int) -> None:
+        self.random = random.Random(seed)
+        self.max_records = self.random.choice([1, 2, 7, 32])
+        self.keys = self.random.choice([[None], ["a"], ["a", "b", None], list(range(20))])
+        self.schedule: Schedule[sl.Message] = Schedule(1.0, self.max_records, max_wait=2.0)
+        self.now = 0.0
+        self.count = 0
+        # The key and size of each unfinished message, in arrival order.
+        self.unfinished: dict[sl.Message, tuple[Hashable, int]] = {}
+        self.running: list[Task[sl.Message]] = []
+        self.dropped: set[sl.Message] = set()
+
+    def add(self) -> None:
+        for _ in range(self.random.randint(1, 12)):
+            added = message(self.count, self.random.randrange(3))
+            key = self.random.choice(self.keys)
+            size = self.random.choice([0, 100, 100, 100, MAX_BYTES // 3])
+            self.count += 1
+            self.unfinished[added] = (key, size)
+            self.schedule.add(added, key, size)
+
+    def start(self) -> None:
+        self.now += self.random.choice([0, 1, 60])
+        task = self.schedule.next(self.now)
+        if task is None:
+            return
+        assert 1 <= len(task.messages) <= self.max_records
+        assert sum(self.unfinished[member][1] for member in task.messages[:-1]) < MAX_BYTES
+
+        by_key = defaultdict(list)
+        for member in task.messages:
+            by_key[self.unfinished[member][0]].append(member)
+        by_key.pop(None, None)
+        busy_keys = {self.unfinished[member][0] for other in self.running for member in other.messages}
+        for key, members in by_key.items():
+            waiting = [other for other, (other_key, _) in self.unfinished.items() if other_key == key]
+            assert key not in busy_keys
+            assert members == waiting[: len(members)]
+        self.running.append(task)
+
+    def succeed(self) -> None:
+        if self.running:
+            task = self.running.pop(self.random.randrange(len(self.running)))
+            for member in task.messages:
+                del self.unfinished[member]
+            self.schedule.end(task)
+
+    def fail(self) -> None:
+        if self.running:
+            task = self.running.pop(self.random.randrange(len(self.running)))
+            task.must_split = len(task.messages) > 1 and self.random.random() < 0.6
+            task.settled = [member for member in task.messages if self.random.random() < 0.1]
+            for member in task.messages:
+                if member in task.settled or member in self.dropped:
+                    del self.unfinished[member]
+            self.schedule.again(task, self.now)
+
+    def revoke(self) -> None:
+        partition = self.random.randrange(3)
+        self.schedule.drop(lambda member: member.partition == partition)
+        running = {member for task in self.running for member in task.messages}
+        revoked = {member for member in self.unfinished if member.partition == partition}
+        self.dropped |= revoked
+        for member in revoked - running:
+            del self.unfinished[member]
+
+    def check_totals(self) -> None:
+        running = {member for task in self.running for member in task.messages}
+        waiting_sizes = [size for member, (_, size) in self.unfinished.items() if member not in running]
+        assert self.schedule.size == len(self.unfinished)
+        assert self.schedule.waiting_bytes == sum(waiting_sizes)
+        assert self.schedule.failed == sum(len(task.messages) for _, _, task in self.schedule.retries)
+
+
+@pytest.mark.parametrize("first_seed", [0, 50])
+def test_tasks_keep_key_order_and_lose_no_message(first_seed: int) -> None:
+    for seed in range(first_seed, first_seed + 50):
+        model = Model(seed)
+        events = [model.add, model.start, model.succeed, model.fail, model.revoke]
+        for event in model.random.choices(events, weights=[3, 8, 3, 4, 1], k=80):
+            event()
+            model.check_totals()
+
+        for _ in range(10 * model.count):
+            model.start()
+            model.succeed()
+        assert model.unfinished == {}, seed
+
+
+def test_partial_batch_waits_from_the_time_that_a_worker_asks() -> None:
+    schedule: Schedule[sl.Message] = Schedule(1.0, max_records=3, max_wait=2.0)
+    schedule.add(message(0))
+    assert schedule.next(10.0) is None
+
+    schedule.add(message(1))
+    assert schedule.next(11.0) is None
+    assert schedule.rest(11.0) == 1.0
+    assert offsets(schedule.next(12.0)) == [0, 1]
+    assert schedule.rest(12.0) is None
+
+
+def test_messages_of_a_running_key_do_not_fill_a_batch() -> None:
+    schedule: Schedule[sl.Message] = Schedule(1.0, max_records=2, max_wait=2.0)
+    for offset, key in enumerate("aaaab"):
+        schedule.add(message(offset), key)
+    assert offsets(schedule.next(0.0)) == [0, 1]
+    assert schedule.next(0.0) is None
+
+
+def test_overdue_message_is_repeated_after_an_earlier_message_of_its_key() -> None:
+    schedule: Schedule[sl.Message] = Schedule(1.0, max_records=2)
+    schedule.add(message(1), "a")
+    schedule.add(message(2), "b")
+    task = schedule.next(0.0)
+    overdue = Overdue()
+    for running in schedule.drop(lambda _: True):
+        overdue.add(running)
+
+    assert overdue.claim(message(0), "a") is None
+    assert overdue.claim(message(1), "a") is None
+    assert overdue.claim(message(2), "b") is task
