@@ -11,6 +11,7 @@ import asyncio
 import itertools
 import json
 import time
+import uuid
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -36,6 +37,9 @@ ORDER = {"id": 1234567, "customer": "customer-4711", "amount": 49.95, "currency"
 #: Settings for all producers: no lost or duplicated records, and a short linger time.
 LINGER, BATCH = 5, 128 << 10
 PRODUCER = {"acks": "all", "enable.idempotence": True, "linger.ms": LINGER, "batch.size": BATCH}
+#: The size of a batch handler's input, and how long it waits for a full batch, in seconds.
+MODEL_BATCH = 32
+MODEL_WAIT = 0.05
 #: By default librdkafka pauses for a second whenever 100,000 messages are waiting.
 FETCH_AHEAD = {"queued.min.messages": 1_000_000, "queued.max.messages.kbytes": 1 << 20, "fetch.queue.backoff.ms": 1}
 
@@ -122,6 +126,38 @@ def their_iterate(cluster: sl.Cluster) -> float:
         return rate(sum(message.value() == VALUE for message in itertools.chain.from_iterable(batches)), began)
 
 
+def handle_batches(cluster: sl.Cluster) -> float:
+    counts = []
+    starts = []
+
+    def handle(messages: list[sl.Message]) -> None:
+        starts.append(time.perf_counter())
+        counts.append(sum(message.value == VALUE for message in messages))
+
+    with cluster.consumer("bytes", group_id=f"bench-{uuid.uuid4()}", start="earliest", stop_at_end=True) as consumer:
+        consumer.process_batches(handle, max_records=MODEL_BATCH, max_wait=MODEL_WAIT)
+        return rate(sum(counts), starts[0])
+
+
+def their_handle_batches(cluster: sl.Cluster) -> float:
+    """Run a `consume` loop that, like `process_batches`, commits only handled records, once per second."""
+    settings = {"bootstrap.servers": cluster.bootstrap_servers, "group.id": f"bench-{uuid.uuid4()}"}
+    commits = {"auto.offset.reset": "earliest", "enable.auto.offset.store": False, "auto.commit.interval.ms": 1000}
+    consumer = Consumer({**settings, **commits, **FETCH_AHEAD})
+    consumer.subscribe(["bytes"])
+    assert consumer.poll(60) is not None
+
+    began = time.perf_counter()
+    count = 0
+    while count < COUNT - 1:
+        if messages := consumer.consume(min(MODEL_BATCH, COUNT - 1 - count), MODEL_WAIT):
+            count += sum(message.value() == VALUE for message in messages)
+            consumer.store_offsets(messages[-1])
+    throughput = rate(count, began)
+    consumer.close()
+    return throughput
+
+
 def to_arrow(cluster: sl.Cluster) -> float:
     with sl.connect(cluster.bootstrap_servers) as client:
         began = time.perf_counter()
@@ -182,6 +218,7 @@ ROWS: dict[str, tuple[Work, Work]] = {
     "Send dicts (the peer uses `json.dumps`)": (partial(send, ORDER), partial(their_send, True)),
     "Send concurrently with asyncio (the peer is aiokafka)": (await_sends, their_await_sends),
     "Iterate over a consumer": (iterate, their_iterate),
+    f"Handle batches of {MODEL_BATCH} (the peer calls `consume`)": (handle_batches, their_handle_batches),
     "Read a topic into Arrow": (to_arrow, their_to_arrow),
     "Read an Avro topic into polars": (avro_to_polars, their_avro_to_polars),
 }
