@@ -48,6 +48,7 @@ nav:
       - python-client/delivery-guarantees.md
       - python-client/transactions.md
       - python-client/work-queues.md
+      - python-client/serving-a-model.md
       - python-client/asyncio.md
       - python-client/web-services.md
       - python-client/switching-clients.md

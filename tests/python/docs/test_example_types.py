@@ -12,10 +12,11 @@ import pytest
 from support import ROOT
 from support.manual import PAGES, blocks, name_of
 
-# These pages call Dask, pyiceberg, other Kafka clients or parts of pandas, whose types are incomplete.
+# These pages call Dask, pyiceberg, scikit-learn, other Kafka clients or parts of pandas, whose types are incomplete.
 WITH_UNTYPED_LIBRARIES = {
     "python-client/dask-ray-spark",
     "python-client/scheduled-jobs",
+    "python-client/serving-a-model",
     "testing/existing-test-suites",
     "stream-processing/stateful-pipelines",
     "stream-processing/iceberg-tables",
