@@ -128,6 +128,15 @@ class TopicMapping(_BaseMapping):
     raise once the mapping can no longer be updated: `ClosedError` after it or its client is closed,
     `ForkedError` in a forked child, and otherwise the error that stopped it, such as
     `UnknownTopicOrPartitionError` for a deleted topic.
+
+    Examples
+    --------
+    >>> import strandline as sl
+    >>> with sl.Cluster() as cluster, cluster.producer() as producer:
+    ...     _ = producer.send("stock", {"left": 5}, key="tea").result()
+    ...     with cluster.topic("stock").mapping(key_format="text", value_format="json") as stock:
+    ...         print(dict(stock))
+    {'tea': {'left': 5}}
     """
 
     def __init__(
@@ -187,6 +196,18 @@ class AsyncTopicMapping(_BaseMapping):
 
     Await it, or use it in an `async with` block, to load it. Lookups never wait, so they are not awaited.
     Records are applied in a background thread, even while the event loop is busy.
+
+    Examples
+    --------
+    >>> import asyncio
+    >>> import strandline as sl
+    >>> async def main():
+    ...     async with sl.Cluster() as cluster, cluster.async_producer() as producer:
+    ...         await producer.send("stock", {"left": 5}, key="tea")
+    ...         async with cluster.topic("stock").async_mapping(value_format="json") as stock:
+    ...             return stock["tea"]
+    >>> asyncio.run(main())
+    {'left': 5}
     """
 
     async def catch_up(self, timeout: Duration | None = 30.0) -> None:
