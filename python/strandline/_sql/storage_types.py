@@ -14,7 +14,7 @@ _INTEGERS = ("tinyint", "smallint", "integer", "bigint", "utinyint", "usmallint"
 _TIMES = ("date", "time", "timestamp", "timestamp with time zone", "timestamp_s", "timestamp_ms", "timestamp_ns")
 _SELF_CARRIERS = {"boolean", *_INTEGERS, "float", "double", "decimal", "blob", *_TIMES}
 # These types cannot be stored as text, because the text does not identify the value's type.
-_REFUSED = ("union", "variant")
+_UNSUPPORTED = ("union", "variant")
 
 
 def carried(relation: Any) -> Any:
@@ -46,6 +46,6 @@ def carrier_of(column: str, sql_type: Any, as_text: tuple[str, ...] = ()) -> str
         for number, (name, child) in enumerate(sql_type.children, 1):
             fields.append(f"{quoted(name or f'element{number}')} {carrier_of(column, child, as_text)}")
         return f"STRUCT({', '.join(fields)})"
-    if sql_type.id in _REFUSED:
+    if sql_type.id in _UNSUPPORTED:
         raise ValueError(f"column {column!r} has the type {sql_type}, which cannot be stored: cast it to another type")
     return "VARCHAR"

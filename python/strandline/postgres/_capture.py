@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from strandline.postgres._specs import CaptureSpec
 
 # The time between measurements of the slot, in seconds. A measurement expires after three intervals.
-MEASURE = 1.0
+MEASURE_INTERVAL = 1.0
 # A micro-batch is too small for the producer's batches to grow adaptively. The producer splits any batch that a broker
 # rejects as too large.
 _BATCH_BYTES = 256 << 10
@@ -86,7 +86,7 @@ class CaptureRunner(DatabaseRunner):
 
     def own_gauges(self) -> dict[str, int]:
         """Return the last measurement of the slot, unless it has expired."""
-        if monotonic() - self._measured_at > 3 * MEASURE:
+        if monotonic() - self._measured_at > 3 * MEASURE_INTERVAL:
             return {}
         return {"lag": self.status.lag, "wal_bytes": self.status.wal_bytes or 0}
 
@@ -124,10 +124,10 @@ class CaptureRunner(DatabaseRunner):
             super().run_attempts()
         finally:
             done.set()
-            watcher.join(MEASURE)
+            watcher.join(MEASURE_INTERVAL)
 
     def _keep_watching(self, done: threading.Event) -> None:
-        while not done.wait(MEASURE):
+        while not done.wait(MEASURE_INTERVAL):
             # Outages are reported by the job's main thread.
             with suppress(psycopg.Error, PipelineError):
                 self.watch(done)
@@ -151,7 +151,7 @@ class CaptureRunner(DatabaseRunner):
 
                 raise PipelineError(f"{problem}, so it may belong to another cluster: {advice}")
 
-        source.check_room(db, self.spec)
+        source.check_can_create(db, self.spec)
 
     def measure(self, db: Connection) -> source.Slot | None:
         """Report the lag and the amount of WAL that the slot retains, and return the slot."""
@@ -177,7 +177,7 @@ class CaptureRunner(DatabaseRunner):
                         descriptions["PostgreSQL"] = f"PostgreSQL backend {pid} to end its open transaction"
                     else:
                         descriptions.pop("PostgreSQL", None)
-                    done.wait(MEASURE)
+                    done.wait(MEASURE_INTERVAL)
         finally:
             descriptions.pop("PostgreSQL", None)
 
@@ -206,7 +206,7 @@ class CaptureRunner(DatabaseRunner):
             tables = catalog.describe_all(db, self.spec)
             for table in tables:
                 if table.unreadable is not None and table.title not in state.get("tables", {}):
-                    raise catalog.refusal(self.spec, f"table {table.given} {table.unreadable}")
+                    raise catalog.cannot_capture(self.spec, f"table {table.given} {table.unreadable}")
             if self.spec.publication is not None:
                 source.check_published(db, self.spec, tables)
 

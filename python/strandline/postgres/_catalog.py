@@ -27,7 +27,7 @@ _PARTITIONED_TABLES_VERSION = 150000
 # others.
 _LOCK_TIMEOUT = "50ms"
 # The lock was not granted, or the table or one of its columns has been renamed.
-OUT_OF_REACH = (
+LOCK_ERRORS = (
     psycopg.errors.LockNotAvailable,
     psycopg.errors.UndefinedTable,
     psycopg.errors.InvalidSchemaName,
@@ -150,7 +150,7 @@ class Table:
         return not any(column.use == "dropped" or column.name in self.filled for column in added_columns)
 
 
-def refusal(spec: CaptureSpec, problem: str) -> PipelineError:
+def cannot_capture(spec: CaptureSpec, problem: str) -> PipelineError:
     """Return the error for a source that cannot be captured."""
     return PipelineError(f"capture {spec.name!r} cannot run because {problem}")
 
@@ -167,13 +167,13 @@ def describe_all(db: Connection, spec: CaptureSpec) -> list[Table]:
     for table in tables:
         other = by_topic.setdefault(table.topic, table)
         if other is not table:
-            raise refusal(spec, f"tables {other.title} and {table.title} map to the same topic {table.topic}")
+            raise cannot_capture(spec, f"tables {other.title} and {table.title} map to the same topic {table.topic}")
 
         for oid in table.oids:
             other = by_oid.setdefault(oid, table)
             if other is not table:
                 problem = f"one of {other.title} and {table.title} is a partition of the other: name only one"
-                raise refusal(spec, problem)
+                raise cannot_capture(spec, problem)
 
     return tables
 
@@ -188,7 +188,7 @@ def describe_locked(db: Connection, spec: CaptureSpec, table: Table, *statements
     """Lock and describe a table, run `statements` under the lock, and also return the last statement's rows.
 
     Everything is sent as one message and runs in one transaction, so the server never waits for this process while
-    holding the lock. Raises one of `OUT_OF_REACH` if the table cannot be locked.
+    holding the lock. Raises one of `LOCK_ERRORS` if the table cannot be locked.
     """
     lock = [f"SET LOCAL lock_timeout = '{_LOCK_TIMEOUT}'", f"LOCK {table.sql} IN ACCESS SHARE MODE"]
     result_sets = results(db, *lock, _query(db, spec, table.given), *statements)
@@ -205,14 +205,14 @@ def _query(db: Connection, spec: CaptureSpec, given: str) -> str:
 
 def _table(db: Connection, spec: CaptureSpec, given: str, rows: list[Any]) -> Table:
     if not rows:
-        raise refusal(spec, f"table {given} does not exist. If it was dropped or renamed, change tables=")
+        raise cannot_capture(spec, f"table {given} does not exist. If it was dropped or renamed, change tables=")
     [(catalog_entry,)] = rows
 
     options = catalog_entry["publication"] or {}
     sends_generated = db.info.server_version >= GENERATED and options.get("pubgencols") != "n"
     columns = [_column(attribute, spec.tables[given], sends_generated) for attribute in catalog_entry["columns"]]
     if problem := _problem(db, spec, catalog_entry, columns, spec.tables[given]):
-        raise refusal(spec, f"table {given} {problem}")
+        raise cannot_capture(spec, f"table {given} {problem}")
 
     shape = Shape(
         files=[relation[:3] for relation in catalog_entry["tree"]],

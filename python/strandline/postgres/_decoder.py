@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 _KEEPALIVE, _BEGIN, _COMMIT, _RELATION, _TRUNCATE, _INSERT, _UPDATE, _DELETE = b"kBCRTIUD"
 
 
-class Doubt(Exception):
+class NeedsReread(Exception):
     """Raised when some tables' topics may be out of sync, so the micro-batch must be aborted and the tables reread."""
 
     def __init__(self, tables: list[Table]) -> None:
@@ -201,7 +201,7 @@ class Decoder:
         read = self._reads.get(table.title)
         if read is None:
             if not self._writer.follow_shape(table) or is_doubtful or not is_usable:
-                raise Doubt([table])
+                raise NeedsReread([table])
         else:
             read.review(table, is_doubtful=is_doubtful)
             if not has_whole_rows:
@@ -223,7 +223,7 @@ class Decoder:
         spec = self._writer.runner.spec
         try:
             locked, _ = catalog.describe_locked(self._db, spec, table)
-        except catalog.OUT_OF_REACH:
+        except catalog.LOCK_ERRORS:
             locked = None
 
         described = locked or catalog.describe(self._db, spec, table.given)
@@ -239,7 +239,7 @@ class Decoder:
         tables = [table for table in tables if not self._skips(table, origin.lsn)]
         # Deleting every key requires the list of keys, which only a table read's row file has.
         if unread := [table for table in tables if table.title not in self._reads]:
-            raise Doubt(unread)
+            raise NeedsReread(unread)
 
         self._flush()
         for table in tables:

@@ -49,7 +49,7 @@ class Pieces:
         self._end: int | None = None
 
     @property
-    def are_read(self) -> bool:
+    def is_finished(self) -> bool:
         """Whether the last piece has been returned."""
         return self._end is not None and self._position >= self._end
 
@@ -57,7 +57,7 @@ class Pieces:
         """Return the table's current definition, and the next rows in the format that `events.of_piece` accepts.
 
         The rows are `None` if the piece must be retried, because it timed out or the table's shape has changed. Raises
-        one of `catalog.OUT_OF_REACH` if the table cannot be locked.
+        one of `catalog.LOCK_ERRORS` if the table cannot be locked.
         """
         try:
             described, [(table_bytes,)] = catalog.describe_locked(self._db, self._spec, table, *self._statements(table))

@@ -195,7 +195,7 @@ class Read:
             try:
                 self.table, _ = catalog.describe_locked(self._db, self._runner.spec, self.table)
                 break
-            except catalog.OUT_OF_REACH:
+            except catalog.LOCK_ERRORS:
                 yield self._wait_for_lock(since)
 
         self._writer.follow_shape(self.table)
@@ -223,10 +223,10 @@ class Read:
     def _compare_pieces(self) -> Iterator[bool]:
         pieces = Pieces(self._db, self._runner.spec)
         since = monotonic()
-        while not pieces.are_read:
+        while not pieces.is_finished:
             try:
                 table, rows = pieces.read(self.table)
-            except catalog.OUT_OF_REACH:
+            except catalog.LOCK_ERRORS:
                 yield self._wait_for_lock(since)
                 continue
 

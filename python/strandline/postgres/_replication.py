@@ -24,7 +24,7 @@ SENDER_TIMEOUT = "60s"
 # How long the server may ignore keepalive requests, in seconds. A busy server responds after half its own timeout.
 SILENCE_LIMIT = 50.0
 # The interval between status replies, in seconds.
-REPLY = 0.25
+REPLY_INTERVAL = 0.25
 # PostgreSQL's epoch, 2000-01-01, in Unix milliseconds.
 _EPOCH = 946_684_800_000
 # The offset of the pgoutput payload, which follows the byte `w`, two LSNs and a timestamp.
@@ -65,7 +65,7 @@ class Stream:
 
     def messages(self, wait: float) -> Iterator[bytes]:
         """Wait up to `wait` seconds for data, and yield the messages completed by a single socket read."""
-        if monotonic() > self._replied_at + REPLY:
+        if monotonic() > self._replied_at + REPLY_INTERVAL:
             self.reply()
 
         read = self._connection.get_copy_data

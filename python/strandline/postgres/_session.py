@@ -18,7 +18,7 @@ from strandline._jobs.watchdog import Obstacle
 from strandline._sql.capture_state import SavedTable, columns_of
 from strandline.postgres import _catalog as catalog, _replication as replication, _source as source
 from strandline.postgres._database import end_other_backends
-from strandline.postgres._decoder import Decoder, Doubt
+from strandline.postgres._decoder import Decoder, NeedsReread
 from strandline.postgres._reads import Read
 
 if TYPE_CHECKING:
@@ -45,7 +45,7 @@ class Session:
         self.name = writer.runner.name
         self.tables: dict[str, Table] = {}
         self.reads: dict[str, Read] = {}
-        self._compared_at = monotonic()
+        self._reconciled_at = monotonic()
         # Whether a table read can continue without waiting for the stream or the database.
         self._has_work = False
 
@@ -61,7 +61,7 @@ class Session:
 
     def _check_stream(self, stream: replication.Stream) -> None:
         """Report a stream that sends nothing, not even keepalives, and eventually reconnect."""
-        is_overdue = stream.silence > 4 * replication.REPLY
+        is_overdue = stream.silence > 4 * replication.REPLY_INTERVAL
         self._set_obstacle("stream", "PostgreSQL's replication stream" if is_overdue else None)
         if self.runner.has_default_timeouts and stream.silence > replication.SILENCE_LIMIT:
             raise psycopg.OperationalError(f"the replication stream was silent for {replication.SILENCE_LIMIT:g} s")
@@ -79,7 +79,7 @@ class Session:
             self._create_slot()
         self._handle_failover()
         self._check_slot()
-        self._compare()
+        self._reconcile()
 
         runner.publisher.note_change()
         runner.note_begun()
@@ -89,8 +89,8 @@ class Session:
         while not self._has_ended():
             try:
                 self._follow()
-            except Doubt as doubt:
-                self._reread(doubt.tables)
+            except NeedsReread as error:
+                self._reread(error.tables)
 
         self.writer.log.settle_all()
         runner.measure(self.db)
@@ -190,7 +190,7 @@ class Session:
         source.check_published(db, spec, tables)
         return tables
 
-    def _compare(self) -> bool:
+    def _reconcile(self) -> bool:
         """Reconcile the checkpoint with the catalog and the topics, and return whether to restart the stream."""
         writer = self.writer
         self.runner.ownership.check_topic()
@@ -216,7 +216,7 @@ class Session:
             needs_restart = True
 
         writer.commit()
-        self._compared_at = monotonic()
+        self._reconciled_at = monotonic()
         return needs_restart
 
     def _warn_of_omissions(self, table: Table) -> None:
@@ -320,7 +320,7 @@ class Session:
                 self._run_micro_batch(decoder, stream)
                 if not self.reads:
                     runner.note_success()
-                if monotonic() >= self._compared_at + CHORES and self._compare():
+                if monotonic() >= self._reconciled_at + CHORES and self._reconcile():
                     return
                 if self.reads:
                     self._advance_reads()
@@ -346,6 +346,6 @@ class Session:
                 if is_due or is_at_target or (should_yield and not has_messages):
                     break
 
-        needs_checkpoint = is_at_target or decoder.is_urgent or monotonic() >= self._compared_at + CHORES
+        needs_checkpoint = is_at_target or decoder.is_urgent or monotonic() >= self._reconciled_at + CHORES
         if decoder.has_changes or (needs_checkpoint and decoder.position > decoder.committed):
             decoder.commit()

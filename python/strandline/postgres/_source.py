@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from strandline.postgres._catalog import GENERATED, refusal
+from strandline.postgres._catalog import GENERATED, cannot_capture
 from strandline.postgres._database import one, quoted
 
 if TYPE_CHECKING:
@@ -43,7 +43,9 @@ class Slot(NamedTuple):
 def check_server(db: Connection, spec: CaptureSpec) -> None:
     """Reject a server or role that cannot support logical replication."""
     if db.info.server_version < 140000:
-        raise refusal(spec, f"the server is PostgreSQL {db.info.server_version // 10000}: it must be 14 or later")
+        raise cannot_capture(
+            spec, f"the server is PostgreSQL {db.info.server_version // 10000}: it must be 14 or later"
+        )
 
     query = """
         SELECT current_setting('wal_level'), pg_is_in_recovery(), oid::regrole::text, rolreplication OR rolsuper
@@ -52,22 +54,24 @@ def check_server(db: Connection, spec: CaptureSpec) -> None:
     [(level, is_standby, role, can_replicate)] = db.execute(query).fetchall()
 
     if level != "logical":
-        raise refusal(spec, f"wal_level is {level}: run ALTER SYSTEM SET wal_level = logical, and restart the server")
+        raise cannot_capture(
+            spec, f"wal_level is {level}: run ALTER SYSTEM SET wal_level = logical, and restart the server"
+        )
     if not can_replicate:
-        raise refusal(spec, f"its role lacks the REPLICATION attribute: run ALTER ROLE {role} REPLICATION")
+        raise cannot_capture(spec, f"its role lacks the REPLICATION attribute: run ALTER ROLE {role} REPLICATION")
     if is_standby:
-        raise refusal(spec, "the server is a standby: connect to the primary")
+        raise cannot_capture(spec, "the server is a standby: connect to the primary")
 
 
-def check_room(db: Connection, spec: CaptureSpec) -> None:
+def check_can_create(db: Connection, spec: CaptureSpec) -> None:
     """Reject a first run if the publication or the slot could not be created."""
     if spec.publication is None and not one(db, "SELECT has_database_privilege(current_database(), 'CREATE')"):
         statement = f"GRANT CREATE ON DATABASE {quoted(db.info.dbname)} TO {quoted(db.info.user)}"
         advice = f"run {statement}, or select an existing publication with publication="
-        raise refusal(spec, f"its role is not allowed to create a publication: {advice}")
+        raise cannot_capture(spec, f"its role is not allowed to create a publication: {advice}")
 
     if one(db, "SELECT current_setting('max_replication_slots')::int - count(*) FROM pg_replication_slots") < 1:
-        raise refusal(spec, "no replication slot is free: increase max_replication_slots and restart the server")
+        raise cannot_capture(spec, "no replication slot is free: increase max_replication_slots and restart the server")
 
 
 def publication(db: Connection, name: str) -> dict[str, Any] | None:
@@ -86,15 +90,15 @@ def check_published(db: Connection, spec: CaptureSpec, tables: Sequence[Table]) 
     name = spec.publication_name
     if (options := publication(db, name)) is None:
         statement = f"CREATE PUBLICATION {quoted(name)} FOR TABLE {', '.join(table.sql for table in tables)}"
-        raise refusal(spec, f"the database has no publication {name}: run {statement}")
+        raise cannot_capture(spec, f"the database has no publication {name}: run {statement}")
 
     if not has_all_changes(options):
         statement = f"ALTER PUBLICATION {quoted(name)} SET (publish = 'insert, update, delete, truncate')"
-        raise refusal(spec, f"publication {name} does not publish all operations: run {statement}")
+        raise cannot_capture(spec, f"publication {name} does not publish all operations: run {statement}")
 
     for table in tables:
         if table.unpublished is not None:
-            raise refusal(spec, f"publication {name} {table.unpublished}")
+            raise cannot_capture(spec, f"publication {name} {table.unpublished}")
 
 
 def statements_to_publish(db: Connection, name: str, tables: Sequence[Table]) -> list[str]:
