@@ -250,29 +250,51 @@ def _problem(
     db: Connection, spec: CaptureSpec, catalog_entry: dict[str, Any], columns: list[Column], chosen: list[str] | None
 ) -> str | None:
     """Return why a table cannot be captured, including the SQL statement that fixes it."""
-    alter = f"run ALTER TABLE {quoted(catalog_entry['schema'], catalog_entry['name'])}"
-    key = catalog_entry["key"]
+    if problem := _storage_problem(db, catalog_entry):
+        return problem
 
+    alter = f"run ALTER TABLE {quoted(catalog_entry['schema'], catalog_entry['name'])}"
+    if spec.publication is None and not catalog_entry["is_owned"]:
+        advice = f"{alter} OWNER TO {quoted(db.info.user)}, grant that role, or name a publication with publication="
+        return f"belongs to another role: {advice}"
+
+    key = catalog_entry["key"]
+    if not key:
+        return f"has no primary key: {alter} ADD PRIMARY KEY (<columns>)"
+    if catalog_entry["is_deferrable"]:
+        return "has a deferrable primary key, so two rows may have the same key within a transaction"
+
+    if problem := _replica_identity_problem(catalog_entry):
+        return problem
+
+    captured_names = {column.name for column in columns if column.use == "kept"}
+    if not captured_names.issuperset(key):
+        return f"has the key {', '.join(key)}, which must be among its captured columns"
+
+    names = {column.name for column in columns}
+    if missing := [name for name in chosen or () if name not in names]:
+        return f"has no column {missing[0]!r}. If it was dropped or renamed, change tables="
+    return None
+
+
+def _storage_problem(db: Connection, catalog_entry: dict[str, Any]) -> str | None:
+    """Return why the WAL would miss changes to a table or to one of its partitions."""
     if catalog_entry["kind"] not in ("r", "p"):
         return "is not a regular table"
     if catalog_entry["kind"] == "p" and db.info.server_version < _PARTITIONED_TABLES_VERSION:
         return "is partitioned, which needs PostgreSQL 15 or later: name its partitions in tables="
+
     for oid, _, _, name, kind, persistence, _ in catalog_entry["tree"]:
         subject = "" if oid == catalog_entry["oid"] else f"has the partition {name}, which "
         if kind not in ("r", "p"):
             return f"{subject}is not a regular table"
         if persistence != "p":
             return f"{subject}is unlogged: run ALTER TABLE {name} SET LOGGED"
+    return None
 
-    if spec.publication is None and not catalog_entry["is_owned"]:
-        advice = f"{alter} OWNER TO {quoted(db.info.user)}, grant that role, or name a publication with publication="
-        return f"belongs to another role: {advice}"
 
-    if not key:
-        return f"has no primary key: {alter} ADD PRIMARY KEY (<columns>)"
-    if catalog_entry["is_deferrable"]:
-        return "has a deferrable primary key, so two rows may have the same key within a transaction"
-
+def _replica_identity_problem(catalog_entry: dict[str, Any]) -> str | None:
+    """Return why a table's changes cannot be published with their complete old rows."""
     statements = []
     for oid, _, _, name, kind, _, identity in catalog_entry["tree"]:
         if identity != "f" and (kind == "r" or oid == catalog_entry["oid"]):
@@ -286,14 +308,6 @@ def _problem(
             virtual_columns.append(name)
     if virtual_columns:
         return f"has a virtual column, so its updates would fail: make {', '.join(virtual_columns)} STORED"
-
-    captured_names = {column.name for column in columns if column.use == "kept"}
-    if not captured_names.issuperset(key):
-        return f"has the key {', '.join(key)}, which must be among its captured columns"
-
-    names = {column.name for column in columns}
-    if missing := [name for name in chosen or () if name not in names]:
-        return f"has no column {missing[0]!r}. If it was dropped or renamed, change tables="
     return None
 
 

@@ -84,7 +84,9 @@ class Decoder:
         kind = None
         for message in self._stream.messages(wait):
             kind = _KEEPALIVE if message[0] == _KEEPALIVE else message[replication.START]
+
             if self.origin is None:
+                # No transaction is open.
                 if kind == _KEEPALIVE:
                     lsn, is_urgent = replication.keepalive(message)
                     self.position = max(self.position, lsn)
@@ -106,6 +108,7 @@ class Decoder:
                 self._describe(replication.relation(message))
             elif kind == _TRUNCATE:
                 self._truncate(replication.truncated(message), self.origin)
+
         return kind is not None
 
     def _buffer_change(self, kind: int, message: bytes, origin: events.Origin) -> None:
