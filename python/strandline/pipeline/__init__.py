@@ -18,6 +18,7 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Mapping
 from contextlib import closing, suppress
 from importlib.util import find_spec
@@ -355,12 +356,14 @@ class Pipeline(BaseJob[PipelineStatus]):
         Where to start if there is no checkpoint. Records before this position are skipped, even if they arrive after
         the run starts. When windows use record timestamps, a start time is rounded down to a window boundary.
     batch_rows : int, default 250000
-        The maximum number of offsets per micro-batch.
+        The maximum number of rows per micro-batch.
     memory : int or str, default "2GiB"
-        The memory limit for rows in open windows.
+        The memory limit for rows in open windows. A micro-batch is limited to an eighth of it, between 1 and 64 MiB.
     """
 
     _kind = "pipeline"
+    # Whether runs apply the batching check.
+    _checks_batching = True
 
     def __init__(
         self,
@@ -429,7 +432,12 @@ class Pipeline(BaseJob[PipelineStatus]):
     def _new_runner(self, until: str | None) -> Runner:
         from strandline.pipeline._runner import Runner
 
-        return Runner(self._spec, self._query(), self._client, until)
+        return Runner(self._spec, self._query(), self._client, until, checks_batching=self._checks_batching)
+
+    def _with_check(self, check: bool) -> Pipeline:
+        pipeline = copy.copy(self)
+        pipeline._checks_batching = check
+        return pipeline
 
     def _reads(self) -> set[str]:
         return {source.topic for source in self._spec.rows.values()} | {
@@ -537,7 +545,7 @@ class Pipeline(BaseJob[PipelineStatus]):
         output = self._spec.output or NO_TOPIC
         return results[output] if [*results] == [output] else results
 
-    def run(self, until: Literal["latest", "end"] | None = None) -> PipelineStatus:
+    def run(self, until: Literal["latest", "end"] | None = None, *, check: bool = True) -> PipelineStatus:
         """Run the pipeline in the calling thread until Ctrl-C, taking over from any process already running it.
 
         Parameters
@@ -545,6 +553,9 @@ class Pipeline(BaseJob[PipelineStatus]):
         until : {"latest", "end"}, optional
             Return once all existing records are read. "latest" leaves windows open for the next run. "end" closes them,
             so rows that arrive for them afterwards are late. Without `until`, the pipeline waits for missing inputs.
+        check : bool, default True
+            Repeat the first calls of a new query on smaller batches, and warn if the results differ. Pass `False` for
+            a function that is expensive or random, such as a sampling model.
 
         Returns
         -------
@@ -556,7 +567,25 @@ class Pipeline(BaseJob[PipelineStatus]):
         PipelineError
             If another process takes over, or the checkpoint cannot be resumed.
         """
-        return super().run(until)
+        return BaseJob.run(self._with_check(check), until)
+
+    def start(self, *, check: bool = True) -> Run[PipelineStatus]:
+        """Run the pipeline in a background thread, replacing an earlier run in this process.
+
+        This returns once the start position is fixed, so ``start="latest"`` includes every record sent afterwards.
+
+        Parameters
+        ----------
+        check : bool, default True
+            Repeat the first calls of a new query on smaller batches, and warn if the results differ. Pass `False` for
+            a function that is expensive or random, such as a sampling model.
+
+        Returns
+        -------
+        Run
+            A handle to monitor and stop the pipeline. It is a context manager, and displays live progress in notebooks.
+        """
+        return BaseJob.start(self._with_check(check))
 
     def reset(self, start: Position | None = None, *, clear: bool = False) -> None:
         """Stop the pipeline wherever it runs, discard its checkpoint, and clear its `state` inputs.

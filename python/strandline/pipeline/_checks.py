@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline._base.arrow import real
 from strandline._sending.frames import written
 from strandline.pipeline._fields import concat
 from strandline.pipeline._memory import replayed
 from strandline.pipeline._partition_buffer import NEVER, TIME, between
+from strandline.pipeline._rounding import floats_differ, has_rows, may_have_floats
 from strandline.pipeline._windows import Call, ordering_times
 from strandline.scan._arrays import has, row_numbers
 
@@ -31,11 +31,14 @@ if TYPE_CHECKING:
 Tables = dict[str, pa.Table]
 # A run stops checking its query once a call with this many rows has passed the check.
 CHECKED_ROWS = 1000
+# The size up to which small calls are accumulated for a check.
+_ACCUMULATED_BYTES = 16 << 20
 # The maximum number of extra state rows that `check_hidden` passes to the query.
 _HIDDEN_ROWS = 100_000
 _ONLY_OWN_KEYS = "when every input has the state's key columns, each call receives only the state rows for its own keys"
 _UNSORTABLE = (
     pa.types.is_nested,
+    pa.types.is_float16,
     pa.types.is_dictionary,
     pa.types.is_interval,
     lambda kind: isinstance(kind, pa.BaseExtensionType),
@@ -144,7 +147,13 @@ def _differing_column(one: pa.Table, other: pa.Table) -> str | None:
         for field in sorted(_sortable_fields(one), key=lambda field: pa.types.is_floating(field.type))
     ]:
         one, other = one.sort_by(order), other.sort_by(order)
-    return next((name for name in one.column_names if _differ(one[name], other[name])), None)
+    differing = [field for field in one.schema if _differ(one[field.name], other[field.name])]
+    if not differing:
+        return None
+    # Rounding can also change the sort order, and `_differ` compares nested floats exactly.
+    if all(may_have_floats(field.type) for field in differing) and has_rows(other, one, counts_duplicates=True):
+        return None
+    return str(differing[0].name)
 
 
 def _warn_of_order(spec: Spec, topic: str, one: pa.Table, other: pa.Table) -> None:
@@ -153,49 +162,53 @@ def _warn_of_order(spec: Spec, topic: str, one: pa.Table, other: pa.Table) -> No
     if not keys or not {*keys} <= {field.name for field in _sortable_fields(one)}:
         return
     one, other = (table.sort_by([(key, "ascending") for key in keys]) for table in (one, other))
-    if any(_differ(one[name], other[name]) for name in one.column_names):
+    if any(_differ(one[field.name], other[field.name]) for field in _sortable_fields(one)):
         message = f"the query of pipeline {spec.name!r} returns each key's rows in an order that depends on timing"
         advice = 'joins and GROUP BY do not preserve order, so end the query with an ORDER BY, for example on "offset"'
         warnings.warn(f"{message}: {advice}", stacklevel=1)
 
 
 def _differ(left: Any, right: Any) -> bool:
-    """Return whether two columns differ, ignoring floating-point rounding and the order of unsortable values."""
-    if pa.types.is_floating(left.type):
-        tolerance = pc.multiply(pc.add(pc.abs(left), real(1.0)), real(1e-9 if left.type == pa.float64() else 1e-4))
-        is_far = pc.any(pc.greater(pc.abs(pc.subtract(left, right)), tolerance)).as_py()
-        return bool(is_far) or not left.is_null(nan_is_null=True).equals(right.is_null(nan_is_null=True))
+    """Return whether two columns differ, ignoring the rounding of plain floats and the order of unsortable values."""
     if left.equals(right):
         return False
-    is_flat = not any(is_kind(left.type) for is_kind in _UNSORTABLE)
-    return is_flat or sorted(map(repr, left.to_pylist())) != sorted(map(repr, right.to_pylist()))
+    if any(is_kind(left.type) for is_kind in _UNSORTABLE):
+        return sorted(map(repr, left.to_pylist())) != sorted(map(repr, right.to_pylist()))
+    return not pa.types.is_floating(left.type) or floats_differ(left, right)
 
 
 class BatchingCheck:
     """Applies the batching checks of `preview` to the first calls of a run.
 
-    The checks only warn, because a query may depend on batching on purpose.
+    The checks only warn, because a query may depend on batching on purpose. Calling a function can be expensive, so a
+    later run repeats no check of the same function, even if it failed.
     """
 
-    def __init__(self, query: Query, saved: list[Any] | None) -> None:
+    def __init__(self, query: Query, saved: list[Any] | None, *, is_enabled: bool) -> None:
         """Resume from `saved`, an earlier result of `state()`. If the query has changed, it is checked again."""
         self.query, given = query, query.spec.query
         code = getattr(given, "__code__", None)
         identity = given if isinstance(given, str | dict) else code and (code.co_code, code.co_names)
         self._digest = hashlib.sha256(repr(identity).encode()).hexdigest()[:16]
+        if not saved or saved[0] != self._digest:
+            saved = [self._digest, 0]
+        function_state = saved[2] if len(saved) > 2 else {}
         # The row count of the largest call that passed `check`.
-        self._passed = saved[1] if saved and saved[0] == self._digest else 0
-        # The largest row count per input that passed `check_hidden` in this run.
-        self._passed_with_hidden = Counter[str]()
-        self._has_warned = False
+        self._passed: int = saved[1]
+        # The largest row count per input that passed `check_hidden`.
+        self._passed_with_hidden = Counter[str](function_state.get("hidden", {}))
+        self._has_warned: bool = function_state.get("warned", False)
         self._earlier: Call | None = None
         # A stateful function may rely on seeing each row once, so it is rerun only if it joins several inputs.
         is_plain_state = bool(query.spec.states) and query.spec.sql is None and len(query.spec.rows) == 1
-        self._may_repeat = not query.has_side_effects and not is_plain_state
+        self._may_repeat = is_enabled and not query.has_side_effects and not is_plain_state
 
     def state(self) -> list[Any]:
         """Return the data to save in the checkpoint."""
-        return [self._digest, 0 if self._has_warned else self._passed]
+        state: list[Any] = [self._digest, 0 if self._has_warned else self._passed]
+        if self.query.spec.sql is None:
+            state.append({"hidden": dict(self._passed_with_hidden), "warned": self._has_warned})
+        return state
 
     def check(self, call: Call, results: Tables, empty: Tables, run: Callable[[Call, Tables], Tables]) -> None:
         """Rerun a call in two slices and compare the results, if the call is much larger than any checked so far.
@@ -211,7 +224,8 @@ class BatchingCheck:
                 whole = Call(
                     {name: _joined([*tables, *call.rows[name]]) for name, tables in self._earlier.rows.items()}
                 )
-            self._earlier = whole if whole.count < CHECKED_ROWS else None
+            size = sum(table.nbytes for tables in whole.rows.values() for table in tables)
+            self._earlier = whole if whole.count < CHECKED_ROWS and size < _ACCUMULATED_BYTES else None
         if whole.count < min(CHECKED_ROWS, max(2, 4 * self._passed)):
             return
         count, whole = whole.count, _sampled(spec, whole)
@@ -272,7 +286,7 @@ class BatchingCheck:
             message = f"the query of pipeline {self.query.spec.name!r} fails on a subset of its rows: {error!r}"
         self._has_warned = message is not None
         if message is not None:
-            warnings.warn(message, stacklevel=1)
+            warnings.warn(f"{message}. If that is intended, pass check=False to run or start", stacklevel=1)
 
 
 def _halves(spec: Spec, call: Call) -> list[Call]:
@@ -286,16 +300,10 @@ def _halves(spec: Spec, call: Call) -> list[Call]:
 
 
 def _lacks_rows(spec: Spec, results: Tables, others: Tables) -> bool:
-    """Return whether `others` is missing an output row of `results`. Floats are compared to six digits."""
-
-    def rows(table: pa.Table | None) -> set[str]:
-        found = set()
-        for row in [] if table is None else table.to_pylist():
-            found.add(repr([f"{cell:.6g}" if isinstance(cell, float) else cell for cell in row.values()]))
-        return found
-
+    """Return whether `others` is missing an output row of `results`, apart from rounding."""
     topics = [topic for topic in results if topic not in spec.states or topic == spec.output]
-    return any(not rows(results[topic]) <= rows(others.get(topic)) for topic in topics)
+    no_rows = pa.table({})
+    return not all(has_rows(others.get(topic, no_rows), results[topic], counts_duplicates=False) for topic in topics)
 
 
 def _joined(tables: list[pa.Table]) -> list[pa.Table]:

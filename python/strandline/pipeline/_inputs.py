@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import logging
+from bisect import bisect_right
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal
@@ -40,7 +41,7 @@ if TYPE_CHECKING:
     from strandline._base.clients import Connected
     from strandline._jobs.cursor import Discontinuity
     from strandline._jobs.topics import Ranges
-    from strandline._strandline import NativeScan
+    from strandline._strandline import NativeBatches, NativeScan
     from strandline.pipeline._fields import Path
     from strandline.pipeline._specs import Spec
     from strandline.scan import Scan
@@ -50,6 +51,10 @@ LOG = logging.getLogger("strandline")
 _SAMPLE_RECORDS = 500
 # A float64 represents every integer up to this value exactly.
 _MAX_EXACT_INTEGER = 2**53
+
+
+class _MayNotFit(Exception):
+    """The rows exceed their byte limit, or can only be read by a method that has no limit."""
 
 
 def by_partition(table: pa.Table) -> Iterator[tuple[int, pa.Table]]:
@@ -75,6 +80,20 @@ def _table(scan: NativeScan, batches: Iterable[object] = ()) -> pa.Table:
         [as_inferred(field, inferred[field.name]) if field.name in inferred else field for field in table.schema]
     )
     return pa.Table.from_arrays(conformed(table, schema).columns, schema=schema)
+
+
+def _batches(reader: NativeBatches, max_bytes: int | None) -> list[pa.RecordBatch]:
+    """Return all batches. With `max_bytes`, raise `_MayNotFit` if they are larger or must be read again."""
+    batches = []
+    size = 0
+    for batch in map(pa.record_batch, reader):
+        batches.append(batch)
+        size += batch.nbytes
+        if max_bytes is not None and size > max_bytes:
+            raise _MayNotFit
+    if max_bytes is not None and reader.outgrown:
+        raise _MayNotFit
+    return batches
 
 
 def _starts_and_ends(ranges: Ranges) -> list[dict[int, int]]:
@@ -376,13 +395,43 @@ class Reader:
             self._empty = self.read(ends).slice(0, 0)
         return self._empty
 
+    def read_within(self, ranges: Ranges, max_bytes: int) -> tuple[pa.Table, Ranges]:
+        """Return the first rows of these ranges that fit in about `max_bytes`, and the ranges that they cover.
+
+        The result covers at least one offset, however large its record is.
+        """
+        if sum(end - start for start, end in ranges.values()) > 1:
+            with suppress(_MayNotFit):
+                return self._read(ranges, max_bytes), ranges
+            ranges = self._first_records(ranges, max_bytes)
+        return self.read(ranges), ranges
+
+    def _first_records(self, ranges: Ranges, max_bytes: int) -> Ranges:
+        """Shorten the ranges to the first records whose decompressed bytes fit in `max_bytes`, and at least one."""
+        columns = ["partition", "offset", "timestamp", "key", "value", *["headers"] * self.wants_headers]
+        scan = self.cursor.scan(ranges, allow_expired=isinstance(self.input, Table), columns=columns)
+        bytes_left = max_bytes
+        for batch in map(pa.record_batch, scan._native.batches(False)):
+            if batch.nbytes > bytes_left:
+                # End after the record that crosses the limit.
+                index = bisect_right(range(1, batch.num_rows), bytes_left, key=lambda count: batch[:count].nbytes)
+                last = batch["partition"][index].as_py()
+                earlier = {partition: offsets for partition, offsets in ranges.items() if partition < last}
+                return earlier | {last: (ranges[last][0], batch["offset"][index].as_py() + 1)}
+            bytes_left -= batch.nbytes
+        return ranges
+
     def read(self, ranges: Ranges) -> pa.Table:
         """Return the committed rows in these offset ranges."""
+        return self._read(ranges, None)
+
+    def _read(self, ranges: Ranges, max_bytes: int | None) -> pa.Table:
         self._detect_formats()
         self._detect_formats(ranges)
         self._init_fields()
+        decode = self._json if self.options["value_format"] == "json" else self._records
         try:
-            table = self._json(ranges) if self.options["value_format"] == "json" else self._records(ranges)
+            table = decode(ranges, max_bytes)
         except errors.InvalidRecordError as error:
             raise self._unreadable(error) from error
         internal = {PARTITION: table["partition"], OFFSET: table["offset"], STAMP: table["timestamp"].cast(pa.int64())}
@@ -399,17 +448,20 @@ class Reader:
             table = table.append_column(name, column)
         return prepare_input(self.spec, self.name, table, lacks_fields=not self.has_columns)
 
-    def _json(self, ranges: Ranges) -> pa.Table:
+    def _json(self, ranges: Ranges, max_bytes: int | None) -> pa.Table:
         """Read JSON values using the known schema, and widen the schema first if the records require it."""
         scan = self._scan(ranges, schema=self.fields or pa.schema([]))
         if not self._infers:
-            return scan.to_pyarrow()
+            if max_bytes is None:
+                return scan.to_pyarrow()
+            batches = _batches(scan._native.batches(False, whole=True), max_bytes)
+            return pa.Table.from_batches(batches, reading.schema(scan._native))
         native = scan._native.continued()
         if self._wanted is not None and self.fields is not None:
             # Selecting the known columns makes the scan ignore all other fields.
             native = native.select(scan.columns)
         reader = native.batches(False, whole=True)
-        batches = [pa.record_batch(batch) for batch in reader]
+        batches = _batches(reader, max_bytes)
         if not reader.outgrown:
             return conformed(pa.Table.from_batches(batches, reading.schema(native)), scan.schema)
         del batches
@@ -417,13 +469,18 @@ class Reader:
         self._init_fields()
         return self._scan(ranges, schema=self.fields or pa.schema([])).to_pyarrow()
 
-    def _records(self, ranges: Ranges) -> pa.Table:
+    def _records(self, ranges: Ranges, max_bytes: int | None = None) -> pa.Table:
         """Read records whose values are in a format other than JSON."""
         try:
-            return _table(*reading.whole(self._scan(ranges)._native, False, False))
+            scan = self._scan(ranges)._native
+            if max_bytes is None:
+                return _table(*reading.whole(scan, False, False))
+            return _table(scan, _batches(scan.batches(False, whole=True), max_bytes))
         except ValueError as error:
             if not self._has_fields or isinstance(error, errors.KafkaError):
                 raise
+            if max_bytes is not None:
+                raise _MayNotFit from error
             # An invalid argument raises again here. Otherwise, no sampled value has a registered schema.
             table = self._scan(ranges, value_format="binary").to_pyarrow()
             if sum(end - start for start, end in ranges.values()) > _SAMPLE_RECORDS:

@@ -2,7 +2,7 @@
 
 A row's *rank* is the highest event time in its partition up to and including that row. Rows are passed to the query
 ordered by rank, partition and offset. This preserves the order within each partition, and makes the order of a backfill
-independent of the micro-batch size.
+independent of the micro-batch size. A buffered row is *ready* once it precedes every unread row.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ def merged(tables: list[pa.Table], names: Collection[str] | None) -> pa.Table:
 
 
 @dataclass
-class _ReadAhead:
+class _MergeBuffer:
     """Rows read from one partition that must wait for earlier rows from other partitions."""
 
     # The next offset to read.
@@ -61,6 +61,54 @@ class _ReadAhead:
     # The rank of the last row that was read.
     rank: int
     rows: pa.Table | None = None
+
+
+@dataclass(frozen=True)
+class ReadyRows:
+    """The first buffered rows of some partitions, which can be released together."""
+
+    # The non-empty tables, ordered by partition number.
+    tables: dict[PartitionId, pa.Table]
+    # No later row has a lower rank.
+    horizon: int
+
+    @property
+    def count(self) -> int:
+        """The number of rows."""
+        return sum(table.num_rows for table in self.tables.values())
+
+    @property
+    def nbytes(self) -> int:
+        """The size of the rows."""
+        return sum(table.nbytes for table in self.tables.values())
+
+    def count_of(self, key: PartitionId) -> int:
+        """Return the number of a partition's rows."""
+        return int(self.tables[key].num_rows) if key in self.tables else 0
+
+    def within(self, max_rows: int, max_bytes: int) -> ReadyRows:
+        """Return the first rows in merge order that fit both limits, and at least one."""
+        ready = self._first(max_rows)
+        while ready.count > 1 and (size := ready.nbytes) > max_bytes:
+            ready = ready._first(max(1, ready.count * max_bytes // size))
+        return ready
+
+    def _first(self, count: int) -> ReadyRows:
+        if self.count <= count:
+            return self
+        ranks = pa.concat_arrays([chunk for table in self.tables.values() for chunk in table[RANK][:count].chunks])
+        last_rank = ranks[pc.partition_nth_indices(ranks, pivot=count - 1)[count - 1].as_py()].as_py()
+
+        # The rows of the last rank fill the remaining places, in partition order.
+        lower_counts = {key: count_before(table[RANK], last_rank) for key, table in self.tables.items()}
+        places = count - sum(lower_counts.values())
+        tables = {}
+        for key, table in self.tables.items():
+            tied = min(places, count_before(table[RANK], last_rank + 1) - lower_counts[key])
+            places -= tied
+            if taken := lower_counts[key] + tied:
+                tables[key] = table[:taken]
+        return ReadyRows(tables, last_rank)
 
 
 class Merge:
@@ -71,7 +119,7 @@ class Merge:
 
     def __init__(self, state: dict[str, dict[str, int]]) -> None:
         """Restore the ranks from an earlier result of `state()`."""
-        self._buffers: dict[PartitionId, _ReadAhead] = {}
+        self._buffers: dict[PartitionId, _MergeBuffer] = {}
         # The rank of the last row released from each partition.
         self._ranks = {
             (name, int(partition)): rank for name, ranks in state.items() for partition, rank in ranks.items()
@@ -96,7 +144,7 @@ class Merge:
 
     def add(self, key: PartitionId, rows: pa.Table | None, end: int) -> None:
         """Buffer rows from one partition. `end` is the next offset to read."""
-        buffer = self._buffers.setdefault(key, _ReadAhead(end, self._ranks.get(key, NEVER)))
+        buffer = self._buffers.setdefault(key, _MergeBuffer(end, self._ranks.get(key, NEVER)))
         buffer.end = end
         if rows is not None and rows.num_rows:
             rows = ranked(rows, buffer.rank)
@@ -105,17 +153,37 @@ class Merge:
                 rows if buffer.rows is None else concat([buffer.rows, rows]),
             )
 
-    def release(self, unfinished: Collection[PartitionId]) -> Iterator[tuple[PartitionId, pa.Table | None, int]]:
-        """Release the rows that precede every unread row of the `unfinished` partitions.
+    @property
+    def held_bytes(self) -> int:
+        """The size of the buffered rows."""
+        return sum(buffer.rows.nbytes for buffer in self._buffers.values() if buffer.rows is not None)
+
+    def held_rows(self, key: PartitionId) -> int:
+        """Return the number of a partition's buffered rows."""
+        rows = self._buffers[key].rows if key in self._buffers else None
+        return 0 if rows is None else int(rows.num_rows)
+
+    def ready(self, unfinished: Collection[PartitionId]) -> ReadyRows:
+        """Return the rows that precede every unread row of the `unfinished` partitions."""
+        ranks = self._ranks | {key: buffer.rank for key, buffer in self._buffers.items()}
+        horizon, partition = min(((ranks.get(key, NEVER), key[1]) for key in unfinished), default=(ENDLESS, 0))
+        tables = {}
+        for key in sorted(self._buffers, key=lambda key: key[1]):
+            rows = self._buffers[key].rows
+            if rows is not None and (count := count_before(rows[RANK], horizon + (key[1] <= partition))):
+                tables[key] = rows[:count]
+        return ReadyRows(tables, horizon)
+
+    def release(self, ready: ReadyRows) -> Iterator[tuple[PartitionId, pa.Table | None, int]]:
+        """Remove ready rows from the buffers.
 
         Yield each partition, its released rows, and the offset that follows those rows.
         """
-        ranks = self._ranks | {key: buffer.rank for key, buffer in self._buffers.items()}
-        self.horizon, partition = min(((ranks.get(key, NEVER), key[1]) for key in unfinished), default=(ENDLESS, 0))
+        self.horizon = ready.horizon
         for key, buffer in self._buffers.items():
             if (rows := buffer.rows) is None:
                 yield key, None, buffer.end
-            elif count := count_before(rows[RANK], self.horizon + (key[1] <= partition)):
+            elif count := ready.count_of(key):
                 buffer.rows = rows[count:] if count < rows.num_rows else None
                 self._ranks[key] = rows[RANK][count - 1].as_py()
                 yield key, rows[:count], buffer.end if buffer.rows is None else rows[OFFSET][count].as_py()

@@ -21,12 +21,13 @@ from strandline.pipeline import _failovers as failovers, _topics as topics
 from strandline.pipeline._changelogs import Changelog
 from strandline.pipeline._checks import BatchingCheck
 from strandline.pipeline._idle import IdleTracker, upstream_statuses
-from strandline.pipeline._inputs import Reader, by_partition, search_all, watermark_readers
+from strandline.pipeline._inputs import Reader, search_all, watermark_readers
 from strandline.pipeline._memory import StateStore
 from strandline.pipeline._merge import Merge
 from strandline.pipeline._outputs import note_key
 from strandline.pipeline._partition_buffer import LATE, NEVER
 from strandline.pipeline._query import NO_TOPIC, column_errors
+from strandline.pipeline._read_ahead import ReadAhead
 from strandline.pipeline._sessions import SessionWindows, create_windows
 from strandline.pipeline._specs import PipelineError
 from strandline.pipeline._starts import first_ranges, resolve_start, resumable_state
@@ -44,6 +45,7 @@ if TYPE_CHECKING:
     from strandline._jobs.topics import Ranges
     from strandline.pipeline._idle import UpstreamStatus
     from strandline.pipeline._partition_buffer import PartitionId
+    from strandline.pipeline._read_ahead import Parts
     from strandline.pipeline._runner import Runner
     from strandline.pipeline._writer import MicroBatchWriter, PipelineState
 
@@ -84,10 +86,11 @@ class MicroBatchLoop:
         self.windows = create_windows(spec, runner.query.wants_windows, state.get("windows"))
         self.state_store = StateStore(spec)
         self.merge = Merge(state.get("ranks", {}))
+        self.read_ahead = ReadAhead(spec, self.readers, self.merge, runner.pause)
         self.idle_tracker = (
             None if spec.idle is None else IdleTracker(self.windows, spec.idle, follows=self.until is None)
         )
-        self.batching_check = BatchingCheck(runner.query, state.get("checked"))
+        self.batching_check = BatchingCheck(runner.query, state.get("checked"), is_enabled=runner.checks_batching)
         self.key_forms: dict[str, str] = state.get("keys", {})
         # The start position, kept until the first query call. Until then, a restart may change the settings.
         self.origin: dict[str, Any] | None = state.get("origin")
@@ -218,8 +221,14 @@ class MicroBatchLoop:
         targets = ends if runner.targets is None else {key: runner.targets.get(key, 0) for key in ends}
         is_due = runner.now() > self.chores_at + CHORES
         readable = self._readable({key: min(end, targets[key]) for key, end in ends.items()}, ends, is_due)
-        ranges, was_recovering = self._unread(readable, ends), self.windows.is_recovering
-        has_moved = self._run_micro_batch(ranges, readable, ends, is_due=is_due)
+        was_recovering = self.windows.is_recovering
+        self.windows.recover()
+        if self.spec.window is None:
+            parts = self.read_ahead.read_merged({key: buffer.next for key, buffer in buffers.items()}, readable)
+        else:
+            parts = self.read_ahead.read(self._unread_for_windows(readable, ends))
+        ranges = {key: (buffers[key].next, end) for key, (_, end) in parts.items() if buffers[key].next < end}
+        has_moved = self._run_micro_batch(parts, ranges, readable, ends, is_due=is_due)
         if is_due:
             for name, table in self.tables.items():
                 table.read(self._table_ends(name))
@@ -309,19 +318,15 @@ class MicroBatchLoop:
         self.known_ends = ends
         return targets
 
-    def _unread(
+    def _unread_for_windows(
         self, targets: dict[PartitionId, int], ends: dict[PartitionId, int]
     ) -> dict[PartitionId, tuple[int, int]]:
         """Return the offset ranges to read next. To limit memory usage, partitions that are far ahead are paused."""
         buffers = self.windows.buffers
-        share = max(1, self.spec.batch_rows // len(buffers))
+        max_rows = max(1, self.spec.batch_rows // len(buffers))
+        shares = {key: min(max_rows, self.read_ahead.rows_in_share(key, len(buffers))) for key in buffers}
         if self.windows.is_recovering:
             unread = {key: (buffer.next, min(buffer.checked, ends[key])) for key, buffer in buffers.items()}
-        elif self.spec.window is None:
-            unread = {
-                key: (self.merge.position(key, buffer.next), min(targets[key], buffer.next + share))
-                for key, buffer in buffers.items()
-            }
         else:
             slowest = self.windows.slowest(without=self.idle_tracker.idle if self.idle_tracker else ())
             can_advance = any(buffers[key].next < targets[key] for key in slowest)
@@ -331,26 +336,27 @@ class MicroBatchLoop:
             )
             # Waiting for a partition to become idle is slow, so do it only if that saves a lot of memory.
             may_idle = may_idle and bool(slowest) and self.windows.held_bytes > self.spec.memory // 8
-            waiting = {key for key, buffer in buffers.items() if buffer.lead >= share and (can_advance or may_idle)}
+            ahead = {key for key, buffer in buffers.items() if buffer.lead >= shares[key]}
+            waiting = ahead if can_advance or may_idle else set()
             unread = {key: (buffer.next, targets[key]) for key, buffer in buffers.items() if key not in waiting}
-        return {key: (start, min(end, start + share)) for key, (start, end) in unread.items() if start < end}
+        return {key: (start, min(end, start + shares[key])) for key, (start, end) in unread.items() if start < end}
 
     def _progress(self) -> list[tuple[int, int]]:
         return [(buffer.next, self.windows.frontier(buffer.latest)) for buffer in self.windows.buffers.values()]
 
     def _run_micro_batch(
         self,
+        parts: Parts,
         ranges: dict[PartitionId, tuple[int, int]],
         targets: dict[PartitionId, int],
         ends: dict[PartitionId, int],
         *,
         is_due: bool,
     ) -> bool:
-        """Read these offset ranges, and commit the results. Return whether any partition advanced."""
+        """Process the rows of these offset ranges, and commit the results. Return whether any partition advanced."""
         spec, windows = self.spec, self.windows
-        windows.recover()
         was_recovering, before = windows.is_recovering, self._progress()
-        rejected = self._add(ranges, targets)
+        rejected = self._add(parts)
         windows.recover()
         has_backlog = any(windows.buffers[key].next < end for key, end in targets.items())
         self.drained = self._drained(ends, has_backlog=has_backlog, is_due=is_due)
@@ -371,25 +377,9 @@ class MicroBatchLoop:
             raise PipelineError(f"{message}: {advice}{self._upstream_clause()}")
         return has_advanced
 
-    def _add(self, ranges: dict[PartitionId, tuple[int, int]], targets: dict[PartitionId, int]) -> list[pa.Table]:
-        """Read these offset ranges, and add the rows and watermarks to the partition buffers. Return rejected rows."""
+    def _add(self, parts: Parts) -> list[pa.Table]:
+        """Add the rows and their watermarks to the partition buffers. Return the rejected rows."""
         buffers = self.windows.buffers
-        parts: dict[PartitionId, tuple[pa.Table | None, int]] = {}
-        for name in self.spec.rows:
-            if input_ranges := {
-                partition: offsets for (input_name, partition), offsets in ranges.items() if input_name == name
-            }:
-                found = dict(by_partition(self.readers[name].read(input_ranges)))
-                parts |= {
-                    (name, partition): (found.get(partition), end) for partition, (_, end) in input_ranges.items()
-                }
-        if self.spec.window is None:
-            for key, (rows, end) in parts.items():
-                self.merge.add(key, rows, end)
-            unfinished = [
-                key for key, buffer in buffers.items() if self.merge.position(key, buffer.next) < targets[key]
-            ]
-            parts = {key: (rows, end) for key, rows, end in self.merge.release(unfinished)}
         if not self.windows.is_recovering:
             parts = {key: (None, buffer.next) for key, buffer in buffers.items()} | parts
         rejected = []

@@ -50,6 +50,8 @@ class Runner(BaseRunner[PipelineStatus]):
         client: Connected,
         until: str | None = None,
         now: Callable[[], float] = monotonic,
+        *,
+        checks_batching: bool = True,
     ) -> None:
         """Create a runner without sending any requests. `now` returns the current time in seconds."""
         if spec.output is None and isinstance(spec.query, str):
@@ -58,6 +60,7 @@ class Runner(BaseRunner[PipelineStatus]):
         if callable(spec.query):
             self.watchdog.descriptions["its query"] = "its Python function"
         self.spec, self.query, self.now = spec, query, now
+        self.checks_batching = checks_batching
         # The start position, if it was resolved before all input topics existed.
         self.origin: dict[str, Any] | None = None
         # The offsets at which a run with `until` ends.

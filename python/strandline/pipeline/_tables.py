@@ -6,7 +6,9 @@ import math
 from typing import TYPE_CHECKING
 
 from strandline.pipeline._fields import concat
+from strandline.pipeline._inputs import by_partition
 from strandline.pipeline._partition_buffer import ERROR, KEY, PARTITION, STAMP, TOMBSTONE
+from strandline.pipeline._read_sizes import ReadSizes, batch_bytes
 from strandline.scan._index import RowIndex
 
 if TYPE_CHECKING:
@@ -27,6 +29,7 @@ class KeptTable:
         """Create an empty table."""
         self.reader = reader
         self.next: dict[int, int] = {}
+        self._sizes = ReadSizes()
         self._clear()
 
     def _clear(self) -> None:
@@ -37,12 +40,11 @@ class KeptTable:
 
     def read(self, ends: Ranges) -> None:
         """Read up to the ends of these offset ranges."""
-        while unread := {
-            partition: (start, min(end, start + self.reader.spec.batch_rows * 4))
-            for partition, (first, end) in ends.items()
-            if (start := max(first, self.next.get(partition, 0))) < end
-        }:
-            table = self.reader.read(unread)
+        name = self.reader.name
+        max_bytes = batch_bytes(self.reader.spec.memory)
+        while unread := self._unread(ends, max_bytes // 2):
+            table, unread = self.reader.read_within(self._sizes.first_ranges(name, unread, max_bytes), max_bytes)
+            self._sizes.observe(name, dict(by_partition(table)))
             if self._records is not None and self._key_type(self._records) != self._key_type(table):
                 # The key field got its first value, which changes the type of the key column, so reread the topic.
                 self.next = {}
@@ -52,6 +54,22 @@ class KeptTable:
                 self._add(table.filter(table[ERROR].is_null()))
             self.next.update({partition: end for partition, (_, end) in unread.items()})
 
+        # Combine the chunks only after the last read, because each time copies the whole table.
+        records = self._records
+        if records is not None and records[KEY].num_chunks > 8 + math.isqrt(records.num_rows) // 16:
+            self._records = records.combine_chunks()
+
+    def _unread(self, ends: Ranges, size: int) -> Ranges:
+        """Return the ranges to read next, which are expected to contain at most `size` bytes."""
+        starts = {partition: max(first, self.next.get(partition, 0)) for partition, (first, _) in ends.items()}
+        behind = [partition for partition, (_, end) in ends.items() if starts[partition] < end]
+        unread = {}
+        for partition in behind:
+            rows = self._sizes.rows_within((self.reader.name, partition), size // len(behind))
+            end = starts[partition] + min(rows, self.reader.spec.batch_rows * 4)
+            unread[partition] = starts[partition], min(end, ends[partition][1])
+        return unread
+
     def _add(self, rows: pa.Table) -> None:
         self._apply(rows)
         records = rows if self._records is None else concat([self._records, rows])
@@ -59,8 +77,6 @@ class KeptTable:
             records = records.filter(self._index.head_mask())
             self._index = RowIndex()
             self._apply(records)
-        if records[KEY].num_chunks > 8 + math.isqrt(records.num_rows) // 16:
-            records = records.combine_chunks()
         self._records = records
         self._current = None
 

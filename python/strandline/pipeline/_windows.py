@@ -7,6 +7,7 @@ partition's frontier has passed it. Without a window, each call receives the row
 from __future__ import annotations
 
 from dataclasses import asdict, dataclass, field
+from itertools import groupby
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
@@ -176,7 +177,10 @@ class Windows:
     @property
     def held_bytes(self) -> int:
         """The memory used by the buffered rows of open windows and margins."""
-        return sum(table.get_total_buffer_size() for buffer in self.buffers.values() for table in buffer.held)
+        # The partitions of one read share their buffers, which a single table counts only once.
+        tables = (table for buffer in self.buffers.values() for table in buffer.held)
+        runs = groupby(tables, key=lambda table: table.schema)
+        return sum(pa.concat_tables(run).get_total_buffer_size() for _, run in runs)
 
     @property
     def waiting(self) -> int:
