@@ -19,8 +19,9 @@ def newest_rows(table: pa.Table) -> pa.Table:
     # Import lazily, because some jobs never load pyarrow.
     from strandline._base.arrow import integers
 
-    first = max(0, table.num_rows - SHOWN_ROWS)
-    return table.take(integers(range(first, table.num_rows))) if table.num_rows else table
+    # Slice first, because `take` concatenates all chunks of its input.
+    last_rows = table.slice(max(0, table.num_rows - SHOWN_ROWS))
+    return last_rows.take(integers(range(last_rows.num_rows))) if table.num_rows else table
 
 
 def printable(table: pa.Table) -> list[dict[str, Any]]:

@@ -24,6 +24,8 @@ from strandline.scan._arrays import for_parquet
 from strandline.scan._selection import selected
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from strandline._jobs.runner import BaseRunner
     from strandline._strandline import NativeScan
     from strandline.export._specs import ExportSpec
@@ -385,15 +387,22 @@ class Reader:
         key_format = "text" if self._spec.key_format == "json" else self._spec.key_format
         return {"columns": ["key"], "key_format": key_format, "errors": "null"}
 
-    def rejections(self, records: NativeScan, misfits: pa.Table) -> pa.Table:
-        """Build the records for the dead-letter topic, including each original key and value as a string."""
+    def rejections(self, records: NativeScan, misfits: pa.Table) -> Iterator[pa.Table]:
+        """Yield the records for the dead-letter topic, including each original key and value as a string.
+
+        The originals are read in batches, because they can be far larger than the micro-batch's selected columns.
+        """
         scan = selected(records, misfits["partition"], misfits["offset"])
-        originals = latest.shaped(self._topic, scan, columns=["key", "value"]).to_pyarrow()
-        rejected = misfits.add_column(0, "topic", pa.repeat(self._spec.topic, misfits.num_rows))
-        for name in ("key", "value"):
-            texts = [_as_text(data) for data in originals[name].to_pylist()]
-            rejected = rejected.append_column(name, pa.array(texts, pa.string()))
-        return rejected
+        misfits = misfits.add_column(0, "topic", pa.repeat(self._spec.topic, misfits.num_rows))
+
+        start = 0
+        for originals in latest.shaped(self._topic, scan, columns=["key", "value"]).to_batches():
+            rejected = misfits.slice(start, originals.num_rows)
+            start += originals.num_rows
+            for name in ("key", "value"):
+                texts = [_as_text(data.as_py()) for data in originals[name]]
+                rejected = rejected.append_column(name, pa.array(texts, pa.string()))
+            yield rejected
 
 
 def _as_text(data: bytes | None) -> str | None:

@@ -199,6 +199,8 @@ class TopicMicroBatchLoop:
             if all(positions.get(partition, 0) >= end for partition, end in ends.items()):
                 state["unread_since"] = ends_at
             self._write(batch, rows)
+            # Free the rows before the next micro-batch is read.
+            del batch, rows
             if not self._cursor.unread(ends):
                 break
             records = self._unread(ends)
@@ -288,7 +290,8 @@ class TopicMicroBatchLoop:
         if misfits.num_rows:
             topic = self._spec.rejected_topic
             self._log.create(topic)
-            self._log.send(topic, self._reader.rejections(records, misfits))
+            for rejected in self._reader.rejections(records, misfits):
+                self._log.send(topic, rejected)
             self._runner.log_once("rejected", f"sent a record to {topic}, because {misfits['reason'][0]}")
         count: int = misfits.num_rows
         return count

@@ -293,13 +293,25 @@ class TopicMicroBatchLoop:
                     for rejected_partition, offset, why in rejected
                     if rejected_partition == partition
                 }
-                scan = self._cursor.scan({partition: (min(reasons), max(reasons) + 1)}, columns=["offset", "value"])
-                values: dict[int, bytes | None] = {}
-                for batch in scan.to_batches():
-                    found = batch.filter(pc.is_in(batch["offset"], pa.array(reasons)))
-                    values.update(zip(*found.to_pydict().values(), strict=True))
-                for offset, why in sorted(reasons.items()):
+                for offset, value in self._values(partition, sorted(reasons)):
                     copy.write_row(
-                        [self._runner.name, self._runner.spec.topic, partition, offset, why, values.get(offset)]
+                        [self._runner.name, self._runner.spec.topic, partition, offset, reasons[offset], value]
                     )
         self._runner.log_once("rejected", f"wrote a rejected record to {table}: {rejected[0][2]}")
+
+    def _values(self, partition: int, offsets: list[int]) -> Iterator[tuple[int, bytes | None]]:
+        """Yield these sorted offsets with their values, or `None` if compaction has removed a record.
+
+        The values are read in batches, because they can be far larger than the micro-batch's selected columns.
+        """
+        scan = self._cursor.scan({partition: (offsets[0], offsets[-1] + 1)}, columns=["offset", "value"])
+        wanted = pa.array(offsets)
+        missing = set(offsets)
+        for batch in scan.to_batches():
+            found = batch.filter(pc.is_in(batch["offset"], wanted))
+            for offset, value in zip(found["offset"].to_pylist(), found["value"], strict=True):
+                missing.remove(offset)
+                yield offset, value.as_py()
+
+        for offset in sorted(missing):
+            yield offset, None

@@ -160,6 +160,29 @@ def test_micro_batch_cut_short_by_byte_limit_skips_no_records(case: Case, monkey
     assert case.rows() == [(number,) for number in range(40)]
 
 
+def test_backlog_of_large_records_is_written_within_the_byte_limit(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(rows, "MICRO_BATCH_BYTES", 4 << 20)
+    case.db("CREATE TABLE t (id int, image text)")
+    case.send(*({"id": number, "image": "x" * 1_000_000} for number in range(42)))
+
+    case.run()
+
+    assert case.db("SELECT id FROM t ORDER BY id") == [(number,) for number in range(42)]
+    rows_per_transaction = case.db("SELECT count(*) FROM t GROUP BY xmin::text")
+    # A micro-batch ends with the decoded batch that crosses the limit.
+    assert max(rows_per_transaction) <= (7,)
+
+
+def test_large_rejected_records_keep_their_values(case: Case) -> None:
+    case.db("CREATE TABLE t (id int CHECK (id % 2 = 0))")
+    case.send(*({"id": number, "image": "x" * 1_000_000} for number in range(42)))
+
+    case.run(columns=["id"], errors="reject")
+
+    rejected = case.db("""SELECT "offset", convert_from(value, 'utf8')::json->>'id' FROM strandline_rejected""")
+    assert sorted(rejected) == [(number, str(number)) for number in range(1, 42, 2)]
+
+
 def test_unresumable_checkpoint_error_suggests_a_reset(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
     create = "DROP TABLE IF EXISTS t; CREATE TABLE t (id int PRIMARY KEY)"
     case.db(create)

@@ -1,0 +1,64 @@
+"""An export reads a backlog of large records in micro-batches of bounded size."""
+
+import json
+from typing import Any
+
+import pyarrow as pa
+import pytest
+
+from strandline.export import _reader
+from support.lakes import Lake
+
+RECORD_BYTES = 1_000_000
+BUDGET = 4 << 20
+BACKLOG = 10 * BUDGET // RECORD_BYTES + 1
+IMAGES = {"n": pa.int64(), "image": pa.string()}
+
+
+def send_images(lake: Lake) -> None:
+    lake.send({"n": number, "image": "x" * RECORD_BYTES} for number in range(BACKLOG))
+
+
+@pytest.mark.parametrize("budget", [BUDGET, RECORD_BYTES // 2], ids=["several-records", "less-than-a-record"])
+def test_micro_batches_stay_within_the_budget(files: Lake, monkeypatch: pytest.MonkeyPatch, budget: int) -> None:
+    monkeypatch.setattr(_reader, "MICRO_BATCH_BYTES", budget)
+    sizes = []
+    read = _reader.Reader.read
+
+    def measured(self: _reader.Reader, *arguments: Any) -> _reader.MicroBatch:
+        batch = read(self, *arguments)
+        sizes.append(0 if batch.rows is None else batch.rows.nbytes)
+        return batch
+
+    monkeypatch.setattr(_reader.Reader, "read", measured)
+    send_images(files)
+
+    files.run(schema=IMAGES)
+
+    assert files.column() == list(range(BACKLOG))
+    # A micro-batch ends with the decoded batch that crosses the budget.
+    assert max(sizes) <= budget + 3.1 * RECORD_BYTES
+
+
+def test_large_rejected_records_are_read_in_batches(files: Lake, monkeypatch: pytest.MonkeyPatch) -> None:
+    counts = []
+    rejections = _reader.Reader.rejections
+
+    def measured(self: _reader.Reader, *arguments: Any) -> Any:
+        for rejected in rejections(self, *arguments):
+            counts.append(rejected.num_rows)
+            yield rejected
+
+    monkeypatch.setattr(_reader.Reader, "rejections", measured)
+    send_images(files)
+    files.send([{"n": -1}], partition=1)
+    schema = pa.schema([pa.field("id", pa.int64(), nullable=False)])
+
+    assert files.run(schema=schema, errors="reject").rejected == BACKLOG + 1
+
+    assert max(counts) < BACKLOG
+    values = files.cluster.topic(f"{files.name}-rejected").scan().to_pyarrow()["value"].to_pylist()
+    rejected = [json.loads(value) for value in values]
+    assert len({(record["partition"], record["offset"]) for record in rejected}) == BACKLOG + 1
+    [small] = [record for record in rejected if record.get("value")]
+    assert (small["partition"], small["offset"]) == (1, BACKLOG // 2)
