@@ -199,9 +199,9 @@ def pytest_fixture_setup(fixturedef: pytest.FixtureDef[Any], request: Any) -> It
     if run is None or fixturedef.scope == "function":
         yield
         return
-    if fixturedef.argname not in _CLUSTER_FIXTURES and (_CLUSTER_FIXTURES | run.lasting).intersection(
-        fixturedef.argnames
-    ):
+
+    uses_cluster = (_CLUSTER_FIXTURES | run.lasting).intersection(fixturedef.argnames)
+    if uses_cluster and fixturedef.argname not in _CLUSTER_FIXTURES:
         run.lasting.add(fixturedef.argname)
         request.addfinalizer(lambda: run.lasting.discard(fixturedef.argname))
     if not run.clusters.are_up():
@@ -219,7 +219,11 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     """Add the records in the topics of a failed test to its report."""
     outcome = yield
     run = _RUNS.get(item.config)
-    if run and not outcome.excinfo and (test_report := outcome.get_result()).failed and test_report.when != "teardown":
+    if run is None or outcome.excinfo:
+        return
+
+    test_report = outcome.get_result()
+    if test_report.failed and test_report.when != "teardown":
         run.has_failed = True
         topic_report = _topic_report(item, run)
         if topic_report:
@@ -270,7 +274,11 @@ def strandline_cluster(request: pytest.FixtureRequest, _kafka_run: _Run) -> Iter
     """An embedded `strandline.Cluster`. Parametrize it indirectly with a dict to set broker configs."""
     # pytest has no public API for early fixture teardown, and it caches a setup error until teardown.
     untyped_request: Any = request
-    _kafka_run.kept = None, (finish := lambda: untyped_request._fixturedef.finish(untyped_request))
+
+    def finish() -> None:
+        untyped_request._fixturedef.finish(untyped_request)
+
+    _kafka_run.kept = (None, finish)
     test = _TESTS[request.config]
     spec = _options.spec(test)
     if _options.is_own(test):

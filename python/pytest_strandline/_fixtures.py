@@ -81,7 +81,9 @@ def _factory(node: Any, cluster: Cluster, run: _Run, cleanup: ExitStack) -> Topi
     config |= _options.pairs(node.config, "strandline_topic_config")
     config |= requested["topic_config"]
     partitions = requested["num_partitions"] or _options.partitions(node.config)
-    factories.append(factory := TopicFactory(cluster, node.name, partitions, config))
+
+    factory = TopicFactory(cluster, node.name, partitions, config)
+    factories.append(factory)
     cleanup.callback(_delete_topics, factory)
     cleanup.callback(run.factories.pop, node.nodeid, None)
     return factory

@@ -20,7 +20,8 @@ class Leftovers:
         self._members, self._transactions = self._open() if keeps_older else (set(), set())
 
     def _open(self) -> tuple[set[tuple[str, str]], set[str]]:
-        admin, members = self._cluster.admin(), set()
+        admin = self._cluster.admin()
+        members = set()
         for group in admin.list_groups():
             with suppress(GroupIdNotFoundError):
                 if group.state != "Empty":

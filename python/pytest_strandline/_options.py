@@ -50,10 +50,11 @@ def markers(node: pytest.Item) -> list[pytest.Mark]:
 
 def is_own(item: pytest.Item) -> bool:
     """Return whether the test needs a dedicated cluster. Clusters with a manual clock or a seed are never shared."""
-    fresh, wanted = requested(item)["fresh"], spec(item)
-    return bool(item.config.getini("strandline_fresh") if fresh is None else fresh) or bool(
-        wanted.clock == "manual" or wanted.seed
-    )
+    is_fresh = requested(item)["fresh"]
+    wanted = spec(item)
+    if is_fresh is None:
+        is_fresh = item.config.getini("strandline_fresh")
+    return bool(is_fresh or wanted.clock == "manual" or wanted.seed)
 
 
 def spec(item: pytest.Item) -> ClusterSpec:
@@ -68,7 +69,9 @@ def spec(item: pytest.Item) -> ClusterSpec:
     parameters = item.callspec.params if hasattr(item, "callspec") else {}
     given = parameters.get("strandline_cluster", parameters.get("kafka_cluster"))
     # A project that overrides `kafka_cluster` may parametrize it with other types.
-    return marked.but(given) if isinstance(given, dict) else given if isinstance(given, ClusterSpec) else marked
+    if isinstance(given, dict):
+        return marked.but(given)
+    return given if isinstance(given, ClusterSpec) else marked
 
 
 def topic_defaults(item: pytest.Item) -> dict[str, Any]:

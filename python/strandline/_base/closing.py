@@ -32,7 +32,8 @@ def watch_exit(frames: dict[int, FrameType]) -> None:
     is_readable = threading.current_thread() is main or can_inspect_other_threads()
     frame = frames.get(main.ident or 0) if is_readable else None
     while frame is not None:
-        _program, frame = frame, frame.f_back
+        _program = frame
+        frame = frame.f_back
     if "multiprocessing.util" in sys.modules:
         _CHILD_EXIT.register()
 
@@ -68,13 +69,15 @@ class _ChildExit:
 
     def run_last(self) -> None:
         """Wait for all of the application's non-daemon threads, then close the clients."""
-        while others := [
-            thread
-            for thread in threading.enumerate()
-            if thread.is_alive() and not thread.daemon and thread.name != _LAST_THREAD
-        ]:
+        while others := _application_threads():
             others[0].join()
         _at_exit()
+
+
+def _application_threads() -> list[threading.Thread]:
+    """Return the live threads that keep the process from exiting."""
+    non_daemons = (thread for thread in threading.enumerate() if thread.is_alive() and not thread.daemon)
+    return [thread for thread in non_daemons if thread.name != _LAST_THREAD]
 
 
 _CHILD_EXIT = _ChildExit()
@@ -112,7 +115,9 @@ def _is_signal_handler(frame: FrameType) -> bool:
         return False
     names, varargs_name, _, values = inspect.getargvalues(frame)
     varargs = values.get(varargs_name, (frame.f_back,)) if varargs_name else None
-    arguments = [*(values.get(name, frame.f_back) for name in names), *(varargs if isinstance(varargs, tuple) else ())]
+    arguments = [values.get(name, frame.f_back) for name in names]
+    if isinstance(varargs, tuple):
+        arguments += varargs
     return any(argument is frame.f_back for argument in arguments)
 
 

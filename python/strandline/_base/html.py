@@ -70,9 +70,9 @@ def failure(action: str, error: Exception) -> str:
 def page(summary: str, heads: Sequence[str], rows: Iterable[Sequence[object]], note: str = "") -> str:
     """Render a summary line, an optional note and the first `MAX_ROWS` rows as HTML."""
     rows = list(rows)
-    content = f"<div>{escape(summary)}</div>" + (
-        f'<div style="white-space: pre-wrap; font-family: monospace">{escape(note)}</div>' if note else ""
-    )
+    content = f"<div>{escape(summary)}</div>"
+    if note:
+        content += f'<div style="white-space: pre-wrap; font-family: monospace">{escape(note)}</div>'
     if not rows:
         return content
     more = f"<div>and {len(rows) - MAX_ROWS:,} more</div>" if len(rows) > MAX_ROWS else ""
@@ -94,11 +94,13 @@ def size_text(size: int) -> str:
     """Format a byte count with a decimal unit, such as "1.5 MB"."""
     if size < 1000:
         return f"{size} bytes"
-    value, unit = size / 1000, "kB"
+    value = size / 1000
+    unit = "kB"
     for larger in ("MB", "GB", "TB"):
         if value < 999.95:
             break
-        value, unit = value / 1000, larger
+        value /= 1000
+        unit = larger
     return f"{value:.1f} {unit}"
 
 

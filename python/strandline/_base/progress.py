@@ -21,7 +21,8 @@ Progress: TypeAlias = bool | Callable[[int, int], object]
 
 
 # The delay before the status line appears, and its refresh interval, in seconds.
-_QUIET, _UPDATE = 1.0, 0.25
+_QUIET = 1.0
+_UPDATE = 0.25
 
 
 def reported(batches: NativeBatches, progress: Progress, topic: str) -> Iterator[NativeBatch]:

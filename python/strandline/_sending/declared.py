@@ -53,7 +53,8 @@ def reduced(value: Any) -> tuple[str, str, Any]:
     try:
         form, simple = plain(value)
     except TypeError:
-        form, simple = "other", None
+        form = "other"
+        simple = None
     if form == "floats":
         return "floats", "", simple
     if form in ("value", "nanoseconds"):
@@ -74,7 +75,8 @@ def split(
     are selected, the value contains all fields except those in `others[0]` that are not also in `others[1]`. Without a
     declared schema, return `None` if the rows must go through schema inference.
     """
-    (named, is_alone), left_out = value, {*others[0]} - {*others[1]}
+    named, is_alone = value
+    left_out = {*others[0]} - {*others[1]}
     if not is_declared and not (rows and all(type(row) is dict for row in rows)):
         return None
     if any(row is None for row in rows):
@@ -119,7 +121,8 @@ def _cells(row: Any) -> Mapping[Any, Any]:
             for field in row.DESCRIPTOR.fields
             if not field.has_presence or row.HasField(field.name)
         }
-    if (fields := row if isinstance(row, Mapping) else fields_of(row)) is None:
+    fields = row if isinstance(row, Mapping) else fields_of(row)
+    if fields is None:
         raise TypeError(f"a row is {type(row).__name__}: it must be a dict, a model or a dataclass")
     return fields
 
@@ -129,9 +132,9 @@ def suggestion(value: object, argument: str = "schema") -> str:
     if kinds.is_model(type(value)) or hasattr(value, "SerializeToString"):
         return f"{argument}={type(value).__name__}"
     kind = kinds.of_value(value)
-    return (
-        f"{argument}=pa.schema({kinds.spelled(kind)})" if kind.word == "struct" else f"{argument}={kinds.spelled(kind)}"
-    )
+    if kind.word == "struct":
+        return f"{argument}=pa.schema({kinds.spelled(kind)})"
+    return f"{argument}={kinds.spelled(kind)}"
 
 
 def undeclared(topic: str, part: str, language: str, value: object) -> ValueError:

@@ -256,18 +256,23 @@ def _of_rows(rows: Sequence[Mapping[Any, object]], columns: _Columns, values: li
             arrays[name] = columns.of_objects([row.get(key, absent) for row in rows], name, False)
         except ValueError as error:
             if columns.value_format not in (None, "json") and columns.is_field(name) and type(error) is ValueError:
-                cells = {
-                    field_name: cell
-                    for row in rows
-                    for field_name, cell in row.items()
-                    if cell is not None and columns.is_field(field_name)
-                }
-                error.args = (f"{error}. Or declare the types explicitly: {suggestion(cells)}",)
+                advice = suggestion(_sample_fields(rows, columns))
+                error.args = (f"{error}. Or declare the types explicitly: {advice}",)
             raise
     if not arrays:
         # Preserve the row count even though the table has no columns.
         return pa.table({"row": pa.nulls(len(rows))}).select([])
     return columns.table([*arrays.values()], [*arrays], of_dicts=True)
+
+
+def _sample_fields(rows: Sequence[Mapping[Any, object]], columns: _Columns) -> dict[Any, object]:
+    """Return the last non-null cell of each value field."""
+    sample = {}
+    for row in rows:
+        for name, cell in row.items():
+            if cell is not None and columns.is_field(name):
+                sample[name] = cell
+    return sample
 
 
 def _has_mixed_precision(cells: list[Any]) -> bool:
@@ -325,7 +330,9 @@ def _headers(cells: list[Any], name: str) -> pyarrow.Array:
 
 
 def _convert_frame(data: object, columns: _Columns) -> object:
-    pandas, polars, keys = imported("pandas"), imported("polars"), columns.keys
+    pandas = imported("pandas")
+    polars = imported("polars")
+    keys = columns.keys
     if pandas is not None and isinstance(data, pandas.DataFrame):
         for position, name in enumerate(data.columns):
             if str(name) in keys:
@@ -377,14 +384,11 @@ def _convert_pandas(frame: pandas.DataFrame, columns: _Columns) -> pyarrow.Table
     arrays = dict(zip(others, table.columns, strict=True))
     for position, dtype in enumerate(frame.dtypes):
         # NumPy floats are the only dtypes for which NaN is the sole way to represent a missing value.
-        if (
-            dtype in ("float32", "float64")
-            and position in arrays
-            and arrays[position].null_count
-            and columns.is_field(names[position])
-        ):
+        has_nan = dtype in ("float32", "float64") and position in arrays and arrays[position].null_count
+        if has_nan and columns.is_field(names[position]):
             columns.notes[names[position]] = "nan"
-            arrays[position] = arrays[position].fill_null(math.nan) if columns.allow_nan else arrays[position]
+            if columns.allow_nan:
+                arrays[position] = arrays[position].fill_null(math.nan)
     special |= {frame.shape[1] + position: values for position, values in enumerate(levels.values())}
     arrays |= {position: _column(series, names[position], columns) for position, series in special.items()}
     return columns.table([arrays[position] for position in range(len(names))], names)
@@ -399,7 +403,8 @@ def _levels(frame: pandas.DataFrame, names: list[str]) -> dict[str, pandas.Serie
         return {}
     levels = {}
     for level, level_name in enumerate(index.names):
-        name = str(level_name) if level_name is not None else "index" if index.nlevels == 1 else f"level_{level}"
+        default_name = "index" if index.nlevels == 1 else f"level_{level}"
+        name = default_name if level_name is None else str(level_name)
         values = index.get_level_values(level)
         if name in names:
             # It may be the same column, after `set_index(..., drop=False)`.
@@ -452,9 +457,9 @@ def _column(series: pandas.Series, name: str, columns: _Columns) -> pyarrow.Arra
         if not ((double == series) | missing).all():
             raise ValueError(f"column {name!r} is {dtype}, and has a number that float64 would round: convert it first")
         return _plain(double)
-    return columns.of_objects(
-        [None if is_missing else cell for cell, is_missing in zip(series.tolist(), missing, strict=True)], name, True
-    )
+
+    cells = [None if is_missing else cell for cell, is_missing in zip(series.tolist(), missing, strict=True)]
+    return columns.of_objects(cells, name, True)
 
 
 def _plain(series: pandas.Series) -> pyarrow.Array:
@@ -523,7 +528,10 @@ def _of_polars(frame: polars.DataFrame, columns: _Columns) -> object:
         raise ValueError(
             f"column {name!r} is {frame[name].dtype}: convert it to text, bytes or numbers of up to 64 bits"
         )
-    if special and columns.value_format != "json" and not columns.is_for_query:
+    if not special:
+        return frame
+
+    if columns.value_format != "json" and not columns.is_for_query:
         columns.notes |= dict.fromkeys(filter(columns.is_field, special), _MAY_BE_TEXT)
         # polars has no unions.
         made = [
@@ -531,11 +539,6 @@ def _of_polars(frame: polars.DataFrame, columns: _Columns) -> object:
             for series in frame
         ]
         return columns.table(made, frame.columns)
-    return (
-        frame.with_columns(
-            pl.Series(column_name, columns.texts(frame[column_name].to_list(), column_name), pl.String)
-            for column_name in special
-        )
-        if special
-        else frame
-    )
+
+    texts = (pl.Series(name, columns.texts(frame[name].to_list(), name), pl.String) for name in special)
+    return frame.with_columns(texts)

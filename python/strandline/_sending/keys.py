@@ -20,7 +20,9 @@ def warn_of_widened_keys(cells: list[Any], column: pyarrow.Array, name: str) -> 
 
     if not (pa.types.is_decimal(column.type) or pa.types.is_nested(column.type)):
         return
-    separate, together = (_json_texts(values, "value", False) for values in (cells, column.to_pylist()))
+    converted = column.to_pylist()
+    separate = _json_texts(cells, "value", False)
+    together = _json_texts(converted, "value", False)
     for cell, given, sent in zip(cells, separate, together, strict=True):
         if given != sent and has_inner_nanos(cell):
             found = f"key: {given} in field {name!r} is sent without its nanoseconds"

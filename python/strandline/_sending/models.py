@@ -28,9 +28,8 @@ class ModelFields(Mapping[str, Any]):
 
     def __getitem__(self, name: str) -> Any:
         """Return the value of a field."""
-        by_name = {field.written_name: field.value for field in self.fields} | {
-            field.name: field.value for field in self.fields
-        }
+        by_name = {field.written_name: field.value for field in self.fields}
+        by_name |= {field.name: field.value for field in self.fields}
         return by_name[name]
 
     def __iter__(self) -> Iterator[str]:
@@ -56,9 +55,7 @@ def fields_of(value: Any) -> dict[str, Any] | ModelFields | None:
     infos = kind.model_fields
     extra = value.model_extra or {}
     is_plain = not kind.model_computed_fields and not kind.model_config.get("serialize_by_alias")
-    if is_plain and not any(
-        field_info.exclude or getattr(field_info, "exclude_if", None) for field_info in infos.values()
-    ):
+    if is_plain and not any(info.exclude or getattr(info, "exclude_if", None) for info in infos.values()):
         return {name: getattr(value, name) for name in infos} | extra
     fields = []
     for name, info in infos.items():
@@ -69,7 +66,6 @@ def fields_of(value: Any) -> dict[str, Any] | ModelFields | None:
         fields.append(ModelField(name, written_name, is_excluded, False, field_value))
     fields += [ModelField(name, name, False, False, field_value) for name, field_value in extra.items()]
     for name, info in kind.model_computed_fields.items():
-        fields.append(
-            ModelField(name, written_alias(kind, name, info.alias) or name, False, True, getattr(value, name))
-        )
+        written_name = written_alias(kind, name, info.alias) or name
+        fields.append(ModelField(name, written_name, False, True, getattr(value, name)))
     return ModelFields(fields)

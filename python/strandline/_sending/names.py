@@ -21,7 +21,8 @@ def with_text_names(cells: list[Any]) -> list[Any]:
         return [*map(decoded, cell)] if isinstance(cell, list | tuple) else cell
 
     names: set[object] = set()
-    parts, kinds = cells, (dict, list, tuple)
+    parts = cells
+    kinds = (dict, list, tuple)
     for _ in range(_LEVELS):
         # Deduplicate by identity, because an object may contain itself.
         nested = {id(part): part for part in parts if isinstance(part, kinds)}.values()
@@ -36,7 +37,8 @@ def with_text_names(cells: list[Any]) -> list[Any]:
 
 def check_names(table: object, sent: Collection[str] | None) -> None:
     """Reject U+0000 in the names in the `sent` columns (default: all). pyarrow truncates there, and polars aborts."""
-    pyarrow, polars = imported("pyarrow"), imported("polars")
+    pyarrow = imported("pyarrow")
+    polars = imported("polars")
     names: list[str] = []
     if pyarrow is not None and isinstance(table, pyarrow.Table | pyarrow.RecordBatch | pyarrow.RecordBatchReader):
         names = [name for field in table.schema if sent is None or field.name in sent for name in _pyarrow_names(field)]

@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from decimal import Decimal
 from itertools import chain, pairwise
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeAlias
 from uuid import UUID
 
 from strandline._sending.reduction import MISSING, is_list, plain
@@ -27,6 +27,9 @@ from strandline._strandline import _json_texts
 
 if TYPE_CHECKING:
     import pyarrow
+
+# A union child's name, row indexes and values.
+_UnionChild: TypeAlias = tuple[str, list[int], "pyarrow.Array"]
 
 _NONE = type(None)
 _SINGLE = frozenset([_NONE, bool, int, float, str, bytes, dt.date, Decimal, UUID])
@@ -68,14 +71,10 @@ def _group(cell: Any) -> object:
     if isinstance(cell, dt.datetime | dt.timedelta):
         return isinstance(cell, dt.datetime), getattr(cell, "tzinfo", None) is None, _has_nanos(cell)
     if name in ("datetime64", "timedelta64", "float32", "float16", "bool", "bool_") and hasattr(cell, "dtype"):
+        if cell.dtype.kind == "b":
+            return bool
         # pyarrow has no time unit coarser than seconds.
-        return (
-            bool
-            if cell.dtype.kind == "b"
-            else cell.dtype.name
-            if cell.dtype.name.endswith(("s]", "32", "16"))
-            else object
-        )
+        return cell.dtype.name if cell.dtype.name.endswith(("s]", "32", "16")) else object
     if isinstance(cell, dt.time):
         return dt.time if cell.tzinfo is None else object
     if is_list(cell) or (name in ("ndarray", "MaskedArray") and cell.shape):
@@ -95,12 +94,16 @@ def groups_of(cells: Sequence[Any]) -> set[object]:
 def has_foreign_nulls(cells: Sequence[Any]) -> bool:
     """Return whether a missing value has a different type from the other cells, such as `pd.NA`, or NaN among dates."""
     kinds = set(map(type, cells)) - {_NONE, Absent}
-    names, floats = {kind.__name__ for kind in kinds}, any(issubclass(kind, float) for kind in kinds)
-    return len(kinds) > 1 and (
-        "NAType" in names
-        or ("NaTType" in names and not all(issubclass(kind, dt.datetime) for kind in kinds))
-        or (floats and not groups_of(cells) <= NUMBERS)
-    )
+    if len(kinds) <= 1:
+        return False
+
+    names = {kind.__name__ for kind in kinds}
+    if "NAType" in names:
+        return True
+    if "NaTType" in names and not all(issubclass(kind, dt.datetime) for kind in kinds):
+        return True
+    has_floats = any(issubclass(kind, float) for kind in kinds)
+    return has_floats and not groups_of(cells) <= NUMBERS
 
 
 def has_foreign_parts(cells: Sequence[Any], is_inner: bool = False) -> bool:
@@ -141,7 +144,9 @@ def has_inexact_integers(cells: Sequence[Any]) -> bool:
 
 def any_size(group: object) -> object:
     """Collapse type groups that differ only in time zone or precision: all timestamps, all durations, all floats."""
-    return group[:1] if isinstance(group, tuple) else float if group in NUMBERS - {int} else group
+    if isinstance(group, tuple):
+        return group[:1]
+    return float if group in NUMBERS - {int} else group
 
 
 def has_one_type(
@@ -199,9 +204,8 @@ def single(cells: Sequence[Any], nan_is_null: bool) -> pyarrow.Array:
     is_timestamp = pa.types.is_timestamp(array.type)
     # pyarrow drops the nanoseconds from pandas timestamps and timedeltas.
     if (is_timestamp or pa.types.is_duration(array.type)) and any(map(_has_nanos, cells)):
-        return pa.array(
-            cells, pa.timestamp("ns", array.type.tz) if is_timestamp else pa.duration("ns"), from_pandas=True
-        )
+        nanosecond_type = pa.timestamp("ns", array.type.tz) if is_timestamp else pa.duration("ns")
+        return pa.array(cells, nanosecond_type, from_pandas=True)
     return array
 
 
@@ -247,18 +251,8 @@ class Typed:
                 return self._single(cells, nan_is_null=self.nan_is_null or self.is_json or float not in groups)
             except OverflowError:
                 pass
-        rows: dict[object, list[int]] = {}
-        for row, cell in enumerate(cells):
-            kind = _group(cell)
-            if kind is dict and all(isinstance(key, str) or (not self.is_json and _is_name(key)) for key in cell):
-                kind = (dict, *cell)
-            elif kind is int and not -(2**63) <= cell < 2**63:
-                kind = "uint64" if 0 < cell < 2**64 else object
-            elif kind in NUMBERS and sets_nan_apart and cell != cell:
-                kind = "nan"
-            elif kind is float and cell != cell and (self.nan_is_null or not has_floats):
-                kind = _NONE
-            rows.setdefault(kind, []).append(row)
+
+        rows = self._rows_by_kind(cells, has_floats=has_floats, sets_nan_apart=sets_nan_apart)
         named = (("null", _NONE), ("absent", Absent), ("nan", "nan"))
         special = {name: rows.pop(kind) for name, kind in named if kind in rows}
         may_be_text |= object in rows
@@ -278,20 +272,42 @@ class Typed:
             (label, child_rows, pa.repeat(math.nan if label == "nan" else None, len(child_rows)))
             for label, child_rows in special.items()
         ]
-        if len(rows) > _CHILDREN:
-            places, step = list(rows.values()), -(-len(rows) // _CHILDREN)
-            for at in range(0, len(places), step):
-                child_rows = [row for part in places[at : at + step] for row in part]
-                children.append(("several", child_rows, self.column([cells[row] for row in child_rows])))
-        else:
-            children += [
-                ("one", child_rows, self._of_kind(kind, [cells[row] for row in child_rows]))
-                for kind, child_rows in rows.items()
-            ]
+        children += self._value_children(cells, rows)
         if may_be_text:
             # Add an empty string child, because the common supertype of string and any other type is string.
             children.append(("text", [], pa.array([], pa.string())))
         return _union(children, len(cells))
+
+    def _rows_by_kind(self, cells: Sequence[Any], *, has_floats: bool, sets_nan_apart: bool) -> dict[object, list[int]]:
+        """Group the row indexes by the kind of array that can hold their cells."""
+        rows: dict[object, list[int]] = {}
+        for row, cell in enumerate(cells):
+            kind = _group(cell)
+            if kind is dict and all(isinstance(key, str) or (not self.is_json and _is_name(key)) for key in cell):
+                kind = (dict, *cell)
+            elif kind is int and not -(2**63) <= cell < 2**63:
+                kind = "uint64" if 0 < cell < 2**64 else object
+            elif kind in NUMBERS and sets_nan_apart and cell != cell:
+                kind = "nan"
+            elif kind is float and cell != cell and (self.nan_is_null or not has_floats):
+                kind = _NONE
+            rows.setdefault(kind, []).append(row)
+        return rows
+
+    def _value_children(self, cells: Sequence[Any], rows: dict[object, list[int]]) -> list[_UnionChild]:
+        """Return one union child per kind, or nested unions if there are too many kinds."""
+        children: list[_UnionChild] = []
+        if len(rows) <= _CHILDREN:
+            for kind, child_rows in rows.items():
+                children.append(("one", child_rows, self._of_kind(kind, [cells[row] for row in child_rows])))
+            return children
+
+        row_groups = list(rows.values())
+        kinds_per_child = math.ceil(len(rows) / _CHILDREN)
+        for start in range(0, len(row_groups), kinds_per_child):
+            child_rows = [row for group in row_groups[start : start + kinds_per_child] for row in group]
+            children.append(("several", child_rows, self.column([cells[row] for row in child_rows])))
+        return children
 
     def _of_kind(self, kind: object, cells: list[Any]) -> pyarrow.Array:
         import pyarrow as pa
@@ -313,16 +329,12 @@ class Typed:
             return pa.StructArray.from_arrays(parts, kind[1:], mask=mask)
         if kind not in (list, dict):
             return self._single(cells, self.nan_is_null)
-        present, ends = [cell for cell in cells if cell is not None], [0]
+        present = [cell for cell in cells if cell is not None]
+        ends = [0]
         for cell in cells:
             ends.append(ends[-1] + (0 if cell is None else len(cell)))
         if kind is dict:
-            dict_keys = [key for cell in present for key in cell]
-            if any(_group(key) is _NONE or key != key for key in dict_keys):
-                # Arrow maps do not allow null keys, so convert every key to its JSON string form.
-                texts = _json_texts([{key: 0} for key in dict_keys], "value", False)
-                dict_keys = [name for text in texts for name in json.loads(str(text))]
-            keys = self.column(dict_keys)
+            keys = self.column(_map_keys(present))
             values = inner.column([value for cell in present for value in cell.values()])
             return pa.MapArray.from_arrays(pa.array(ends, pa.int32()), keys, values, mask=mask)
         are_arrays = all(
@@ -371,6 +383,15 @@ class Typed:
         return array.cast(pa.large_string()) if array.type == pa.string() else array
 
 
+def _map_keys(dicts: list[Any]) -> list[Any]:
+    """Return the keys of all dicts. Arrow maps do not allow null keys, so one null turns every key into JSON text."""
+    keys = [key for cell in dicts for key in cell]
+    if not any(_group(key) is _NONE or key != key for key in keys):
+        return keys
+    texts = _json_texts([{key: 0} for key in keys], "value", False)
+    return [name for text in texts for name in json.loads(str(text))]
+
+
 def _merge_dicts(rows: dict[object, list[int]]) -> None:
     """Merge many dict shapes into one, if the absent cells cost less than one array per field of each shape."""
     kinds = [kind for kind in rows if isinstance(kind, tuple) and kind[0] is dict]
@@ -392,10 +413,10 @@ def _with_nan_apart(floats: pyarrow.Array) -> pyarrow.Array:
     import pyarrow as pa
     import pyarrow.compute as pc
 
-    valid_rows, nan_rows = (pc.indices_nonzero(mask).to_pylist() for mask in (floats.is_valid(), floats.is_null()))
-    return _union(
-        [("nan", nan_rows, pa.repeat(math.nan, len(nan_rows))), ("one", valid_rows, floats.drop_null())], len(floats)
-    )
+    valid_rows = pc.indices_nonzero(floats.is_valid()).to_pylist()
+    nan_rows = pc.indices_nonzero(floats.is_null()).to_pylist()
+    children = [("nan", nan_rows, pa.repeat(math.nan, len(nan_rows))), ("one", valid_rows, floats.drop_null())]
+    return _union(children, len(floats))
 
 
 def _simpler(cell: object) -> object:
@@ -404,15 +425,17 @@ def _simpler(cell: object) -> object:
     return _Json(value) if form == "json" else value
 
 
-def _union(children: Iterable[tuple[str, list[int], pyarrow.Array]], count: int) -> pyarrow.Array:
-    """Build a dense union. Each child is a tuple of name, row indexes and values."""
+def _union(children: Iterable[_UnionChild], count: int) -> pyarrow.Array:
+    """Build a dense union of `count` rows."""
     import pyarrow as pa
 
     names, places, arrays = zip(*children, strict=True)
-    kinds, offsets = [0] * count, [0] * count
+    kinds = [0] * count
+    offsets = [0] * count
     for kind, rows in enumerate(places):
         for offset, row in enumerate(rows):
-            kinds[row], offsets[row] = kind, offset
+            kinds[row] = kind
+            offsets[row] = offset
     return pa.UnionArray.from_dense(
         pa.array(kinds, pa.int8()), pa.array(offsets, pa.int32()), list(arrays), list(names)
     )

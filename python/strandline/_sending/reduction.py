@@ -87,7 +87,8 @@ def is_list(value: object) -> bool:
 
 
 def _reduce_numpy(value: Any, is_key: bool) -> tuple[str, Any]:
-    kind, is_short = value.dtype.kind, value.dtype.kind == "f" and value.itemsize < 8 and not is_key
+    kind = value.dtype.kind
+    is_short = kind == "f" and value.itemsize < 8 and not is_key
     if value.shape:
         if is_short and value.ndim == 1 and not hasattr(value, "mask"):
             return "floats", value.astype("<f4").tobytes()
@@ -97,7 +98,8 @@ def _reduce_numpy(value: Any, is_key: bool) -> tuple[str, Any]:
         # Use the shortest float32 representation, because widening 1.1 to a double would add spurious digits.
         return "value", float(str(value.astype("f4")[()])) if is_short else Decimal(str(value))
     if kind in "mM" and (is_key or value.dtype != "M8[D]"):
-        micros, nanos = value.astype(f"{kind}8[us]"), value.astype(f"{kind}8[ns]")
+        micros = value.astype(f"{kind}8[us]")
+        nanos = value.astype(f"{kind}8[ns]")
         if micros.item() is None or micros == value:
             return "value", micros.item()
         return ("time", str(nanos)) if kind == "M" else ("nanoseconds", nanos.item())
@@ -118,8 +120,11 @@ def _interval(value: object) -> str:
     import pyarrow as pa
 
     months, days, nanos = pa.scalar(value).as_py()
-    sign, (minutes, rest) = "-" * (nanos < 0), divmod(abs(nanos), 60 * 10**9)
+    sign = "-" if nanos < 0 else ""
+    minutes, minute_nanos = divmod(abs(nanos), 60 * 10**9)
+
     parts = [f"{count} {unit}" for count, unit in ((months, "mons"), (days, "days")) if count]
     parts += [f"{sign}{count} {unit}" for count, unit in ((minutes // 60, "hours"), (minutes % 60, "mins")) if count]
-    parts += [f"{sign}{rest // 10**9}.{rest % 10**9:09} secs"] if rest else []
+    if minute_nanos:
+        parts.append(f"{sign}{minute_nanos // 10**9}.{minute_nanos % 10**9:09} secs")
     return " ".join(parts) or "0 secs"

@@ -24,7 +24,10 @@ def check_iso_strings(table: Any, name: str) -> None:
     else:
         return
 
-    for start in range(0, len(table) if is_text else 0, _CHUNK_ROWS):
+    if not is_text:
+        return
+
+    for start in range(0, len(table), _CHUNK_ROWS):
         texts = [text for text in to_list(table[name].slice(start, _CHUNK_ROWS)) if text is not None]
         for text, micros in zip(texts, convert.micros(texts), strict=True):
             is_number = text.lstrip("-").replace(".", "").isdigit()

@@ -148,7 +148,8 @@ def explore(
         raise ValueError(f"kinds is {kinds!r}: it must be a list of values from {', '.join(KINDS)}")
     if workers is None:
         workers = 1 if reset else min(max(2 * (os.cpu_count() or 1), 4), 8)
-    timeout, trace = convert.seconds("timeout", timeout), convert.paths("trace", trace)
+    timeout = convert.seconds("timeout", timeout)
+    trace = convert.paths("trace", trace)
     _check_positive(max_runs=max_runs, repeats=repeats, workers=workers, timeout=timeout)
     _check_synchronous(outcome=outcome, done=done, reset=reset)
     if not all(map(os.path.exists, trace)):
@@ -242,7 +243,8 @@ def replay(
     ValueError
         If one of `topics` does not exist, or neither version writes to any of them.
     """
-    timeout, ignored = convert.seconds("timeout", timeout), convert.names("ignore", ignore or ())
+    timeout = convert.seconds("timeout", timeout)
+    ignored = convert.names("ignore", ignore or ())
     wanted = None if topics is None else convert.topics("topics", topics)
     _check_positive(timeout=timeout)
     if by not in ("key", "offset"):

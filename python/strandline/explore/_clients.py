@@ -43,9 +43,8 @@ def _record_labels(value: Any) -> list[str]:
     """Describe each record in a poll result by its partition and offset."""
     # Streams return plain tuples, whereas kafka-python records are named tuples.
     if isinstance(value, Mapping | list) or type(value) is tuple:
-        return [
-            name for item in (value.values() if isinstance(value, Mapping) else value) for name in _record_labels(item)
-        ]
+        items = value.values() if isinstance(value, Mapping) else value
+        return [label for item in items for label in _record_labels(item)]
     parts = (getattr(value, name, None) for name in ("topic", "partition", "offset", "error"))
     topic, partition, offset, error = (part() if callable(part) else part for part in parts)
     if isinstance(value, _strandline.NativeBatch):
@@ -55,7 +54,8 @@ def _record_labels(value: Any) -> list[str]:
 
 def _watched(poll: Callable[..., Any]) -> Callable[..., Any]:
     async def later(tracer: Tracer, consumer: object, result: Awaitable[object], inbox: object) -> object:
-        tracer.polled(consumer, _record_labels([value := await result, inbox]))
+        value = await result
+        tracer.polled(consumer, _record_labels([value, inbox]))
         return value
 
     @functools.wraps(poll)
@@ -105,14 +105,16 @@ def _wrap_confluent(module: Any) -> None:
         def flush(self, timeout: float | None = -1) -> Any:
             if timeout is None or timeout <= 0 or Watch.tracer is None:
                 return super().flush(timeout)
-            deadline, held = monotonic() + timeout, Watch.tracer.order.file("held")
+            deadline = monotonic() + timeout
+            held = Watch.tracer.order.file("held")
             while (unsent := super().flush(min(timeout, INTERVAL))) and not held.exists():
                 if monotonic() >= deadline:
                     break
             return unsent
 
     _watch(Consumer, "poll", "consume")
-    module.Consumer, module.Producer = Consumer, Producer
+    module.Consumer = Consumer
+    module.Producer = Producer
 
 
 def _patch_uvloop(module: Any) -> None:
@@ -120,7 +122,8 @@ def _patch_uvloop(module: Any) -> None:
     module.Loop = asyncio.SelectorEventLoop
     if sys.version_info < (3, 14):
         # The asyncio loop cannot start subprocesses under uvloop's event loop policy.
-        module.EventLoopPolicy, module.install = asyncio.DefaultEventLoopPolicy, lambda: None
+        module.EventLoopPolicy = asyncio.DefaultEventLoopPolicy
+        module.install = lambda: None
 
 
 _WRAPPERS: dict[str, Callable[[Any], None]] = {

@@ -57,7 +57,8 @@ def differences(
     for topic in set(topics).intersection(new.admin().list_topics(), old.admin().list_topics()):
         if new.topic(topic).num_partitions == old.topic(topic).num_partitions == 1 and not is_mixed:
             continue
-        ours, theirs = committed(new.bootstrap_servers, topic), committed(old.bootstrap_servers, topic)
+        ours = committed(new.bootstrap_servers, topic)
+        theirs = committed(old.bootstrap_servers, topic)
         ends = recorded.topic(topic).latest_offsets() if topic in recorded.admin().list_topics() else []
         if matched := pairs(ours, theirs, ignore, ends, ordered):
             keys = [uuid4().bytes for _ in matched]
@@ -98,20 +99,22 @@ def pairs(
     for index, message in enumerate(theirs):
         if message.key in unordered:
             unpaired[_content(message, ignore)].append(index)
-    return {
-        index: equal.popleft()
-        for index, message in enumerate(ours)
-        if message.key in unordered and (equal := unpaired.get(_content(message, ignore)))
-    }
+
+    matched = {}
+    for index, message in enumerate(ours):
+        if message.key in unordered and (equal := unpaired.get(_content(message, ignore))):
+            matched[index] = equal.popleft()
+    return matched
 
 
 def _multi_partition_keys(messages: Sequence[Message]) -> set[bytes | None]:
-    first: dict[bytes | None, tuple[str, int]] = {}
-    return {
-        message.key
-        for message in messages
-        if first.setdefault(message.key, place := (message.topic, message.partition)) != place
-    }
+    first_partitions: dict[bytes | None, tuple[str, int]] = {}
+    keys = set()
+    for message in messages:
+        partition = (message.topic, message.partition)
+        if first_partitions.setdefault(message.key, partition) != partition:
+            keys.add(message.key)
+    return keys
 
 
 def _content(message: Message, ignore: Sequence[str]) -> Hashable:

@@ -74,8 +74,11 @@ class Explorer:
 
     def __init__(self, seeded: Cluster, launcher: Launcher, directory: Path, rules: Rules, options: Options) -> None:
         """Set up an exploration whose runs store their files under `directory`."""
-        self._seeded, self._launcher, self._directory = seeded, launcher, directory
-        self._rules, self._options = rules, options
+        self._seeded = seeded
+        self._launcher = launcher
+        self._directory = directory
+        self._rules = rules
+        self._options = options
         self._habits = Habits()
         # Closing a cluster in the test's thread would delay the other runs.
         self._closer = ThreadPoolExecutor(options.workers, "strandline-explore")
@@ -102,7 +105,8 @@ class Explorer:
 
     def _run_schedules(self, schedules: Sequence[Schedule], *, until_failure: bool = False) -> list[_Played]:
         """Run schedules concurrently, and return the finished runs in schedule order."""
-        waiting, deadline = list(enumerate(schedules)), math.inf
+        waiting = list(enumerate(schedules))
+        deadline = math.inf
         running: dict[int, Iterator[_Played | None]] = {}
         ended: dict[int, _Played] = {}
         with ExitStack() as stack:
@@ -118,7 +122,8 @@ class Explorer:
                     if until_failure and self._fails(played.result):
                         # Let runs that have already started finish, so that the same failure is reported every time.
                         waiting.clear()
-                        deadline = deadline if played.trial.stuck else monotonic() + self._patience
+                        if not played.trial.stuck:
+                            deadline = monotonic() + self._patience
                 time.sleep(max(tick_start + TICK - monotonic(), 0))
         return [ended[index] for index in sorted(ended)]
 
@@ -155,7 +160,8 @@ class Explorer:
         for event in (event for instance in trial.instances for event in instance.events):
             if "line" in event:
                 self._lines[event["event"]].add((event["file"], event["line"]))
-        lost, doubled = verdicts.without(self._expected, work), verdicts.without(work, self._expected)
+        lost = verdicts.without(self._expected, work)
+        doubled = verdicts.without(work, self._expected)
         verdict = verdicts.verdict_of(self._expected, work, is_stuck=bool(trial.stuck), is_reached=not trial.pending)
         yield _Played(trial, work, Result(name_of(schedule), verdict, lost, doubled, trial.story(), trial.stuck))
 
@@ -176,7 +182,9 @@ class Explorer:
         if lines := search.unreached(self._lines["function"] - self._lines["line"]):
             self._report.not_tried.append(f"{some(lines)}, which no run reached")
         self._report.not_tried.append(_OUT_OF_SCOPE)
-        options, results, warnings = self._options, self._report.results, self._report.warnings
+        options = self._options
+        results = self._report.results
+        warnings = self._report.warnings
         if self._is_outcome_a_set and options.expect != "at_least_once":
             warnings.append("outcome returns a set, which hides duplicate work: return a list")
         if options.schedule is None and not points.working and any(kind in AT_LINES for kind in options.kinds):
@@ -185,7 +193,8 @@ class Explorer:
                 "no line that processes a record is a crash point, so data loss from auto-commit cannot be detected: "
                 + ("pass a function instead of a command" if self._launcher.is_command else advice)
             )
-        if 2 * (missed := sum(result.verdict == "not reached" for result in results)) > len(results):
+        missed = sum(result.verdict == "not reached" for result in results)
+        if 2 * missed > len(results):
             warnings.append(f"{missed} of {len(results)} schedules did not reach their crash points")
 
     def _run_baseline(self) -> search.Points:
@@ -204,11 +213,12 @@ class Explorer:
             self._habits = Habits(trials, points.steady if count == 2 else ())
         self._expected = baseline[0].work
         for played in baseline[1:]:
-            only = verdicts.without(self._expected, played.work), verdicts.without(played.work, self._expected)
-            if any(only):
+            missing = verdicts.without(self._expected, played.work)
+            extra = verdicts.without(played.work, self._expected)
+            if missing or extra:
                 raise ExplorationError(
-                    f"two runs without faults have different outcomes: only one contains {verdicts.listed(only[0])}, "
-                    f"and only the other {verdicts.listed(only[1])}. Pass an outcome= that excludes timestamps and "
+                    f"two runs without faults have different outcomes: only one contains {verdicts.listed(missing)}, "
+                    f"and only the other {verdicts.listed(extra)}. Pass an outcome= that excludes timestamps and "
                     "random IDs, and reset= if the program stores data outside run.folder"
                 )
         if not self._expected:
@@ -217,7 +227,10 @@ class Explorer:
                 "input with seed=, and pass outcome= if the program does not write its results to topics"
             )
         after = self._work_at_start()
-        if kept := verdicts.without(after, before) or (after if not verdicts.without(self._expected, after) else []):
+        kept = verdicts.without(after, before)
+        if not kept and not verdicts.without(self._expected, after):
+            kept = after
+        if kept:
             self._report.warnings.append(
                 f"the outcome contains {verdicts.listed(kept)} before the program has started, so losing that work "
                 "cannot be detected: store results in run.folder, or pass a reset= that removes them"
@@ -226,7 +239,8 @@ class Explorer:
         return points
 
     def _search(self, points: search.Points) -> None:
-        options, not_tried = self._options, self._report.not_tried
+        options = self._options
+        not_tried = self._report.not_tried
         schedules: list[Schedule] = [(fault,) for fault in search.singles(points.points, options.kinds, points.working)]
         if not schedules:
             raise ExplorationError(
@@ -252,12 +266,14 @@ class Explorer:
 
     def _test_schedules(self, schedules: list[Schedule], description: str) -> list[Trial]:
         """Test schedules in order until the search ends, and return the runs that passed with all faults injected."""
-        options, report = self._options, self._report
+        options = self._options
+        report = self._report
         allowed = schedules[: options.max_runs - len(report.results)]
         tried: dict[Schedule, _Played] = {}
-        while (waiting := [candidate for candidate in allowed if candidate not in tried]) and (
-            options.find_all or not report.findings
-        ):
+        while options.find_all or not report.findings:
+            waiting = [schedule for schedule in allowed if schedule not in tried]
+            if not waiting:
+                break
             ended = self._run_schedules(waiting, until_failure=not options.find_all)
             tried |= {played.trial.schedule: played for played in ended}
             self._confirm([played for played in ended if self._fails(played.result)])
@@ -284,14 +300,16 @@ class Explorer:
             found.append(finding)
             if finding.failed == finding.repeats and not self._options.find_all:
                 break
-        if found:
-            self._report.findings += (
-                found if self._options.find_all else [max(found, key=lambda candidate: candidate.failed)]
-            )
+
+        if self._options.find_all:
+            self._report.findings += found
+        elif found:
+            self._report.findings.append(max(found, key=lambda candidate: candidate.failed))
 
     def _repeat_one(self, schedule: Schedule) -> None:
         results = self._repeats(schedule)
-        if not (reached := [result for result in results if result.verdict != "not reached"]):
+        reached = [result for result in results if result.verdict != "not reached"]
+        if not reached:
             raise ExplorationError(
                 f'the program does not reach the crash points of the schedule "{name_of(schedule)}": if its line '
                 "numbers have changed, explore it without schedule="
@@ -299,7 +317,8 @@ class Explorer:
         finding = self._finding(schedule, next(filter(self._fails, reached), reached[0]), results)
         self._report.results.append(finding.result)
         if finding.failed:
-            (self._report.doubts if self._is_allowed(finding) else self._report.findings).append(finding)
+            findings = self._report.doubts if self._is_allowed(finding) else self._report.findings
+            findings.append(finding)
         self._report.not_tried.append("all other schedules, because schedule= is given")
 
     def _repeats(self, schedule: Schedule) -> list[Result]:
@@ -316,7 +335,8 @@ class Explorer:
 
         Any failed repeat confirms it. It is reported as stuck only if all the failures were stuck runs.
         """
-        expect, failures = self._options.expect, list(filter(self._fails, repeats))
+        expect = self._options.expect
+        failures = list(filter(self._fails, repeats))
         result = min([result, *failures], key=lambda candidate: candidate.verdict == "stuck")
         summary = verdicts.summarize(expect, self._expected, result.lost, result.doubled) or "the program is stuck"
         is_loss = bool(result.lost) and expect != "at_most_once"

@@ -101,7 +101,8 @@ class Launcher:
         pickled, modules, files = _serialize_program(program)
         self.is_command = not callable(program)
         directory.mkdir()
-        self._output, self._is_ready = directory / "output", False
+        self._output = directory / "output"
+        self._is_ready = False
         self._pipe, other_end = Pipe()
         with other_end, self._output.open("wb") as output:
             self._server = subprocess.Popen(
@@ -152,7 +153,9 @@ class Instance:
 
     def __init__(self, launcher: Launcher, order: Order, since: int) -> None:
         """Start the process. `since` is the last request made before it started."""
-        self._launcher, self.order, self.since = launcher, order, since
+        self._launcher = launcher
+        self.order = order
+        self.since = since
         for name in ("events", "output", "stack", "work"):
             order.file(name).touch()
         self._read = 0

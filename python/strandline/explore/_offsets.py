@@ -28,7 +28,8 @@ def positions(admin: Admin, inputs: Collection[Input]) -> list[Position]:
     found = []
     for group_id, is_queue in sorted({(known.group_id, known.is_queue) for known in inputs}):
         partitions = sorted(TopicPartition(known.topic, known.partition) for known in inputs if known[0] == group_id)
-        offsets, ends = admin.earliest_offsets(partitions), admin.latest_offsets(partitions)
+        offsets = admin.earliest_offsets(partitions)
+        ends = admin.latest_offsets(partitions)
         lags: dict[TopicPartition, int | None] = {}
         with suppress(GroupIdNotFoundError):
             if is_queue:
@@ -41,9 +42,9 @@ def positions(admin: Admin, inputs: Collection[Input]) -> list[Position]:
         ranges = {name: (offsets[name], ends[name]) for name in partitions if offsets[name] < ends[name]}
         # Transaction markers and aborted records may follow the last committed record.
         counts = admin.count_records(ranges) if ranges else {}
-        found += [
-            Position(name, offsets[name], 0 if lags.get(name) == 0 else counts.get(name, 0)) for name in partitions
-        ]
+        for name in partitions:
+            remaining = 0 if lags.get(name) == 0 else counts.get(name, 0)
+            found.append(Position(name, offsets[name], remaining))
     return found
 
 

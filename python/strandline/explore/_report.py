@@ -81,8 +81,11 @@ class Finding:
         repeated = f"failed in {self.failed} of {self.repeats} repeats"
         lines = [f'{self.summary} (schedule "{self.result.schedule}"; {repeated})']
         lines += [f"  {number}. {step}" for number, step in enumerate(self.result.story, 1)]
-        lines += [textwrap.indent(self.result.detail, "  ")] if self.result.detail else []
-        return "\n".join([*lines, f"hint: {self.hint}"] if self.hint else lines)
+        if self.result.detail:
+            lines.append(textwrap.indent(self.result.detail, "  "))
+        if self.hint:
+            lines.append(f"hint: {self.hint}")
+        return "\n".join(lines)
 
 
 @dataclass(repr=False)
@@ -135,7 +138,9 @@ class Report:
         verdicts = ", ".join(f"{count} {verdict}" for verdict, count in counts.most_common())
         lines.append(f"tried {len(self.results)} schedules in {self.seconds:.1f} s: {verdicts}")
         lines += [f"not tried: {text}" for text in self.not_tried]
-        return "\n".join([*lines, *(f"warning: {text}" for text in self.warnings if not self.findings)])
+        if not self.findings:
+            lines += [f"warning: {text}" for text in self.warnings]
+        return "\n".join(lines)
 
 
 def some(names: list[str]) -> str:

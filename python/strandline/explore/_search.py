@@ -73,7 +73,9 @@ def common(runs: Sequence[Sequence[Point]], idle: Collection[tuple[str, int]] = 
     seen = dict.fromkeys(chain.from_iterable(runs))
     varying += [str(point) for point in seen if isinstance(point, Nth) and point not in shared]
     points = [point for point in seen if point in shared or isinstance(point, Commit)]
-    return Points(named(points, files, steady), files, steady, frozenset((files[a], b) for a, b in working), varying)
+
+    working_lines = frozenset((files[file], line) for file, line in working)
+    return Points(named(points, files, steady), files, steady, working_lines, varying)
 
 
 def named(points: Iterable[Point], files: Mapping[str, str], steady: Collection[tuple[str, int]]) -> list[Point]:
@@ -87,7 +89,8 @@ def named(points: Iterable[Point], files: Mapping[str, str], steady: Collection[
 
 def unreached(lines: Collection[tuple[str, int]]) -> list[str]:
     """Return the names of lines that never ran, merging consecutive lines into ranges."""
-    files, names = short_names({file for file, _ in lines}), []
+    files = short_names({file for file, _ in lines})
+    names = []
     for file, line in sorted(lines):
         if (file, line - 1) not in lines:
             names.append(f"{files[file]}:{line}")
@@ -105,13 +108,20 @@ def singles(points: Iterable[Point], kinds: Collection[Kind], working: Collectio
     passes: Counter[object] = Counter()
     rounds: dict[int, dict[Kind, list[Fault]]] = defaultdict(lambda: {kind: [] for kind in KINDS})
     for point in points:
-        source = point[:3] if isinstance(point, Commit) else point[:2] if isinstance(point, Line) else point.api
+        source = _source(point)
         passes[source] += 1
         for kind in kinds:
             is_possible = {"raise": source in working, "refuse": source == "Produce"}.get(kind, True)
             if is_possible and (kind in AT_LINES) == isinstance(point, Line):
                 rounds[passes[source]][kind].append(Fault(kind, point))
     return [fault for _, by_kind in sorted(rounds.items()) for fault in _interleave(by_kind.values())]
+
+
+def _source(point: Point) -> object:
+    """Return what a point is an occurrence of: a partition's commit, a line or an API."""
+    if isinstance(point, Commit):
+        return point[:3]
+    return point[:2] if isinstance(point, Line) else point.api
 
 
 def pairs(

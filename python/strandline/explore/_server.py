@@ -125,8 +125,10 @@ def _prctl(option: int, value: int) -> None:
 
 def _child_processes() -> set[int]:
     """Return the PIDs of this process's children, or an empty set on a system without `/proc`."""
-    children, own_pid = set(), os.getpid()
-    for name in filter(str.isdigit, os.listdir("/proc") if os.path.exists("/proc/self/stat") else ()):
+    children = set()
+    own_pid = os.getpid()
+    entries = os.listdir("/proc") if os.path.exists("/proc/self/stat") else ()
+    for name in filter(str.isdigit, entries):
         with suppress(OSError, IndexError), open(f"/proc/{name}/stat", "rb") as stat:
             if int(stat.read().rpartition(b")")[2].split()[1]) == own_pid:
                 children.add(int(name))

@@ -35,9 +35,8 @@ def _action(row: Request, has_one_input: bool) -> str | None:
     partition = f"{row.topic}[{row.partition}]"
     if row.api == "Produce":
         records = f"{row.records} record{'' if row.records == 1 else 's'}"
-        return f"writes {records} to {partition}" + (
-            "" if row.offset is None or row.error else f" at offset {row.offset}"
-        )
+        position = "" if row.offset is None or row.error else f" at offset {row.offset}"
+        return f"writes {records} to {partition}{position}"
     if row.api in COMMITS:
         offset = f"offset {row.offset}" + ("" if has_one_input else f" of {partition}")
         return f"commits {offset}" if row.api == "OffsetCommit" else f"adds {offset} to its transaction"
@@ -62,7 +61,8 @@ def request_steps(rows: Iterable[Request], stalls: Sequence[tuple[float, float]]
             continue
         is_stalled = any(start <= row.number <= end for start, end in stalls)
         text = f"its client {action} in the background" if is_stalled else f"the program {action}"
-        text += f", which fails with {row.error}" if row.error else ""
+        if row.error:
+            text += f", which fails with {row.error}"
         # Some clients commit the same offset every time their timer fires.
         if not steps or steps[-1].text != text or row.api != "OffsetCommit":
             steps.append(Step(row.number, "request", text))

@@ -85,7 +85,8 @@ class Tracer:
 
     def __init__(self, events: int, also: Sequence[str], order: Order) -> None:
         """Write events to the file descriptor `events`. If `order.traces` is false, only track work in progress."""
-        self._events, self.order = events, order
+        self._events = events
+        self.order = order
         self.work = Work(os.open(order.file("work"), os.O_WRONLY))
         self._also = [os.path.realpath(path) for path in also]
         self._also_named = set(also)
@@ -128,7 +129,8 @@ class Tracer:
 
     def _call(self, frame: FrameType, _event: str, _argument: object) -> Callable[..., Any] | None:
         code = frame.f_code
-        is_traced = self._is_traced(file := code.co_filename)
+        file = code.co_filename
+        is_traced = self._is_traced(file)
         if self._slow_task is not None and not is_traced and actor() is self._slow_task:
             is_asyncio = str(frame.f_globals.get("__name__")).startswith("asyncio.")
             if is_asyncio or code.co_flags & (inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR):
@@ -168,8 +170,12 @@ class Tracer:
         return self._line
 
     def _at_line(self, frame: FrameType) -> None:
-        file, line = key = frame.f_code.co_filename, frame.f_lineno
-        count, empty_polls = self.work.rounds.get(current_actor := actor(), (0, 0))
+        file = frame.f_code.co_filename
+        line = frame.f_lineno
+        key = (file, line)
+
+        current_actor = actor()
+        count, empty_polls = self.work.rounds.get(current_actor, (0, 0))
         if empty_polls > 1 and self._rounds.get(key) == count - 1 and key not in self._idle:
             self._idle.add(key)
             emit(self._events, "idle", file=file, line=line)
@@ -180,10 +186,14 @@ class Tracer:
             passes.append((line, number, has_record))
             if number <= (MAX_HITS_WITH_RECORD if has_record else MAX_HITS):
                 emit(self._events, "line", file=file, line=line, number=number, has_record=has_record)
-        if (fault := self._fault) and isinstance(point := fault.point, Line):  # noqa: SIM102
-            if point[1:] in passes and (file == point.file or file.endswith(f"/{point.file}")):
-                self._fault = None
-                self._apply(fault, frame)
+
+        fault = self._fault
+        if fault is None or not isinstance(fault.point, Line):
+            return
+        point = fault.point
+        if point[1:] in passes and (file == point.file or file.endswith(f"/{point.file}")):
+            self._fault = None
+            self._apply(fault, frame)
 
     def _apply(self, fault: Fault, frame: FrameType) -> None:
         entries = tasks.offsets_of(frame, "SETUP_WITH", "BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL")

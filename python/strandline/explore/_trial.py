@@ -59,8 +59,11 @@ class Trial:
 
     def __init__(self, cluster: Cluster, launcher: Launcher, directory: Path, rules: Rules, habits: Habits) -> None:
         """Prepare a run that stores its files in `directory`. The caller must call `close`."""
-        self._cluster, self._launcher, self._directory = cluster, launcher, directory
-        self._rules, self._habits = rules, habits
+        self._cluster = cluster
+        self._launcher = launcher
+        self._directory = directory
+        self._rules = rules
+        self._habits = habits
         (directory / "run").mkdir()
         self.run = Run(cluster.bootstrap_servers, directory / "run")
         with suppress(InvalidRequestError):
@@ -79,7 +82,8 @@ class Trial:
         self._stalls: list[tuple[float, float]] = []
         self.schedule: Schedule = ()
         # Why the run is stuck, and whether the program nevertheless shut down cleanly when asked.
-        self.stuck, self.has_yielded = "", False
+        self.stuck = ""
+        self.has_yielded = False
         # Whether the program committed all its input, and whether it received SIGTERM while apparently busy.
         self.reaches_end = self.is_cut = False
         # The instance index and the request number after which another fault could be injected.
@@ -101,7 +105,8 @@ class Trial:
 
     def play(self, schedule: Schedule) -> Iterator[None]:
         """Run the program to completion with these faults. The caller waits for `TICK` after each yield."""
-        self.schedule, self.pending = schedule, list(schedule)
+        self.schedule = schedule
+        self.pending = list(schedule)
         self._broker.record_requests()
         try:
             for _ in self._supervise():
@@ -179,10 +184,12 @@ class Trial:
 
     def _tick(self) -> None:
         self._launcher.check()
-        rules, current = self._rules, self.instances[-1]
+        rules = self._rules
+        current = self.instances[-1]
         # Read events first, so that the request log read next includes their markers and all requests before an exit.
         events = [event for instance in self.instances for event in instance.poll()]
-        has_begun, produced = self.traffic.first_fetch() is not None, self.traffic.last_produce
+        has_begun = self.traffic.first_fetch() is not None
+        produced = self.traffic.last_produce
         has_requests = self.traffic.add(self._broker.requests(self.traffic.start))
         did_work = self.traffic.last_produce > produced
         for event in events:
@@ -192,17 +199,18 @@ class Trial:
                 did_work |= event["number"] == 1 or (event["file"], event["line"]) in self._habits.steady
             did_work |= event["event"] in ("poll", "fault", "exit")
         self._age += TICK
-        self._startup += TICK * (not has_begun)
+        if not has_begun:
+            self._startup += TICK
         if did_work or has_requests:
             if has_begun and not (self.schedule or current.is_stopped):
                 self.longest_pause = max(self.longest_pause, self._silence)
-                self.pace = max(self.pace, self._rest * did_work)
+                if did_work:
+                    self.pace = max(self.pace, self._rest)
             self._progress()
         elif not self.traffic.has_in_flight(current.since):
             self._silence += TICK
-            self._rest = (
-                0.0 if any(instance.has_record for instance in self._running_instances()) else self._rest + TICK
-            )
+            is_working = any(instance.has_record for instance in self._running_instances())
+            self._rest = 0.0 if is_working else self._rest + TICK
         # A finished program is not stuck while the explorer is delaying its shutdown.
         is_waiting = self._finished_at < self._age and not current.is_stopped
         if self._age - self._progressed_at > rules.timeout + 2 * self._habits.quiet and not is_waiting:
@@ -331,7 +339,8 @@ class Trial:
         """Restart a program that exited too early, and return whether it was restarted."""
         if current.exit_code == 0 and self.traffic.first_fetch(current.since) is not None:
             # If it exits twice at the same offsets, it has nothing left to do, and the outcome decides the verdict.
-            before, self._ended_at = self._ended_at, offsets.positions(self._admin, self._inputs())
+            before = self._ended_at
+            self._ended_at = offsets.positions(self._admin, self._inputs())
             if before == self._ended_at:
                 return False
         if not self.schedule:
@@ -366,7 +375,8 @@ class Trial:
 
     def _is_settled(self, has_ended: bool) -> bool:
         """Return whether the work is finished and the program has been idle for longer than it pauses while working."""
-        rules, current = self._rules, self.instances[-1]
+        rules = self._rules
+        current = self.instances[-1]
         # A new instance that tracks its own positions may have work left even if the committed offsets are at the end.
         is_starting = self.traffic.first_fetch(current.since) is None and self.traffic.first_fetch() is not None
         if is_starting and current.exit_code is None and self._silence < rules.timeout / 2:
@@ -393,11 +403,13 @@ class Trial:
         index, after = self._after
         if index == len(self.instances):
             return []
-        instance, events = self.instances[index], self.instances[index].events
+        instance = self.instances[index]
+        events = self.instances[index].events
         polls = [event for event in events if event["event"] == "poll"]
         if polls or any(step.kind == "poll" for step in self._steps):
             earlier = [event for event in polls if self.traffic.marks[event["mark"]] < after]
-            events = list(dropwhile(lambda event: [event] != (earlier[-1:] or polls[:1]), events))
+            first_poll = earlier[-1:] or polls[:1]
+            events = list(dropwhile(lambda event: [event] != first_poll, events))
         until = self.instances[index + 1].since if index + 1 < len(self.instances) else math.inf
         lines = [Line(*map(event.__getitem__, Line._fields)) for event in events if event["event"] == "line"]
         return [*lines, *self.traffic.points(instance.since, until, after)]
@@ -421,9 +433,8 @@ class Trial:
             lines += ["its output ends with:", output]
         self.stuck = "\n".join(lines) + advice
         # A program that is still polling may simply have skipped a duplicate without committing.
-        is_polling = self._running_instances() == self.instances[-1:] and not (
-            current.gets_sigterm or current.is_stopped
-        )
+        is_only_instance = self._running_instances() == self.instances[-1:]
+        is_polling = is_only_instance and not (current.gets_sigterm or current.is_stopped)
         if self.schedule and is_polling and not (self.traffic.has_transactions or current.has_record):
             current.stop()
             yield from takewhile(lambda _: current.poll() or current.exit_code is None, repeat(None, ticks))

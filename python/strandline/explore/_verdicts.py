@@ -57,7 +57,8 @@ def without(items: Iterable[object], others: Iterable[object]) -> list[object]:
     counts = Counter(map(_key, others))
     remaining = []
     for item in items:
-        counts[key := _key(item)] -= 1
+        key = _key(item)
+        counts[key] -= 1
         if counts[key] < 0:
             remaining.append(item)
     return remaining

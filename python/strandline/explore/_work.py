@@ -38,13 +38,15 @@ class Work:
 
     def polls(self, consumer: object) -> None:
         """Record the start of a poll, which ends the work on this consumer's and this actor's previous records."""
-        self.rounds.setdefault(who := actor(), (0, 1))
+        who = actor()
+        self.rounds.setdefault(who, (0, 1))
         self.ends(who, id(consumer))
 
     def polled(self, consumer: object, has_records: bool) -> None:
         """Record the result of a poll."""
-        count, empty = self.rounds.get(who := actor(), (0, 0))
-        self.rounds[who] = count + 1, 0 if has_records else empty + 1
+        who = actor()
+        count, empty = self.rounds.get(who, (0, 0))
+        self.rounds[who] = (count + 1, 0 if has_records else empty + 1)
         if has_records:
             self._has_begun = True
             self._begins(id(consumer), who)
@@ -54,7 +56,8 @@ class Work:
 
         A task counts as active until it is done, because each `await` looks like a return from its functions.
         """
-        is_task = isinstance(who := actor(), asyncio.Future)
+        who = actor()
+        is_task = isinstance(who, asyncio.Future)
         self._depths[who] += 1
         if self._depths[who] == 1 and self._has_begun and who not in self.rounds:
             self._begins(who, who)

@@ -102,7 +102,8 @@ def _chain(frame: FrameType | None) -> Iterator[FrameType]:
 
 def _has_finished(caller: _Caller, frame: FrameType, job: QueueMessage) -> bool:
     """Return whether the frame is at a `break` or `return` in the caller's loop, or at its next iteration."""
-    (steps, asked), (_, now) = _at(caller.code, caller.offset), _at(caller.code, frame.f_lasti)
+    steps, asked = _at(caller.code, caller.offset)
+    _, now = _at(caller.code, frame.f_lasti)
     if steps[asked].opname == "FOR_ITER":
         # Since Python 3.12, an exhausted loop jumps to an `END_FOR`, and may drop its iterator after that.
         ends = [step.offset for step in steps[now - 1 : now + 1] if step.opname == "END_FOR"]

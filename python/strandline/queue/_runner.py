@@ -48,7 +48,9 @@ class QueueRunner(Runner[QueueMessage]):
 
     async def feed(self) -> None:
         """Feed messages to the pool until the queue is idle and all messages are done."""
-        native, pool, control = self.native, self.pool, self.control
+        native = self.native
+        pool = self.pool
+        control = self.control
         self.has_begun = True
         native.set_batch_size(pool.rules.batch_size)
         native.begin_run(self.dead_letters is not None)

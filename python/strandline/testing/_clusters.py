@@ -240,7 +240,8 @@ class Clusters:
     def close(self) -> None:
         """Stop all clusters."""
         while self._running:
-            self._running.pop()[1].close()
+            _, cluster = self._running.pop()
+            cluster.close()
 
     def __enter__(self) -> Self:
         """Return the object itself."""

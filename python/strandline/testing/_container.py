@@ -258,7 +258,8 @@ class KafkaContainer:
         delete_volume : bool, default True
             Ignored. The data is always deleted.
         """
-        cluster, self._cluster = self._cluster, None
+        cluster = self._cluster
+        self._cluster = None
         with self._closing:
             if cluster is not None:
                 cluster.close()

@@ -25,11 +25,12 @@ def last_messages(
     """Consume the last `limit` records of each partition, or all records if there is no limit."""
     topic_handle = cluster.topic(topic)
     ends = topic_handle.latest_offsets()
-    ranges = {
-        (topic, index): (start if limit is None else max(start, end - limit), end)
-        for index, (start, end) in enumerate(zip(topic_handle.earliest_offsets(), ends, strict=True))
-        if start < end
-    }
+    ranges = {}
+    for index, (start, end) in enumerate(zip(topic_handle.earliest_offsets(), ends, strict=True)):
+        if start < end:
+            first = start if limit is None else max(start, end - limit)
+            ranges[topic, index] = (first, end)
+
     found: list[Message] = []
     if not ranges:
         return found

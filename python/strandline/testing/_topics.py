@@ -258,15 +258,9 @@ class KafkaTopic(str):
                 while arrived < wanted and not wait.is_over:
                     arrived += len(consumer.poll(timeout=POLL_INTERVAL))
             found = self._read(isolation_level)
+
         if isolation_level is None and found and self.cluster.admin().list_transactions():
-            committed = {(message.partition, message.offset) for message in self._read("read_committed")}
-            if others := [message for message in found if (message.partition, message.offset) not in committed]:
-                logging.getLogger("strandline").warning(
-                    "messages() returns %d record(s) of %s that a read_committed consumer would not receive, because "
-                    "a transaction is open or aborted: pass isolation_level='read_committed' or 'read_uncommitted'",
-                    len(others),
-                    self.name,
-                )
+            self._warn_of_uncommitted(found)
         if len(found) < wanted:
             lines = "".join(
                 f"\n  partition {message.partition}  {format_message(message)}" for message in found[-SHOWN_RECORDS:]
@@ -274,6 +268,17 @@ class KafkaTopic(str):
             problem = f"{len(found)} of {wanted} records arrived in {self.name} within {wait.timeout} s"
             raise wait.failure(problem + lines)
         return found
+
+    def _warn_of_uncommitted(self, messages: list[Message]) -> None:
+        committed = {(message.partition, message.offset) for message in self._read("read_committed")}
+        uncommitted = [message for message in messages if (message.partition, message.offset) not in committed]
+        if uncommitted:
+            logging.getLogger("strandline").warning(
+                "messages() returns %d record(s) of %s that a read_committed consumer would not receive, because "
+                "a transaction is open or aborted: pass isolation_level='read_committed' or 'read_uncommitted'",
+                len(uncommitted),
+                self.name,
+            )
 
     def _read(self, isolation_level: str | None) -> list[Message]:
         if isolation_level in (None, "read_uncommitted"):
