@@ -185,6 +185,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     cluster = None if _options.is_own(item) else run.running(spec)
     if cluster is not run.shared() or cluster is None:
         run.forget()
+
     # A class-scoped fixture may keep the brokers down. In that case, reuse the previous test's topic list.
     if not (cluster and _uses_kafka(item)):
         run.before = set()
@@ -204,9 +205,11 @@ def pytest_fixture_setup(fixturedef: pytest.FixtureDef[Any], request: Any) -> It
     if uses_cluster and fixturedef.argname not in _CLUSTER_FIXTURES:
         run.lasting.add(fixturedef.argname)
         request.addfinalizer(lambda: run.lasting.discard(fixturedef.argname))
+
     if not run.clusters.are_up():
         yield
         return
+
     has_stopped = False
     # Finalizers run in reverse order, so this one runs after the fixture's own teardown.
     request.addfinalizer(lambda: run.clusters.heal() if has_stopped else None)
@@ -249,21 +252,24 @@ def _kafka_cleanup(pytestconfig: pytest.Config) -> Iterator[ExitStack]:
     """Heal the clusters after each test, then close its clients and topics and clean up its leftovers."""
     run = _RUNS.get(pytestconfig)
     # A class- or module-scoped fixture may have stopped a broker for all of its tests.
-    heals = run is None or run.clusters.are_up()
-    cluster = run.shared() if run and heals and _uses_kafka(_TESTS[pytestconfig]) else None
+    should_heal = run is None or run.clusters.are_up()
+    cluster = run.shared() if run and should_heal and _uses_kafka(_TESTS[pytestconfig]) else None
+
     leftovers = None
     # Skip the `strandline_listen` cluster: other workers and project fixtures keep clients on it between tests.
     if run and cluster and not run.is_listening(cluster):
         from pytest_strandline._leftovers import Leftovers
 
         leftovers = Leftovers(cluster, keeps_older=bool(run.lasting))
+
     with ExitStack() as closing:
         yield closing
         run = _RUNS.get(pytestconfig)
         if run and run.kept and run.kept[0] is None:
             run.forget()
-        if run and heals:
+        if run and should_heal:
             run.clusters.heal()
+
     # A wider-scoped fixture's client may join its group in the background, or keep a transaction open across tests.
     if run and leftovers and run.shared() and (run.has_failed or not run.lasting):
         leftovers.end()
@@ -279,6 +285,7 @@ def strandline_cluster(request: pytest.FixtureRequest, _kafka_run: _Run) -> Iter
         untyped_request._fixturedef.finish(untyped_request)
 
     _kafka_run.kept = (None, finish)
+
     test = _TESTS[request.config]
     spec = _options.spec(test)
     if _options.is_own(test):
@@ -317,6 +324,7 @@ def strandline_explore(request: pytest.FixtureRequest, _kafka_run: _Run) -> Call
                 spec = _options.spec(request.node)
                 options["cluster"] = stack.enter_context(_own_cluster(spec, request.session, _kafka_run))
             report = explore(program, **options)
+
         report.check()
         request.node.add_report_section("call", "kafka_explore", str(report))
         for doubt in report.doubts:
@@ -380,11 +388,12 @@ def _topic_report(item: pytest.Item, run: _Run) -> str:
     factory = next(iter(run.factories.get(item.nodeid, [])), None)
     fixtures = getattr(item, "funcargs", {})
     # A project may override `kafka_cluster` with a Strandline cluster or with an unrelated object.
-    own = fixtures.get("kafka_cluster") if isinstance(fixtures.get("kafka_cluster"), Cluster) else None
+    project_cluster = fixtures.get("kafka_cluster") if isinstance(fixtures.get("kafka_cluster"), Cluster) else None
     # The fixture does not exist if its setup failed.
-    cluster = factory.cluster if factory else fixtures.get("strandline_cluster", own)
+    cluster = factory.cluster if factory else fixtures.get("strandline_cluster", project_cluster)
     if not cluster:
         return ""
+
     topics = [topic.name for topic in factory.made] if factory else []
     try:
         admin = cluster.admin()

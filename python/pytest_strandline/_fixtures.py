@@ -76,6 +76,7 @@ def _factory(node: Any, cluster: Cluster, run: _Run, cleanup: ExitStack) -> Topi
     factories = run.factories.setdefault(node.nodeid, [])
     if known := next((factory for factory in factories if factory.cluster is cluster), None):
         return known
+
     requested = _options.requested(node)
     config = _options.topic_defaults(node)
     config |= _options.pairs(node.config, "strandline_topic_config")

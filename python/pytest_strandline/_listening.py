@@ -39,26 +39,31 @@ class Listening:
         served = os.environ.get(_SERVED, "")
         is_served = bool(served) and _port(served) == _port(address)
         self.is_own = not is_served and os.environ.get(_STARTED) != address
+
         self._address = address
         self._closing = ExitStack()
         self._cluster: Any = None
         config.add_cleanup(self._closing.close)
+
         if is_served and self.spec.config:
             message = (
                 "strandline_config does not apply to a broker started by `strandline serve`: pass --override to "
                 "that command"
             )
             config.issue_config_time_warning(pytest.PytestConfigWarning(message), stacklevel=2)
+
         if not self.is_own:
             # Read the environment variables once, because a test may change them.
             self._address = served if is_served else os.environ["KAFKA_BOOTSTRAP_SERVERS"]
             self._registry = os.environ.get("SCHEMA_REGISTRY_URL")
             return
+
         try:
             self._address = self.cluster().bootstrap_servers
         except (OSError, sl.KafkaError) as error:
             raise pytest.UsageError(f"cannot start a broker at {address} (strandline_listen): {error}") from None
         self._registry = self.cluster().schema_registry_url
+
         patch = self._closing.enter_context(pytest.MonkeyPatch.context())
         patch.setenv(_STARTED, address)
         patch.setenv("KAFKA_BOOTSTRAP_SERVERS", self._address)

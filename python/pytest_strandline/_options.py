@@ -21,31 +21,35 @@ def requested(node: pytest.Item) -> dict[str, Any]:
     """Merge the marker arguments from a test's parameters, function, class and module. The nearest marker wins."""
     values: dict[str, Any] = {"config": {}, "topic_config": {}, **dict.fromkeys(_SINGLE)}
     for marker in markers(node):
-        given = dict(marker.kwargs)
-        if "partitions" in given:
+        arguments = dict(marker.kwargs)
+        if "partitions" in arguments:
             from strandline._base.arguments import convert
 
-            names = {name: given.pop(name, None) for name in ("num_partitions", "partitions")}
-            given["num_partitions"] = convert.either(**names)
-        wrong = [f"{name}=" for name in given if name not in values] + [repr(value) for value in marker.args]
-        if wrong:
+            names = {name: arguments.pop(name, None) for name in ("num_partitions", "partitions")}
+            arguments["num_partitions"] = convert.either(**names)
+
+        unknown = [f"{name}=" for name in arguments if name not in values] + [repr(value) for value in marker.args]
+        if unknown:
             pytest.fail(
-                f"{node.nodeid}: pytest.mark.kafka does not accept {', '.join(wrong)}: valid arguments are "
+                f"{node.nodeid}: pytest.mark.kafka does not accept {', '.join(unknown)}: valid arguments are "
                 f"fresh=True, brokers=n, config={{...}}, topic_config={{...}}, num_partitions=n, clock='manual', "
                 f"tls=True, users={{...}}, acls=[...] and seed=function",
                 pytrace=False,
             )
+
         for name in ("config", "topic_config"):
-            values[name] = {**given.get(name, {}), **values[name]}
+            values[name] = {**arguments.get(name, {}), **values[name]}
         for name in _SINGLE:
-            values[name] = given.get(name) if values[name] is None else values[name]
+            values[name] = arguments.get(name) if values[name] is None else values[name]
     return values
 
 
 def markers(node: pytest.Item) -> list[pytest.Mark]:
     """Return the test's markers, nearest first. pytest itself lists parameter markers after function markers."""
-    own = [marker for marker in node.callspec.marks if marker.name == "kafka"] if hasattr(node, "callspec") else []
-    return [*own, *node.iter_markers("kafka")]
+    parameter_markers = (
+        [marker for marker in node.callspec.marks if marker.name == "kafka"] if hasattr(node, "callspec") else []
+    )
+    return [*parameter_markers, *node.iter_markers("kafka")]
 
 
 def is_own(item: pytest.Item) -> bool:
@@ -66,12 +70,13 @@ def spec(item: pytest.Item) -> ClusterSpec:
         pairs(item.config, "strandline_config") | values["config"],
         *(values[name] for name in ("clock", "tls", "users", "acls", "seed", "brokers")),
     )
+
     parameters = item.callspec.params if hasattr(item, "callspec") else {}
-    given = parameters.get("strandline_cluster", parameters.get("kafka_cluster"))
+    parameter = parameters.get("strandline_cluster", parameters.get("kafka_cluster"))
     # A project that overrides `kafka_cluster` may parametrize it with other types.
-    if isinstance(given, dict):
-        return marked.but(given)
-    return given if isinstance(given, ClusterSpec) else marked
+    if isinstance(parameter, dict):
+        return marked.but(parameter)
+    return parameter if isinstance(parameter, ClusterSpec) else marked
 
 
 def topic_defaults(item: pytest.Item) -> dict[str, Any]:
@@ -95,13 +100,13 @@ def first_user(wanted: ClusterSpec, session: pytest.Session) -> str | None:
 
 def pairs(config: pytest.Config, option: str) -> dict[str, str]:
     """Parse an option that consists of KEY=VALUE lines."""
-    found = {}
+    settings = {}
     for line in config.getini(option):
         key, equals, value = line.partition("=")
         if not equals or not key.strip():
             pytest.fail(f"{option}: {line!r} is not KEY=VALUE", pytrace=False)
-        found[key.strip()] = value.strip()
-    return found
+        settings[key.strip()] = value.strip()
+    return settings
 
 
 def partitions(config: pytest.Config) -> int:
@@ -113,6 +118,7 @@ def partitions(config: pytest.Config) -> int:
         # pytest 9.0 and 9.1 have no public way to accept both 4 and "4".
         settings = vars(config).get("_inicfg") or vars(config)["inicfg"]
         text = str(settings[option].value)
+
     if not text.isdecimal() or int(text) < 1:
         pytest.fail(f"strandline_topic_partitions is {text!r}: it must be a positive integer", pytrace=False)
     return int(text)

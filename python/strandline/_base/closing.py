@@ -28,12 +28,13 @@ _TASK_ENDS: weakref.WeakKeyDictionary[asyncio.Task[Any], TaskEnd] = weakref.Weak
 def watch_exit(frames: dict[int, FrameType]) -> None:
     """Prepare a process that has a client for exit. `frames` maps thread IDs to their current frames."""
     global _program
-    main = threading.main_thread()
-    is_readable = threading.current_thread() is main or can_inspect_other_threads()
-    frame = frames.get(main.ident or 0) if is_readable else None
+    main_thread = threading.main_thread()
+    is_readable = threading.current_thread() is main_thread or can_inspect_other_threads()
+    frame = frames.get(main_thread.ident or 0) if is_readable else None
     while frame is not None:
         _program = frame
         frame = frame.f_back
+
     if "multiprocessing.util" in sys.modules:
         _CHILD_EXIT.register()
 
@@ -54,6 +55,7 @@ class _ChildExit:
         if self.finalizer is None or not self.finalizer.still_active():
             # A negative priority makes the finalizer run after the process has joined its own children.
             self.finalizer = util.Finalize(None, self.run, exitpriority=-1000)
+
         is_late = util.is_exiting() and threading.current_thread() is not threading.main_thread()
         if is_late and parent_process() is not None:
             # The finalizers may already have run, leaving the child just waiting for its threads.
@@ -96,11 +98,13 @@ def is_orderly_call() -> bool:
     caller = sys._getframe().f_back
     if sys.exc_info()[1] is not None or (caller and caller.f_globals.get("__name__") == "concurrent.futures.thread"):
         return False
+
     is_main = threading.current_thread() is threading.main_thread()
     uncaught = getattr(sys, "last_traceback", None)
     if is_main and (not threading.main_thread().is_alive() or (uncaught and uncaught.tb_frame is _program)):
         # The caller is an `atexit` hook or `sys.excepthook`.
         return has_program_returned()
+
     frame = sys._getframe() if is_main else None
     while frame is not None and not _is_signal_handler(frame):
         frame = frame.f_back
@@ -113,6 +117,7 @@ def _is_signal_handler(frame: FrameType) -> bool:
 
     if frame.f_back is None or (frame.f_code.co_argcount < 2 and not frame.f_code.co_flags & inspect.CO_VARARGS):
         return False
+
     names, varargs_name, _, values = inspect.getargvalues(frame)
     varargs = values.get(varargs_name, (frame.f_back,)) if varargs_name else None
     arguments = [values.get(name, frame.f_back) for name in names]

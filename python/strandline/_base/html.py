@@ -75,8 +75,8 @@ def page(summary: str, heads: Sequence[str], rows: Iterable[Sequence[object]], n
         content += f'<div style="white-space: pre-wrap; font-family: monospace">{escape(note)}</div>'
     if not rows:
         return content
-    more = f"<div>and {len(rows) - MAX_ROWS:,} more</div>" if len(rows) > MAX_ROWS else ""
-    return f"{content}{table(heads, rows[:MAX_ROWS])}{more}"
+    overflow = f"<div>and {len(rows) - MAX_ROWS:,} more</div>" if len(rows) > MAX_ROWS else ""
+    return f"{content}{table(heads, rows[:MAX_ROWS])}{overflow}"
 
 
 def table(heads: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
@@ -94,6 +94,7 @@ def size_text(size: int) -> str:
     """Format a byte count with a decimal unit, such as "1.5 MB"."""
     if size < 1000:
         return f"{size} bytes"
+
     value = size / 1000
     unit = "kB"
     for larger in ("MB", "GB", "TB"):
@@ -117,8 +118,8 @@ def status_text(status: TopicStatus) -> str:
     rows = [_STATUS, *(tuple(map(_text, _status_row(partition))) for partition in status.partitions[:MAX_ROWS])]
     widths = [max(len(row[column]) for row in rows) for column in range(len(_STATUS))]
     lines = ["  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip() for row in rows]
-    more = [f"and {len(status.partitions) - MAX_ROWS:,} more"] if len(status.partitions) > MAX_ROWS else []
-    return "\n  ".join([_status_summary(status), *lines, *more])
+    overflow = [f"and {len(status.partitions) - MAX_ROWS:,} more"] if len(status.partitions) > MAX_ROWS else []
+    return "\n  ".join([_status_summary(status), *lines, *overflow])
 
 
 def _status_summary(status: TopicStatus) -> str:
@@ -126,11 +127,10 @@ def _status_summary(status: TopicStatus) -> str:
     replicas = max((len(partition.replicas) for partition in status.partitions), default=0)
     out_of_sync = sum(not partition.in_sync for partition in status.partitions)
     leaderless = sum(partition.leader is None for partition in status.partitions)
-    content = f"{out_of_sync} of them not in sync" if out_of_sync else "in sync"
-    lost = f", {leaderless} without a leader" if leaderless else ""
-    return (
-        f"Topic '{status.name}': {count} partition{'' if count == 1 else 's'}, replication {replicas}, {content}{lost}"
-    )
+
+    sync_text = f"{out_of_sync} of them not in sync" if out_of_sync else "in sync"
+    leaderless_text = f", {leaderless} without a leader" if leaderless else ""
+    return f"Topic '{status.name}': {count} partition{'' if count == 1 else 's'}, replication {replicas}, {sync_text}{leaderless_text}"
 
 
 def _status_row(partition: PartitionStatus) -> tuple[object, ...]:
@@ -186,6 +186,7 @@ def message(message: Message) -> str:
     decoded, failures = _decoded(message)
     rows += decoded
     rows += [(f"header {key}", _bytes(value)) for key, value in message.headers]
+
     summary = f"Message of {message.topic}, partition {message.partition}, offset {message.offset:,}"
     return page(summary, ("", ""), rows) + failures
 
@@ -222,17 +223,19 @@ def _timestamp_text(message: Message) -> str:
 def _bytes(value: bytes | None) -> str:
     if value is None:
         return "null"
-    more = "" if len(value) <= _PREVIEW_BYTES else f"... ({size_text(len(value))})"
+
+    ellipsis = "" if len(value) <= _PREVIEW_BYTES else f"... ({size_text(len(value))})"
     shown = value[:_PREVIEW_BYTES]
     try:
         text = shown.decode()
     except UnicodeDecodeError as error:
         # Truncation may have split a multi-byte character.
-        if not more or error.start < _PREVIEW_BYTES - 3:
-            return f"{shown!r}{more}"
+        if not ellipsis or error.start < _PREVIEW_BYTES - 3:
+            return f"{shown!r}{ellipsis}"
         text = shown[: error.start].decode()
-    readable = all(character.isprintable() or character in "\n\t" for character in text)
-    return f"{text}{more}" if readable else f"{shown!r}{more}"
+
+    is_readable = all(character.isprintable() or character in "\n\t" for character in text)
+    return f"{text}{ellipsis}" if is_readable else f"{shown!r}{ellipsis}"
 
 
 def _partitions(assignment: Sequence[tuple[str, int]]) -> str:

@@ -20,14 +20,15 @@ def needs(module: str, what: str, *, refuses_older: bool = False) -> Any:
     """
     package = module.partition(".")[0]
     try:
-        found = import_module(module)
+        imported_module = import_module(module)
     except ImportError as error:
         raise ImportError(f"{what} needs {package}: pip install {package}") from error
+
     if problem := _too_old(package, getattr(import_module(package), "__version__", "")):
         if refuses_older:
             raise ImportError(f"{what} {problem}")
         _log_once(problem)
-    return found
+    return imported_module
 
 
 def imported(package: str) -> Any:

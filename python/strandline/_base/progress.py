@@ -152,7 +152,8 @@ def _with_progress(batches: NativeBatches, progress: Callable[[int, int], object
         last_reported, total = batches.progress
         progress(last_reported, total)
         yield batch
-    read, total = batches.progress
+
+    offsets_read, total = batches.progress
     # The last offsets may have no records, because compaction removed them.
-    if read != last_reported:
-        progress(read, total)
+    if offsets_read != last_reported:
+        progress(offsets_read, total)

@@ -71,9 +71,11 @@ def as_vectors(cells: list[Any]) -> pyarrow.Array | None:
     numpy = imported("numpy")
     if numpy is None or set(map(type, cells)) != {numpy.ndarray}:
         return None
+
     dtype = cells[0].dtype
     if dtype not in ("float32", "float64") or any(cell.ndim != 1 or cell.dtype != dtype for cell in cells):
         return None
+
     items = numpy.concatenate(cells)
     # The minimum is NaN if any item is.
     if math.isnan(items.min(initial=0)):

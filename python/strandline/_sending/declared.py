@@ -28,8 +28,8 @@ def reduced(value: Any) -> tuple[str, str, Any]:
             return "value", "", None
         case dt.datetime():
             parts = (value.year, value.month, value.day, value.hour, value.minute, value.second, value.microsecond)
-            since = dt.datetime(*parts, dt.timezone.utc) - _EPOCH - (value.utcoffset() or dt.timedelta())
-            return "timestamp", "" if value.tzinfo is None else "UTC", _nanos(since, value)
+            since_epoch = dt.datetime(*parts, dt.timezone.utc) - _EPOCH - (value.utcoffset() or dt.timedelta())
+            return "timestamp", "" if value.tzinfo is None else "UTC", _nanos(since_epoch, value)
         case dt.date():
             return "date", "", _nanos(value - _EPOCH.date())
         case dt.time() if value.tzinfo is None:
@@ -50,15 +50,16 @@ def reduced(value: Any) -> tuple[str, str, Any]:
             return "record", kind.__name__, fields
         case _ if kind.__name__ == "datetime64" and value.dtype == "M8[ns]" and value.item() is not None:
             return "timestamp", "", value.item()
+
     try:
-        form, simple = plain(value)
+        form, simpler_value = plain(value)
     except TypeError:
         form = "other"
-        simple = None
+        simpler_value = None
     if form == "floats":
-        return "floats", "", simple
+        return "floats", "", simpler_value
     if form in ("value", "nanoseconds"):
-        return "value" if form == "value" else "duration", "", simple
+        return "value" if form == "value" else "duration", "", simpler_value
     return "other", f"{value!r}", None
 
 
@@ -75,27 +76,31 @@ def split(
     are selected, the value contains all fields except those in `others[0]` that are not also in `others[1]`. Without a
     declared schema, return `None` if the rows must go through schema inference.
     """
-    named, is_alone = value
-    left_out = {*others[0]} - {*others[1]}
+    value_columns, is_whole_value = value
+    excluded = {*others[0]} - {*others[1]}
+
     if not is_declared and not (rows and all(type(row) is dict for row in rows)):
         return None
     if any(row is None for row in rows):
         raise TypeError("a row is None: it must be a dict, a model or a dataclass")
-    if not used and not named:
+    if not used and not value_columns:
         return [*rows], []
+
     cells = [row if type(row) is dict else _cells(row) for row in rows]
-    if missing := [name for name in (*used, *named) if rows and not any(name in row for row in cells)]:
+    if missing := [name for name in (*used, *value_columns) if rows and not any(name in row for row in cells)]:
         if not is_declared:
             return None
         raise ValueError(f"there is no column {missing[0]!r}: the first row has {', '.join(map(str, cells[0]))}")
-    if is_alone and named[0] not in others[1]:
-        values = [row.get(named[0]) for row in cells]
-    elif named:
-        values = [_with(row, named) for row in cells]
-    elif left_out:
-        values = [_without(row, left_out) for row in cells]
+
+    if is_whole_value and value_columns[0] not in others[1]:
+        values = [row.get(value_columns[0]) for row in cells]
+    elif value_columns:
+        values = [_with(row, value_columns) for row in cells]
+    elif excluded:
+        values = [_without(row, excluded) for row in cells]
     else:
         values = [*rows]
+
     # Fall back to inference, which rejects a table that has no value columns.
     if not is_declared and not any(values):
         return None

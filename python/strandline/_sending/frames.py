@@ -98,8 +98,10 @@ class _Columns:
             return _headers(cells, name)
         if name in (*self.whole, self.timestamp):
             return _whole_cells(cells, name, of_pandas, name in self.keys, name == self.timestamp)
+
         if of_pandas and self.is_json and self.is_field(name):
             cells = with_text_names(cells)
+
         is_typed = not self.is_field(name) or self.is_for_query
         if is_typed and self.is_field(name) and self.value_format == "avro" and groups_of(cells) == {Decimal, int}:
             # In pandas, the sum of no decimals is the integer 0.
@@ -109,6 +111,7 @@ class _Columns:
             # A struct would merge the keys of different dicts, so each dict would be written with the others' keys.
             is_typed = has_one_type(cells, True, merges_names=False) or not has_one_type(cells, True)
             is_typed = is_typed and (self.is_json or not _has_mixed_precision(cells))
+
         if is_typed:
             # pyarrow ignores NumPy masks.
             cells = [cell.tolist() if type(cell).__name__ == "MaskedArray" else cell for cell in cells]
@@ -119,8 +122,8 @@ class _Columns:
                         self.notes.setdefault(name, "objects")
                     return _with_wider_decimals(column) if self.is_for_query and not self.is_json else column
             if not self.is_json and self.is_field(name):
-                found = f"column {name!r} contains objects of mixed types, so they are written as JSON strings"
-                warnings.warn(f"{found}: convert it to an Arrow type", stacklevel=1)
+                problem = f"column {name!r} contains objects of mixed types, so they are written as JSON strings"
+                warnings.warn(f"{problem}: convert it to an Arrow type", stacklevel=1)
         elif self.value_format != "json":
             if name not in self.notes and (vectors := as_vectors(cells)) is not None:
                 self.notes[name] = "objects"
@@ -134,8 +137,8 @@ class _Columns:
             except (pa.ArrowException, TypeError, ValueError) as error:
                 if not (isinstance(error, UnicodeEncodeError) and groups_of(cells) <= {dict, list}):
                     raise ValueError(f"column {name!r}: {error}") from error
-                found = f"column {name!r} is sent as JSON, because UTF-8 cannot encode {error.object[error.start]!r}"
-                warnings.warn(f"{found}: remove this lone surrogate to keep the column's type", stacklevel=5)
+                problem = f"column {name!r} is sent as JSON, because UTF-8 cannot encode {error.object[error.start]!r}"
+                warnings.warn(f"{problem}: remove this lone surrogate to keep the column's type", stacklevel=5)
                 return pa.array(self.texts(cells, name), pa.large_string())
             is_foreign = has_foreign_nulls(cells) or has_foreign_parts(cells)
             self.notes.setdefault(name, _MAY_BE_TEXT if is_foreign else "objects")
@@ -167,6 +170,7 @@ class _Columns:
             texts = _json_texts(cells, "key" if name in self.keys else "value", self.allow_nan and self.is_field(name))
         except TypeError as error:
             raise ValueError(f"column {name!r}: {error}") from error
+
         if self.is_json or name in self.keys:
             self.json_columns.append(name)
             return texts
@@ -221,6 +225,7 @@ def exported(
             check_key_cells([row.get(name) for row in data], name)
     else:
         table = _convert_frame(data, columns)
+
     if timestamp is not None and value_format is not None and not is_for_query:
         check_iso_strings(table, timestamp)
     if not values:
@@ -244,8 +249,9 @@ def _of_rows(rows: Sequence[Mapping[Any, object]], columns: _Columns, values: li
     """Convert dicts, whose fields may differ, to a table."""
     pa = needs("pyarrow", "send_table of a list")
     if not rows:
-        named = [*columns.whole, *filter(None, [columns.timestamp]), *columns.keys, *values, "value"]
-        return pa.table({name: pa.nulls(0) for name in named})
+        names = [*columns.whole, *filter(None, [columns.timestamp]), *columns.keys, *values, "value"]
+        return pa.table({name: pa.nulls(0) for name in names})
+
     arrays = {}
     for key in dict.fromkeys(chain.from_iterable(rows)):
         name = key if isinstance(key, str) else written(key).strip('"')
@@ -259,6 +265,7 @@ def _of_rows(rows: Sequence[Mapping[Any, object]], columns: _Columns, values: li
                 advice = suggestion(_sample_fields(rows, columns))
                 error.args = (f"{error}. Or declare the types explicitly: {advice}",)
             raise
+
     if not arrays:
         # Preserve the row count even though the table has no columns.
         return pa.table({"row": pa.nulls(len(rows))}).select([])
@@ -304,10 +311,12 @@ def _whole_cells(cells: list[Any], name: str, of_pandas: bool, is_key: bool, is_
         with suppress(pa.ArrowException, TypeError, ValueError, OverflowError):
             nan_is_null = of_pandas or is_timestamp or not groups <= {int, float}
             return pa.array(cells, from_pandas=True) if is_key else single(cells, nan_is_null)
+
     if groups == {int}:
         with suppress(pa.ArrowException, OverflowError):
             return pa.array(cells, pa.uint64(), from_pandas=True)
         raise ValueError(f"column {name!r} has integers that do not fit in 64 bits: convert them to text")
+
     kinds = ", ".join(sorted({type(cell).__name__ for cell in cells if cell is not None}))
     raise ValueError(f"column {name!r} has values of type {kinds}: convert them to text, bytes or numbers")
 
@@ -333,6 +342,7 @@ def _convert_frame(data: object, columns: _Columns) -> object:
     pandas = imported("pandas")
     polars = imported("polars")
     keys = columns.keys
+
     if pandas is not None and isinstance(data, pandas.DataFrame):
         for position, name in enumerate(data.columns):
             if str(name) in keys:
@@ -373,15 +383,17 @@ def _convert_pandas(frame: pandas.DataFrame, columns: _Columns) -> pyarrow.Table
     if len(set(names)) < len(names):
         duplicate = next(name for position, name in enumerate(names) if name in names[:position])
         raise ValueError(f"two columns are named {duplicate!r}: rename one of them")
+
     dtypes = enumerate(frame.dtypes)
     special = {position: frame.iloc[:, position] for position, dtype in dtypes if _is_special(dtype)}
-    others = [position for position in range(frame.shape[1]) if position not in special]
+    plain_positions = [position for position in range(frame.shape[1]) if position not in special]
     try:
-        table = pa.Table.from_pandas(frame.iloc[:, others] if special else frame, preserve_index=False)
+        table = pa.Table.from_pandas(frame.iloc[:, plain_positions] if special else frame, preserve_index=False)
     except (pa.ArrowException, TypeError, ValueError) as error:
         reason = ". ".join(map(str, error.args))
         raise ValueError(f"{reason}: convert this column to text or numbers") from error
-    arrays = dict(zip(others, table.columns, strict=True))
+
+    arrays = dict(zip(plain_positions, table.columns, strict=True))
     for position, dtype in enumerate(frame.dtypes):
         # NumPy floats are the only dtypes for which NaN is the sole way to represent a missing value.
         has_nan = dtype in ("float32", "float64") and position in arrays and arrays[position].null_count
@@ -389,6 +401,7 @@ def _convert_pandas(frame: pandas.DataFrame, columns: _Columns) -> pyarrow.Table
             columns.notes[names[position]] = "nan"
             if columns.allow_nan:
                 arrays[position] = arrays[position].fill_null(math.nan)
+
     special |= {frame.shape[1] + position: values for position, values in enumerate(levels.values())}
     arrays |= {position: _column(series, names[position], columns) for position, series in special.items()}
     return columns.table([arrays[position] for position in range(len(names))], names)
@@ -401,6 +414,7 @@ def _levels(frame: pandas.DataFrame, names: list[str]) -> dict[str, pandas.Serie
     index = frame.index
     if index.nlevels == 1 and index.name is None and (pd.api.types.is_integer_dtype(index.dtype) or not len(index)):
         return {}
+
     levels = {}
     for level, level_name in enumerate(index.names):
         default_name = "index" if index.nlevels == 1 else f"level_{level}"
@@ -439,15 +453,16 @@ def _column(series: pandas.Series, name: str, columns: _Columns) -> pyarrow.Arra
         return _column(pd.Series(dtype.categories), name, columns).take(pa.array(codes, mask=codes < 0))
     if isinstance(dtype, pd.SparseDtype):
         return _column(series.sparse.to_dense(), name, columns)
+
     missing = series.isna().to_numpy()
     if isinstance(dtype, pd.PeriodDtype):
         if name == columns.timestamp:
             return _plain(series.dt.to_timestamp())
         return pa.array(series.astype(str).to_numpy(object), pa.string(), mask=missing)
     if isinstance(dtype, pd.IntervalDtype):
-        ends = [pa.array(end, from_pandas=True) for end in (series.array.left, series.array.right)]
+        bounds = [pa.array(end, from_pandas=True) for end in (series.array.left, series.array.right)]
         closed = pa.array([dtype.closed] * len(series), pa.string())
-        return pa.StructArray.from_arrays([*ends, closed], ["left", "right", "closed"], mask=pa.array(missing))
+        return pa.StructArray.from_arrays([*bounds, closed], ["left", "right", "closed"], mask=pa.array(missing))
     if dtype.kind == "c":
         raise ValueError(
             f"column {name!r} has complex numbers, which JSON does not support: send their real and imaginary parts"
@@ -493,6 +508,7 @@ def _stream_lazy_frame(query: polars.LazyFrame) -> pyarrow.RecordBatchReader:
     # Earlier versions end the stream silently if the query fails.
     if tuple(map(int, pl.__version__.split(".")[:2])) < (1, 37):
         raise TypeError("streaming a LazyFrame needs polars 1.37: upgrade, or call collect() and send the result")
+
     pa = needs("pyarrow", "send_table of a LazyFrame")
     empty = pl.DataFrame(schema=query.collect_schema())
     check_names(empty, None)
@@ -511,11 +527,15 @@ def _special_columns(schema: polars.Schema) -> list[str]:
     """Return the columns whose polars types have no Arrow equivalent."""
     import polars as pl
 
-    wide = {getattr(pl, name) for name in ("Int128", "UInt128") if hasattr(pl, name)}
+    wide_integers = {getattr(pl, name) for name in ("Int128", "UInt128") if hasattr(pl, name)}
 
     def is_special(dtype: Any) -> bool:
         inner = [field.dtype for field in getattr(dtype, "fields", ())] + [getattr(dtype, "inner", None)]
-        return dtype == pl.Object or dtype in wide or any(is_special(known) for known in inner if known is not None)
+        return (
+            dtype == pl.Object
+            or dtype in wide_integers
+            or any(is_special(inner_type) for inner_type in inner if inner_type is not None)
+        )
 
     return [name for name, dtype in schema.items() if is_special(dtype)]
 
@@ -534,11 +554,11 @@ def _of_polars(frame: polars.DataFrame, columns: _Columns) -> object:
     if columns.value_format != "json" and not columns.is_for_query:
         columns.notes |= dict.fromkeys(filter(columns.is_field, special), _MAY_BE_TEXT)
         # polars has no unions.
-        made = [
+        arrays = [
             columns.of_objects(series.to_list(), series.name, False) if series.name in special else series.to_arrow()
             for series in frame
         ]
-        return columns.table(made, frame.columns)
+        return columns.table(arrays, frame.columns)
 
     texts = (pl.Series(name, columns.texts(frame[name].to_list(), name), pl.String) for name in special)
     return frame.with_columns(texts)

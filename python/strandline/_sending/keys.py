@@ -20,18 +20,19 @@ def warn_of_widened_keys(cells: list[Any], column: pyarrow.Array, name: str) -> 
 
     if not (pa.types.is_decimal(column.type) or pa.types.is_nested(column.type)):
         return
+
     converted = column.to_pylist()
-    separate = _json_texts(cells, "value", False)
-    together = _json_texts(converted, "value", False)
-    for cell, given, sent in zip(cells, separate, together, strict=True):
+    given_texts = _json_texts(cells, "value", False)
+    sent_texts = _json_texts(converted, "value", False)
+    for cell, given, sent in zip(cells, given_texts, sent_texts, strict=True):
         if given != sent and has_inner_nanos(cell):
-            found = f"key: {given} in field {name!r} is sent without its nanoseconds"
-            warnings.warn(f"{found}: round the time, or convert it to text", stacklevel=5)
+            problem = f"key: {given} in field {name!r} is sent without its nanoseconds"
+            warnings.warn(f"{problem}: round the time, or convert it to text", stacklevel=5)
             return
         if given != sent and [sent] != _json_texts(single([cell], True).to_pylist(), "value", False):
-            found = f"key: {given} in field {name!r} is sent as {sent}, because other rows need that type"
+            problem = f"key: {given} in field {name!r} is sent as {sent}, because other rows need that type"
             advice = "so its partition depends on the other rows: use the same precision and fields for all keys"
-            warnings.warn(f"{found}, {advice}", stacklevel=5)
+            warnings.warn(f"{problem}, {advice}", stacklevel=5)
             return
 
 
@@ -41,6 +42,7 @@ def check_key_cells(cells: list[object], name: str) -> None:
     present = [number for number in floats if not math.isnan(number)]
     if not present or any(number % 1 for number in present):
         return
+
     advice = "so pandas probably converted integers to floats: convert them with int()"
     if len(present) < len(floats):
         raise ValueError(
@@ -63,17 +65,19 @@ def check_key(series: pandas.Series, name: str) -> None:
         check_key_cells(series.dropna().tolist(), name)
     if not isinstance(series.dtype, np.dtype) or series.dtype.kind != "f":
         return
+
     present = series.dropna()
     if not len(present) or not (present % 1 == 0).all():
         return
-    found = f"key: column {name!r} is {series.dtype} with whole numbers"
+
+    problem = f"key: column {name!r} is {series.dtype} with whole numbers"
     advice = (
         f"so pandas probably converted integers to floats: use frame.astype({{{name!r}: 'Int64'}}) for integer "
         "keys, or 'Float64' for float keys"
     )
     if len(present) < len(series):
-        raise ValueError(f"{found} and a null, {advice}")
-    warnings.warn(f"{found}, {advice}", stacklevel=4)
+        raise ValueError(f"{problem} and a null, {advice}")
+    warnings.warn(f"{problem}, {advice}", stacklevel=4)
 
 
 def warn_of_whole_floats(present: list[float], name: str) -> None:

@@ -52,11 +52,13 @@ def fields_of(value: Any) -> dict[str, Any] | ModelFields | None:
         if not dataclasses.is_dataclass(kind):
             return None
         return {field.name: getattr(value, field.name) for field in dataclasses.fields(kind)}
+
     infos = kind.model_fields
     extra = value.model_extra or {}
     is_plain = not kind.model_computed_fields and not kind.model_config.get("serialize_by_alias")
     if is_plain and not any(info.exclude or getattr(info, "exclude_if", None) for info in infos.values()):
         return {name: getattr(value, name) for name in infos} | extra
+
     fields = []
     for name, info in infos.items():
         field_value = getattr(value, name)
@@ -64,6 +66,7 @@ def fields_of(value: Any) -> dict[str, Any] | ModelFields | None:
         is_excluded = info.exclude is True or bool(exclude_if and exclude_if(field_value))
         written_name = written_alias(kind, name, info.serialization_alias) or name
         fields.append(ModelField(name, written_name, is_excluded, False, field_value))
+
     fields += [ModelField(name, name, False, False, field_value) for name, field_value in extra.items()]
     for name, info in kind.model_computed_fields.items():
         written_name = written_alias(kind, name, info.alias) or name

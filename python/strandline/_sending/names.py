@@ -22,14 +22,15 @@ def with_text_names(cells: list[Any]) -> list[Any]:
 
     names: set[object] = set()
     parts = cells
-    kinds = (dict, list, tuple)
+    container_types = (dict, list, tuple)
     for _ in range(_LEVELS):
         # Deduplicate by identity, because an object may contain itself.
-        nested = {id(part): part for part in parts if isinstance(part, kinds)}.values()
+        nested = {id(part): part for part in parts if isinstance(part, container_types)}.values()
         names.update(chain.from_iterable(part for part in nested if isinstance(part, dict)))
         parts = [*chain.from_iterable(part.values() if isinstance(part, dict) else part for part in nested)]
         if not parts:
             break
+
     texts = {name: name.decode(errors="surrogateescape") for name in names if isinstance(name, bytes)}
     are_texts = all(isinstance(name, str | bytes) for name in names) and all(map(str.isprintable, texts.values()))
     return [*map(decoded, cells)] if texts and are_texts and names.isdisjoint(texts.values()) else cells
@@ -44,6 +45,7 @@ def check_names(table: object, sent: Collection[str] | None) -> None:
         names = [name for field in table.schema if sent is None or field.name in sent for name in _pyarrow_names(field)]
     elif polars is not None and isinstance(table, polars.DataFrame):
         names = [*_polars_names(polars.Struct(table.schema))]
+
     for name in names:
         if "\0" in name:
             raise ValueError(
@@ -58,8 +60,8 @@ def warn_of_range_index(table: object) -> None:
         return
     for index in (table.schema.pandas_metadata or {}).get("index_columns", ()):
         if isinstance(index, dict) and index.get("name") not in (None, *table.schema.names):
-            found = f"the pandas index {index['name']!r} is not sent, because the table has no column for it"
-            warnings.warn(f"{found}: call to_pandas() and send the DataFrame", stacklevel=3)
+            problem = f"the pandas index {index['name']!r} is not sent, because the table has no column for it"
+            warnings.warn(f"{problem}: call to_pandas() and send the DataFrame", stacklevel=3)
 
 
 def _pyarrow_names(field: Any) -> Iterator[str]:

@@ -65,6 +65,7 @@ def _group(cell: Any) -> object:
     kind = type(cell)
     if kind in _SINGLE or kind in (dict, list, Absent, _Json):
         return kind
+
     name = kind.__name__
     if name in MISSING:
         return _NONE
@@ -115,6 +116,7 @@ def has_foreign_parts(cells: Sequence[Any], is_inner: bool = False) -> bool:
         return True
     if is_inner and any(type(cell) is int and not -(2**63) <= cell < 2**63 for cell in cells):
         return True
+
     nested = {kind for kind in kinds if issubclass(kind, dict | list | tuple | set)}
     if len(nested | {kind for kind in kinds if kind.__name__ == "ndarray"}) > 1:
         return True
@@ -161,6 +163,7 @@ def has_one_type(
     that should be treated as one to the same value.
     """
     groups = set(map(wider, groups_of(cells)))
+
     if groups == {dict}:
         fields: dict[object, list[object]] = {}
         for name, part in (item for cell in cells if isinstance(cell, Mapping) for item in cell.items()):
@@ -168,12 +171,14 @@ def has_one_type(
         if not merges_names and any(len(cell) < len(fields) for cell in cells if isinstance(cell, Mapping)):
             return False
         return all(_is_name(name) and has_one_type(parts, True, merges_names, wider) for name, parts in fields.items())
+
     if groups == {list}:
         lists = [cell for cell in cells if _group(cell) is list]
         # A numeric array is homogeneous, so checking its first item is enough.
         items = (sequence[:1] if getattr(sequence, "dtype", "O") != "O" else sequence for sequence in lists)
         is_flat = all(getattr(sequence, "ndim", 1) == 1 for sequence in lists)
         return is_flat and has_one_type([*chain.from_iterable(items)], True, merges_names, wider)
+
     return (len(groups) <= 1 and object not in groups) or (merges_numbers and groups == {int, float})
 
 
@@ -201,6 +206,7 @@ def single(cells: Sequence[Any], nan_is_null: bool) -> pyarrow.Array:
             raise
         # pyarrow cannot mix signed and unsigned NumPy integers.
         array = pa.array([int(cell) if _group(cell) is int else None for cell in cells])
+
     is_timestamp = pa.types.is_timestamp(array.type)
     # pyarrow drops the nanoseconds from pandas timestamps and timedeltas.
     if (is_timestamp or pa.types.is_duration(array.type)) and any(map(_has_nanos, cells)):
@@ -241,8 +247,9 @@ class Typed:
         groups = groups_of(cells)
         if Decimal in groups and any(map(_is_special_decimal, cells)):
             nan = None if groups == {Decimal} and not self.is_inner else math.nan
-            known = [(nan if cell.is_nan() else float(cell)) if _is_special_decimal(cell) else cell for cell in cells]
-            return self.column(known, may_be_text)
+            cleaned = [(nan if cell.is_nan() else float(cell)) if _is_special_decimal(cell) else cell for cell in cells]
+            return self.column(cleaned, may_be_text)
+
         has_floats = bool(groups & NUMBERS - {int})
         sets_nan_apart = has_floats and self.is_inner and not self.is_json
         is_simple = len(groups) <= 1 and not may_be_text and set(map(type, cells)) <= _SINGLE
@@ -253,9 +260,10 @@ class Typed:
                 pass
 
         rows = self._rows_by_kind(cells, has_floats=has_floats, sets_nan_apart=sets_nan_apart)
-        named = (("null", _NONE), ("absent", Absent), ("nan", "nan"))
-        special = {name: rows.pop(kind) for name, kind in named if kind in rows}
+        special_kinds = (("null", _NONE), ("absent", Absent), ("nan", "nan"))
+        special = {name: rows.pop(kind) for name, kind in special_kinds if kind in rows}
         may_be_text |= object in rows
+
         if "uint64" in rows:
             integers = [*rows["uint64"], *rows.get(int, ())]
             if all(type(cells[row]).__name__.startswith("uint") for row in integers):
@@ -263,11 +271,13 @@ class Typed:
             else:
                 may_be_text = True
         _merge_dicts(rows)
+
         if len(rows) == 1 and special.keys() <= {"null"} and not may_be_text:
             nulls = set(special.get("null", ()))
             return self._of_kind(next(iter(rows)), [None if row in nulls else cell for row, cell in enumerate(cells)])
         if not rows and special.keys() <= {"null"}:
             return pa.nulls(len(cells))
+
         children = [
             (label, child_rows, pa.repeat(math.nan if label == "nan" else None, len(child_rows)))
             for label, child_rows in special.items()
@@ -318,6 +328,7 @@ class Typed:
             return pa.array(cells, pa.json_())
         if kind == "uint64":
             return pa.array(cells, pa.uint64())
+
         mask = pa.array([cell is None for cell in cells])
         inner = Typed(self.is_json, nan_is_null=True, is_inner=True)
         if isinstance(kind, tuple) and kind[0] is dict:
@@ -327,8 +338,10 @@ class Typed:
             if not parts:
                 return pa.array([None if cell is None else {} for cell in cells], pa.struct([]))
             return pa.StructArray.from_arrays(parts, kind[1:], mask=mask)
+
         if kind not in (list, dict):
             return self._single(cells, self.nan_is_null)
+
         present = [cell for cell in cells if cell is not None]
         ends = [0]
         for cell in cells:
@@ -337,6 +350,7 @@ class Typed:
             keys = self.column(_map_keys(present))
             values = inner.column([value for cell in present for value in cell.values()])
             return pa.MapArray.from_arrays(pa.array(ends, pa.int32()), keys, values, mask=mask)
+
         are_arrays = all(
             type(array).__name__ == "ndarray" and array.ndim == 1 and array.dtype == present[0].dtype != "O"
             for array in present
@@ -353,21 +367,22 @@ class Typed:
         """Convert each field to an array. All dicts that are missing a field share one converted `Absent` cell."""
         import pyarrow as pa
 
-        places: dict[object, list[int]] = {name: [] for name in names}
+        rows_by_name: dict[object, list[int]] = {name: [] for name in names}
         is_sparse = any(cell is not None and len(cell) < len(names) for cell in dicts)
         for row, cell in enumerate(dicts if is_sparse else ()):
             for name in cell or ():
-                places[name].append(row)
+                rows_by_name[name].append(row)
+
         count = sum(cell is not None for cell in dicts)
-        for name, rows in places.items():
+        for name, rows in rows_by_name.items():
             if not is_sparse or len(rows) == count:
                 yield self.column([None if cell is None else cell[name] for cell in dicts])
                 continue
             indexes = memoryview(bytearray(4 * len(dicts))).cast("i")
             for index, row in enumerate(rows, 1):
                 indexes[row] = index
-            short = self.column([Absent(), *(dicts[row][name] for row in rows)])
-            yield short.take(pa.Array.from_buffers(pa.int32(), len(dicts), [None, pa.py_buffer(indexes)]))
+            present_values = self.column([Absent(), *(dicts[row][name] for row in rows)])
+            yield present_values.take(pa.Array.from_buffers(pa.int32(), len(dicts), [None, pa.py_buffer(indexes)]))
 
     def _single(self, cells: Sequence[Any], nan_is_null: bool) -> pyarrow.Array:
         import pyarrow as pa
@@ -378,6 +393,7 @@ class Typed:
             if not self.is_json:
                 raise
             return pa.array(_json_texts(list(cells), "value", False), pa.json_())
+
         if pa.types.is_decimal128(array.type):
             return with_more_digits(array)
         return array.cast(pa.large_string()) if array.type == pa.string() else array
@@ -396,9 +412,10 @@ def _merge_dicts(rows: dict[object, list[int]]) -> None:
     """Merge many dict shapes into one, if the absent cells cost less than one array per field of each shape."""
     kinds = [kind for kind in rows if isinstance(kind, tuple) and kind[0] is dict]
     names = [*dict.fromkeys(chain.from_iterable(kinds))]
-    cells = len(names) * sum(len(rows[kind]) for kind in kinds)
-    if len(kinds) <= _CHILDREN or _doubled_names(names) or cells > _CELLS_PER_ARRAY * sum(map(len, kinds)):
+    cell_count = len(names) * sum(len(rows[kind]) for kind in kinds)
+    if len(kinds) <= _CHILDREN or _doubled_names(names) or cell_count > _CELLS_PER_ARRAY * sum(map(len, kinds)):
         return
+
     order: graphlib.TopologicalSorter[object] = graphlib.TopologicalSorter()
     for before, after in dict.fromkeys(chain.from_iterable(map(pairwise, kinds))):
         order.add(after, before)
@@ -429,13 +446,14 @@ def _union(children: Iterable[_UnionChild], count: int) -> pyarrow.Array:
     """Build a dense union of `count` rows."""
     import pyarrow as pa
 
-    names, places, arrays = zip(*children, strict=True)
+    names, child_rows, arrays = zip(*children, strict=True)
     kinds = [0] * count
     offsets = [0] * count
-    for kind, rows in enumerate(places):
+    for kind, rows in enumerate(child_rows):
         for offset, row in enumerate(rows):
             kinds[row] = kind
             offsets[row] = offset
+
     return pa.UnionArray.from_dense(
         pa.array(kinds, pa.int8()), pa.array(offsets, pa.int32()), list(arrays), list(names)
     )

@@ -82,21 +82,24 @@ def plain(value: Any, is_key: bool = False) -> tuple[str, Any]:
 def is_list(value: object) -> bool:
     """Return whether a value is serialized as a list. This includes pandas arrays, which `unique` returns."""
     pandas = sys.modules.get("pandas")
-    of_pandas = (pandas.api.extensions.ExtensionArray, pandas.Index) if pandas and hasattr(pandas, "api") else ()
-    return isinstance(value, (list, tuple, set, frozenset, ValuesView, *of_pandas))
+    pandas_types = (pandas.api.extensions.ExtensionArray, pandas.Index) if pandas and hasattr(pandas, "api") else ()
+    return isinstance(value, (list, tuple, set, frozenset, ValuesView, *pandas_types))
 
 
 def _reduce_numpy(value: Any, is_key: bool) -> tuple[str, Any]:
     kind = value.dtype.kind
-    is_short = kind == "f" and value.itemsize < 8 and not is_key
+    is_narrow_float = kind == "f" and value.itemsize < 8 and not is_key
+
     if value.shape:
-        if is_short and value.ndim == 1 and not hasattr(value, "mask"):
+        if is_narrow_float and value.ndim == 1 and not hasattr(value, "mask"):
             return "floats", value.astype("<f4").tobytes()
         # `tolist` would turn nanosecond times into integers.
-        return "value", list(value) if is_short or kind in "mM" else value.tolist()
+        return "value", list(value) if is_narrow_float or kind in "mM" else value.tolist()
+
     if kind == "f":
         # Use the shortest float32 representation, because widening 1.1 to a double would add spurious digits.
-        return "value", float(str(value.astype("f4")[()])) if is_short else Decimal(str(value))
+        return "value", float(str(value.astype("f4")[()])) if is_narrow_float else Decimal(str(value))
+
     if kind in "mM" and (is_key or value.dtype != "M8[D]"):
         micros = value.astype(f"{kind}8[us]")
         nanos = value.astype(f"{kind}8[ns]")

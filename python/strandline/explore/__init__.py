@@ -146,6 +146,7 @@ def explore(
         raise ValueError(f"faults is {faults!r}: it must be 1, or 2 for pairs")
     if not kinds or any(kind not in KINDS for kind in kinds):
         raise ValueError(f"kinds is {kinds!r}: it must be a list of values from {', '.join(KINDS)}")
+
     if workers is None:
         workers = 1 if reset else min(max(2 * (os.cpu_count() or 1), 4), 8)
     timeout = convert.seconds("timeout", timeout)
@@ -154,9 +155,11 @@ def explore(
     _check_synchronous(outcome=outcome, done=done, reset=reset)
     if not all(map(os.path.exists, trace)):
         raise ValueError(f"trace is {trace!r}: it must be a list of existing files and directories")
+
     fixed_schedule = None if schedule is None else parse(schedule)
     if fixed_schedule and not callable(program) and any(fault.kind in AT_LINES for fault in fixed_schedule):
         raise ValueError(f"schedule is {schedule!r}: a command is not traced, so it supports only request faults")
+
     selected_kinds = [kind for kind in KINDS if kind in kinds]
     options = Options(
         outcome,
@@ -171,12 +174,14 @@ def explore(
         find_all,
         allow_stuck,
     )
+
     with ExitStack() as stack:
         directory = _temp_directory(stack)
         launcher = stack.enter_context(closing(Launcher(program, directory / "server", trace)))
         seeded = stack.enter_context(Cluster() if cluster is None else _fork(cluster))
         if seed is not None:
             fill(seeded, seed)
+
         launcher.wait_ready()
         rules = Rules(timeout, 10 * timeout, done, seeded=offsets.filled_topics(seeded))
         return Explorer(seeded, launcher, directory, rules, options).explore()
@@ -245,17 +250,19 @@ def replay(
     """
     timeout = convert.seconds("timeout", timeout)
     ignored = convert.names("ignore", ignore or ())
-    wanted = None if topics is None else convert.topics("topics", topics)
+    selected_topics = None if topics is None else convert.topics("topics", topics)
     _check_positive(timeout=timeout)
     if by not in ("key", "offset"):
         raise ValueError(f'by is {by!r}: it must be "key" or "offset"')
     _check_synchronous(done=done, reset=reset)
+
     with ExitStack() as stack:
         directory = _temp_directory(stack)
         programs = {"old": old, "new": new}
         launchers = {
             name: stack.enter_context(closing(Launcher(programs[name], directory / name))) for name in programs
         }
+
         if isinstance(snapshot, Cluster):
             recorded = stack.enter_context(_fork(snapshot))
         else:
@@ -263,10 +270,11 @@ def replay(
             stack.enter_context(recorded)
         if rewind:
             offsets.rewind(recorded.admin())
+
         rules = Rules(timeout, math.inf, done, traces=False, seeded=offsets.filled_topics(recorded))
         forks = {name: stack.enter_context(recorded.fork()) for name in programs}
-        written: set[str] = set()
-        read: set[str] = set()
+        written_topics: set[str] = set()
+        read_topics: set[str] = set()
         for name, launcher in launchers.items():
             launcher.wait_ready()
             with closing(Trial(forks[name], launcher, directory / name, rules, Habits())) as trial:
@@ -276,18 +284,21 @@ def replay(
                     time.sleep(TICK)
             if trial.stuck:
                 raise ExplorationError(f"the {name} version does not finish even without faults: {trial.stuck}")
-            written.update(trial.traffic.written())
-            read.update(trial.traffic.topics().difference(trial.traffic.written()))
+
+            written_topics.update(trial.traffic.written())
+            read_topics.update(trial.traffic.topics().difference(trial.traffic.written()))
             for reason in early_ends(f"the {name} version", rules, [trial]):
                 warnings.warn(f"the replay may be incomplete: {reason}", stacklevel=2)
-        if not written:
+
+        if not written_topics:
             raise ExplorationError(
                 "neither version has written to a topic, so there is nothing to compare: the snapshot must contain "
                 "records that their consumer groups have not read yet"
             )
+
         existing = {name for fork in forks.values() for name in fork.admin().list_topics()}
-        compared = comparison.chosen(wanted, written, existing)
-        return comparison.differences(forks["new"], forks["old"], compared, ignored, by, recorded, read)
+        compared = comparison.chosen(selected_topics, written_topics, existing)
+        return comparison.differences(forks["new"], forks["old"], compared, ignored, by, recorded, read_topics)
 
 
 def _check_positive(**values: float) -> None:

@@ -45,6 +45,7 @@ def _record_labels(value: Any) -> list[str]:
     if isinstance(value, Mapping | list) or type(value) is tuple:
         items = value.values() if isinstance(value, Mapping) else value
         return [label for item in items for label in _record_labels(item)]
+
     parts = (getattr(value, name, None) for name in ("topic", "partition", "offset", "error"))
     topic, partition, offset, error = (part() if callable(part) else part for part in parts)
     if isinstance(value, _strandline.NativeBatch):
@@ -62,6 +63,7 @@ def _watched(poll: Callable[..., Any]) -> Callable[..., Any]:
     def watched(consumer: object, /, *arguments: Any, **options: Any) -> Any:
         if (tracer := Watch.tracer) is None or _IS_POLLING.get():
             return poll(consumer, *arguments, **options)
+
         # `_poll`, which `process` uses, appends the records to its first argument.
         inbox = arguments[0] if poll.__name__ == "_poll" else None
         tracer.work.polls(consumer)
@@ -70,6 +72,7 @@ def _watched(poll: Callable[..., Any]) -> Callable[..., Any]:
             result = poll(consumer, *arguments, **options)
         finally:
             _IS_POLLING.reset(token)
+
         if inspect.isawaitable(result):
             return later(tracer, consumer, result, inbox)
         tracer.polled(consumer, _record_labels([result, inbox]))
@@ -141,6 +144,7 @@ class _Finder:
         spec = PathFinder.find_spec(name, path) if name in _WRAPPERS else None
         if spec is None or spec.loader is None:
             return None
+
         loader: Any = spec.loader
         load = loader.exec_module
 

@@ -49,21 +49,23 @@ def differences(
     if not result or by != "key":
         return result
     is_rewritten = False
+
     # A key is ordered if its input records are all in one partition. With a single input partition, all keys are
     # ordered.
     input_messages = [message for topic in inputs for message in committed(recorded.bootstrap_servers, topic)]
     is_mixed = len({(message.topic, message.partition) for message in input_messages}) > 1
     ordered = {message.key for message in input_messages} - _multi_partition_keys(input_messages) if is_mixed else None
+
     for topic in set(topics).intersection(new.admin().list_topics(), old.admin().list_topics()):
         if new.topic(topic).num_partitions == old.topic(topic).num_partitions == 1 and not is_mixed:
             continue
-        ours = committed(new.bootstrap_servers, topic)
-        theirs = committed(old.bootstrap_servers, topic)
+        new_messages = committed(new.bootstrap_servers, topic)
+        old_messages = committed(old.bootstrap_servers, topic)
         ends = recorded.topic(topic).latest_offsets() if topic in recorded.admin().list_topics() else []
-        if matched := pairs(ours, theirs, ignore, ends, ordered):
+        if matched := pairs(new_messages, old_messages, ignore, ends, ordered):
             keys = [uuid4().bytes for _ in matched]
-            _rewrite(new, topic, ours, dict(zip(matched.keys(), keys, strict=True)))
-            _rewrite(old, topic, theirs, dict(zip(matched.values(), keys, strict=True)))
+            _rewrite(new, topic, new_messages, dict(zip(matched.keys(), keys, strict=True)))
+            _rewrite(old, topic, old_messages, dict(zip(matched.values(), keys, strict=True)))
             is_rewritten = True
     return new.diff(old, topics=topics, ignore=ignored, by=by) if is_rewritten else result
 
@@ -88,6 +90,7 @@ def pairs(
     earlier_keys = {
         record.key for record in ours if record.partition < len(ends) and record.offset < ends[record.partition]
     }
+
     unordered = (
         _multi_partition_keys(written[0])
         | _multi_partition_keys(written[1])
@@ -95,6 +98,7 @@ def pairs(
     )
     if ordered is not None:
         unordered |= {record.key for record in written[0] if record.key not in ordered}
+
     unpaired: dict[Hashable, deque[int]] = defaultdict(deque)
     for index, message in enumerate(theirs):
         if message.key in unordered:
@@ -145,8 +149,10 @@ def _rewrite(cluster: Cluster, topic: str, messages: Sequence[Message], keys: Ma
     partitions = cluster.topic(topic).num_partitions
     overrides = (entry for entry in cluster.topic(topic).configs().values() if entry.source == "DYNAMIC_TOPIC_CONFIG")
     config = {entry.name: entry.value for entry in overrides if entry.value is not None and not entry.read_only}
+
     cluster.admin().delete_topics([topic])
     cluster.create_topic(topic, partitions, config=config)
+
     with cluster.producer(max_request_size=2**30) as producer:
         deliveries = [
             producer.send(

@@ -79,9 +79,11 @@ class Explorer:
         self._directory = directory
         self._rules = rules
         self._options = options
+
         self._habits = Habits()
         # Closing a cluster in the test's thread would delay the other runs.
         self._closer = ThreadPoolExecutor(options.workers, "strandline-explore")
+
         self._report = Report(options.expect)
         self._expected: list[object] = []
         self._is_outcome_a_set = False
@@ -108,7 +110,8 @@ class Explorer:
         waiting = list(enumerate(schedules))
         deadline = math.inf
         running: dict[int, Iterator[_Played | None]] = {}
-        ended: dict[int, _Played] = {}
+        finished: dict[int, _Played] = {}
+
         with ExitStack() as stack:
             while (waiting or running) and (tick_start := monotonic()) < deadline:
                 if waiting and len(running) < self._options.workers:
@@ -118,14 +121,14 @@ class Explorer:
                     if (played := next(running[index])) is None:
                         continue
                     del running[index]
-                    ended[index] = played
+                    finished[index] = played
                     if until_failure and self._fails(played.result):
                         # Let runs that have already started finish, so that the same failure is reported every time.
                         waiting.clear()
                         if not played.trial.stuck:
                             deadline = monotonic() + self._patience
                 time.sleep(max(tick_start + TICK - monotonic(), 0))
-        return [ended[index] for index in sorted(ended)]
+        return [finished[index] for index in sorted(finished)]
 
     @contextmanager
     def _trial(self) -> Iterator[Trial]:
@@ -157,9 +160,11 @@ class Explorer:
                 if trial.has_yielded and not verdicts.without(self._expected, self._work(trial)):
                     trial.stuck = ""
             work = self._expected if trial.stuck else self._work(trial)
+
         for event in (event for instance in trial.instances for event in instance.events):
             if "line" in event:
                 self._lines[event["event"]].add((event["file"], event["line"]))
+
         lost = verdicts.without(self._expected, work)
         doubled = verdicts.without(work, self._expected)
         verdict = verdicts.verdict_of(self._expected, work, is_stuck=bool(trial.stuck), is_reached=not trial.pending)
@@ -182,6 +187,7 @@ class Explorer:
         if lines := search.unreached(self._lines["function"] - self._lines["line"]):
             self._report.not_tried.append(f"{some(lines)}, which no run reached")
         self._report.not_tried.append(_OUT_OF_SCOPE)
+
         options = self._options
         results = self._report.results
         warnings = self._report.warnings
@@ -193,13 +199,14 @@ class Explorer:
                 "no line that processes a record is a crash point, so data loss from auto-commit cannot be detected: "
                 + ("pass a function instead of a command" if self._launcher.is_command else advice)
             )
+
         missed = sum(result.verdict == "not reached" for result in results)
         if 2 * missed > len(results):
             warnings.append(f"{missed} of {len(results)} schedules did not reach their crash points")
 
     def _run_baseline(self) -> search.Points:
         """Run the program without faults to learn its baseline outcome, its pace and its crash points."""
-        before = self._work_at_start()
+        initial_work = self._work_at_start()
         baseline: list[_Played] = []
         # The first run keeps the program's own timers, and measures how long the program pauses while working.
         for count in (1, 2):
@@ -211,6 +218,7 @@ class Explorer:
                 raise ExplorationError(f"the program does not finish even without faults: {stuck[0]}")
             points = search.common([trial.points() for trial in trials], self._lines["idle"])
             self._habits = Habits(trials, points.steady if count == 2 else ())
+
         self._expected = baseline[0].work
         for played in baseline[1:]:
             missing = verdicts.without(self._expected, played.work)
@@ -226,15 +234,17 @@ class Explorer:
                 "the outcome of a run without faults is empty, so data loss cannot be detected: write the program's "
                 "input with seed=, and pass outcome= if the program does not write its results to topics"
             )
-        after = self._work_at_start()
-        kept = verdicts.without(after, before)
-        if not kept and not verdicts.without(self._expected, after):
-            kept = after
-        if kept:
+
+        remaining_work = self._work_at_start()
+        stale_work = verdicts.without(remaining_work, initial_work)
+        if not stale_work and not verdicts.without(self._expected, remaining_work):
+            stale_work = remaining_work
+        if stale_work:
             self._report.warnings.append(
-                f"the outcome contains {verdicts.listed(kept)} before the program has started, so losing that work "
+                f"the outcome contains {verdicts.listed(stale_work)} before the program has started, so losing that work "
                 "cannot be detected: store results in run.folder, or pass a reset= that removes them"
             )
+
         self._report.warnings += early_ends("the program", self._rules, trials)
         return points
 
@@ -247,14 +257,18 @@ class Explorer:
                 f"the program has no crash point for the faults {', '.join(options.kinds)}: it must send a write "
                 "request, or execute a traced line the same number of times in every run"
             )
+
         passed = self._test_schedules(schedules, "single faults")
         if options.faults == 1:
             not_tried.append("pairs of faults; pass faults=2 to test them")
         else:
-            firsts = [(trial.schedule, search.named(trial.points(), points.files, points.steady)) for trial in passed]
-            self._test_schedules(search.pairs(firsts, options.kinds, points.working), "pairs of faults")
-        if left_out := [kind for kind in KINDS if kind not in options.kinds]:
-            not_tried.append(f"the faults {', '.join(left_out)}, which kinds= excludes")
+            first_faults = [
+                (trial.schedule, search.named(trial.points(), points.files, points.steady)) for trial in passed
+            ]
+            self._test_schedules(search.pairs(first_faults, options.kinds, points.working), "pairs of faults")
+
+        if excluded_kinds := [kind for kind in KINDS if kind not in options.kinds]:
+            not_tried.append(f"the faults {', '.join(excluded_kinds)}, which kinds= excludes")
         if self._launcher.is_command:
             not_tried.append("line faults, because the program is a command")
         elif not any(isinstance(point, Line) for point in points.points):
@@ -277,6 +291,7 @@ class Explorer:
             ended = self._run_schedules(waiting, until_failure=not options.find_all)
             tried |= {played.trial.schedule: played for played in ended}
             self._confirm([played for played in ended if self._fails(played.result)])
+
         report.results += [played.result for played in tried.values()]
         if skipped := sum(schedule not in tried for schedule in schedules):
             is_found = report.findings and not options.find_all
@@ -314,6 +329,7 @@ class Explorer:
                 f'the program does not reach the crash points of the schedule "{name_of(schedule)}": if its line '
                 "numbers have changed, explore it without schedule="
             )
+
         finding = self._finding(schedule, next(filter(self._fails, reached), reached[0]), results)
         self._report.results.append(finding.result)
         if finding.failed:
@@ -338,6 +354,7 @@ class Explorer:
         expect = self._options.expect
         failures = list(filter(self._fails, repeats))
         result = min([result, *failures], key=lambda candidate: candidate.verdict == "stuck")
+
         summary = verdicts.summarize(expect, self._expected, result.lost, result.doubled) or "the program is stuck"
         is_loss = bool(result.lost) and expect != "at_most_once"
         return Finding(result, summary, len(failures), len(repeats), hint(schedule, result, is_loss))

@@ -46,16 +46,19 @@ def _serialize_program(program: Program) -> tuple[bytes, list[tuple[str, str]], 
                 f'the program is {program!r}: it must be a function, or a command as a list, like ["python", "bill.py"]'
             )
         return pickle.dumps([os.fspath(argument) for argument in program]), [], []
+
     function: Any = program
     while isinstance(function, functools.partial):
         function = function.func
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise TypeError(f"the program {function.__qualname__} is a generator: it must be a function or a coroutine")
+
     code = getattr(inspect.unwrap(function), "__code__", None)
     files = [code.co_filename] if code else []
     name = getattr(function, "__module__", "")
     file = getattr(sys.modules.get(name), "__file__", None)
     modules = [(name, os.path.abspath(file))] if file and file.endswith(".py") else []
+
     if modules or name != "__main__":
         with suppress(pickle.PicklingError, AttributeError):
             return pickle.dumps(program), modules, files
@@ -98,8 +101,10 @@ class Launcher:
             raise ExplorationError(
                 'importing the program starts an exploration: call it in a test, or under `if __name__ == "__main__":`'
             )
+
         pickled, modules, files = _serialize_program(program)
         self.is_command = not callable(program)
+
         directory.mkdir()
         self._output = directory / "output"
         self._is_ready = False
@@ -113,6 +118,7 @@ class Launcher:
                 env={**os.environ, INSIDE: "1"},
                 start_new_session=True,
             )
+
         files += [os.fspath(path) for path in traced]
         self.send((os.getpid(), [os.path.abspath(path) for path in sys.path], modules, pickled, files))
 
@@ -158,12 +164,14 @@ class Instance:
         self.since = since
         for name in ("events", "output", "stack", "work"):
             order.file(name).touch()
+
         self._read = 0
         self.is_stopped = False
         self.exit_code: int | None = None
         self.events: list[dict[str, Any]] = []
         # The latest event of each kind.
         self.latest: dict[str, dict[str, Any]] = {}
+
         launcher.send(order)
 
     @property
@@ -182,6 +190,7 @@ class Instance:
             file.seek(self._read)
             *lines, unfinished = file.read().split(b"\n")
             self._read = file.tell() - len(unfinished)
+
         events = [json.loads(line) for line in lines]
         for event in events:
             self.latest[event["event"]] = event

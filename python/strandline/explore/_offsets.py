@@ -26,10 +26,13 @@ class Position(NamedTuple):
 def positions(admin: Admin, inputs: Collection[Input]) -> list[Position]:
     """Return the positions of the program's groups, ignoring offsets in open transactions."""
     found = []
-    for group_id, is_queue in sorted({(known.group_id, known.is_queue) for known in inputs}):
-        partitions = sorted(TopicPartition(known.topic, known.partition) for known in inputs if known[0] == group_id)
+    for group_id, is_queue in sorted({(source.group_id, source.is_queue) for source in inputs}):
+        partitions = sorted(
+            TopicPartition(source.topic, source.partition) for source in inputs if source[0] == group_id
+        )
         offsets = admin.earliest_offsets(partitions)
         ends = admin.latest_offsets(partitions)
+
         lags: dict[TopicPartition, int | None] = {}
         with suppress(GroupIdNotFoundError):
             if is_queue:
@@ -39,6 +42,7 @@ def positions(admin: Admin, inputs: Collection[Input]) -> list[Position]:
             else:
                 starts = {name: committed.offset for name, committed in admin.list_offsets(group_id).items()}
             offsets = {name: max(first, starts.get(name, first)) for name, first in offsets.items()}
+
         ranges = {name: (offsets[name], ends[name]) for name in partitions if offsets[name] < ends[name]}
         # Transaction markers and aborted records may follow the last committed record.
         counts = admin.count_records(ranges) if ranges else {}

@@ -35,26 +35,28 @@ class Rules:
 class Habits:
     """The program's behavior, as observed in the fault-free runs."""
 
-    def __init__(self, plain: Sequence[Trial] = (), steady: Collection[tuple[str, int]] = ()) -> None:
+    def __init__(self, baseline: Sequence[Trial] = (), steady: Collection[tuple[str, int]] = ()) -> None:
         """Summarize fault-free runs. `steady` holds the lines that do real work, as opposed to idle polling."""
         self.steady = steady
         # In the first run, the program's clients keep their own timers.
-        self.is_first = not plain
+        self.is_first = not baseline
         # After this many seconds without progress, the program has done all it can. The first run is excluded because
         # its pauses may come from timers that later runs shorten.
-        self.quiet = _QUIET + 1.25 * min((trial.longest_pause for trial in plain[1:]), default=0.0)
+        self.quiet = _QUIET + 1.25 * min((trial.longest_pause for trial in baseline[1:]), default=0.0)
         # The longest pause after which the program resumed work, as when it waits to fill a buffer.
-        self.pace: float = plain[0].pace if plain else 0.0
-        inputs = {known for trial in plain for known in trial.traffic.inputs()}
+        self.pace: float = baseline[0].pace if baseline else 0.0
+
+        inputs = {source for trial in baseline for source in trial.traffic.inputs()}
         # The inputs of groups whose ID is the same in every run, and the topics that any group reads.
         self.inputs = frozenset(
-            candidate for candidate in inputs if all(candidate.group_id in trial.traffic.groups for trial in plain)
+            candidate for candidate in inputs if all(candidate.group_id in trial.traffic.groups for trial in baseline)
         )
-        self.topics = {known.topic for known in inputs}
+        self.topics = {source.topic for source in inputs}
         self.has_new_groups = self.inputs != inputs
-        self.reaches_end = bool(plain) and all(trial.reaches_end for trial in plain)
+
+        self.reaches_end = bool(baseline) and all(trial.reaches_end for trial in baseline)
         # Whether the program always appears busy, so that waiting for it to go idle is pointless.
-        self.is_never_idle = bool(plain) and all(trial.is_cut for trial in plain)
+        self.is_never_idle = bool(baseline) and all(trial.is_cut for trial in baseline)
 
 
 def early_ends(name: str, rules: Rules, baseline: Sequence[Trial]) -> list[str]:

@@ -102,6 +102,7 @@ class Run:
             if library is not None and library.libversion()[1] >= 0x020A0000:
                 config["metadata.recovery.strategy"] = "none"
             return config
+
         if style not in _STYLES:
             raise ValueError(f"style is {style!r}: it must be one of librdkafka, {', '.join(_STYLES)}")
         backoffs = {"retry_backoff_ms": 20} if style == "aiokafka" else _BACKOFFS

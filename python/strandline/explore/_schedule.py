@@ -100,10 +100,12 @@ def _parse_fault(text: str) -> Fault:
         raise ValueError(
             f"the schedule contains {text!r}: a fault must begin with one of {', '.join(KINDS)}, followed by a colon"
         )
+
     if kind in AT_LINES:
         if match := re.fullmatch(r"(.+):(\d+)([#@])([1-9]\d*)", point):
             return Fault(kind, Line(match[1], int(match[2]), int(match[4]), match[3] == "@"))
         raise ValueError(f'the schedule contains {text!r}: {kind} needs a line, as in "{kind}:billing.py:23#1"')
+
     if kind == "refuse" and not point.startswith("Produce#"):
         raise ValueError(f'the schedule contains {text!r}: refuse needs a Produce request, as in "refuse:Produce#1"')
     if (match := re.fullmatch(r"(\w+)#([1-9]\d*)", point)) and match[1] in WRITES:

@@ -62,17 +62,22 @@ def common(runs: Sequence[Sequence[Point]], idle: Collection[tuple[str, int]] = 
     lines = [[point for point in run if isinstance(point, Line) and not point.has_record] for run in runs]
     shared = set(runs[0]).intersection(*runs)
     working = {point[:2] for point in shared if isinstance(point, Line) and point.has_record}
-    last = [{(point.file, point.line): point.number for point in sorted(run)} for run in lines]
-    known = sorted(set(chain.from_iterable(last)))
+
+    hit_counts = [{(point.file, point.line): point.number for point in sorted(run)} for run in lines]
+    known_lines = sorted(set(chain.from_iterable(hit_counts)))
     steady = frozenset(
-        line for line in known if len({run.get(line) for run in last}) == 1 and last[0][line] < MAX_HITS
+        line
+        for line in known_lines
+        if len({run.get(line) for run in hit_counts}) == 1 and hit_counts[0][line] < MAX_HITS
     ).difference(idle)
+
     files = short_names({point.file for run in runs for point in run if isinstance(point, Line)})
-    varying = [f"{files[file]}:{line}" for file, line in known if (file, line) not in steady | working]
+    varying = [f"{files[file]}:{line}" for file, line in known_lines if (file, line) not in steady | working]
+
     # A commit seen in only some runs is still a crash point, because committing a later offset also triggers it.
-    seen = dict.fromkeys(chain.from_iterable(runs))
-    varying += [str(point) for point in seen if isinstance(point, Nth) and point not in shared]
-    points = [point for point in seen if point in shared or isinstance(point, Commit)]
+    seen_points = dict.fromkeys(chain.from_iterable(runs))
+    varying += [str(point) for point in seen_points if isinstance(point, Nth) and point not in shared]
+    points = [point for point in seen_points if point in shared or isinstance(point, Commit)]
 
     working_lines = frozenset((files[file], line) for file, line in working)
     return Points(named(points, files, steady), files, steady, working_lines, varying)

@@ -46,10 +46,12 @@ def _import(name: str, file: str) -> None:
             if found and found.origin and os.path.realpath(found.origin) == os.path.realpath(file):
                 importlib.import_module(name)
                 return
+
     spec = importlib.util.spec_from_file_location("__explored__" if name == "__main__" else name, file)
     if spec is None or spec.loader is None:
         raise ImportError(f"could not import {name} from {file}")
     module = sys.modules[name] = sys.modules[spec.name] = importlib.util.module_from_spec(spec)
+
     # Unpickling also imports the module's parent packages.
     parent = name
     while parent := parent.rpartition(".")[0]:
@@ -62,16 +64,19 @@ def serve() -> None:
     pipe = Connection(os.dup(0))
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     parent, sys.path[:], modules, pickled, traced = pipe.recv()
+
     clients.install()
     for name, file in modules:
         _import(name, file)
     program = pickle.loads(pickled)
+
     # Otherwise each instance's garbage collector would trigger copy-on-write of all the server's pages.
     gc.freeze()
     server = os.getpid()
     with pipe:
         pipe.send(True)
         order = _fork_on_orders(pipe, parent)
+
     if order is not None:
         # The instance exits like any Python program: threads are joined and exit handlers run.
         _run_instance(program, order, traced, server)
@@ -85,6 +90,7 @@ def _fork_on_orders(pipe: Connection, parent: int) -> Order | None:
     _prctl(_PR_SET_CHILD_SUBREAPER, 1)
     # Processes started while importing the program are shared by all instances.
     shared = _child_processes()
+
     with suppress(EOFError, ConnectionError):
         while os.getppid() == parent:
             _reap(children, os.WNOHANG, shared)
@@ -95,6 +101,7 @@ def _fork_on_orders(pipe: Connection, parent: int) -> Order | None:
                     children[order.file("events")] = pid
                 case (events, number, is_for_group) if events in children:
                     _signal(children[events], number, is_for_group)
+
     for pid in children.values():
         _signal(pid, signal.SIGKILL, True)
     _reap(children, 0, set())
@@ -165,9 +172,11 @@ def _run_instance(program: Any, order: Order, traced: list[str], server: int) ->
     _prctl(_PR_SET_CHILD_SUBREAPER, 1)
     if os.getppid() != server:
         os._exit(1)
+
     output = os.open(order.file("output"), os.O_WRONLY | os.O_APPEND)
     os.dup2(output, 1)
     os.dup2(output, 2)
+
     values = {"bootstrap_servers": order.run.bootstrap_servers, "folder": str(order.run.folder)}
     os.environ.update(KAFKA_BOOTSTRAP_SERVERS=values["bootstrap_servers"], STRANDLINE_RUN_FOLDER=values["folder"])
     if isinstance(program, list):
@@ -176,6 +185,7 @@ def _run_instance(program: Any, order: Order, traced: list[str], server: int) ->
         # Python ignores SIGPIPE, and the command would inherit that setting.
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)
         os.execvp(program[0], program)
+
     events = os.open(order.file("events"), os.O_WRONLY | os.O_APPEND)
     faulthandler.register(STACK, file=os.open(order.file("stack"), os.O_WRONLY), all_threads=True)
 
@@ -197,6 +207,7 @@ def _run_instance(program: Any, order: Order, traced: list[str], server: int) ->
         clients.Watch.tracer.start()
     except Exception:
         give_up(events)
+
     try:
         result = program(*arguments)
         if inspect.iscoroutine(result):
@@ -215,6 +226,7 @@ def takes_run(program: Any) -> bool:
         [name] = signature.bind(None).arguments
     except (TypeError, ValueError):
         return False
+
     first = signature.parameters[name]
     if first.kind is first.VAR_POSITIONAL:
         # A decorator's wrapper forwards the argument, but a Click command would try to parse it.

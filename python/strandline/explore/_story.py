@@ -55,10 +55,12 @@ def request_steps(rows: Iterable[Request], stalls: Sequence[tuple[float, float]]
         # A request queued behind a held request had no effect.
         if action is None or not (row.done or row.fault):
             continue
+
         if row.fault:
             text = _FAULTS.get("refused" if row.error == REFUSAL else row.fault, "the program {}")
             steps.append(Step(row.number, "fault", text.format(action)))
             continue
+
         is_stalled = any(start <= row.number <= end for start, end in stalls)
         text = f"its client {action} in the background" if is_stalled else f"the program {action}"
         if row.error:
@@ -75,11 +77,13 @@ def story(steps: Iterable[Step]) -> list[str]:
     marks = [index for index, step in enumerate(ordered) if step.kind in ("fault", "end")]
     if not marks:
         return []
+
     polls = [index for index, step in enumerate(ordered[: marks[0]]) if step.kind == "poll"]
     first = polls[-1] if polls else max(marks[0] - 2, 0)
     # If the program survives the last fault, its next steps show the effect.
-    after = ordered[marks[-1] + 1 :] if ordered[marks[-1]].kind == "fault" else []
-    texts = [step.text for step in [*ordered[first : marks[-1] + 1], *after[:3]]]
+    later_steps = ordered[marks[-1] + 1 :] if ordered[marks[-1]].kind == "fault" else []
+
+    texts = [step.text for step in [*ordered[first : marks[-1] + 1], *later_steps[:3]]]
     if len(texts) > _MAX_STEPS:
         half = _MAX_STEPS // 2
         return [*texts[:half], f"({len(texts) - 2 * half} more steps)", *texts[-half:]]

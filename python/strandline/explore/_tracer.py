@@ -88,10 +88,12 @@ class Tracer:
         self._events = events
         self.order = order
         self.work = Work(os.open(order.file("work"), os.O_WRONLY))
+
         self._also = [os.path.realpath(path) for path in also]
         self._also_named = set(also)
         self._fault = order.fault
         self._pid = os.getpid()
+
         self._is_traced = functools.cache(self._selects)
         self._functions: set[CodeType] = set()
         self._hits: Counter[tuple[str, int, bool]] = Counter()
@@ -114,6 +116,7 @@ class Tracer:
         """Emit an event, and send a marker request whose client ID positions the event in the broker's request log."""
         if (number := next(self._marks)) > 10 * MAX_HITS and event == "poll":
             return
+
         host, _, port = self.order.run.bootstrap_servers.rpartition(":")
         name = f"{EXPLORER} {self._pid} {number}".encode()
         with socket.create_connection((host, int(port))) as broker:
@@ -135,10 +138,12 @@ class Tracer:
             is_asyncio = str(frame.f_globals.get("__name__")).startswith("asyncio.")
             if is_asyncio or code.co_flags & (inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR):
                 tasks.stall(self._slow_task)
+
         # Skip comprehensions, which would count their enclosing line again, but only before Python 3.12. Processes
         # forked by the program have no crash points.
         if not is_traced or code.co_name.endswith(("comp>", "<genexpr>")) or os.getpid() != self._pid:
             return None
+
         if self.order.traces and code not in self._functions:
             self._functions.add(code)
             for line in {line for _, _, line in code.co_lines() if line and line != code.co_firstlineno}:
@@ -180,6 +185,7 @@ class Tracer:
             self._idle.add(key)
             emit(self._events, "idle", file=file, line=line)
         self._rounds[key] = count
+
         passes = []
         for has_record in {False, self.work.has_record(current_actor)}:
             number = self._hits[file, line, has_record] = self._hits[file, line, has_record] + 1
@@ -200,6 +206,7 @@ class Tracer:
         if fault.kind == "raise" and any(offset < frame.f_lasti for offset in entries):
             # A `with` line runs again when its block exits. No real error could skip `__exit__` at that point.
             return
+
         task = tasks.awaiting(frame) if fault.kind == "stall" else None
         self._mark("fault", file=frame.f_code.co_filename, awaits=task is not None)
         if task is not None:

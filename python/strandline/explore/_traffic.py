@@ -61,11 +61,13 @@ class Traffic:
         requests: dict[int, list[Request]] = {}
         for row in rows:
             requests.setdefault(row.number, []).append(row)
+
         # A killed instance's request never completes, so stop tracking open requests once they are old enough.
         self.last = max(requests, default=self.last)
         self._open = [parts[0] for number, parts in requests.items() if not parts[0].done and number > self.last - 200]
         self.start = min((row.number for row in self._open), default=self.last + 1)
-        known = len(self._news)
+
+        progress_count = len(self._news)
         for number, parts in requests.items():
             if parts[0].client_id.startswith(EXPLORER):
                 self.marks[parts[0].client_id] = number
@@ -75,7 +77,7 @@ class Traffic:
                 self._requests[number] = parts
                 for row in parts:
                     self._note(row)
-        return len(self._news) > known
+        return len(self._news) > progress_count
 
     def has_requests(self) -> bool:
         """Return whether the program has sent a request to the cluster of this run."""
@@ -88,11 +90,13 @@ class Traffic:
         if row.group_id is not None:
             first, last = self.groups.get(row.group_id, (row.number, 0))
             self.groups[row.group_id] = first, max(last, row.number)
+
         if row.topic is not None and row.partition is not None:
             if row.api == "Fetch":
                 self._fetched.add((row.topic, row.partition))
             elif row.group_id is not None and row.api in (*COMMITS, "OffsetFetch", "ShareFetch"):
                 self._inputs.add(Input(row.group_id, row.topic, row.partition, row.api == "ShareFetch"))
+
         if row.api == "Produce":
             self.last_produce = max(self.last_produce, row.number)
         if row.api == "OffsetCommit":
@@ -103,10 +107,10 @@ class Traffic:
     def inputs(self) -> set[Input]:
         """Return the partitions whose offsets a group uses, plus any fetched partitions of the same topics."""
         return self._inputs | {
-            known._replace(partition=partition)
-            for known in self._inputs
+            source._replace(partition=partition)
+            for source in self._inputs
             for topic, partition in self._fetched
-            if topic == known.topic
+            if topic == source.topic
         }
 
     def current_inputs(self, usual: frozenset[Input], since: int, has_new_groups: bool) -> frozenset[Input]:
@@ -116,11 +120,16 @@ class Traffic:
         common group ID may still be one that changes slowly, such as a timestamp.
         """
         inputs = usual | self.inputs()
-        usual_groups = {known.group_id for known in usual}
-        new = {group for group, (first, _) in self.groups.items() if first > since} - usual_groups
-        taken = {known.topic for known in inputs if known.group_id in new}
-        kept = new | {group for group in usual_groups if has_new_groups or self.groups.get(group, (-1, -1))[1] > since}
-        return frozenset(known for known in inputs if known.group_id in kept or known.topic not in taken)
+        usual_groups = {source.group_id for source in usual}
+        new_groups = {group for group, (first, _) in self.groups.items() if first > since} - usual_groups
+
+        taken_topics = {source.topic for source in inputs if source.group_id in new_groups}
+        kept_groups = new_groups | {
+            group for group in usual_groups if has_new_groups or self.groups.get(group, (-1, -1))[1] > since
+        }
+        return frozenset(
+            source for source in inputs if source.group_id in kept_groups or source.topic not in taken_topics
+        )
 
     def topics(self) -> set[str]:
         """Return the topics that the program has read or written."""
@@ -163,6 +172,7 @@ class Traffic:
         Only requests that follow both the instance's first fetch and `after` are included.
         """
         after = max(after, self.first_fetch(since) or -1)
+
         counts: Counter[str] = Counter()
         points: dict[Point, Request] = {}
         for parts in self._requests.values():
@@ -178,6 +188,6 @@ class Traffic:
                 for row in parts
                 if row.topic is not None and row.partition is not None and row.offset
             )
-            if new := next((commit for commit in commits if commit not in points), None):
-                points[new] = parts[0]
+            if new_commit := next((commit for commit in commits if commit not in points), None):
+                points[new_commit] = parts[0]
         return [point for point, row in points.items() if row.number > after]

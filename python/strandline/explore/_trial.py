@@ -64,23 +64,28 @@ class Trial:
         self._directory = directory
         self._rules = rules
         self._habits = habits
+
         (directory / "run").mkdir()
         self.run = Run(cluster.bootstrap_servers, directory / "run")
         with suppress(InvalidRequestError):
             self.run.schema_registry_url = cluster.schema_registry_url
+
         self._broker = cluster.brokers[0]
         self._client = connect(cluster.bootstrap_servers, client_id=EXPLORER)
         self._admin = self._client.admin()
+
         self.traffic = Traffic()
         self.instances: list[Instance] = []
         self._zombie: Instance | None = None
         self._replaced: Instance | None = None
         self._raised: Instance | None = None
+
         self.pending: list[Fault] = []
         self._armed: dict[Fault, RequestFault] = {}
         self._steps: list[Step] = []
         self._stalls: list[tuple[float, float]] = []
         self.schedule: Schedule = ()
+
         # Why the run is stuck, and whether the program nevertheless shut down cleanly when asked.
         self.stuck = ""
         self.has_yielded = False
@@ -90,6 +95,7 @@ class Trial:
         self._after = 0, -1
         self._failures = 0
         self._ended_at: list[offsets.Position] | None = None
+
         # Durations accumulated from ticks. Silence is time without progress; rest is silence with no record in
         # progress.
         self._silence = self._rest = self._startup = self.longest_pause = 0.0
@@ -130,6 +136,7 @@ class Trial:
         except Exception as error:
             if not self.schedule:
                 raise
+
             name = name_of(self.schedule)
             lines = [f'the run with the schedule "{name}" cannot be evaluated: {type(error).__name__}: {error}']
             lines += [f"  {number}. {step}" for number, step in enumerate(self.story(), 1)]
@@ -164,8 +171,10 @@ class Trial:
                 self._note("fault", f"the second instance {current.ending()}")
             self._wake()
             has_ended = False
+
         if not self._running_instances():
             return True
+
         if self._zombie is not None:
             # The zombie may block the second instance, with an open transaction or a lock.
             if self._is_settled(has_ended) or self._silence > 3 * (self._habits.quiet + self._startup):
@@ -186,18 +195,21 @@ class Trial:
         self._launcher.check()
         rules = self._rules
         current = self.instances[-1]
+
         # Read events first, so that the request log read next includes their markers and all requests before an exit.
         events = [event for instance in self.instances for event in instance.poll()]
         has_begun = self.traffic.first_fetch() is not None
-        produced = self.traffic.last_produce
+        last_produce = self.traffic.last_produce
         has_requests = self.traffic.add(self._broker.requests(self.traffic.start))
-        did_work = self.traffic.last_produce > produced
+        did_work = self.traffic.last_produce > last_produce
+
         for event in events:
             if event["event"] == "poll":
                 self._steps.append(Step(self.traffic.marks[event["mark"]], "poll", f"poll returns {event['record']}"))
             elif event["event"] == "line":
                 did_work |= event["number"] == 1 or (event["file"], event["line"]) in self._habits.steady
             did_work |= event["event"] in ("poll", "fault", "exit")
+
         self._age += TICK
         if not has_begun:
             self._startup += TICK
@@ -211,6 +223,7 @@ class Trial:
             self._silence += TICK
             is_working = any(instance.has_record for instance in self._running_instances())
             self._rest = 0.0 if is_working else self._rest + TICK
+
         # A finished program is not stuck while the explorer is delaying its shutdown.
         is_waiting = self._finished_at < self._age and not current.is_stopped
         if self._age - self._progressed_at > rules.timeout + 2 * self._habits.quiet and not is_waiting:
@@ -258,6 +271,7 @@ class Trial:
             else:
                 armed = interrupt(point.api, times, skip=point.number - 1)
             self._armed[fault] = armed
+
         at_line = next((fault for fault in faults if isinstance(fault.point, Line)), None)
         prefix = self._directory / str(len(self.instances))
         order = Order(prefix, self.run, at_line, self._rules.traces, self._habits.is_first)
@@ -270,6 +284,7 @@ class Trial:
             number = self.traffic.take_interrupted(fault.point.api, _LABELS[fault.kind])
             if number is None:
                 continue
+
             self.pending.remove(fault)
             if fault.kind != "lose" or fault not in self.pending:
                 del self._armed[fault]
@@ -283,6 +298,7 @@ class Trial:
                     yield from self._wait_quiet()
                 yield from self._kill(current)
             return True
+
         if (event := current.latest.pop("fault", None)) and current.order.fault:
             self.pending.remove(current.order.fault)
             yield from self._at_line(current, current.order.fault, event)
@@ -291,11 +307,12 @@ class Trial:
     def _at_line(self, current: Instance, fault: Fault, event: dict[str, Any]) -> Iterator[None]:
         assert isinstance(fault.point, Line)
         source = linecache.getline(event["file"], fault.point.line).strip()
-        where = f"{fault.point.file}:{fault.point.line}    {source}".rstrip()
+        location = f"{fault.point.file}:{fault.point.line}    {source}".rstrip()
         action = "stalls in the await at" if event["awaits"] else _AT_LINES[fault.kind]
-        place = self.traffic.marks[event["mark"]]
-        self._steps.append(Step(place, "fault", f"the program {action} {where}"))
-        self._after = len(self.instances), place
+        request_number = self.traffic.marks[event["mark"]]
+        self._steps.append(Step(request_number, "fault", f"the program {action} {location}"))
+        self._after = len(self.instances), request_number
+
         if fault.kind == "zombie":
             self._wake()
             self._zombie = current
@@ -305,8 +322,8 @@ class Trial:
         elif fault.kind == "stall":
             yield from self._wait_quiet()
             # If another thread keeps polling, the requests come from the program rather than a background timer.
-            if not any(step.kind == "poll" and step.place > place for step in self._steps):
-                self._stalls.append((place, self._now()))
+            if not any(step.kind == "poll" and step.place > request_number for step in self._steps):
+                self._stalls.append((request_number, self._now()))
             yield from self._kill(current)
         elif fault.kind == "kill":
             yield from self._kill(current, "it")
@@ -339,10 +356,11 @@ class Trial:
         """Restart a program that exited too early, and return whether it was restarted."""
         if current.exit_code == 0 and self.traffic.first_fetch(current.since) is not None:
             # If it exits twice at the same offsets, it has nothing left to do, and the outcome decides the verdict.
-            before = self._ended_at
+            previous_end = self._ended_at
             self._ended_at = offsets.positions(self._admin, self._inputs())
-            if before == self._ended_at:
+            if previous_end == self._ended_at:
                 return False
+
         if not self.schedule:
             raise _Stuck(f"it ended with exit code {current.exit_code}")
         self._failures += 1
@@ -362,7 +380,7 @@ class Trial:
 
     def _is_at_end(self) -> bool:
         inputs = self._inputs()
-        if not inputs or not self._habits.topics <= {known.topic for known in inputs}:
+        if not inputs or not self._habits.topics <= {source.topic for source in inputs}:
             return False
         return not any(position.left for position in offsets.positions(self._admin, inputs))
 
@@ -377,10 +395,12 @@ class Trial:
         """Return whether the work is finished and the program has been idle for longer than it pauses while working."""
         rules = self._rules
         current = self.instances[-1]
+
         # A new instance that tracks its own positions may have work left even if the committed offsets are at the end.
         is_starting = self.traffic.first_fetch(current.since) is None and self.traffic.first_fetch() is not None
         if is_starting and current.exit_code is None and self._silence < rules.timeout / 2:
             return False
+
         # Reading the offsets takes several requests, and they rarely change without progress.
         if self._age - self._checked_at > 16 * TICK or self._silence == TICK:
             self._checked_at = self._age
@@ -388,11 +408,13 @@ class Trial:
         # The commit that finished the work may be newer than the requests seen so far, so wait one more tick.
         if self._finished_at >= self._age:
             return False
+
         # Unlike `run.stopping`, SIGTERM can interrupt work that the offsets do not reflect.
         is_signalled = any(instance.gets_sigterm for instance in self._running_instances()) and self._zombie is None
         pause = 1.5 * self.pace + (2 * self._habits.quiet if is_signalled or self._habits.is_first else TICK)
         if self._rest >= pause:
             return has_ended or self._is_finished()
+
         is_patient = is_signalled and not self._habits.is_never_idle
         is_overdue = self._age - self._finished_at > pause + (rules.timeout if is_patient else self._habits.quiet)
         self.is_cut |= is_patient and is_overdue
@@ -403,13 +425,15 @@ class Trial:
         index, after = self._after
         if index == len(self.instances):
             return []
+
         instance = self.instances[index]
         events = self.instances[index].events
         polls = [event for event in events if event["event"] == "poll"]
         if polls or any(step.kind == "poll" for step in self._steps):
-            earlier = [event for event in polls if self.traffic.marks[event["mark"]] < after]
-            first_poll = earlier[-1:] or polls[:1]
+            earlier_polls = [event for event in polls if self.traffic.marks[event["mark"]] < after]
+            first_poll = earlier_polls[-1:] or polls[:1]
             events = list(dropwhile(lambda event: [event] != first_poll, events))
+
         until = self.instances[index + 1].since if index + 1 < len(self.instances) else math.inf
         lines = [Line(*map(event.__getitem__, Line._fields)) for event in events if event["event"] == "line"]
         return [*lines, *self.traffic.points(instance.since, until, after)]
@@ -423,6 +447,7 @@ class Trial:
             for name, offset, left in offsets.positions(self._admin, self._inputs())
             if left
         ]
+
         ticks = math.ceil(min(self._rules.timeout, self._age) / TICK)
         if not self._launcher.is_command and current.exit_code is None:
             current.signal(STACK, group=False)
@@ -432,6 +457,7 @@ class Trial:
         if output := current.output():
             lines += ["its output ends with:", output]
         self.stuck = "\n".join(lines) + advice
+
         # A program that is still polling may simply have skipped a duplicate without committing.
         is_only_instance = self._running_instances() == self.instances[-1:]
         is_polling = is_only_instance and not (current.gets_sigterm or current.is_stopped)

@@ -43,6 +43,7 @@ def items_of(work: Any) -> list[object]:
         is_named = any(name is not None for name in work.index.names)
         rows = list(work.itertuples(index=False, name=None)) if work.ndim == 2 else work.tolist()
         return list(zip(work.index.tolist(), rows, strict=True)) if is_named else list(rows)
+
     if not isinstance(work, str | bytes | bytearray | memoryview | Mapping):
         # The conversion methods of Polars, Arrow and NumPy.
         method = next((name for name in ("to_dicts", "to_pylist", "to_list", "tolist") if hasattr(kind, name)), None)
@@ -87,6 +88,7 @@ def summarize(expect: Expectation, expected: list[object], lost: list[object], d
     new = [item for item in doubled if _key(item) not in known]
     if lost and new:
         return f"the outcome has changed: it contains {listed(new)} instead of {listed(lost)}"
+
     parts = [
         (lost if expect != "at_most_once" else [], "lost"),
         (duplicated, "done more than once"),

@@ -32,54 +32,54 @@ class Work:
         self._busy: dict[object, object] = {}
         self._depths: Counter[object] = Counter()
 
-    def has_record(self, who: object) -> bool:
+    def has_record(self, worker: object) -> bool:
         """Return whether an actor is processing a record."""
-        return self.rounds[who][1] == 0 if who in self.rounds else self._has_begun
+        return self.rounds[worker][1] == 0 if worker in self.rounds else self._has_begun
 
     def polls(self, consumer: object) -> None:
         """Record the start of a poll, which ends the work on this consumer's and this actor's previous records."""
-        who = actor()
-        self.rounds.setdefault(who, (0, 1))
-        self.ends(who, id(consumer))
+        worker = actor()
+        self.rounds.setdefault(worker, (0, 1))
+        self.ends(worker, id(consumer))
 
     def polled(self, consumer: object, has_records: bool) -> None:
         """Record the result of a poll."""
-        who = actor()
-        count, empty = self.rounds.get(who, (0, 0))
-        self.rounds[who] = (count + 1, 0 if has_records else empty + 1)
+        worker = actor()
+        count, empty_polls = self.rounds.get(worker, (0, 0))
+        self.rounds[worker] = (count + 1, 0 if has_records else empty_polls + 1)
         if has_records:
             self._has_begun = True
-            self._begins(id(consumer), who)
+            self._begins(id(consumer), worker)
 
     def enters(self) -> None:
         """Record a call to a traced function.
 
         A task counts as active until it is done, because each `await` looks like a return from its functions.
         """
-        who = actor()
-        is_task = isinstance(who, asyncio.Future)
-        self._depths[who] += 1
-        if self._depths[who] == 1 and self._has_begun and who not in self.rounds:
-            self._begins(who, who)
-        if is_task and self._depths[who] == 1:
-            who.add_done_callback(self._forget)  # type: ignore[attr-defined]
+        worker = actor()
+        is_task = isinstance(worker, asyncio.Future)
+        self._depths[worker] += 1
+        if self._depths[worker] == 1 and self._has_begun and worker not in self.rounds:
+            self._begins(worker, worker)
+        if is_task and self._depths[worker] == 1:
+            worker.add_done_callback(self._forget)  # type: ignore[attr-defined]
 
     def leaves(self) -> None:
         """Record a return from a traced function."""
-        if isinstance(who := actor(), int):
-            self._depths[who] -= 1
-            if not self._depths[who] and who in self._busy:
-                self.ends(who)
+        if isinstance(worker := actor(), int):
+            self._depths[worker] -= 1
+            if not self._depths[worker] and worker in self._busy:
+                self.ends(worker)
 
-    def ends(self, who: object, consumer: int | None = None) -> None:
+    def ends(self, worker: object, consumer: int | None = None) -> None:
         """Mark an actor, and optionally a consumer, as no longer processing a record."""
         with self._lock:
-            self._busy = {key: other for key, other in self._busy.items() if other != who and key != consumer}
+            self._busy = {key: other for key, other in self._busy.items() if other != worker and key != consumer}
             os.pwrite(self._descriptor, b"1" if self._busy else b"0", 0)
 
-    def _begins(self, key: object, who: object) -> None:
+    def _begins(self, key: object, worker: object) -> None:
         with self._lock:
-            self._busy[key] = who
+            self._busy[key] = worker
             os.pwrite(self._descriptor, b"1", 0)
 
     def _forget(self, task: object) -> None:

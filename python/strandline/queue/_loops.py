@@ -87,8 +87,8 @@ class Loop:
         frame = sys._getframe().f_back
         if frame is None or not self._callers or self._callers[0].code is not frame.f_code:
             return False
-        steps, asked = _at(frame.f_code, self._callers[0].offset)
-        return "CALL" in steps[asked].opname and asked == _at(frame.f_code, frame.f_lasti)[1]
+        instructions, request_index = _at(frame.f_code, self._callers[0].offset)
+        return "CALL" in instructions[request_index].opname and request_index == _at(frame.f_code, frame.f_lasti)[1]
 
 
 def _chain(frame: FrameType | None) -> Iterator[FrameType]:
@@ -102,19 +102,25 @@ def _chain(frame: FrameType | None) -> Iterator[FrameType]:
 
 def _has_finished(caller: _Caller, frame: FrameType, job: QueueMessage) -> bool:
     """Return whether the frame is at a `break` or `return` in the caller's loop, or at its next iteration."""
-    steps, asked = _at(caller.code, caller.offset)
-    _, now = _at(caller.code, frame.f_lasti)
-    if steps[asked].opname == "FOR_ITER":
+    instructions, request_index = _at(caller.code, caller.offset)
+    _, current_index = _at(caller.code, frame.f_lasti)
+
+    if instructions[request_index].opname == "FOR_ITER":
         # Since Python 3.12, an exhausted loop jumps to an `END_FOR`, and may drop its iterator after that.
-        ends = [step.offset for step in steps[now - 1 : now + 1] if step.opname == "END_FOR"]
-        if now == asked or steps[asked].argval in ends:
+        loop_ends = [
+            step.offset for step in instructions[current_index - 1 : current_index + 1] if step.opname == "END_FOR"
+        ]
+        if current_index == request_index or instructions[request_index].argval in loop_ends:
             # A wrapper ended the loop. `islice` does so after the message was processed, but `takewhile` does so before
             # the body receives the message.
             return not caller.is_hidden and _has_variable(frame, job) and not _is_collecting()
-    elif not any(step.opname == "GET_ANEXT" for step in steps[max(asked - 3, 0) : asked]):
+    elif not any(step.opname == "GET_ANEXT" for step in instructions[max(request_index - 3, 0) : request_index]):
         return False
+
     # Dropping a call's result, or leaving a `with` around the loop, may free a traceback that owns the iterator.
-    if steps[now].opname not in ("POP_TOP", "POP_ITER") or steps[now - 1].opname.startswith(("CALL", "YIELD_FROM")):
+    if instructions[current_index].opname not in ("POP_TOP", "POP_ITER") or instructions[
+        current_index - 1
+    ].opname.startswith(("CALL", "YIELD_FROM")):
         return False
     return _line(caller.code, frame.f_lasti) >= _line(caller.code, caller.offset)
 
@@ -134,15 +140,15 @@ def _is_collecting() -> bool:
 
 @lru_cache(maxsize=64)
 def _steps(code: CodeType) -> list[dis.Instruction]:
-    return [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG"]
+    return [instruction for instruction in dis.get_instructions(code) if instruction.opname != "EXTENDED_ARG"]
 
 
 def _at(code: CodeType, offset: int) -> tuple[list[dis.Instruction], int]:
     """Return the code's instructions, and the index of the one whose bytes or inline cache contain this offset."""
-    steps = _steps(code)
+    instructions = _steps(code)
     while code.co_code[offset] == dis.EXTENDED_ARG:
         offset += 2
-    return steps, bisect_right(steps, offset, key=lambda step: step.offset) - 1
+    return instructions, bisect_right(instructions, offset, key=lambda instruction: instruction.offset) - 1
 
 
 def _line(code: CodeType, offset: int) -> int:

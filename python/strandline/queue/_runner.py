@@ -51,9 +51,11 @@ class QueueRunner(Runner[QueueMessage]):
         native = self.native
         pool = self.pool
         control = self.control
+
         self.has_begun = True
         native.set_batch_size(pool.rules.batch_size)
         native.begin_run(self.dead_letters is not None)
+
         while not control.is_stopping:
             if pool.is_full():
                 if not await pool.wait(pool.has_room):
@@ -73,6 +75,7 @@ class QueueRunner(Runner[QueueMessage]):
                 pool.add([job], alone=job._is_suspect)
                 if job._is_suspect:
                     await self._wait_for(job)
+
         while not native.ended and not await pool.wait(pool.is_idle):
             await self._rescue()
 
@@ -166,12 +169,13 @@ class QueueRunner(Runner[QueueMessage]):
             # The client was closed, along with the handler's producer. The message is not at fault, so return it to the
             # group.
             raise error
+
         if self.dead_letters is not None:
             await self._write_letter(job, "rejected by its handler" if error is None else error)
             return
         job.reject()
-        place = f"{job.topic}-{job.partition} at offset {job.offset}"
-        LOG.warning("%s was rejected because its last attempt failed", place, exc_info=error)
+        location = f"{job.topic}-{job.partition} at offset {job.offset}"
+        LOG.warning("%s was rejected because its last attempt failed", location, exc_info=error)
 
     def crashed(self, job: QueueMessage) -> None:
         """Release a message whose handler terminated the loop, so that it uses up a delivery as it would in a crash."""

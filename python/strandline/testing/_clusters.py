@@ -186,6 +186,7 @@ class Clusters:
         assert spec.seed is not None
         if name is None and inspect.isfunction(spec.seed):
             name = f"{spec.seed.__module__}.{spec.seed.__qualname__}"
+
         if self._shared is None or name is None:
             cluster = spec.start()
             try:
@@ -194,9 +195,10 @@ class Clusters:
                 cluster.close()
                 raise
             return cluster
+
         # The first process seeds a cluster, and the others wait for its snapshot.
-        text = f"{name} {replace(spec, seed=None)}"
-        snapshot = self._shared / hashlib.sha256(text.encode()).hexdigest()[:16]
+        identity = f"{name} {replace(spec, seed=None)}"
+        snapshot = self._shared / hashlib.sha256(identity.encode()).hexdigest()[:16]
         self._shared.mkdir(parents=True, exist_ok=True)
         with locked(snapshot.with_suffix(".lock")):
             if not snapshot.exists():

@@ -79,6 +79,7 @@ class KafkaContainer:
         self.cluster_id: str | None = None
         self.env = {"KAFKA_LISTENER_SECURITY_PROTOCOL_MAP": f"{listener_name}:{security_protocol}"}
         self.with_envs(**docker.get("env") or {})
+
         self._listener = listener_name
         self._host_port = 0
         self._cluster: Cluster | None = None
@@ -235,6 +236,7 @@ class KafkaContainer:
             config["listeners"] = f"{self._listener}://{_HOST}:{self._host_port},STRANDLINE://{_HOST}:0"
             config["inter.broker.listener.name"] = "STRANDLINE"
             config["listener.security.protocol.map"] += ",STRANDLINE:PLAINTEXT"
+
             self._cluster = Cluster(self._data_dir(), schema_registry=True, config=config)
             for name, partitions, configs in topics:
                 self._cluster.create_topic(name, partitions, config=configs)

@@ -31,19 +31,21 @@ def last_messages(
             first = start if limit is None else max(start, end - limit)
             ranges[topic, index] = (first, end)
 
-    found: list[Message] = []
+    messages: list[Message] = []
     if not ranges:
-        return found
-    until = None if timeout is None else monotonic() + timeout
+        return messages
+
+    deadline = None if timeout is None else monotonic() + timeout
     with cluster.consumer() as consumer:
         consumer.assign(list(ranges))
         for partition, (start, _) in ranges.items():
             consumer.seek(partition, start)
         while any(consumer.position(partition) < end for partition, (_, end) in ranges.items()):
-            if until is not None and monotonic() > until:
+            if deadline is not None and monotonic() > deadline:
                 break
-            found += consumer.poll(timeout=0.1)
-    in_range = [message for message in found if message.offset < ends[message.partition]]
+            messages += consumer.poll(timeout=0.1)
+
+    in_range = [message for message in messages if message.offset < ends[message.partition]]
     return sorted(in_range, key=lambda message: (message.partition, message.offset))
 
 
@@ -81,12 +83,13 @@ def _summary(cluster: Cluster, name: str) -> list[str]:
     count = sum(counts)
     partitions = f"{len(counts)} partition{'' if len(counts) == 1 else 's'}"
     lines = [f"{name}: {count:,} record{'' if count == 1 else 's'} in {partitions}"]
-    last: dict[int, list[Message]] = {}
+
+    by_partition: dict[int, list[Message]] = {}
     for message in last_messages(cluster, name, SHOWN_RECORDS, _READ_TIMEOUT):
-        last.setdefault(message.partition, []).append(message)
-    for partition, messages in last.items():
-        shown = "" if len(messages) == counts[partition] else f", the last {len(messages)} of {counts[partition]:,}"
-        lines.append(f"  partition {partition}{shown}")
+        by_partition.setdefault(message.partition, []).append(message)
+    for partition, messages in by_partition.items():
+        suffix = "" if len(messages) == counts[partition] else f", the last {len(messages)} of {counts[partition]:,}"
+        lines.append(f"  partition {partition}{suffix}")
         lines += [f"    {format_message(message)}" for message in messages]
     return lines
 
@@ -105,13 +108,14 @@ def _short(value: bytes | None) -> str:
     """Format bytes for display, as text if they are printable UTF-8."""
     if value is None:
         return "None"
-    cut = value[: 4 * _WIDTH]
+    prefix = value[: 4 * _WIDTH]
     try:
-        text = cut.decode()
+        text = prefix.decode()
     except UnicodeDecodeError:
         text = ""
-    shown = repr(text if text.isprintable() and (text or not cut) else cut)
-    return _cut(shown) + (f" ({len(value):,} bytes)" if len(shown) > _WIDTH or len(cut) < len(value) else "")
+
+    shown = repr(text if text.isprintable() and (text or not prefix) else prefix)
+    return _cut(shown) + (f" ({len(value):,} bytes)" if len(shown) > _WIDTH or len(prefix) < len(value) else "")
 
 
 def _cut(text: str) -> str:

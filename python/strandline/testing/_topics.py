@@ -222,6 +222,7 @@ class KafkaTopic(str):
         __tracebackhide__ = True
         self._wait_for_broker(wait)
         self._wait_for_topic(wait)
+
         ends = self.topic.latest_offsets()
         if wait.until(lambda: not self._lag(group_id, ends)):
             return
@@ -233,41 +234,46 @@ class KafkaTopic(str):
         """Count the records before `ends` that a group has not committed, omitting partitions with no lag."""
         progress = self.cluster.group(group_id).lag()
         committed = {name.partition: lag.committed for name, lag in progress.items() if name.topic == self.name}
+
         starts = self.topic.earliest_offsets()
         ranges = {}
         for partition, end in enumerate(ends):
             position = max(starts[partition], committed.get(partition, 0))
             if position < end:
                 ranges[self.name, partition] = (position, end)
+
         counts = self.cluster.admin().count_records(ranges) if ranges else {}
         return {name.partition: count for name, count in counts.items() if count}
 
     def _messages(self, count: int | None, isolation_level: str | None, wait: Wait) -> list[Message]:
         __tracebackhide__ = True
-        wanted = operator.index(count or 0)
-        if wanted < 0:
-            raise ValueError(f"count is {wanted}: it must be at least 0")
+        min_count = operator.index(count or 0)
+        if min_count < 0:
+            raise ValueError(f"count is {min_count}: it must be at least 0")
+
         self._wait_for_broker(wait)
-        if wanted:
+        if min_count:
             self._wait_for_topic(wait)
-        found = self._read(isolation_level)
-        if len(found) < wanted:
+
+        messages = self._read(isolation_level)
+        if len(messages) < min_count:
             level = isolation_level or "read_uncommitted"
             with self.cluster.consumer(self.name, start="earliest", isolation_level=level) as consumer:
                 arrived = 0
-                while arrived < wanted and not wait.is_over:
+                while arrived < min_count and not wait.is_over:
                     arrived += len(consumer.poll(timeout=POLL_INTERVAL))
-            found = self._read(isolation_level)
+            messages = self._read(isolation_level)
 
-        if isolation_level is None and found and self.cluster.admin().list_transactions():
-            self._warn_of_uncommitted(found)
-        if len(found) < wanted:
+        if isolation_level is None and messages and self.cluster.admin().list_transactions():
+            self._warn_of_uncommitted(messages)
+
+        if len(messages) < min_count:
             lines = "".join(
-                f"\n  partition {message.partition}  {format_message(message)}" for message in found[-SHOWN_RECORDS:]
+                f"\n  partition {message.partition}  {format_message(message)}" for message in messages[-SHOWN_RECORDS:]
             )
-            problem = f"{len(found)} of {wanted} records arrived in {self.name} within {wait.timeout} s"
+            problem = f"{len(messages)} of {min_count} records arrived in {self.name} within {wait.timeout} s"
             raise wait.failure(problem + lines)
-        return found
+        return messages
 
     def _warn_of_uncommitted(self, messages: list[Message]) -> None:
         committed = {(message.partition, message.offset) for message in self._read("read_committed")}
@@ -358,6 +364,7 @@ class TopicFactory:
         count = convert.either(num_partitions=num_partitions, partitions=partitions)
         count = self._partitions if count is None else count
         config = {**self._config, **(config or {})}
+
         for number in itertools.count(1):
             name = base if number == 1 else f"{base}-{number}"
             try:
@@ -365,6 +372,7 @@ class TopicFactory:
             except TopicAlreadyExistsError:
                 continue
             break
+
         topic = KafkaTopic(name, self.cluster)
         self.made.append(topic)
         return topic
