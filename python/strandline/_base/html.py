@@ -130,7 +130,8 @@ def _status_summary(status: TopicStatus) -> str:
 
     sync_text = f"{out_of_sync} of them not in sync" if out_of_sync else "in sync"
     leaderless_text = f", {leaderless} without a leader" if leaderless else ""
-    return f"Topic '{status.name}': {count} partition{'' if count == 1 else 's'}, replication {replicas}, {sync_text}{leaderless_text}"
+    partitions = f"{count} partition{'' if count == 1 else 's'}"
+    return f"Topic '{status.name}': {partitions}, replication {replicas}, {sync_text}{leaderless_text}"
 
 
 def _status_row(partition: PartitionStatus) -> tuple[object, ...]:

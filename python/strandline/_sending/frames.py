@@ -115,35 +115,53 @@ class _Columns:
         if is_typed:
             # pyarrow ignores NumPy masks.
             cells = [cell.tolist() if type(cell).__name__ == "MaskedArray" else cell for cell in cells]
-            if self._is_one_array(cells, name in self.keys, of_pandas):
-                with suppress(pa.ArrowException, TypeError, ValueError, OverflowError):
-                    column = single(cells, True)
-                    if not self.is_json and column.type.num_fields:
-                        self.notes.setdefault(name, "objects")
-                    return _with_wider_decimals(column) if self.is_for_query and not self.is_json else column
+            if (column := self._as_one_array(cells, name, of_pandas)) is not None:
+                return column
             if not self.is_json and self.is_field(name):
                 problem = f"column {name!r} contains objects of mixed types, so they are written as JSON strings"
                 warnings.warn(f"{problem}: convert it to an Arrow type", stacklevel=1)
         elif self.value_format != "json":
-            if name not in self.notes and (vectors := as_vectors(cells)) is not None:
-                self.notes[name] = "objects"
-                return vectors
-            if any(issubclass(kind, pa.Scalar) for kind in set(map(type, cells))):
-                cells = [cell.as_py() if isinstance(cell, pa.Scalar) else cell for cell in cells]
-            try:
-                # At this point, only special polars columns already have a note.
-                is_mixed = not self.is_json and (name in self.notes or not has_one_type(cells, True, wider=any_size))
-                column = Typed(self.is_json, of_pandas).column(cells, is_mixed or has_inexact_integers(cells))
-            except (pa.ArrowException, TypeError, ValueError) as error:
-                if not (isinstance(error, UnicodeEncodeError) and groups_of(cells) <= {dict, list}):
-                    raise ValueError(f"column {name!r}: {error}") from error
-                problem = f"column {name!r} is sent as JSON, because UTF-8 cannot encode {error.object[error.start]!r}"
-                warnings.warn(f"{problem}: remove this lone surrogate to keep the column's type", stacklevel=5)
-                return pa.array(self.texts(cells, name), pa.large_string())
-            is_foreign = has_foreign_nulls(cells) or has_foreign_parts(cells)
-            self.notes.setdefault(name, _MAY_BE_TEXT if is_foreign else "objects")
-            return column
+            return self._with_cell_types(cells, name, of_pandas)
         return pa.array(self.texts(cells, name), pa.large_string())
+
+    def _as_one_array(self, cells: list[Any], name: str, of_pandas: bool) -> pyarrow.Array | None:
+        """Convert the cells to a single Arrow type, or return `None` if they have none."""
+        import pyarrow as pa
+
+        if not self._is_one_array(cells, name in self.keys, of_pandas):
+            return None
+
+        with suppress(pa.ArrowException, TypeError, ValueError, OverflowError):
+            column = single(cells, True)
+            if not self.is_json and column.type.num_fields:
+                self.notes.setdefault(name, "objects")
+            return _with_wider_decimals(column) if self.is_for_query and not self.is_json else column
+        return None
+
+    def _with_cell_types(self, cells: list[Any], name: str, of_pandas: bool) -> pyarrow.Array:
+        """Convert a field for a writer with a schema, preserving each cell's own type."""
+        import pyarrow as pa
+
+        if name not in self.notes and (vectors := as_vectors(cells)) is not None:
+            self.notes[name] = "objects"
+            return vectors
+        if any(issubclass(kind, pa.Scalar) for kind in set(map(type, cells))):
+            cells = [cell.as_py() if isinstance(cell, pa.Scalar) else cell for cell in cells]
+
+        try:
+            # At this point, only special polars columns already have a note.
+            is_mixed = not self.is_json and (name in self.notes or not has_one_type(cells, True, wider=any_size))
+            column = Typed(self.is_json, of_pandas).column(cells, is_mixed or has_inexact_integers(cells))
+        except (pa.ArrowException, TypeError, ValueError) as error:
+            if not (isinstance(error, UnicodeEncodeError) and groups_of(cells) <= {dict, list}):
+                raise ValueError(f"column {name!r}: {error}") from error
+            problem = f"column {name!r} is sent as JSON, because UTF-8 cannot encode {error.object[error.start]!r}"
+            warnings.warn(f"{problem}: remove this lone surrogate to keep the column's type", stacklevel=6)
+            return pa.array(self.texts(cells, name), pa.large_string())
+
+        is_foreign = has_foreign_nulls(cells) or has_foreign_parts(cells)
+        self.notes.setdefault(name, _MAY_BE_TEXT if is_foreign else "objects")
+        return column
 
     def _is_one_array(self, cells: list[Any], is_key: bool, of_pandas: bool) -> bool:
         """Return whether the cells of a key column or query column are converted to a single Arrow type.
