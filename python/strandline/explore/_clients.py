@@ -36,7 +36,7 @@ class Watch:
 
 def _short_timer(key: str) -> dict[str, int]:
     """Return the config that shortens the auto-commit interval, unless this instance keeps its own timers."""
-    return {key: 50} if Watch.tracer and not Watch.tracer.order.keeps_timers else {}
+    return {key: 50} if Watch.tracer and not Watch.tracer.launch.keeps_timers else {}
 
 
 def _record_labels(value: Any) -> list[str]:
@@ -109,7 +109,7 @@ def _wrap_confluent(module: Any) -> None:
             if timeout is None or timeout <= 0 or Watch.tracer is None:
                 return super().flush(timeout)
             deadline = monotonic() + timeout
-            held = Watch.tracer.order.file("held")
+            held = Watch.tracer.launch.file("held")
             while (unsent := super().flush(min(timeout, INTERVAL))) and not held.exists():
                 if monotonic() >= deadline:
                     break

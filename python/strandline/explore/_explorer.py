@@ -141,7 +141,7 @@ class Explorer:
             trial = Trial(cluster, self._launcher, Path(directory), self._rules, self._habits)
             stack.callback(trial.close)
             if self._options.reset is not None:
-                trial.ask(self._options.reset)
+                trial.run_callback(self._options.reset)
             yield trial
 
     def _work_at_start(self) -> list[object]:
@@ -180,7 +180,7 @@ class Explorer:
             self._is_outcome_a_set |= isinstance(work, AbstractSet)
             return verdicts.items_of(work)
 
-        return list(trial.ask(items))
+        return list(trial.run_callback(items))
 
     def _add_caveats(self, points: search.Points) -> None:
         """Add to the report what no run covered, and warnings that a clean result may be misleading."""
@@ -236,12 +236,12 @@ class Explorer:
             )
 
         remaining_work = self._work_at_start()
-        stale_work = verdicts.without(remaining_work, initial_work)
-        if not stale_work and not verdicts.without(self._expected, remaining_work):
-            stale_work = remaining_work
-        if stale_work:
+        stale = verdicts.without(remaining_work, initial_work)
+        if not stale and not verdicts.without(self._expected, remaining_work):
+            stale = remaining_work
+        if stale:
             self._report.warnings.append(
-                f"the outcome contains {verdicts.listed(stale_work)} before the program has started, so losing that work "
+                f"the outcome contains {verdicts.listed(stale)} before the program has started, so losing that work "
                 "cannot be detected: store results in run.folder, or pass a reset= that removes them"
             )
 

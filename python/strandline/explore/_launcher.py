@@ -25,7 +25,7 @@ from strandline.explore._server import INSIDE
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from strandline.explore._tracer import Order
+    from strandline.explore._tracer import LaunchRequest
 
 Program: TypeAlias = Callable[..., object] | Sequence[str | os.PathLike[str]]
 
@@ -157,13 +157,13 @@ class Launcher:
 class Instance:
     """A single process that runs the program, from launch to exit."""
 
-    def __init__(self, launcher: Launcher, order: Order, since: int) -> None:
+    def __init__(self, launcher: Launcher, launch: LaunchRequest, since: int) -> None:
         """Start the process. `since` is the last request made before it started."""
         self._launcher = launcher
-        self.order = order
+        self.launch = launch
         self.since = since
         for name in ("events", "output", "stack", "work"):
-            order.file(name).touch()
+            launch.file(name).touch()
 
         self._read = 0
         self.is_stopped = False
@@ -172,7 +172,7 @@ class Instance:
         # The latest event of each kind.
         self.latest: dict[str, dict[str, Any]] = {}
 
-        launcher.send(order)
+        launcher.send(launch)
 
     @property
     def gets_sigterm(self) -> bool:
@@ -182,11 +182,11 @@ class Instance:
     @property
     def has_record(self) -> bool:
         """Whether the instance is processing a record. This is unknown, and so false, for a command."""
-        return self.order.file("work").read_bytes() == b"1"
+        return self.launch.file("work").read_bytes() == b"1"
 
     def poll(self) -> list[dict[str, Any]]:
         """Read and return the instance's new events."""
-        with self.order.file("events").open("rb") as file:
+        with self.launch.file("events").open("rb") as file:
             file.seek(self._read)
             *lines, unfinished = file.read().split(b"\n")
             self._read = file.tell() - len(unfinished)
@@ -203,24 +203,24 @@ class Instance:
 
     def signal(self, number: int, *, group: bool = True) -> None:
         """Send a signal to the instance's process group, or only to its main process."""
-        self._launcher.send((self.order.file("events"), number, group))
+        self._launcher.send((self.launch.file("events"), number, group))
 
     def stop(self) -> None:
         """Request a graceful shutdown."""
         self.is_stopped = True
-        self.order.file("stop").touch()
+        self.launch.file("stop").touch()
         if self.gets_sigterm:
             self.signal(signal.SIGTERM)
 
     def stack(self) -> str:
         """Return the thread stacks that the instance dumps when it receives the `STACK` signal."""
-        lines = self.order.file("stack").read_text(errors="replace").splitlines()
+        lines = self.launch.file("stack").read_text(errors="replace").splitlines()
         explorer_paths = (os.path.dirname(__file__), '"<string>"')
         return "\n".join(line for line in lines if line and not any(part in line for part in explorer_paths))
 
     def output(self, lines: int = 20) -> str:
         """Return the last lines of the instance's output."""
-        return _tail(self.order.file("output"), lines)
+        return _tail(self.launch.file("output"), lines)
 
     def ending(self) -> str:
         """Describe how the instance exited, for the run's event list."""

@@ -153,6 +153,7 @@ def hint(schedule: Schedule, result: Result, is_loss: bool) -> str:
     kind = schedule[-1].kind
     if result.verdict == "stuck":
         return "no data loss was detected. If the stack trace ends inside the client library, the bug may be there"
+
     if is_loss and kind == "refuse":
         return "check the result of each delivery before committing: flush returns even if a record was rejected"
     if is_loss and kind == "raise" and result.verdict == "lost":
@@ -175,6 +176,7 @@ def hint(schedule: Schedule, result: Result, is_loss: bool) -> str:
         return "wait until the broker has acknowledged the records, and only then commit or mark the input as seen"
     if is_loss:
         return "commit or acknowledge a record only after its result is durable"
+
     if kind == "lose" and "Produce" in str(schedule[-1]):
         return "the producer resent the records: set enable.idempotence=true, and leave retries to the client"
     if kind == "zombie":

@@ -1,6 +1,6 @@
-"""The fork server: a process that imports the program once, and forks an instance for each `Order`.
+"""The fork server: a process that imports the program once, and forks an instance for each `LaunchRequest`.
 
-The test process cannot fork, because it runs a multithreaded broker. Orders arrive as pickles on stdin. Each instance
+The test process cannot fork, because it runs a multithreaded broker. Requests arrive as pickles on stdin. Each instance
 leads a process group, which is killed when the instance exits or the test closes its end of the pipe. On Linux, the
 server also adopts and kills processes that have left their group.
 """
@@ -28,7 +28,7 @@ from typing import Any
 
 from strandline._strandline import _commit_soon
 from strandline.explore import _clients as clients
-from strandline.explore._tracer import Order, Tracer, emit, give_up
+from strandline.explore._tracer import LaunchRequest, Tracer, emit, give_up
 
 # An environment variable that is set in the server and its children.
 INSIDE = "STRANDLINE_EXPLORED"
@@ -60,7 +60,7 @@ def _import(name: str, file: str) -> None:
 
 
 def serve() -> None:
-    """Load the program, and execute orders until the test's process closes the pipe."""
+    """Load the program, and serve launch requests until the test's process closes the pipe."""
     pipe = Connection(os.dup(0))
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     parent, sys.path[:], modules, pickled, traced = pipe.recv()
@@ -75,15 +75,15 @@ def serve() -> None:
     server = os.getpid()
     with pipe:
         pipe.send(True)
-        order = _fork_on_orders(pipe, parent)
+        launch = _fork_on_requests(pipe, parent)
 
-    if order is not None:
+    if launch is not None:
         # The instance exits like any Python program: threads are joined and exit handlers run.
-        _run_instance(program, order, traced, server)
+        _run_instance(program, launch, traced, server)
 
 
-def _fork_on_orders(pipe: Connection, parent: int) -> Order | None:
-    """Fork for each order. Return the order in the child, or `None` in the server when it shuts down."""
+def _fork_on_requests(pipe: Connection, parent: int) -> LaunchRequest | None:
+    """Fork for each request. Return the request in the child, or `None` in the server when it shuts down."""
     # Instances are identified by the path of their events file.
     children: dict[Path, int] = {}
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
@@ -95,10 +95,10 @@ def _fork_on_orders(pipe: Connection, parent: int) -> Order | None:
         while os.getppid() == parent:
             _reap(children, os.WNOHANG, shared)
             match pipe.poll(0.01) and pipe.recv():
-                case Order() as order:
+                case LaunchRequest() as launch:
                     if not (pid := _fork()):
-                        return order
-                    children[order.file("events")] = pid
+                        return launch
+                    children[launch.file("events")] = pid
                 case (events, number, is_for_group) if events in children:
                     _signal(children[events], number, is_for_group)
 
@@ -166,18 +166,18 @@ def _reap(children: dict[Path, int], options: int, shared: set[int]) -> None:
                 emit(file.fileno(), "exit", code=os.waitstatus_to_exitcode(status))
 
 
-def _run_instance(program: Any, order: Order, traced: list[str], server: int) -> None:
+def _run_instance(program: Any, launch: LaunchRequest, traced: list[str], server: int) -> None:
     _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     # The instance adopts its own daemons, so the server inherits them only after the instance has exited.
     _prctl(_PR_SET_CHILD_SUBREAPER, 1)
     if os.getppid() != server:
         os._exit(1)
 
-    output = os.open(order.file("output"), os.O_WRONLY | os.O_APPEND)
+    output = os.open(launch.file("output"), os.O_WRONLY | os.O_APPEND)
     os.dup2(output, 1)
     os.dup2(output, 2)
 
-    values = {"bootstrap_servers": order.run.bootstrap_servers, "folder": str(order.run.folder)}
+    values = {"bootstrap_servers": launch.run.bootstrap_servers, "folder": str(launch.run.folder)}
     os.environ.update(KAFKA_BOOTSTRAP_SERVERS=values["bootstrap_servers"], STRANDLINE_RUN_FOLDER=values["folder"])
     if isinstance(program, list):
         for name, value in values.items():
@@ -186,24 +186,24 @@ def _run_instance(program: Any, order: Order, traced: list[str], server: int) ->
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)
         os.execvp(program[0], program)
 
-    events = os.open(order.file("events"), os.O_WRONLY | os.O_APPEND)
-    faulthandler.register(STACK, file=os.open(order.file("stack"), os.O_WRONLY), all_threads=True)
+    events = os.open(launch.file("events"), os.O_WRONLY | os.O_APPEND)
+    faulthandler.register(STACK, file=os.open(launch.file("stack"), os.O_WRONLY), all_threads=True)
 
     @functools.cache
     def stop_file() -> Path:
         emit(events, "reads stopping")
-        if not order.traces:
+        if not launch.traces:
             # The program shuts down on its own when asked, so its work does not need to be tracked.
             sys.settrace(None)
             clients.Watch.tracer = None
-        return order.file("stop")
+        return launch.file("stop")
 
     try:
-        order.run._is_stopping = lambda: os.path.exists(stop_file())
-        arguments = [order.run] if takes_run(program) else []
-        if not order.keeps_timers:
+        launch.run._is_stopping = lambda: os.path.exists(stop_file())
+        arguments = [launch.run] if takes_run(program) else []
+        if not launch.keeps_timers:
             _commit_soon()
-        clients.Watch.tracer = Tracer(events, traced, order)
+        clients.Watch.tracer = Tracer(events, traced, launch)
         clients.Watch.tracer.start()
     except Exception:
         give_up(events)

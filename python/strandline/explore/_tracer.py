@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 _LIBRARIES = Path(sysconfig.get_path("stdlib")).resolve(), Path(__file__).resolve().parents[1]
 
 
-class Order(NamedTuple):
+class LaunchRequest(NamedTuple):
     """A request to start an instance of the program, optionally with a fault at a line."""
 
     prefix: Path
@@ -83,15 +83,15 @@ def give_up(descriptor: int) -> NoReturn:
 class Tracer:
     """Traces code outside installed packages, plus the files and directories in `also`."""
 
-    def __init__(self, events: int, also: Sequence[str], order: Order) -> None:
-        """Write events to the file descriptor `events`. If `order.traces` is false, only track work in progress."""
+    def __init__(self, events: int, also: Sequence[str], launch: LaunchRequest) -> None:
+        """Write events to the file descriptor `events`. If `launch.traces` is false, only track work in progress."""
         self._events = events
-        self.order = order
-        self.work = Work(os.open(order.file("work"), os.O_WRONLY))
+        self.launch = launch
+        self.work = Work(os.open(launch.file("work"), os.O_WRONLY))
 
         self._also = [os.path.realpath(path) for path in also]
         self._also_named = set(also)
-        self._fault = order.fault
+        self._fault = launch.fault
         self._pid = os.getpid()
 
         self._is_traced = functools.cache(self._selects)
@@ -109,7 +109,7 @@ class Tracer:
         if os.getpid() != self._pid:
             return
         self.work.polled(consumer, bool(records))
-        if records and self.order.traces:
+        if records and self.launch.traces:
             self._mark("poll", record=records[0] + (f" and {len(records) - 1} more" if records[1:] else ""))
 
     def _mark(self, event: str, **values: object) -> None:
@@ -117,7 +117,7 @@ class Tracer:
         if (number := next(self._marks)) > 10 * MAX_HITS and event == "poll":
             return
 
-        host, _, port = self.order.run.bootstrap_servers.rpartition(":")
+        host, _, port = self.launch.run.bootstrap_servers.rpartition(":")
         name = f"{EXPLORER} {self._pid} {number}".encode()
         with socket.create_connection((host, int(port))) as broker:
             # An ApiVersions v0 request.
@@ -144,7 +144,7 @@ class Tracer:
         if not is_traced or code.co_name.endswith(("comp>", "<genexpr>")) or os.getpid() != self._pid:
             return None
 
-        if self.order.traces and code not in self._functions:
+        if self.launch.traces and code not in self._functions:
             self._functions.add(code)
             for line in {line for _, _, line in code.co_lines() if line and line != code.co_firstlineno}:
                 emit(self._events, "function", file=file, line=line)
@@ -162,7 +162,7 @@ class Tracer:
         if os.getpid() != self._pid:
             return self._line
         try:
-            if event == "line" and self.order.traces:
+            if event == "line" and self.launch.traces:
                 self._at_line(frame)
             elif event == "return":
                 self.work.leaves()

@@ -51,7 +51,7 @@ class Traffic:
         self._fetches: list[int] = []
         self._fetched: set[tuple[str, int]] = set()
         self._inputs: set[Input] = set()
-        self._news: set[tuple[object, ...]] = set()
+        self._progress_events: set[tuple[object, ...]] = set()
 
     def add(self, rows: Iterable[Request]) -> bool:
         """Ingest the rows starting at `start`, and return whether they show progress.
@@ -67,7 +67,7 @@ class Traffic:
         self._open = [parts[0] for number, parts in requests.items() if not parts[0].done and number > self.last - 200]
         self.start = min((row.number for row in self._open), default=self.last + 1)
 
-        progress_count = len(self._news)
+        progress_count = len(self._progress_events)
         for number, parts in requests.items():
             if parts[0].client_id.startswith(EXPLORER):
                 self.marks[parts[0].client_id] = number
@@ -77,7 +77,7 @@ class Traffic:
                 self._requests[number] = parts
                 for row in parts:
                     self._note(row)
-        return len(self._news) > progress_count
+        return len(self._progress_events) > progress_count
 
     def has_requests(self) -> bool:
         """Return whether the program has sent a request to the cluster of this run."""
@@ -100,9 +100,9 @@ class Traffic:
         if row.api == "Produce":
             self.last_produce = max(self.last_produce, row.number)
         if row.api == "OffsetCommit":
-            self._news.add((row.group_id, row.topic, row.partition, row.offset, row.error))
+            self._progress_events.add((row.group_id, row.topic, row.partition, row.offset, row.error))
         elif row.api in WRITES or row.api == "SyncGroup" or (row.api in _FETCHES and row.records):
-            self._news.add((row.number, row.done))
+            self._progress_events.add((row.number, row.done))
 
     def inputs(self) -> set[Input]:
         """Return the partitions whose offsets a group uses, plus any fetched partitions of the same topics."""

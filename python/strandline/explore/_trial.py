@@ -29,7 +29,7 @@ from strandline.explore._run import Run
 from strandline.explore._schedule import Commit, Line, for_one_instance, name_of
 from strandline.explore._server import STACK
 from strandline.explore._story import REFUSAL, Step, request_steps, story
-from strandline.explore._tracer import Order
+from strandline.explore._tracer import LaunchRequest
 from strandline.explore._traffic import EXPLORER, Input, Traffic
 
 if TYPE_CHECKING:
@@ -122,7 +122,7 @@ class Trial:
             yield from self._give_up(*reason.args)
         self.reaches_end = not schedule and self._is_at_end()
 
-    def ask(self, function: Callable[[Run], Any]) -> Any:
+    def run_callback(self, function: Callable[[Run], Any]) -> Any:
         """Call one of the test's callbacks and return its result.
 
         It runs on the test's thread if possible, because it may use connections that belong to that thread.
@@ -274,8 +274,8 @@ class Trial:
 
         at_line = next((fault for fault in faults if isinstance(fault.point, Line)), None)
         prefix = self._directory / str(len(self.instances))
-        order = Order(prefix, self.run, at_line, self._rules.traces, self._habits.is_first)
-        self.instances.append(Instance(self._launcher, order, self._now()))
+        launch = LaunchRequest(prefix, self.run, at_line, self._rules.traces, self._habits.is_first)
+        self.instances.append(Instance(self._launcher, launch, self._now()))
 
     def _apply_faults(self, current: Instance) -> Generator[None, None, bool]:
         """Finish injecting a fault whose crash point was reached, and return whether there was one."""
@@ -294,14 +294,14 @@ class Trial:
                 armed.end()
             elif fault.kind != "lose":
                 if fault.kind == "hold":
-                    current.order.file("held").touch()
+                    current.launch.file("held").touch()
                     yield from self._wait_quiet()
                 yield from self._kill(current)
             return True
 
-        if (event := current.latest.pop("fault", None)) and current.order.fault:
-            self.pending.remove(current.order.fault)
-            yield from self._at_line(current, current.order.fault, event)
+        if (event := current.latest.pop("fault", None)) and current.launch.fault:
+            self.pending.remove(current.launch.fault)
+            yield from self._at_line(current, current.launch.fault, event)
         return event is not None
 
     def _at_line(self, current: Instance, fault: Fault, event: dict[str, Any]) -> Iterator[None]:
@@ -389,7 +389,7 @@ class Trial:
             return self._is_at_end()
         # If work was lost, `done` may never return true.
         is_over = bool(self.schedule) and self._rest > 2 * (self._habits.quiet + self.pace) and self._is_at_end()
-        return bool(self.ask(self._rules.done)) or is_over
+        return bool(self.run_callback(self._rules.done)) or is_over
 
     def _is_settled(self, has_ended: bool) -> bool:
         """Return whether the work is finished and the program has been idle for longer than it pauses while working."""
