@@ -191,7 +191,7 @@ class BaseRunner(ABC, Generic[StatusT]):
         if not seconds:
             self.note_progress()
 
-    def rest(self, seconds: float) -> None:
+    def pause_while_idle(self, seconds: float) -> None:
         """Pause deliberately, without the watchdog treating the job as blocked."""
         self.note_progress(seconds)
         self.pause(seconds)
@@ -326,7 +326,7 @@ class BaseRunner(ABC, Generic[StatusT]):
         """Publish the reason for waiting, unblock `start`, and pause."""
         self.show_wait(reason)
         self._release_start()
-        self.rest(RETRY)
+        self.pause_while_idle(RETRY)
 
     def await_topics(self, topics: Iterable[str]) -> None:
         """Wait until these missing topics exist."""
@@ -443,7 +443,7 @@ class BaseRunner(ABC, Generic[StatusT]):
         return self.own_gauges() | ({} if lag is None else {"lag": lag})
 
     @property
-    def is_hurried(self) -> bool:
+    def is_catching_up(self) -> bool:
         """Whether a `catch_up` call is waiting, in which case the job must skip its batching delay."""
         return bool(self._catch_ups)
 
@@ -499,7 +499,7 @@ class BaseRunner(ABC, Generic[StatusT]):
 
     # Running
 
-    def may_pass(self, error: Exception) -> bool:
+    def is_retriable(self, error: Exception) -> bool:
         """Return whether another attempt may succeed after this error."""
         if self.has_query_failed or not isinstance(error, errors.KafkaError):
             return False
@@ -546,7 +546,7 @@ class BaseRunner(ABC, Generic[StatusT]):
             try:
                 self.attempt()
             except Exception as error:
-                if not self.may_pass(error):
+                if not self.is_retriable(error):
                     raise
                 if not self.stopping.is_set() and self.health.note_error(_message(error), monotonic()):
                     LOG.warning("%s is retrying from its last checkpoint: %s", self.title, error)

@@ -131,7 +131,7 @@ class ExportRunner(BaseRunner[JobStatus]):
         except (ValueError, TypeError, pa.ArrowException) as error:
             raise errors.JobError(f"{self.title} cannot continue: {error}") from error
 
-    def may_pass(self, error: Exception) -> bool:
+    def is_retriable(self, error: Exception) -> bool:
         """Return whether the error may be transient. Each attempt reopens the target."""
         cause = error.__cause__
         if isinstance(cause, UnclassifiedFailure):
@@ -140,7 +140,9 @@ class ExportRunner(BaseRunner[JobStatus]):
         if isinstance(error, errors.JobError) and self.spec.is_in_cloud and isinstance(cause, OSError):
             return not isinstance(cause, PermissionError | FileNotFoundError)
         # The next attempt reports any records that retention has deleted in the meantime.
-        return isinstance(error, Overtaken | SourceChanged | errors.OffsetOutOfRangeError) or super().may_pass(error)
+        return isinstance(error, Overtaken | SourceChanged | errors.OffsetOutOfRangeError) or super().is_retriable(
+            error
+        )
 
     def note_written(self) -> None:
         """Record that a micro-batch was written to the target."""
@@ -165,10 +167,10 @@ class ExportRunner(BaseRunner[JobStatus]):
     def await_interval(self, log: StateLog[ExportState], is_full: Callable[[], bool] = bool) -> None:
         """Wait for `every`, unless the micro-batch is full or `catch_up` is waiting."""
         due = monotonic() + self.spec.every
-        while (remaining := due - monotonic()) > 0 and not self.is_hurried:
+        while (remaining := due - monotonic()) > 0 and not self.is_catching_up:
             if self._do_housekeeping(log) and is_full():
                 return
-            self.rest(min(_TICK, remaining))
+            self.pause_while_idle(min(_TICK, remaining))
 
     def _check_target(self) -> None:
         with self._explained():

@@ -188,10 +188,10 @@ class DatabaseRunner(BaseRunner[PipelineStatus]):
             # A rejection, such as for too many connections, does not mean that the existing ones are dead.
             LOG.debug("%s could not probe its database: %s", self.title, error)
 
-    def may_pass(self, error: Exception) -> bool:
+    def is_retriable(self, error: Exception) -> bool:
         """Return whether another attempt may succeed after this error."""
         if not isinstance(error, psycopg.Error):
-            return super().may_pass(error)
+            return super().is_retriable(error)
         if error.sqlstate:
             return error.sqlstate.startswith(_TRANSIENT_SQLSTATES)
         return isinstance(error, psycopg.OperationalError)

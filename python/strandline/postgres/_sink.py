@@ -112,9 +112,9 @@ class SinkRunner(DatabaseRunner):
             self.claim.check(db, target)
             self._claim_checked_at = monotonic()
 
-    def may_pass(self, error: Exception) -> bool:
+    def is_retriable(self, error: Exception) -> bool:
         """Return whether the error may be transient. The next attempt detects records deleted during a read."""
-        return isinstance(error, SourceChanged | errors.OffsetOutOfRangeError) or super().may_pass(error)
+        return isinstance(error, SourceChanged | errors.OffsetOutOfRangeError) or super().is_retriable(error)
 
     def prepare(self) -> None:
         """Check the database, and wait for the source."""

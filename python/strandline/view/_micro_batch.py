@@ -89,7 +89,7 @@ class MicroBatchLoop:
                 return
 
             if seconds := self._pace.rest(monotonic()):
-                runner.rest(seconds)
+                runner.pause_while_idle(seconds)
             else:
                 arrivals.wait(self._query.seen_ends(), self._pace.longest_wait(monotonic(), arrivals.poll_interval))
             self._do_housekeeping()

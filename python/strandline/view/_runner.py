@@ -150,9 +150,9 @@ class ViewRunner(BaseRunner[ViewStatus]):
             self.pause(0)
             raise errors.JobError(f"{self.title} failed: {error}") from error
 
-    def may_pass(self, error: Exception) -> bool:
+    def is_retriable(self, error: Exception) -> bool:
         """Return whether the error may be transient, such as records being deleted while they were read."""
-        return isinstance(error, errors.OffsetOutOfRangeError) or super().may_pass(error)
+        return isinstance(error, errors.OffsetOutOfRangeError) or super().is_retriable(error)
 
     def attempt(self) -> None:
         """Load the inputs and the result with a new producer, and start refreshing."""
