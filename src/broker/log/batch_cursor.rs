@@ -25,7 +25,8 @@ impl LogReader {
     /// Returns a cursor over the verified batches that overlap `offsets`.
     pub fn batches(&self, offsets: Range<Offset>) -> LogBatchCursor {
         let remaining = offsets.start..offsets.end.min(self.log_end_offset());
-        LogBatchCursor { reader: self.clone(), remaining, buffer: Bytes::new(), position: 0 }
+        let reader = self.clone().prefetching_until(remaining.end);
+        LogBatchCursor { reader, remaining, buffer: Bytes::new(), position: 0 }
     }
 }
 

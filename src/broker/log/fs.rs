@@ -22,6 +22,7 @@ mod map;
 #[cfg(any(test, feature = "test-util"))]
 pub mod memory;
 pub mod names;
+mod page_loading;
 pub mod pinned;
 mod read_only;
 mod real;
@@ -198,6 +199,10 @@ pub trait File: fmt::Debug + Send + Sync {
     /// Reads into `buffer`, starting at `position`, until the buffer is full or the file ends. Returns the number of
     /// bytes read.
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize>;
+    /// Loads a range into the page cache and waits for it, where supported.
+    fn prefetch(&self, _bytes: Range<u64>) -> io::Result<()> {
+        Ok(())
+    }
     /// Returns the length in bytes.
     fn len(&self) -> io::Result<u64>;
     /// Truncates or zero-extends the file to `len`. The caller must not truncate bytes that a mapped slice refers to.
@@ -230,6 +235,11 @@ pub trait MappedFile: fmt::Debug + Send + Sync {
     // SAFETY: the caller upholds the contract of `MappedFile::slice` for the same bytes.
     unsafe fn sparse_slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
         unsafe { self.slice(start, len) }
+    }
+    /// Returns whether the byte at `position` is in the page cache, without loading it. Returns `true` where
+    /// [`File::prefetch`] is unsupported.
+    fn is_cached(&self, _position: u64) -> bool {
+        true
     }
     /// Returns a weak reference that is valid as long as the map or a slice of it exists, or `None` if slices are
     /// copies.

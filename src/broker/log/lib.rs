@@ -22,7 +22,8 @@
 //! the broker's files from the user's.
 //!
 //! Reads are verified (`segment/reads.rs`). Unreadable data is reported as a [`CorruptSegmentRange`]. A [`LogScrubber`]
-//! searches for corruption, `scanner.rs` determines its extent, and `salvage.rs` removes it.
+//! searches for corruption, `scanner.rs` determines its extent, and `salvage.rs` removes it. `prefetch.rs` loads
+//! uncached segments ahead of sequential readers.
 //!
 //! This crate is independent of sockets, tasks and protocol messages. It never reads the clock: callers pass in the
 //! time.
@@ -47,6 +48,7 @@ pub mod leader_epoch;
 pub mod manifest;
 mod page_cache;
 mod point_in_time;
+mod prefetch;
 mod salvage;
 mod scanner;
 mod scrub;

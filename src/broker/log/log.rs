@@ -153,6 +153,7 @@ impl LogReadSnapshot {
 pub struct LogReader {
     pub(super) shared: Arc<SharedLogState>,
     pub(super) check_crcs: bool,
+    pub(super) prefetch_end: Offset,
 }
 
 /// The options for opening a log.
@@ -191,7 +192,7 @@ impl Log {
 
     /// Returns a reader of the log.
     pub fn reader(&self) -> LogReader {
-        LogReader { shared: Arc::clone(&self.shared), check_crcs: true }
+        LogReader { shared: Arc::clone(&self.shared), check_crcs: true, prefetch_end: Offset::MAX }
     }
 
     /// The log's configuration.

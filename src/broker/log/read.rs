@@ -68,6 +68,12 @@ impl LogReader {
         LogReader { check_crcs: false, ..self }
     }
 
+    /// Returns a reader that prefetches only up to about `end`, for a caller that will stop there.
+    #[must_use]
+    pub fn prefetching_until(self, end: Offset) -> LogReader {
+        LogReader { prefetch_end: end, ..self }
+    }
+
     pub(super) fn view(&self) -> LogReadSnapshot {
         self.shared.view.read().clone()
     }
@@ -164,8 +170,16 @@ impl LogReader {
             return Ok(found((Bytes::new(), false)));
         }
         let first = view.segments.partition_point(|segment| segment.base_offset() <= offset).saturating_sub(1);
-        let params = SegmentReadParams { offset, upper_bound: upper, max_bytes, min_one, check_crcs: self.check_crcs };
         for (index, segment) in view.segments.iter().enumerate().skip(first) {
+            let params = SegmentReadParams {
+                offset,
+                upper_bound: upper,
+                max_bytes,
+                min_one,
+                check_crcs: self.check_crcs,
+                prefetch_end: self.prefetch_end,
+                following: &view.segments[index + 1..],
+            };
             let records = segment.read(params).map_err(|error| read_error(segment, offset, error))?;
             // Compaction may have removed all batches from `offset` to the segment's end.
             if let Some((records, has_more)) = records {

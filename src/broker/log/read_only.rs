@@ -269,7 +269,7 @@ impl ReadOnlyLogLoader<'_> {
         };
         let shared = SharedLogState { view: RwLock::new(view), readers: Arc::default() };
         Ok(ReadOnlyLog {
-            reader: LogReader { shared: Arc::new(shared), check_crcs: true },
+            reader: LogReader { shared: Arc::new(shared), check_crcs: true, prefetch_end: Offset::MAX },
             saved_start: self.log_start,
             is_replicated: self.manifest.is_replicated,
             unserved_from: self.unserved_from,
@@ -379,7 +379,9 @@ impl ReadOnlyLogLoader<'_> {
         let synced =
             self.manifest.entry(base).map_or(ExpectedSegmentContents::empty(base), |entry| entry.summary.clone());
         let bytes = segment.slice(synced.size, size).map_err(reading())?;
-        let mut checked = check_in_order(&bytes, OffsetOrderValidator::resume(base, synced.end_offset), |_| {});
+        let order = OffsetOrderValidator::resume(base, synced.end_offset);
+        let mut pass = segment.start_pass(synced.size);
+        let mut checked = check_in_order(&bytes, order, |batch| pass.advance(batch.size_in_bytes()));
         if set_aside::contains_records(&bytes[checked.good as usize..], checked.next) {
             self.unserved_from.get_or_insert(checked.next);
         }

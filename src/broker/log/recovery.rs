@@ -29,7 +29,7 @@ use super::digest::{check_gap, peek_base_offset};
 use super::error::{RecoveryReport, StorageError};
 use super::fs::file_cache::FileCache;
 use super::fs::names::{check_partition_dir, create_partition_dir};
-use super::fs::{DirEntry, FileSystem, OpenMode, remove_if_exists, unshare};
+use super::fs::{DirEntry, FileSystem, OpenMode, SharedFs, remove_if_exists, unshare};
 use super::leader_epoch::LeaderEpochs;
 use super::log::{ActiveSegment, Log, LogOptions, LogReadSnapshot, SharedLogState, segment_config};
 use super::manifest::{self, LogManifest};
@@ -436,8 +436,11 @@ impl LogLoader {
         }
 
         let bytes = segment.slice(start.into(), size).map_err(StorageError::io("reading", &path))?;
-        let SegmentCheckResult { good, next, bad } =
-            check_in_order(&bytes, order, |batch| epochs.found(batch.partition_leader_epoch(), batch.base_offset()));
+        let mut pass = segment.start_pass(start.into());
+        let SegmentCheckResult { good, next, bad } = check_in_order(&bytes, order, |batch| {
+            pass.advance(batch.size_in_bytes());
+            epochs.found(batch.partition_leader_epoch(), batch.base_offset());
+        });
         let tail = &bytes[good as usize..];
         let kept = set_aside::contains_records(tail, next).then(|| set_aside::copy_tail(self.fs(), &path, tail));
         let kept = kept.transpose().map_err(StorageError::io("copying", &path))?;
@@ -589,17 +592,17 @@ pub(super) fn check_in_order(
 ///
 /// # Errors
 /// File system errors.
-#[allow(unsafe_code)]
-pub fn damage_in(fs: &dyn FileSystem, path: &Path) -> io::Result<Option<String>> {
+pub fn damage_in(fs: &SharedFs, path: &Path) -> io::Result<Option<String>> {
     let base = path.file_name().and_then(|name| base_of(name.to_str()?)).ok_or(io::ErrorKind::InvalidInput)?;
-    let file = fs.open(path, OpenMode::Read)?;
-    let len = file.len()?;
-    if len == 0 {
-        return Ok(None);
-    }
-    // SAFETY: the file has `len` bytes, and the batches of a segment are never modified in place.
-    let bytes = unsafe { file.map(len)?.slice(0, usize::try_from(len).map_err(|_| io::ErrorKind::InvalidData)?) }?;
-    let SegmentCheckResult { good, next, bad } = check(&bytes, base, |_| {});
+    let len = fs.open(path, OpenMode::Read)?.len()?;
+
+    let file_cache = FileCache::new(fs.clone(), 1);
+    let config = SegmentConfig { map_len: len, index_interval: usize::MAX };
+    let segment = Segment::open_at(&file_cache, path.to_owned(), base, len, config);
+
+    let bytes = segment.slice(0, len)?;
+    let mut pass = segment.start_pass(0);
+    let SegmentCheckResult { good, next, bad } = check(&bytes, base, |batch| pass.advance(batch.size_in_bytes()));
     Ok(bad.map(|text| format!("damaged at byte {good}, offset {next}: {text}")))
 }
 

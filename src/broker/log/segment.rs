@@ -16,6 +16,7 @@
 
 mod indexes;
 mod integrity;
+mod prefetching;
 mod reads;
 
 use std::io::{self, IoSlice};

@@ -251,7 +251,8 @@ impl ScanSource for LocalLogSource {
     }
 
     fn open(&self, range: PartitionOffsetRange, read_committed: bool) -> Result<Box<dyn PartitionCursor>, ScanError> {
-        let local = self.local_partition(range.partition)?.clone();
+        let LocalPartition { reader, end } = self.local_partition(range.partition)?.clone();
+        let local = LocalPartition { reader: reader.prefetching_until(range.end), end };
         let cursor = LogCursor { topic_partition: self.topic_partition(range.partition), local, range, read_committed };
         Ok(Box::new(cursor))
     }

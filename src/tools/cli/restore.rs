@@ -184,7 +184,7 @@ impl Verify {
             unpack(fs.as_ref(), &self.snapshot, &root)?;
         }
 
-        let manifest = Manifest::verify(fs.as_ref(), &root)?;
+        let manifest = Manifest::verify(&fs, &root)?;
         let references = manifest.references(fs.as_ref(), &root)?;
         manifest.notes.iter().for_each(|note| eprintln!("strandline: {note}"));
         references.iter().for_each(|reference| eprintln!("strandline: {reference}"));

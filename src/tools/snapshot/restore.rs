@@ -86,8 +86,7 @@ pub fn restore(
         archive::unpack(fs.as_ref(), from, &root)?;
     }
 
-    let manifest =
-        if options.durable { Manifest::verify(fs.as_ref(), &root)? } else { Manifest::open(fs.as_ref(), &root)? };
+    let manifest = if options.durable { Manifest::verify(fs, &root)? } else { Manifest::open(fs.as_ref(), &root)? };
     let restored = Restoring { fs, root: &root, options, values, now }.write(manifest, to);
     drop(unpacked);
     let restored = restored?;

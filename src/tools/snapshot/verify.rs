@@ -11,7 +11,7 @@ use std::path::Path;
 use bytes::Bytes;
 use strandline_common::ids::Offset;
 use strandline_controller::read_metadata;
-use strandline_log::fs::{FileSystem, OpenMode};
+use strandline_log::fs::{FileSystem, OpenMode, SharedFs};
 use strandline_log::{checkpoint, damage_in};
 use strandline_record::batches;
 
@@ -59,7 +59,8 @@ impl Manifest {
     ///
     /// # Errors
     /// Reports the first file that is missing or corrupt, and the position of the corruption.
-    pub fn verify(fs: &dyn FileSystem, root: &Path) -> Result<Manifest, CopyError> {
+    pub fn verify(shared_fs: &SharedFs, root: &Path) -> Result<Manifest, CopyError> {
+        let fs = shared_fs.as_ref();
         let manifest = Manifest::open(fs, root)?;
         let ends = checkpoint::read(fs, root, checkpoint::HIGH_WATERMARK)?;
 
@@ -67,7 +68,7 @@ impl Manifest {
         let mut next_bases: BTreeMap<&str, Offset> = BTreeMap::new();
         for (name, info) in manifest.files.iter().rev().filter(|(name, _)| name.ends_with(".log")) {
             let path = root.join(name);
-            if let Some(damage) = damage_in(fs, &path).map_err(CopyError::file(&path))? {
+            if let Some(damage) = damage_in(shared_fs, &path).map_err(CopyError::file(&path))? {
                 return Err(damaged(&path, damage));
             }
 

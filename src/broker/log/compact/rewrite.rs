@@ -297,7 +297,10 @@ fn each_batch(
     mut visit: impl FnMut(&Batch<'_>) -> io::Result<()>,
 ) -> io::Result<()> {
     let mut result = Ok(());
+    let mut pass = segment.start_pass(0);
     segment.walk_batches(0, |_, batch| {
+        pass.advance(batch.size_in_bytes());
+
         // Verify the CRC first. Rewriting a corrupt batch would give it a valid CRC and hide the corruption.
         result = match stop() {
             true => Err(io::ErrorKind::Interrupted.into()),

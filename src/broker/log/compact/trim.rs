@@ -75,9 +75,11 @@ impl Log {
     fn copy_from(&self, segment: Arc<Segment>, start: u64, path: &Path) -> io::Result<CleanedSegments> {
         let file = self.file_cache.fs().open(path, OpenMode::Fresh)?;
         let mut position = start;
+        let mut pass = segment.start_pass(start);
         while position < segment.size() {
             let end = segment.size().min(position + COPY_CHUNK_BYTES);
             file.write_at(position - start, &mut [IoSlice::new(&segment.slice(position, end)?)])?;
+            pass.advance((end - position) as usize);
             position = end;
         }
         file.sync()?;

@@ -17,6 +17,7 @@
 //! simulate that: taking the slice fails instead, with the error that a read would return.
 
 use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -238,11 +239,11 @@ impl FileSystem for FaultyFs {
         self.under.progress()
     }
 
-    fn uncached_ranges(&self, path: &Path, bytes: std::ops::Range<u64>) -> Vec<std::ops::Range<u64>> {
+    fn uncached_ranges(&self, path: &Path, bytes: Range<u64>) -> Vec<Range<u64>> {
         self.under.uncached_ranges(path, bytes)
     }
 
-    fn drop_pages(&self, path: std::path::PathBuf, bytes: std::ops::Range<u64>) {
+    fn drop_pages(&self, path: std::path::PathBuf, bytes: Range<u64>) {
         self.under.drop_pages(path, bytes);
     }
 
@@ -314,6 +315,10 @@ impl File for FaultyFile {
         self.under.read_at(position, buffer)
     }
 
+    fn prefetch(&self, bytes: Range<u64>) -> io::Result<()> {
+        self.under.prefetch(bytes)
+    }
+
     fn len(&self) -> io::Result<u64> {
         self.under.len()
     }
@@ -352,6 +357,10 @@ struct FaultyMappedFile {
 impl MappedFile for FaultyMappedFile {
     fn len(&self) -> u64 {
         self.under.len()
+    }
+
+    fn is_cached(&self, position: u64) -> bool {
+        self.under.is_cached(position)
     }
 
     // SAFETY: the caller upholds the contract of `MappedFile::slice` for the same bytes.

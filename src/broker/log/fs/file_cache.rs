@@ -17,6 +17,7 @@ use strandline_common::blocking::DiskMutex;
 use super::real::open_files_limit;
 use super::{File, MappedFile, OpenMode, SharedFs, WeakMmapRef};
 use crate::page_cache::PageCacheBudget;
+use crate::prefetch::Prefetcher;
 use crate::trust::LogIntegrityMonitor;
 
 /// The cache size for tools that read a data directory, which use few files at a time.
@@ -51,6 +52,7 @@ struct FileCacheInner {
     known: Mutex<Vec<Weak<CachedFile>>>,
     removed: Mutex<Vec<UnlinkedFile>>,
     budget: Mutex<PageCacheBudget>,
+    prefetcher: Arc<Prefetcher>,
     integrity: LogIntegrityMonitor,
 }
 
@@ -99,6 +101,7 @@ impl FileCache {
                 known,
                 removed,
                 budget: Mutex::default(),
+                prefetcher: Arc::default(),
                 integrity: LogIntegrityMonitor::default(),
             }),
         }
@@ -113,6 +116,10 @@ impl FileCache {
 
     pub(crate) fn budget(&self) -> &Mutex<PageCacheBudget> {
         &self.pool.budget
+    }
+
+    pub(crate) fn prefetcher(&self) -> &Arc<Prefetcher> {
+        &self.pool.prefetcher
     }
 
     /// The verification state of the logs that use this cache.

@@ -17,6 +17,9 @@ use super::{MappedFile, WeakMmapRef, resident};
 #[derive(Debug)]
 pub(super) struct ReadOnlyMmap {
     raw: Arc<MmapRaw>,
+    /// Whether `mincore` tells the truth. For another user's file, it may report every page as cached.
+    #[cfg(all(target_os = "linux", not(feature = "portable")))]
+    is_cache_visible: bool,
 }
 
 impl ReadOnlyMmap {
@@ -24,7 +27,11 @@ impl ReadOnlyMmap {
     pub(super) fn new(file: &std::fs::File, len: u64) -> io::Result<ReadOnlyMmap> {
         let len = usize::try_from(len).map_err(|_| io::Error::from(io::ErrorKind::InvalidInput))?;
         let raw = MmapOptions::new().len(len.max(1)).map_raw_read_only(file)?;
-        Ok(ReadOnlyMmap { raw: Arc::new(raw) })
+        Ok(ReadOnlyMmap {
+            raw: Arc::new(raw),
+            #[cfg(all(target_os = "linux", not(feature = "portable")))]
+            is_cache_visible: super::page_loading::is_cache_visible(file)?,
+        })
     }
 
     /// Allows slices to be sent directly from `file`, the mapped file, while it is open.
@@ -55,6 +62,11 @@ impl MappedFile for ReadOnlyMmap {
     // SAFETY: the caller upholds the contract of `MappedFile::slice` for the same bytes.
     unsafe fn sparse_slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
         unsafe { self.slice_range(start, len, false) }
+    }
+
+    #[cfg(all(target_os = "linux", not(feature = "portable")))]
+    fn is_cached(&self, position: u64) -> bool {
+        self.is_cache_visible && super::page_loading::is_page_cached(&self.raw, position)
     }
 
     fn weak_ref(&self) -> Option<WeakMmapRef> {

@@ -4,6 +4,7 @@
 //! while it is in use. For example, Apache Kafka shrinks its indexes when it closes them.
 
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -104,6 +105,10 @@ impl File for ReadOnlyFile {
 
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
         self.file.read_at(position, buffer)
+    }
+
+    fn prefetch(&self, bytes: Range<u64>) -> io::Result<()> {
+        self.file.prefetch(bytes)
     }
 
     fn len(&self) -> io::Result<u64> {

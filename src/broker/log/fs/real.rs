@@ -270,6 +270,11 @@ impl File for RealFile {
         Ok(read)
     }
 
+    #[cfg(all(target_os = "linux", not(feature = "portable")))]
+    fn prefetch(&self, bytes: Range<u64>) -> io::Result<()> {
+        super::page_loading::load(&self.file, bytes)
+    }
+
     fn len(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len())
     }

@@ -115,6 +115,10 @@ impl File for NoFsyncFile {
         self.0.read_at(position, buffer)
     }
 
+    fn prefetch(&self, bytes: Range<u64>) -> io::Result<()> {
+        self.0.prefetch(bytes)
+    }
+
     fn len(&self) -> io::Result<u64> {
         self.0.len()
     }

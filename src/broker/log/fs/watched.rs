@@ -9,6 +9,7 @@
 
 use std::fmt;
 use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -129,11 +130,11 @@ impl FileSystem for ErrorReportingFs {
         self.under.progress()
     }
 
-    fn uncached_ranges(&self, path: &Path, bytes: std::ops::Range<u64>) -> Vec<std::ops::Range<u64>> {
+    fn uncached_ranges(&self, path: &Path, bytes: Range<u64>) -> Vec<Range<u64>> {
         self.under.uncached_ranges(path, bytes)
     }
 
-    fn drop_pages(&self, path: std::path::PathBuf, bytes: std::ops::Range<u64>) {
+    fn drop_pages(&self, path: std::path::PathBuf, bytes: Range<u64>) {
         self.under.drop_pages(path, bytes);
     }
 
@@ -210,6 +211,10 @@ impl File for ErrorReportingFile {
         self.watch(self.under.read_at(position, buffer))
     }
 
+    fn prefetch(&self, bytes: Range<u64>) -> io::Result<()> {
+        self.under.prefetch(bytes)
+    }
+
     fn len(&self) -> io::Result<u64> {
         self.watch(self.under.len())
     }
@@ -248,6 +253,10 @@ impl fmt::Debug for ErrorReportingMappedFile {
 impl MappedFile for ErrorReportingMappedFile {
     fn len(&self) -> u64 {
         self.under.len()
+    }
+
+    fn is_cached(&self, position: u64) -> bool {
+        self.under.is_cached(position)
     }
 
     // SAFETY: the caller upholds the contract of `MappedFile::slice` for the same bytes.

@@ -187,10 +187,7 @@ impl Segment {
     /// Walks all batches and returns the entries of both indexes.
     pub(crate) fn build_indexes(&self) -> io::Result<(Vec<u8>, Vec<u8>)> {
         let mut indexes = IndexBuilder::new(self.base_offset, self.index_interval);
-        self.walk(0, |batch| {
-            indexes.push(&batch);
-            true
-        })?;
+        self.walk_to_end(0, |batch| indexes.push(&batch))?;
         Ok(indexes.finish())
     }
 
@@ -256,13 +253,12 @@ impl Segment {
     /// Indexes the batches starting at `position`. Call this after [`Segment::restore_indexes`].
     pub(crate) fn extend_indexes(&self, position: u32) -> io::Result<()> {
         let mut last_indexed = self.floor_position(position)?;
-        self.walk(position, |batch| {
+        self.walk_to_end(position, |batch| {
             let needs_entry = (batch.position - last_indexed) as usize > self.index_interval;
             if needs_entry {
                 last_indexed = batch.position;
             }
             self.index_batch(&batch, needs_entry);
-            true
         })?;
         self.index_max_timestamp()
     }

@@ -93,10 +93,7 @@ impl Segment {
 
     /// Extends `summary`, which describes a prefix of the segment, to all published batches.
     pub(crate) fn summarize(&self, mut summary: ExpectedSegmentContents) -> io::Result<ExpectedSegmentContents> {
-        self.walk(summary.size as u32, |batch| {
-            summary.push(&batch);
-            true
-        })?;
+        self.walk_to_end(summary.size as u32, |batch| summary.push(&batch))?;
         Ok(summary)
     }
 
@@ -237,7 +234,10 @@ impl Segment {
 
             let mut scanner = SegmentScanner::new(self.path(), file, summary)?;
             in_place(|| -> io::Result<()> {
-                while scanner.next()?.is_some() {}
+                let mut pass = self.start_pass(0);
+                while let Some(batch) = scanner.next()? {
+                    pass.advance(batch.size);
+                }
                 Ok(())
             })?;
             damage = self.record_scan(scanner)?;

@@ -6,6 +6,7 @@
 
 use std::io;
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use strandline_common::ids::Offset;
@@ -20,7 +21,7 @@ const VISIT_BYTES: Range<usize> = 16 << 10..1 << 20;
 
 /// The parameters of a read.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct SegmentReadParams {
+pub(crate) struct SegmentReadParams<'a> {
     pub(crate) offset: Offset,
     /// Batches with offsets at or above this bound are omitted.
     pub(crate) upper_bound: Offset,
@@ -28,6 +29,10 @@ pub(crate) struct SegmentReadParams {
     /// Whether to return the first batch even if it exceeds `max_bytes`.
     pub(crate) min_one: bool,
     pub(crate) check_crcs: bool,
+    /// The offset at which the reader will stop.
+    pub(crate) prefetch_end: Offset,
+    /// The segments that a sequential reader reads next.
+    pub(crate) following: &'a [Arc<Segment>],
 }
 
 /// A range of a segment that contains no known damage.
@@ -38,11 +43,11 @@ struct IntactSegmentRange {
 
 impl Segment {
     /// Returns the requested batches and whether more follow, or `None` if there is no batch at or after the offset.
-    pub(crate) fn read(&self, params: SegmentReadParams) -> io::Result<Option<(Bytes, bool)>> {
+    pub(crate) fn read(&self, params: SegmentReadParams<'_>) -> io::Result<Option<(Bytes, bool)>> {
         self.checked(|| self.try_read(params))
     }
 
-    fn try_read(&self, params: SegmentReadParams) -> io::Result<Option<(Bytes, bool)>> {
+    fn try_read(&self, params: SegmentReadParams<'_>) -> io::Result<Option<(Bytes, bool)>> {
         // Load the size before the summary, so that the summary covers every byte up to that size.
         let size = self.size();
         let mut state = self.integrity.state.lock().clone();
@@ -68,7 +73,10 @@ impl Segment {
 
         let now = self.file_cache.integrity().now();
         let needs_crc_at = |position: u64| params.check_crcs && !state.trusted.contains(position, now);
-        let mut bytes = self.slice(start, limit.max(first.end()).min(intact.bytes.end))?;
+        let slice_end = limit.max(first.end()).min(intact.bytes.end);
+        self.report_read(start..slice_end, &first, &params);
+
+        let mut bytes = self.slice(start, slice_end)?;
         #[cfg(target_os = "linux")]
         if needs_crc_at(start) {
             crate::fs::sendfile::fault_in(&bytes);
@@ -195,8 +203,15 @@ impl Segment {
     pub(crate) fn visit(&self, mut offset: Offset, mut visit: impl FnMut(&Batch<'_>) -> bool) -> io::Result<()> {
         let mut max_bytes = VISIT_BYTES.start;
         while offset < self.summary().end_offset {
-            let params =
-                SegmentReadParams { offset, upper_bound: Offset::MAX, max_bytes, min_one: true, check_crcs: true };
+            let params = SegmentReadParams {
+                offset,
+                upper_bound: Offset::MAX,
+                max_bytes,
+                min_one: true,
+                check_crcs: true,
+                prefetch_end: Offset::MAX,
+                following: &[],
+            };
             let Some((bytes, _)) = self.read(params)? else { break };
 
             for batch in strandline_record::batches(&bytes).map_while(Result::ok) {

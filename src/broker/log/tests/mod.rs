@@ -11,6 +11,7 @@ mod ends;
 mod found;
 mod lz4;
 mod model;
+mod prefetching;
 mod read_only;
 mod transactions;
 mod trimming;

@@ -1,0 +1,108 @@
+//! Reports a segment's reads to the prefetcher.
+
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::{BatchInfo, Segment, SegmentReadParams};
+use crate::prefetch::{CHUNK_BYTES, PrefetchedFile, ReportedRead, StreamFile};
+
+/// A page fault loads about this many bytes on each side of the accessed page.
+const FAULT_AROUND_BYTES: u64 = 64 << 10;
+/// How far ahead a [`SegmentPass`] announces its reads.
+const PASS_STEP_BYTES: u64 = 4 << 20;
+
+impl Segment {
+    /// Reports a read of `bytes`, whose first batch is `first`.
+    pub(super) fn report_read(&self, bytes: Range<u64>, first: &BatchInfo, params: &SegmentReadParams<'_>) {
+        let offset_count = first.last_offset.abs_diff(first.base_offset) + 1;
+        let record_bytes = (first.size as u64).div_ceil(offset_count);
+        // Without CRC checks, a reader may never access the pages within large records.
+        if !params.check_crcs && record_bytes > FAULT_AROUND_BYTES {
+            return;
+        }
+
+        // The first batch's record size estimates where the reader stops.
+        let wanted_offsets = u64::try_from(params.prefetch_end.saturating_sub(first.base_offset)).unwrap_or(0);
+        let remaining_bytes = wanted_offsets.saturating_mul(record_bytes).saturating_sub(bytes.end - bytes.start);
+
+        let wanted_segments = params.following.partition_point(|next| next.base_offset < params.prefetch_end);
+        self.report(bytes, params.check_crcs, remaining_bytes, &params.following[..wanted_segments]);
+    }
+
+    fn report(&self, bytes: Range<u64>, reads_every_byte: bool, remaining_bytes: u64, following: &[Arc<Segment>]) {
+        // A reader that has caught up pays nothing.
+        let size = self.size();
+        if following.is_empty() && size.saturating_sub(bytes.start) <= FAULT_AROUND_BYTES {
+            return;
+        }
+
+        // Finding the first batch has loaded the pages around it, so probe further ahead.
+        let probed_end = bytes.end.max(bytes.start + CHUNK_BYTES).min(size);
+        // If the file cannot be mapped, the read itself reports that.
+        let Ok(map) = self.map_published(probed_end) else { return };
+        let is_cache_miss = !map.is_cached(probed_end - 1);
+
+        let file = self.stream_file(size);
+        let read = ReportedRead { file, bytes, is_cache_miss, reads_every_byte, remaining_bytes };
+        let following = following.iter().map(|segment| segment.stream_file(segment.size()));
+        self.file_cache.prefetcher().report(read, following);
+    }
+
+    fn stream_file(&self, len: u64) -> StreamFile<PrefetchedFile> {
+        StreamFile { id: Arc::as_ptr(&self.log).addr(), handle: Arc::downgrade(&self.log), len }
+    }
+
+    /// Starts prefetching for a reader that accesses every byte from `position` to the end of the segment.
+    pub(crate) fn start_pass(&self, position: u64) -> SegmentPass<'_> {
+        let mut pass = SegmentPass { segment: self, position, reported: position };
+        pass.advance(0);
+        pass
+    }
+
+    /// Like [`Segment::walk`], for a reader of all batch headers up to the end. Prefetches if the batches are so small
+    /// that reading their headers loads every page.
+    pub(crate) fn walk_to_end(&self, position: u32, mut visit: impl FnMut(BatchInfo)) -> io::Result<()> {
+        let start = u64::from(position);
+        let mut pass: Option<SegmentPass<'_>> = None;
+        let mut batch_count = 0;
+
+        self.walk(position, |batch| {
+            batch_count += 1;
+            let walked = batch.end() - start;
+            let is_dense = walked >= CHUNK_BYTES && walked / batch_count <= 2 * FAULT_AROUND_BYTES;
+            match &mut pass {
+                Some(pass) => pass.advance(batch.size),
+                None => pass = is_dense.then(|| self.start_pass(batch.end())),
+            }
+
+            visit(batch);
+            true
+        })
+    }
+}
+
+/// Prefetches for one sequential pass over a segment, such as recovery, compaction or a copy.
+#[derive(Debug)]
+pub(crate) struct SegmentPass<'a> {
+    segment: &'a Segment,
+    position: u64,
+    /// The position up to which reads have been reported.
+    reported: u64,
+}
+
+impl SegmentPass<'_> {
+    /// Records that the reader has consumed another `len` bytes.
+    pub(crate) fn advance(&mut self, len: usize) {
+        self.position += len as u64;
+        if self.position < self.reported {
+            return;
+        }
+
+        let end = self.segment.size().min(self.position + PASS_STEP_BYTES);
+        if self.reported < end {
+            self.segment.report(self.reported..end, true, u64::MAX, &[]);
+            self.reported = end;
+        }
+    }
+}
