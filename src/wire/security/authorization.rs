@@ -128,7 +128,7 @@ mod tests {
             let logins = Arc::new(SaslSettings {
                 mechanisms: vec![mechanism],
                 passwords: SaslPlainPasswords::from_module(&module),
-                scram: SaslPlainPasswords::from_module(&module),
+                scram: crate::listener::JaasScramUsers::from_module(&module),
                 issuer: None,
                 kerberos: None,
                 max_sessions: BTreeMap::new(),

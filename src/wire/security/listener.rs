@@ -25,6 +25,7 @@ use super::kerberos::KerberosAcceptor;
 use super::names::{SslPrincipalMapper, subject};
 use super::reloading::ReloadingTlsConfig;
 use super::sasl::SaslMechanism;
+use super::sasl::scram::{ScramHashAlgorithm, StoredScramCredential};
 use super::sasl::server::SaslPlainPasswords;
 use super::store;
 use super::tls::{TlsSettings, system};
@@ -245,6 +246,33 @@ fn parse_passwords(keys: &SecurityConfigReader<'_>, text: &str) -> Result<SaslPl
     Ok(SaslPlainPasswords::from_module(&module))
 }
 
+/// The users in the JAAS config of each SCRAM mechanism.
+#[derive(Debug, Default)]
+pub struct JaasScramUsers {
+    sha256: SaslPlainPasswords,
+    sha512: SaslPlainPasswords,
+}
+
+impl JaasScramUsers {
+    /// Defines the users of `module` for both mechanisms.
+    #[cfg(test)]
+    pub(super) fn from_module(module: &jaas::JaasLoginModule) -> JaasScramUsers {
+        JaasScramUsers {
+            sha256: SaslPlainPasswords::from_module(module),
+            sha512: SaslPlainPasswords::from_module(module),
+        }
+    }
+
+    /// Derives a user's credential. A user that only one mechanism lists can log in with both.
+    pub fn credential(&self, hash: ScramHashAlgorithm, user: &str) -> Option<StoredScramCredential> {
+        let by_precedence = match hash {
+            ScramHashAlgorithm::Sha256 => [&self.sha256, &self.sha512],
+            ScramHashAlgorithm::Sha512 => [&self.sha512, &self.sha256],
+        };
+        by_precedence.into_iter().find_map(|users| users.credential(hash, user))
+    }
+}
+
 /// A listener's SASL settings.
 #[derive(Debug)]
 pub struct SaslSettings {
@@ -254,7 +282,7 @@ pub struct SaslSettings {
     pub passwords: SaslPlainPasswords,
     /// The SCRAM users that the listener's JAAS config defines as `user_NAME="PASSWORD"`. Other SCRAM users are stored
     /// in the metadata.
-    pub scram: SaslPlainPasswords,
+    pub scram: JaasScramUsers,
     /// The issuer of tokens, for OAUTHBEARER.
     pub issuer: Option<Arc<OAuthIssuer>>,
     /// The keytab and the rules, for GSSAPI.
@@ -280,7 +308,7 @@ impl SaslSettings {
 
         let mut logins = SaslSettings {
             passwords: SaslPlainPasswords::default(),
-            scram: SaslPlainPasswords::default(),
+            scram: JaasScramUsers::default(),
             issuer: None,
             kerberos: None,
             max_sessions,
@@ -300,10 +328,14 @@ impl SaslSettings {
             logins.passwords = parse_passwords(&keys, &text)?;
         }
 
-        for mechanism in [SaslMechanism::ScramSha256, SaslMechanism::ScramSha512] {
+        let scram_users = [
+            (SaslMechanism::ScramSha256, &mut logins.scram.sha256),
+            (SaslMechanism::ScramSha512, &mut logins.scram.sha512),
+        ];
+        for (mechanism, users) in scram_users {
             let keys = keys.of_mechanism(mechanism.name());
             if let Some(text) = keys.own(key::SASL_JAAS_CONFIG).flatten() {
-                logins.scram = parse_passwords(&keys, &text)?;
+                *users = parse_passwords(&keys, &text)?;
             }
         }
 
@@ -321,4 +353,32 @@ impl SaslSettings {
 
 fn positive(millis: i64) -> Option<Duration> {
     u64::try_from(millis).ok().filter(|millis| *millis > 0).map(Duration::from_millis)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_scram_mechanism_keeps_its_jaas_users() {
+        let sha256 = "S required user_ann=\"a\" user_both=\"short\";";
+        let sha512 = "S required user_bob=\"b\" user_both=\"long\";";
+        let (values, _) = ConfigValues::broker([
+            ("sasl.enabled.mechanisms", "SCRAM-SHA-256,SCRAM-SHA-512"),
+            ("listener.name.client.scram-sha-256.sasl.jaas.config", sha256),
+            ("listener.name.client.scram-sha-512.sasl.jaas.config", sha512),
+        ])
+        .unwrap();
+        let settings = SaslSettings::new(&values, &SecurityConfigReader::of_listener(&values, "CLIENT")).unwrap();
+
+        for (hash, user, config) in [
+            (ScramHashAlgorithm::Sha256, "ann", sha256),
+            (ScramHashAlgorithm::Sha256, "both", sha256),
+            (ScramHashAlgorithm::Sha512, "both", sha512),
+            (ScramHashAlgorithm::Sha256, "bob", sha512),
+        ] {
+            let expected = SaslPlainPasswords::from_module(&jaas::parse(config).unwrap()).credential(hash, user);
+            assert_eq!(settings.scram.credential(hash, user), Some(expected.unwrap()), "{user} with {hash:?}");
+        }
+    }
 }

@@ -302,7 +302,7 @@ mod tests {
         SaslSession::new(Arc::new(SaslSettings {
             mechanisms: vec![mechanism],
             passwords: SaslPlainPasswords::from_module(&module),
-            scram: SaslPlainPasswords::from_module(&module),
+            scram: crate::listener::JaasScramUsers::from_module(&module),
             issuer: None,
             kerberos: None,
             max_sessions: max_session.into_iter().map(|lifetime| (mechanism, lifetime)).collect(),
