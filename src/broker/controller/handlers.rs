@@ -2,14 +2,14 @@
 //!
 //! A request is rejected with INVALID_VOTER_KEY if it targets another node or another log dir of this node (replacing a
 //! disk loses the old votes), or if it comes from a voter whose log dir has changed. The second check applies only once
-//! this node's log lists this node. A malformed request is rejected with INVALID_REQUEST. If this node is the only
-//! voter and is not stale, it rejects these requests with INCONSISTENT_VOTER_SET: no other node can be a leader or
-//! candidate, because adding a voter requires this node's consent.
+//! this node's log lists this node, and not to a leader that has rejoined the quorum in this node's absence (see
+//! `identity`). A malformed request is rejected with INVALID_REQUEST. If this node is the only voter and is not stale,
+//! it rejects these requests with INCONSISTENT_VOTER_SET: no other node can be a leader or candidate, because adding a
+//! voter requires this node's consent.
 
 use futures_util::future::BoxFuture;
 use openraft::error::{InstallSnapshotError, RaftError};
 use openraft::raft::AppendEntriesResponse;
-use strandline_common::ids::Uuid;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::quorum_append::{QuorumAppendRequest, QuorumAppendResponse};
 use strandline_protocol::messages::quorum_snapshot::{QuorumSnapshotRequest, QuorumSnapshotResponse};
@@ -19,13 +19,18 @@ use super::error::ControllerError;
 use super::staleness::VoteGrantPolicy;
 use super::{Controller, election, wire};
 
+/// The role in which a controller sends a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum SenderRole {
+    Candidate,
+    Leader,
+}
+
 impl Controller {
     /// Checks that the request is meant for this node, and records the sender's address.
-    fn validate_route(&self, way: &QuorumWay) -> Result<(), ErrorCode> {
+    async fn validate_route(&self, way: &QuorumWay, role: SenderRole) -> Result<(), ErrorCode> {
         let us = &self.core.node;
-        let target_dir = way.target_directory_id;
-        let own_dir = us.directory_id;
-        if way.target_id != us.id || !(target_dir == own_dir || target_dir.is_zero() || own_dir.is_zero()) {
+        if way.target_id != us.id || !us.matches_directory(way.target_directory_id) {
             return self.reject(way, ErrorCode::INVALID_VOTER_KEY, "it is meant for another controller or log dir");
         }
         // A stale node may only appear to be the sole voter, because it is still replaying old entries.
@@ -37,12 +42,19 @@ impl Controller {
             }
             return self.reject(way, ErrorCode::INCONSISTENT_VOTER_SET, "this controller is the only voter");
         }
-        let known = self.core.voter(way.sender_id).map_or(Uuid::ZERO, |voter| voter.directory_id);
-        let is_same_dir = known == way.sender_directory_id || known.is_zero() || way.sender_directory_id.is_zero();
+
+        let known = self.core.voter(way.sender_id);
+        let has_new_dir = known.is_some_and(|voter| !voter.matches_directory(way.sender_directory_id));
         // Until a new node has replayed its own admission, its membership may predate the leader's log dir.
-        if !is_same_dir && self.core.is_member() {
-            return self.reject(way, ErrorCode::INVALID_VOTER_KEY, "the log directory id of the sender has changed");
+        if has_new_dir && self.core.is_member() {
+            // A candidate may be replaying entries that list its lost log dir as a voter. A leader has won an election.
+            let has_rejoined = role == SenderRole::Leader && self.core.has_rejoined(way).await;
+            if !has_rejoined {
+                let reason = "the log directory id of the sender has changed";
+                return self.reject(way, ErrorCode::INVALID_VOTER_KEY, reason);
+            }
         }
+
         // A fetching node keeps using the address that it connected to.
         if !self.core.peers.fetches {
             self.core.peers.learn(way.sender_id, &way.sender_host, way.sender_port);
@@ -64,7 +76,7 @@ impl Controller {
     pub fn handle_vote(&self, request: QuorumVoteRequest) -> BoxFuture<'_, QuorumVoteResponse> {
         Box::pin(async move {
             let error_response = |error_code| QuorumVoteResponse { error_code, ..Default::default() };
-            if let Err(code) = self.validate_route(&request.way) {
+            if let Err(code) = self.validate_route(&request.way, SenderRole::Candidate).await {
                 return error_response(code);
             }
             let staleness = &self.core.peers.staleness;
@@ -117,7 +129,7 @@ impl Controller {
     pub fn handle_append(&self, request: QuorumAppendRequest) -> BoxFuture<'_, QuorumAppendResponse> {
         Box::pin(async move {
             let error_response = |error_code| QuorumAppendResponse { error_code, ..Default::default() };
-            if let Err(code) = self.validate_route(&request.way) {
+            if let Err(code) = self.validate_route(&request.way, SenderRole::Leader).await {
                 return error_response(code);
             }
             let leader = request.way.sender_id;
@@ -152,7 +164,7 @@ impl Controller {
     pub fn handle_snapshot(&self, request: QuorumSnapshotRequest) -> BoxFuture<'_, QuorumSnapshotResponse> {
         Box::pin(async move {
             let error_response = |error_code| QuorumSnapshotResponse { error_code, ..Default::default() };
-            if let Err(code) = self.validate_route(&request.way) {
+            if let Err(code) = self.validate_route(&request.way, SenderRole::Leader).await {
                 return error_response(code);
             }
             let leader = request.way.sender_id;

@@ -7,6 +7,7 @@
 //! | before a sole voter leads after a restart | every configured node | same as the next row |
 //! | every second while leading | configured non-followers, and unknown senders | the smaller of two quorums stops |
 //! | before a voter joins a leader | that leader | does not join an unknown node of a smaller quorum |
+//! | a leader has a new log dir | that leader | follows only if its log and quorum continue this node's |
 //!
 //! A rival is a node with the same cluster ID that claims to be the active controller but is not a voter in this
 //! quorum. A deposed leader can make that claim briefly, so a rival must be seen twice, a second apart, within one term
@@ -25,7 +26,7 @@ use tokio::sync::{Notify, watch};
 
 use super::joining::server;
 use super::types::QuorumNode;
-use super::{Controller, ControllerCore};
+use super::{Controller, ControllerCore, wire};
 
 /// The interval between checks for a rival leader.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -98,11 +99,31 @@ impl ControllerCore {
         (i32::try_from(voters).unwrap_or(i32::MAX), self.state.end())
     }
 
-    /// Returns whether this quorum has a voter with this node ID and directory ID. A zero directory ID matches any
-    /// directory.
+    /// Returns whether this quorum has a voter with this node ID and directory ID.
     pub(super) fn is_voter(&self, id: NodeId, directory_id: Uuid) -> bool {
-        let is_same = |known: Uuid| known == directory_id || known.is_zero() || directory_id.is_zero();
-        self.voter(id).is_some_and(|voter| is_same(voter.directory_id))
+        self.voter(id).is_some_and(|voter| voter.matches_directory(directory_id))
+    }
+
+    /// Returns whether a leader that this node knows with another log dir leads this same quorum, which replaced that
+    /// log dir while this node was away. The leader of a second cluster has fewer voters, or is behind this node's log.
+    pub(super) async fn has_rejoined(&self, leader: &QuorumWay) -> bool {
+        let Some(known) = self.voter(leader.sender_id) else { return false };
+        let mut node = self.peers.located(&known);
+        if !self.peers.fetches && !leader.sender_host.is_empty() {
+            node.host = leader.sender_host.to_string();
+            node.port = leader.sender_port;
+        }
+        node.directory_id = leader.sender_directory_id;
+        let Some((_, answer)) = self.peers.ask_all(vec![node]).await.pop() else { return false };
+
+        let (voters, applied_end) = self.size();
+        let own_last_entry = self.raft().data_metrics().borrow().last_log;
+        let has_later_entry = wire::read_ids(&answer.last_entry).is_ok_and(|entry| entry > own_last_entry);
+        answer.error_code.is_none()
+            && answer.directory_id == leader.sender_directory_id
+            && answer.voters > voters / 2
+            && answer.log_end_offset >= applied_end
+            && has_later_entry
     }
 
     /// Returns whether this node is a voter, and `other` is an unknown node of a quorum with fewer voters.

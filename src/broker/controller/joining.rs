@@ -334,7 +334,7 @@ impl ControllerCore {
         if let Some(known) = self.voter(id) {
             let old = known.directory_id;
             let new = sender.directory_id;
-            if old == new || old.is_zero() {
+            if !known.has_lost_directory(new) {
                 return self.add_observer(sender).await;
             }
             if !wants_vote || self.is_responsive(id) {

@@ -91,13 +91,11 @@ impl ControllerCore {
         metrics.membership_config.membership().get_node(&id).filter(|_| votes).cloned()
     }
 
-    /// Returns whether this node's own log lists it, with its current log dir, as a voter or an observer. A zero
-    /// directory ID matches any directory.
+    /// Returns whether this node's own log lists it, with its current log dir, as a voter or an observer.
     pub(super) fn is_member(&self) -> bool {
         let members = self.raft().server_metrics().borrow().membership_config.clone();
-        let Some(listed) = members.membership().get_node(&self.node.id) else { return false };
-        let own_dir = self.node.directory_id;
-        listed.directory_id == own_dir || listed.directory_id.is_zero() || own_dir.is_zero()
+        let listed = members.membership().get_node(&self.node.id);
+        listed.is_some_and(|listed| listed.matches_directory(self.node.directory_id))
     }
 
     /// Returns the observer that sent a request, as it is stored in the log.
@@ -166,7 +164,7 @@ impl ControllerCore {
                 Some((_, known)) if *known == observer => Ok(()),
                 // Remove and re-add the node, so that the old log dir's replication progress is not credited to the new
                 // one.
-                Some((_, known)) if !(known.directory_id == observer.directory_id || known.directory_id.is_zero()) => {
+                Some((_, known)) if known.has_lost_directory(observer.directory_id) => {
                     self.change(ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await?;
                     let added = self.raft().add_learner(id, observer, false).await;
                     added.map(|_| ()).map_err(|error| self.membership_error(&error))
@@ -186,10 +184,7 @@ impl ControllerCore {
             let membership = self.raft().server_metrics().borrow().membership_config.clone();
             let voter = membership.voter_ids().find(|voter| *voter == id);
             let voter = voter.and_then(|id| membership.membership().get_node(&id));
-            let matches_directory = |voter: &&QuorumNode| {
-                voter.directory_id == directory_id || voter.directory_id.is_zero() || directory_id.is_zero()
-            };
-            if voter.filter(matches_directory).is_none() {
+            if !voter.is_some_and(|voter| voter.matches_directory(directory_id)) {
                 let message = format!("there is no voter {id} with the directory {directory_id}");
                 return Err(ApiError::new(ErrorCode::VOTER_NOT_FOUND, message));
             }

@@ -38,6 +38,17 @@ pub struct QuorumNode {
 }
 
 impl QuorumNode {
+    /// Returns whether `directory_id` can be this node's log dir. A zero ID, on either side, matches any directory.
+    pub(super) fn matches_directory(&self, directory_id: Uuid) -> bool {
+        self.directory_id == directory_id || self.directory_id.is_zero() || directory_id.is_zero()
+    }
+
+    /// Returns whether a node that joins with `directory_id` lacks the log dir that the quorum knows. Unlike in
+    /// [`QuorumNode::matches_directory`], a zero `directory_id` does not prove that the node has kept its votes.
+    pub(super) fn has_lost_directory(&self, directory_id: Uuid) -> bool {
+        !self.directory_id.is_zero() && self.directory_id != directory_id
+    }
+
     /// Returns the node ID, or `None` for a bootstrap server.
     pub fn known_id(&self) -> Option<NodeId> {
         (self.id >= 0).then_some(self.id)

@@ -243,6 +243,64 @@ async fn new_node_catches_up_from_a_snapshot_that_predates_the_leaders_directory
 }
 
 #[tokio::test(start_paused = true)]
+async fn observer_follows_a_leader_whose_disk_was_replaced_while_it_was_down() {
+    for fetches in [false, true] {
+        let observe = |options: &mut ControllerOptions| {
+            options.cluster_id = Some("cluster 0".into());
+            options.fetches = fetches;
+        };
+        let mut operator = Operator::start(0).await;
+        operator.check().await;
+        operator.cluster.run_with(4, &SERVERS, observe).await;
+        create_topic(operator.cluster.leader(&IDS).await, "before").await.unwrap();
+        soon(wait_for_topic(&operator.cluster.nodes[&4], "before")).await;
+        sleep_secs(3).await;
+        operator.cluster.kill(4).await;
+
+        for id in IDS {
+            operator.cluster.kill(id).await;
+            operator.cluster.lose_disk(id);
+            operator.run(id, &[]).await;
+            operator.check().await;
+        }
+        create_topic(operator.cluster.leader(&IDS).await, "after").await.unwrap();
+
+        operator.cluster.run_with(4, &SERVERS, observe).await;
+        soon(wait_for_topic(&operator.cluster.nodes[&4], "after")).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn observer_does_not_follow_a_reformatted_voter_that_leads_a_second_cluster() {
+    let mut cluster = TestCluster::default();
+    cluster.format(&IDS);
+    for id in [1, 2, 3, 4] {
+        cluster.run(id, &SERVERS).await;
+    }
+    create_topic(cluster.leader(&IDS).await, "real").await.unwrap();
+    soon(wait_for_topic(&cluster.nodes[&4], "real")).await;
+    sleep_secs(3).await;
+    for id in [1, 2, 3, 4] {
+        cluster.kill(id).await;
+    }
+
+    // Each restart raises the term, so the second cluster ends up with a higher term and a longer log.
+    cluster.lose_disk(1);
+    format_dir(&cluster.disks[&1], Path::new("/data"), &[cluster.node(1)], &[], NOW).unwrap();
+    for index in 0..10 {
+        cluster.run(1, &[]).await;
+        create_topic(cluster.leader(&[1]).await, &format!("second-{index}")).await.unwrap();
+        cluster.kill(1).await;
+    }
+    cluster.run(1, &[]).await;
+    cluster.run(4, &SERVERS).await;
+    sleep_secs(30).await;
+
+    assert!(cluster.nodes[&4].core.rejected.lock().contains_key(&1));
+    assert!(!has_topic(&cluster.nodes[&4], "second-0"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn leader_removed_from_voters_hands_over_and_rejects_member_changes() {
     let mut operator = Operator::start(0).await;
     operator.check().await;
