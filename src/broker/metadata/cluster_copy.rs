@@ -114,6 +114,7 @@ fn reset_partition(partition: &mut PartitionRecord, placed: Option<Vec<NodeId>>,
     }
     partition.leader_epoch = partition.leader_epoch.max(latest.unwrap_or(0));
     partition.directories = vec![Uuid::ZERO; partition.replicas.len()];
+    partition.new_replicas.clear();
     partition.adding_replicas.clear();
     partition.removing_replicas.clear();
     partition.leader_recovery_state = 0;

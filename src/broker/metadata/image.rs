@@ -86,6 +86,9 @@ pub struct PartitionImage {
     pub eligible: Vec<NodeId>,
     /// The last known leader, recorded when the ISR becomes empty. With ELR enabled, the next election clears it.
     pub last_known_eligible: Vec<NodeId>,
+    /// The replicas that have not been in sync since a reassignment added them, each with the partition epoch that
+    /// added it. The cluster does not rely on any record that such a replica stores.
+    pub assignment_epochs: BTreeMap<NodeId, i32>,
 }
 
 impl PartitionImage {
@@ -195,9 +198,8 @@ pub struct MetadataImage {
     names: HashMap<Uuid, String>,
     pub(super) configs: HashMap<(ResourceType, String), ResourceConfigMap>,
     brokers: BTreeMap<NodeId, BrokerImage>,
-    /// The highest broker epoch in the applied records. The next registration gets a higher epoch. A snapshot does not
-    /// preserve the epochs of unregistered brokers.
-    broker_epoch: i64,
+    /// The highest broker epoch in the applied records. The next registration gets a higher epoch.
+    pub(super) broker_epoch: i64,
     features: BTreeMap<String, i16>,
     /// The features explicitly set to level 0, as opposed to those that were never set.
     pub(super) disabled: BTreeSet<String>,
@@ -382,7 +384,12 @@ impl MetadataImage {
                     self.features.insert(feature.name.to_string(), feature.feature_level);
                 }
             }
-            MetadataRecord::ProducerIds(ids) => self.next_producer_id = ids.next_producer_id,
+            MetadataRecord::ProducerIds(ids) => {
+                self.next_producer_id = ids.next_producer_id;
+                if ids.broker_id < 0 {
+                    self.broker_epoch = self.broker_epoch.max(ids.broker_epoch);
+                }
+            }
             MetadataRecord::UnregisterBroker(broker) => {
                 self.brokers.remove(&broker.broker_id);
                 self.broker_epoch = self.broker_epoch.max(broker.broker_epoch);
@@ -453,6 +460,7 @@ impl MetadataImage {
             recovering: record.leader_recovery_state == RECOVERING,
             eligible: record.eligible_leader_replicas.clone().unwrap_or_default(),
             last_known_eligible: record.last_known_elr.clone().unwrap_or_default(),
+            assignment_epochs: record.new_replicas.iter().map(|new| (new.broker_id, new.assignment_epoch)).collect(),
         };
         // A record for an existing partition replaces it. New partitions must arrive in index order.
         match usize::try_from(record.partition_id) {
@@ -478,8 +486,14 @@ impl MetadataImage {
             partition.isr = isr.clone();
         }
         if let Some(replicas) = &record.replicas {
+            for added in replicas.iter().filter(|node| !partition.replicas.contains(node)) {
+                partition.assignment_epochs.insert(*added, partition.partition_epoch + 1);
+            }
             partition.replicas = replicas.clone();
         }
+        partition
+            .assignment_epochs
+            .retain(|node, _| partition.replicas.contains(node) && !partition.isr.contains(node));
         if let Some(directories) = &record.directories {
             partition.directories = directories.clone();
         }

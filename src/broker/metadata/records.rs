@@ -82,6 +82,15 @@ message! {
         directories: Vec<Uuid> [1+],
         eligible_leader_replicas: Option<Vec<i32>> [2+] tag 1,
         last_known_elr: Option<Vec<i32>> [2+] tag 2,
+        /// Strandline extension, in snapshots: the replicas that have not been in sync since they were assigned.
+        new_replicas: Vec<NewReplica> [0+] tag 10000,
+    }
+
+    /// A replica that has not been in sync since a reassignment added it.
+    NewReplica {
+        broker_id: i32,
+        /// The partition epoch that added the replica.
+        assignment_epoch: i32,
     }
 
     /// A config of a resource was set or deleted.
@@ -156,7 +165,8 @@ message! {
         feature_level: i16,
     }
 
-    /// A broker was allocated a block of producer IDs. All IDs below `next_producer_id` are allocated.
+    /// A broker was allocated a block of producer IDs. All IDs below `next_producer_id` are allocated. In a snapshot,
+    /// `broker_id` is -1, and `broker_epoch` is the highest epoch ever assigned if that broker has been unregistered.
     ProducerIdsRecord (versions 0, flexible 0+) {
         broker_id: i32,
         broker_epoch: i64 = -1,

@@ -7,7 +7,7 @@ use super::acls;
 use super::image::{BrokerImage, MetadataImage, PartitionImage, RECOVERING, TopicImage};
 use super::plan::credential_record;
 use super::records::{
-    BrokerEndpoint, BrokerFeature, ConfigRecord, FeatureLevelRecord, MetadataRecord, PartitionRecord,
+    BrokerEndpoint, BrokerFeature, ConfigRecord, FeatureLevelRecord, MetadataRecord, NewReplica, PartitionRecord,
     ProducerIdsRecord, RegisterBrokerRecord, TopicRecord,
 };
 
@@ -15,8 +15,7 @@ use super::records::{
 const METADATA_VERSION: &str = "metadata.version";
 
 impl MetadataImage {
-    /// Returns the records that rebuild this image from an empty one, in the order Kafka uses. The epochs of
-    /// unregistered brokers are not included.
+    /// Returns the records that rebuild this image from an empty one, in the order Kafka uses.
     pub fn records(&self) -> Vec<MetadataRecord> {
         let (first, others): (Vec<_>, Vec<_>) = self.features().iter().partition(|(name, _)| *name == METADATA_VERSION);
         let mut records: Vec<MetadataRecord> = first.into_iter().chain(others).map(feature).collect();
@@ -44,16 +43,23 @@ impl MetadataImage {
         let users = self.scram_users();
         records.extend(users.map(|(user, mechanism, credential)| credential_record(user, mechanism, credential)));
         records.extend(self.delegation_tokens().iter().map(|token| MetadataRecord::DelegationToken(token.record())));
-        if self.next_producer_id() > 0 {
-            let next_producer_id = self.next_producer_id();
-            let ids = ProducerIdsRecord { broker_id: -1, broker_epoch: -1, next_producer_id };
-            records.push(MetadataRecord::ProducerIds(ids));
-        }
+        records.extend(self.counters_record());
         records.extend(self.acls().entries().map(|(id, acl)| acls::record(acl, id)));
         records.extend(self.quotas().records());
         let foreign = self.foreign.iter();
         records.extend(foreign.map(|other| MetadataRecord::Other { key: other.key, value: other.value.clone() }));
         records
+    }
+
+    /// Returns the record that preserves the next producer ID and the highest broker epoch, if either needs one. An
+    /// UnregisterBrokerRecord cannot carry the epoch, because Kafka rejects that record for an unknown broker.
+    fn counters_record(&self) -> Option<MetadataRecord> {
+        let registered_epoch = self.brokers().map(|broker| broker.epoch).max().unwrap_or(0);
+        let broker_epoch = if self.broker_epoch > registered_epoch { self.broker_epoch } else { -1 };
+        let next_producer_id = self.next_producer_id();
+
+        let record = ProducerIdsRecord { broker_id: -1, broker_epoch, next_producer_id };
+        (next_producer_id > 0 || broker_epoch > 0).then_some(MetadataRecord::ProducerIds(record))
     }
 }
 
@@ -96,6 +102,7 @@ fn broker(broker: &BrokerImage) -> MetadataRecord {
 }
 
 fn partition(topic: &TopicImage, index: i32, partition: &PartitionImage) -> MetadataRecord {
+    let new_replica = |(&broker_id, &assignment_epoch)| NewReplica { broker_id, assignment_epoch };
     MetadataRecord::Partition(PartitionRecord {
         partition_id: index,
         topic_id: topic.id,
@@ -110,6 +117,7 @@ fn partition(topic: &TopicImage, index: i32, partition: &PartitionImage) -> Meta
         leader_recovery_state: if partition.recovering { RECOVERING } else { 0 },
         eligible_leader_replicas: non_empty(&partition.eligible),
         last_known_elr: non_empty(&partition.last_known_eligible),
+        new_replicas: partition.assignment_epochs.iter().map(new_replica).collect(),
     })
 }
 

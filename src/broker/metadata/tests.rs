@@ -270,3 +270,54 @@ fn an_unregistered_broker_is_removed_from_the_image() {
     apply(&mut image, vec![MetadataRecord::UnregisterBroker(gone)]);
     assert_eq!(image.brokers().count(), 0);
 }
+
+/// Rebuilds an image from its encoded snapshot records.
+fn restored(image: &MetadataImage) -> MetadataImage {
+    let decode = |record: &MetadataRecord| MetadataRecord::decode(record.encode().unwrap()).unwrap();
+    let mut restored = MetadataImage::default();
+    apply(&mut restored, image.records().iter().map(decode).collect());
+    restored
+}
+
+#[test]
+fn a_snapshot_preserves_the_epoch_of_an_unregistered_broker() {
+    let mut image = cluster();
+    let broker = crate::records::RegisterBrokerRecord { broker_id: 2, broker_epoch: 7, ..Default::default() };
+    apply(&mut image, vec![MetadataRecord::RegisterBroker(broker)]);
+    let records = plan::unregister_broker(&image, 2).unwrap();
+    apply(&mut image, records);
+
+    assert_eq!(restored(&image).next_broker_epoch(), 8);
+    assert_eq!(restored(&image), image);
+}
+
+#[test]
+fn an_added_replica_has_an_assignment_epoch_until_it_is_in_sync() {
+    let topic_id = Uuid([7; 16]);
+    let topic = crate::records::TopicRecord { name: "flights".into(), topic_id };
+    let partition = crate::records::PartitionRecord {
+        partition_id: 0,
+        topic_id,
+        replicas: vec![1],
+        isr: vec![1],
+        partition_epoch: 0,
+        ..Default::default()
+    };
+    let mut image = MetadataImage::default();
+    apply(&mut image, vec![MetadataRecord::Topic(topic), MetadataRecord::Partition(partition)]);
+
+    let mut epoch_after = |replicas: &[i32], isr: &[i32]| {
+        let replicas = Some(replicas.to_vec());
+        let isr = Some(isr.to_vec());
+        let change = PartitionChangeRecord { partition_id: 0, topic_id, replicas, isr, ..Default::default() };
+        apply(&mut image, vec![MetadataRecord::PartitionChange(change)]);
+        assert_eq!(restored(&image), image);
+        image.partition("flights", 0).unwrap().assignment_epochs.get(&2).copied()
+    };
+    assert_eq!(epoch_after(&[1, 2], &[1]), Some(1));
+    assert_eq!(epoch_after(&[2, 1], &[1]), Some(1));
+    assert_eq!(epoch_after(&[1], &[1]), None);
+    assert_eq!(epoch_after(&[1, 2], &[1]), Some(4));
+    assert_eq!(epoch_after(&[1, 2], &[1, 2]), None);
+    assert_eq!(epoch_after(&[1, 2], &[1]), None);
+}

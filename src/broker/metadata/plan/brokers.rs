@@ -1,6 +1,6 @@
 //! Broker registration and removal, and the allocation of producer ids.
 //!
-//! A broker registers on every startup and gets an epoch higher than that of any registered broker. It stays fenced
+//! A broker registers on every startup and gets an epoch higher than that of any earlier registration. It stays fenced
 //! until its heartbeats report that it has caught up (see `heartbeat`). Registration removes the broker from its ISRs
 //! (see `change` for the exception) and moves its leaderships to other brokers, because it may have lost the tail of
 //! its logs. If it presents the epoch from a clean shutdown and still has its logs, it remains an eligible leader
