@@ -41,7 +41,7 @@ use super::log::Log;
 use super::producer_snapshot;
 use super::producer_state::ProducerStateEntry;
 use super::retention::RemovedSegments;
-use super::segment::{self, LOG, Segment, TXN_INDEX};
+use super::segment::{self, LOG, Segment};
 use super::transaction_index::{self, AbortedTxn};
 use markers::SegmentCompactionOutcome;
 
@@ -66,6 +66,8 @@ pub struct CompactionJob {
     now: Timestamp,
     /// Tombstones and markers are removed if their delete horizon is at or before this time.
     expired: Timestamp,
+    /// The log's truncation count. A later truncation may remove records that the job relies on.
+    cuts: u64,
 }
 
 /// The last batch of an active producer. Compaction keeps this batch to preserve the producer's epoch and sequence
@@ -89,6 +91,8 @@ pub struct CleanedSegments {
     indexes: (Vec<u8>, Vec<u8>),
     summary: ExpectedSegmentContents,
     effects: SegmentCompactionOutcome,
+    /// See [`CompactionJob::cuts`].
+    cuts: u64,
 }
 
 /// The result of a compaction.
@@ -169,6 +173,7 @@ impl Log {
             high_watermark,
             now,
             expired: now,
+            cuts: self.cuts,
         }))
     }
 
@@ -206,8 +211,8 @@ impl Log {
     }
 
     /// Replaces a group of segments with its compacted segment. Returns `None` and leaves the log unchanged if the old
-    /// segments have since been removed or truncated. The caller must unlink the old segments' files, as it does after
-    /// retention.
+    /// segments have since been removed, or the log truncated. The caller must unlink the old segments' files, as it
+    /// does after retention.
     ///
     /// # Errors
     /// If the swap fails partway, the log rejects writes until it is reopened, which repairs it.
@@ -216,7 +221,7 @@ impl Log {
         let range = at.map(|at| at..at + cleaned.old.len());
         let current = range.clone().and_then(|range| self.segments.get(range));
         let same = current.is_some_and(|current| current.iter().zip(&cleaned.old).all(|(a, b)| Arc::ptr_eq(a, b)));
-        let (true, Some(range), false) = (same, range, self.closed || self.failed) else {
+        let (true, Some(range), false) = (same && cleaned.cuts == self.cuts, range, self.closed || self.failed) else {
             let path = &cleaned.path;
             remove_if_exists(self.file_cache.fs().as_ref(), path).map_err(StorageError::io("removing", path))?;
             return Ok(None);
@@ -232,12 +237,8 @@ impl Log {
         self.restore_manifest();
         // Also remove the producer snapshots and transaction indexes of all but the first old segment, whose base
         // offsets are gone.
-        let bases = cleaned.old[1..].iter().map(|segment| segment.base_offset());
-        let extra = bases.flat_map(|base| {
-            producer_snapshot::files(&self.dir, base).into_iter().chain([segment::path(&self.dir, base, TXN_INDEX)])
-        });
-        let extra = extra.collect();
-        Ok(Some(RemovedSegments { segments: cleaned.old, extra, expired: 0, fs: self.file_cache.fs().clone() }))
+        cleaned.old[1..].iter().for_each(|segment| self.pending_deletions.add(segment.base_offset()));
+        Ok(Some(RemovedSegments::new(self, cleaned.old)))
     }
 
     fn swap(&mut self, cleaned: &CleanedSegments) -> Result<Segment, StorageError> {
@@ -296,9 +297,12 @@ impl Log {
         Ok(())
     }
 
-    /// Records that the log is compacted up to `to`. This offset is saved in `cleaner-offset-checkpoint`.
-    pub fn compacted(&mut self, to: Offset) {
-        self.cleaned_to = self.cleaned_to.max(to.min(self.log_end));
+    /// Records that all groups of `rewrite` are installed, which advances [`Log::cleaned_to`]. Has no effect if the log
+    /// has been truncated since the job was created, because other records may have taken the compacted offsets.
+    pub fn compacted(&mut self, rewrite: &SegmentRewriter) {
+        if rewrite.compaction.cuts == self.cuts {
+            self.cleaned_to = self.cleaned_to.max(rewrite.end().min(self.log_end));
+        }
     }
 
     /// Runs all phases of compaction, if it is due. The key map uses up to `max_map_bytes` of memory.
@@ -319,7 +323,7 @@ impl Log {
             (report.bytes_before, report.bytes_after) = (report.bytes_before + before, report.bytes_after + after);
             removed.extend(self.install(cleaned)?);
         }
-        self.compacted(rewrite.end());
+        self.compacted(&rewrite);
         report.cleaned_to = self.cleaned_to;
         Ok(Some((removed, report)))
     }

@@ -91,7 +91,7 @@ impl Log {
         let Some(mut damage) = self.damage().filter(|_| self.config.delete) else { return Ok(None) };
         let Some(start) = self.reader().missing_before() else { return Ok(None) };
 
-        let mut removed = RemovedSegments::none(self.file_cache.fs());
+        let mut removed = RemovedSegments::new(self, Vec::new());
         while self.segments[0].base_offset() < start {
             self.remove_first(&mut removed)?;
         }

@@ -456,9 +456,11 @@ impl LogDir {
     /// # Errors
     /// Same as [`Log::rename_dir`].
     pub fn move_log(&self, log: &mut Log, to: PathBuf) -> Result<(), StorageError> {
-        match log.rename_dir(to) {
+        match log.rename_dir(to.clone()) {
             // The directory has been deleted from under the broker.
-            Err(StorageError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {}
+            Err(StorageError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
+                *log.pending_deletions.lock_dir() = to;
+            }
             renamed => renamed?,
         }
         log.end();

@@ -62,6 +62,7 @@ pub mod offset_index;
 mod order;
 pub mod ownership;
 pub mod partition_metadata;
+mod pending_deletions;
 mod preallocation;
 pub mod producer_history;
 mod producer_recovery;

@@ -23,6 +23,7 @@ use super::leader_epoch::LeaderEpochs;
 use super::manifest::ManifestState;
 use super::page_cache::LogReaderPositions;
 use super::partition_metadata;
+use super::pending_deletions::PendingDeletions;
 use super::producer_state::{GapRetryWindow, ProducerStates};
 use super::segment::{Segment, SegmentConfig};
 use super::verification::TxnVerifications;
@@ -70,6 +71,7 @@ pub struct Log {
     /// The log is compacted up to this offset. The part after it is dirty.
     pub(super) cleaned_to: Offset,
     pub(super) manifest: ManifestState,
+    pub(super) pending_deletions: PendingDeletions,
 }
 
 impl Drop for Log {
@@ -308,6 +310,16 @@ impl Log {
         partition_metadata::write(self.file_cache.fs().as_ref(), &self.dir, topic_id)
     }
 
+    /// Returns the assignment epoch in `partition.metadata`, or `None` if no reassignment created this log.
+    pub fn assignment_epoch(&self) -> Result<Option<i32>, StorageError> {
+        partition_metadata::read_assignment_epoch(self.file_cache.fs().as_ref(), &self.dir)
+    }
+
+    /// Writes `partition.metadata` for a new log that a reassignment has added in `partition_epoch`.
+    pub fn set_assignment(&self, topic_id: Uuid, partition_epoch: i32) -> Result<(), StorageError> {
+        partition_metadata::write_assignment(self.file_cache.fs().as_ref(), &self.dir, topic_id, partition_epoch)
+    }
+
     /// Returns whether a failed write could not be undone, so that the log must be reopened.
     pub fn needs_reopening(&self) -> bool {
         self.failed
@@ -320,12 +332,14 @@ impl Log {
     /// using its old directory.
     pub fn rename_dir(&mut self, to: PathBuf) -> Result<(), StorageError> {
         let fs = self.file_cache.fs().as_ref();
+        let mut deletion_dir = self.pending_deletions.lock_dir();
         if let Err(error) = crate::ownership::move_log(fs, &self.dir, &to) {
             // If some files have moved, an append could recreate the active segment with a hole.
             self.failed |= matches!(fs.stat(&to), Ok(Some(_)));
             return Err(StorageError::io("renaming", &self.dir)(error));
         }
         self.segments.iter().for_each(|segment| segment.set_dir(&to));
+        deletion_dir.clone_from(&to);
         self.dir = to;
         Ok(())
     }

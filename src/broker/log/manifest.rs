@@ -14,13 +14,14 @@
 //! The file name deliberately ends in `.deleted`. Apache Kafka and earlier Strandline releases remove such files when
 //! they open a log, so software that does not maintain the manifest cannot leave a stale one behind.
 //!
-//! Crash: the manifest describes only synced bytes, and is removed before any of them are deleted or replaced. The
-//! manifest itself is never fsynced. If it is missing or torn, the log opens without the manifest's checks.
+//! Crash: the manifest describes only synced bytes, and is removed before any of them are deleted or replaced. It is
+//! written under the log's lock, and fsynced afterwards without it ([`UnsyncedManifest`]). If a power loss in between
+//! leaves it missing or torn, it is rebuilt from the segments ([`Log::rebuild_manifest`]).
 
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, TryGetError};
@@ -28,7 +29,7 @@ use strandline_common::ids::{LeaderEpoch, Offset, Uuid};
 
 use super::digest::{BatchHeadersDigest, ExpectedSegmentContents};
 use super::error::StorageError;
-use super::fs::{FileSystem, FsyncMode, read_file, remove_if_exists, replace_file};
+use super::fs::{FileSystem, FsyncMode, OpenMode, read_file, remove_if_exists, replace_file};
 use super::leader_epoch::LeaderEpochs;
 use super::log::Log;
 use super::segment::Segment;
@@ -73,8 +74,32 @@ pub(super) struct ManifestState {
     /// The CRC of the file, if it exists.
     pub(super) stored_crc: Option<u32>,
     stored_start: Offset,
+    /// Whether the file may not be durable yet.
+    is_unsynced: bool,
     /// The synced prefix of the segment that contains the recovery point.
     pub(super) synced_tail: Option<ExpectedSegmentContents>,
+}
+
+/// A manifest that has been written, but not fsynced.
+#[derive(Debug)]
+#[must_use = "a power loss can remove the manifest until it is synced"]
+pub struct UnsyncedManifest {
+    dir: PathBuf,
+}
+
+impl UnsyncedManifest {
+    /// Fsyncs the manifest, unless its log has since removed it or been deleted.
+    ///
+    /// # Errors
+    /// File system errors.
+    pub fn sync(self, fs: &dyn FileSystem) -> Result<(), StorageError> {
+        let path = self.dir.join(FILE);
+        let synced = fs.open(&path, OpenMode::Read).and_then(|file| file.sync());
+        match synced.and_then(|()| fs.sync_dir(&self.dir)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            synced => synced.map_err(StorageError::io("syncing", &path)),
+        }
+    }
 }
 
 impl LogManifest {
@@ -204,13 +229,14 @@ impl LogManifest {
     }
 
     /// Returns the state of a log that was opened with this manifest.
-    pub(super) fn state(&self) -> ManifestState {
+    pub(super) fn state(&self, was_clean: bool) -> ManifestState {
         ManifestState {
             is_enabled: !self.is_empty(),
             topic_id: self.topic_id,
             is_replicated: self.is_replicated,
             stored_crc: (!self.is_empty()).then(|| self.crc()),
             stored_start: self.offsets.start,
+            is_unsynced: !was_clean && !self.is_empty(),
             synced_tail: self.segments.last().map(|entry| entry.summary.clone()),
         }
     }
@@ -342,8 +368,30 @@ impl Log {
             manifest.write(self.file_cache.fs().as_ref(), &self.dir)?;
             self.manifest.stored_crc = Some(crc);
             self.manifest.stored_start = manifest.offsets.start;
+            self.manifest.is_unsynced = true;
         }
         Ok(())
+    }
+
+    /// Returns the manifest if it has been written since the last call. Sync it without locking the log.
+    pub fn take_unsynced_manifest(&mut self) -> Option<UnsyncedManifest> {
+        std::mem::take(&mut self.manifest.is_unsynced).then(|| UnsyncedManifest { dir: self.dir.clone() })
+    }
+
+    /// Recreates a missing manifest, by reading the segments that recovery has skipped. Call it after an unclean
+    /// shutdown. Corruption is reported through [`Log::damage`].
+    ///
+    /// # Errors
+    /// File system errors.
+    pub fn rebuild_manifest(&mut self) -> Result<(), StorageError> {
+        if !self.manifest.is_enabled || self.manifest.stored_crc.is_some() {
+            return Ok(());
+        }
+
+        for segment in self.segments.iter().filter(|segment| segment.summary().digest.is_none()) {
+            segment.verify(Offset::MAX).map_err(StorageError::io("verifying", &segment.path()))?;
+        }
+        self.save_manifest()
     }
 
     /// Returns the log start offset to save in `log-start-offset-checkpoint`, first updating the manifest if it would

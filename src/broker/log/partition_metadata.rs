@@ -3,9 +3,13 @@
 //! ```text
 //! version: 0
 //! topic_id: MkU3OEVBNTcwNTJENDM2Qg
+//! assignment_epoch: 12
 //! ```
 //! If the stored id differs from the cluster's id for that topic name, the directory belongs to a topic that has since
 //! been deleted and recreated.
+//!
+//! The last line exists only in a log that a reassignment created, and holds the partition epoch that added the
+//! replica. Apache Kafka and earlier Strandline releases ignore it.
 //!
 //! Crash: the file is replaced atomically, but is only fsynced along with the first records, to keep topic creation
 //! fast. If it is empty or missing, the records in the directory may belong to a deleted topic.
@@ -20,6 +24,7 @@ use super::fs::{FileSystem, FsyncMode, OpenMode, read_file, replace_file};
 
 /// The file's name.
 pub const FILE: &str = "partition.metadata";
+const ASSIGNMENT_EPOCH_PREFIX: &str = "assignment_epoch: ";
 
 /// Serializes a topic id in the file's format.
 pub fn encode(topic_id: Uuid) -> String {
@@ -47,6 +52,26 @@ pub fn read(fs: &dyn FileSystem, dir: &Path) -> Result<Option<Uuid>, StorageErro
 pub fn write(fs: &dyn FileSystem, dir: &Path, topic_id: Uuid) -> Result<(), StorageError> {
     let path = dir.join(FILE);
     replace_file(fs, &path, encode(topic_id).as_bytes(), FsyncMode::Lazy).map_err(StorageError::io("writing", &path))
+}
+
+/// Like [`write()`], but also stores the assignment epoch.
+pub(crate) fn write_assignment(
+    fs: &dyn FileSystem,
+    dir: &Path,
+    topic_id: Uuid,
+    epoch: i32,
+) -> Result<(), StorageError> {
+    let path = dir.join(FILE);
+    let text = format!("{}\n{ASSIGNMENT_EPOCH_PREFIX}{epoch}", encode(topic_id));
+    replace_file(fs, &path, text.as_bytes(), FsyncMode::Lazy).map_err(StorageError::io("writing", &path))
+}
+
+/// Reads the assignment epoch in the partition directory `dir`. Returns `None` if it is missing or invalid.
+pub(crate) fn read_assignment_epoch(fs: &dyn FileSystem, dir: &Path) -> Result<Option<i32>, StorageError> {
+    let path = dir.join(FILE);
+    let bytes = read_file(fs, &path, 4096).map_err(StorageError::io("reading", &path))?.unwrap_or_default();
+    let text = String::from_utf8_lossy(&bytes);
+    Ok(text.lines().find_map(|line| line.strip_prefix(ASSIGNMENT_EPOCH_PREFIX)?.parse().ok()))
 }
 
 /// Fsyncs the file in the partition directory `dir`, if it exists.

@@ -35,6 +35,7 @@ use super::log::{ActiveSegment, Log, LogOptions, LogReadSnapshot, SharedLogState
 use super::manifest::{self, LogManifest};
 use super::order::OffsetOrderValidator;
 use super::ownership::is_log_file;
+use super::pending_deletions::PendingDeletions;
 use super::producer_recovery::{load_producers, repair_aborted, write_transaction_indexes};
 use super::producer_snapshot;
 use super::producer_state::{GapRetryWindow, ProducerStates};
@@ -189,6 +190,7 @@ impl LogLoader {
         };
         let shared = SharedLogState { view: RwLock::new(view), readers: Arc::default() };
         Ok(Log {
+            pending_deletions: PendingDeletions::new(&dir),
             partition,
             dir,
             file_cache,
@@ -215,7 +217,7 @@ impl LogLoader {
             closed: false,
             torn: false,
             cleaned_to: cleaned_to.clamp(local_log_start, log_end),
-            manifest: self.manifest.state(),
+            manifest: self.manifest.state(clean),
         })
     }
 

@@ -16,31 +16,30 @@
 //!   before any other file is renamed.
 //! - If unsynced segments are removed, the recovery point does not pass them until a flush has synced the removal.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use strandline_common::ids::{Offset, Timestamp};
 
 use super::error::StorageError;
 use super::fs::SharedFs;
-use super::fs::remove_if_exists;
 use super::log::Log;
-use super::producer_snapshot;
-use super::segment::{self, Segment, TXN_INDEX};
+use super::pending_deletions::PendingDeletions;
+use super::segment::Segment;
 
 /// Segments that were removed from their log. Their files must be unlinked after `file.delete.delay.ms`.
 #[derive(Debug)]
 #[must_use = "the files stay until they are deleted"]
 pub struct RemovedSegments {
     pub(super) segments: Vec<Arc<Segment>>,
-    pub(super) extra: Vec<PathBuf>,
-    pub(super) expired: usize,
-    pub(super) fs: SharedFs,
+    expired: usize,
+    pending: PendingDeletions,
+    fs: SharedFs,
 }
 
 impl RemovedSegments {
-    pub(super) fn none(fs: &SharedFs) -> RemovedSegments {
-        RemovedSegments { segments: Vec::new(), extra: Vec::new(), expired: 0, fs: fs.clone() }
+    pub(super) fn new(log: &Log, segments: Vec<Arc<Segment>>) -> RemovedSegments {
+        let pending = log.pending_deletions.clone();
+        RemovedSegments { segments, expired: 0, pending, fs: log.file_cache.fs().clone() }
     }
 
     /// Returns whether nothing was removed.
@@ -68,13 +67,7 @@ impl RemovedSegments {
     /// # Errors
     /// File system errors. Any remaining files are removed when the log is next opened.
     pub fn delete(&self) -> Result<(), StorageError> {
-        for segment in &self.segments {
-            segment.remove().map_err(StorageError::io("removing", &segment.path()))?;
-        }
-        for path in &self.extra {
-            remove_if_exists(self.fs.as_ref(), path).map_err(StorageError::io("removing", path))?;
-        }
-        Ok(())
+        self.segments.iter().try_for_each(|segment| self.pending.delete(self.fs.as_ref(), segment))
     }
 }
 
@@ -145,7 +138,7 @@ impl Log {
         now: Timestamp,
         RetentionLimits { high_watermark, expirable_to, saved_start }: RetentionLimits,
     ) -> Result<RemovedSegments, StorageError> {
-        let mut removed = RemovedSegments::none(self.file_cache.fs());
+        let mut removed = RemovedSegments::new(self, Vec::new());
         let mut excess = match self.config.local_retention().0.filter(|_| self.config.delete) {
             Some(limit) => self.size().saturating_sub(limit),
             None => 0,
@@ -217,9 +210,7 @@ impl Log {
         self.invalidate_manifest()?;
         let segment = Arc::clone(&self.segments[0]);
         segment.add_suffix(".deleted").map_err(StorageError::io("renaming", &segment.path()))?;
-        let base = segment.base_offset();
-        removed.extra.extend(producer_snapshot::files(&self.dir, base));
-        removed.extra.push(segment::path(&self.dir, base, TXN_INDEX));
+        self.pending_deletions.add(segment.base_offset());
         removed.segments.push(segment);
         self.segments.remove(0);
         let first = self.segments[0].base_offset();

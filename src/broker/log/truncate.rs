@@ -19,6 +19,7 @@ use super::error::StorageError;
 use super::fs::{FsyncMode, OpenMode, remove_if_exists, with_suffix};
 use super::log::{ActiveSegment, Log};
 use super::producer_recovery::{find_producers, load_producers};
+use super::producer_snapshot;
 use super::producer_state::ProducerStates;
 use super::segment::{self, LOG, Segment};
 use super::segment_checkpoint::SegmentCheckpoint;
@@ -37,6 +38,8 @@ impl Log {
             self.epochs.truncate_from_end(self.log_end);
             return Ok(false);
         }
+        self.pending_deletions.free_names(self.file_cache.fs().as_ref())?;
+
         // If a segment starts at `offset`, its producer snapshot is removed with it, so load the state first. It cannot
         // be rebuilt from earlier records, which may have been deleted or compacted.
         let is_first = offset <= self.segments[0].base_offset() || offset <= self.local_log_start;
@@ -160,8 +163,14 @@ impl Log {
     /// store.
     pub(super) fn restart(&mut self, offset: Offset, log_start: Offset, now: Timestamp) -> Result<(), StorageError> {
         self.prepare_for_write()?;
+        self.pending_deletions.free_names(self.file_cache.fs().as_ref())?;
         SegmentCheckpoint::remove(self.file_cache.fs().as_ref(), &self.dir)?;
         self.invalidate_manifest()?;
+        // A close or a truncation may have left a snapshot at `offset` that no segment is named after.
+        for path in producer_snapshot::files(&self.dir, offset) {
+            remove_if_exists(self.file_cache.fs().as_ref(), &path).map_err(StorageError::io("removing", &path))?;
+        }
+
         while let Some(segment) = self.segments.pop() {
             let removed = segment.remove_all(self.file_cache.fs().as_ref(), &self.dir);
             if let Err(source) = removed {

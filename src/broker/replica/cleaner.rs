@@ -166,12 +166,18 @@ impl ReplicaManager {
             (report.bytes_before, report.bytes_after) = (report.bytes_before + before, report.bytes_after + after);
             self.trash.put(removed, self.clock.now().saturating_add(delay));
         }
-        report.cleaned_to = partition.with_log(|log| {
-            log.compacted(rewrite.end());
-            log.cleaned_to()
-        });
+        self.sync_manifest(partition);
+
+        // Lock the checkpoint first, so that no truncation or removal resets it before this offset is written.
         let mut kept = self.kept.lock();
-        kept.cleaned.insert(partition.id().clone(), report.cleaned_to);
+        let cleaned_to = partition.with_log(|log| {
+            log.compacted(&rewrite);
+            (!log.is_closed()).then(|| log.cleaned_to())
+        });
+        let Some(cleaned_to) = cleaned_to else { return Ok(report) };
+
+        report.cleaned_to = cleaned_to;
+        kept.cleaned.insert(partition.id().clone(), cleaned_to);
         self.dir.write_checkpoint(checkpoint::CLEANER, &kept.cleaned)?;
         Ok(report)
     }

@@ -25,6 +25,10 @@ impl ReplicaManager {
 }
 
 impl ElectionTimes {
+    pub(super) fn forget(&self, partition: &TopicPartition) {
+        self.0.lock().remove(partition);
+    }
+
     /// Removes a partition's entry, and returns when its current leader epoch started, if that was recorded.
     pub(super) fn take(&self, spec: &PartitionSpec) -> Option<Timestamp> {
         let (epoch, time) = self.0.lock().remove(&spec.id)?;

@@ -12,6 +12,8 @@
 //! | compaction and file deletion | `cleaner`, `trash` |
 //! | slow appends | `stalls`; `disk_latency` for slow disk detection |
 //! | detection and repair of corrupt logs | `scrub`, `repair` |
+//! | state that truncation, replacement and removal reset | `invalidation` |
+//! | logs from another topic or an earlier assignment | `strays`, `outdated`; `quarantine` keeps replaced logs |
 //! | full disks | `full_disk` |
 //! | log dirs in an object store | `remote_dir` |
 //! | point-in-time snapshots of all logs, for cluster copies | `snapshot` |
@@ -29,6 +31,7 @@ mod error;
 mod fetcher;
 mod following;
 mod full_disk;
+mod invalidation;
 mod isr;
 mod link;
 mod log_ends;
@@ -38,8 +41,10 @@ mod lost_records;
 mod manager;
 mod mirroring;
 mod opening;
+mod outdated;
 mod partition;
 mod pauses;
+mod quarantine;
 mod reading;
 mod remote_dir;
 mod repair;

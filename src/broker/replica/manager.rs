@@ -24,10 +24,12 @@ use strandline_metrics::Metrics;
 use super::Partition;
 use super::cleaner::LogCleaner;
 use super::fetcher::FetcherManager;
+use super::invalidation::truncation_hook;
 use super::log_ends;
 use super::opening::PartitionsBeingOpened;
+use super::outdated::OutdatedLogs;
 use super::repair::ReplicaRepairTracker;
-use super::shared_state::{LogTruncationHook, SharedReplicaState};
+use super::shared_state::SharedReplicaState;
 use super::strays::set_aside;
 use super::throttle::ThrottledReplicaRoles;
 use super::trash::FileDeletionQueue;
@@ -51,6 +53,8 @@ pub struct PartitionSpec {
     pub replicas: Vec<NodeId>,
     /// The in-sync replicas.
     pub isr: Vec<NodeId>,
+    /// The partition epoch in which a reassignment added this broker's replica, until that replica first joins the ISR.
+    pub assignment_epoch: Option<i32>,
     /// The topic's log configuration.
     pub config: LogConfig,
     /// `min.insync.replicas`.
@@ -80,6 +84,7 @@ pub struct ReplicaManager {
     /// Held while a partition's role changes or its log is replaced. Lock this before claiming an opening.
     pub(super) role_changes: Mutex<()>,
     pub(super) repairs: ReplicaRepairTracker,
+    pub(super) outdated_logs: OutdatedLogs,
     pub(super) scrubbed_bytes: AtomicU64,
     /// The broker epoch of the latest registration, or -1 if there is none.
     broker_epoch: AtomicI64,
@@ -101,23 +106,11 @@ pub struct ReplicaManager {
 /// The offsets that a broker checkpoints for each partition.
 #[derive(Debug, Default, Clone)]
 pub(super) struct OffsetCheckpoints {
-    recovery_points: CheckpointOffsets,
-    log_starts: CheckpointOffsets,
+    pub(super) recovery_points: CheckpointOffsets,
+    pub(super) log_starts: CheckpointOffsets,
     pub(super) high_watermarks: CheckpointOffsets,
     /// Written by the cleaner after it has compacted a log.
     pub(super) cleaned: CheckpointOffsets,
-}
-
-impl OffsetCheckpoints {
-    /// Returns each checkpoint with its file name.
-    fn all(&mut self) -> [(&'static str, &mut CheckpointOffsets); 4] {
-        [
-            (checkpoint::RECOVERY_POINT, &mut self.recovery_points),
-            (checkpoint::HIGH_WATERMARK, &mut self.high_watermarks),
-            (checkpoint::LOG_START, &mut self.log_starts),
-            (checkpoint::CLEANER, &mut self.cleaned),
-        ]
-    }
 }
 
 impl ReplicaManager {
@@ -167,6 +160,7 @@ impl ReplicaManager {
         let known_epoch = dir.previous_broker_epoch().unwrap_or(-1);
         Ok(ReplicaManager {
             repairs: ReplicaRepairTracker::load(&dir)?,
+            outdated_logs: OutdatedLogs::load(&dir)?,
             role_changes: Mutex::default(),
             scrubbed_bytes: AtomicU64::new(0),
             dir,
@@ -208,7 +202,7 @@ impl ReplicaManager {
                 unknown.insert(partition);
             }
         }
-        self.forget(&unknown)
+        self.forget_logs(&unknown)
     }
 
     /// Returns a partition if it is open.
@@ -269,8 +263,7 @@ impl ReplicaManager {
         let mut removed = BTreeSet::new();
         let mut result = Ok(());
         for spec in specs {
-            self.shared_state.election_times.take(&spec);
-            self.shared_state.losses.forget(&spec.id);
+            result = result.and(self.forget_replica(&spec));
             match self.remove_partition(&spec) {
                 Ok(true) => _ = removed.insert(spec.id),
                 Ok(false) => {}
@@ -278,14 +271,13 @@ impl ReplicaManager {
             }
         }
         self.empty_trash_if_full();
-        result.and(self.forget(&removed))
+        result.and(self.forget_logs(&removed))
     }
 
     /// Moves a partition to the trash, and returns whether this broker had it.
     fn remove_partition(&self, spec: &PartitionSpec) -> Result<bool, StorageError> {
         let id = spec.id.clone();
         let _claim = self.openings.claim(&id);
-        self.fetchers.unfollow(&id);
         // Do not remove a newer topic that has the same name.
         let is_removed = match self.get(&id.topic, id.partition) {
             Some(open) => open.topic_id() == spec.topic_id,
@@ -297,34 +289,10 @@ impl ReplicaManager {
             return Ok(false);
         }
         let partition = self.open_claimed(spec, None)?;
-        partition.retire();
-        let (deleted, delay) = partition
-            .with_log(|log| self.dir.delete_log(log).map(|deleted| (deleted, log.config().file_delete_delay_ms)))?;
+        let delay = partition.with_log(|log| log.config().file_delete_delay_ms);
+        let deleted = self.evict(&partition, |log| self.dir.delete_log(log))?;
         self.trash.put(deleted, self.clock.now().saturating_add(delay));
-        let mut open = self.open.write();
-        if let Some(partitions) = open.get_mut(&id.topic) {
-            partitions.remove(&id.partition);
-            if partitions.is_empty() {
-                open.remove(&id.topic);
-            }
-        }
         Ok(true)
-    }
-
-    /// Removes partitions from the checkpoints. Otherwise a new topic with the same name would be treated as synced or
-    /// compacted up to the old topic's offsets.
-    pub(super) fn forget(&self, removed: &BTreeSet<TopicPartition>) -> Result<(), StorageError> {
-        self.lost_logs.lock().retain(|id, _| !removed.contains(id));
-        let mut kept = self.kept.lock();
-        for (name, offsets) in kept.all() {
-            if removed.iter().any(|id| offsets.contains_key(id)) {
-                let mut left = offsets.clone();
-                left.retain(|id, _| !removed.contains(id));
-                self.dir.write_checkpoint(name, &left)?;
-                *offsets = left;
-            }
-        }
-        Ok(())
     }
 
     /// Removes old segments of the open logs.
@@ -398,6 +366,15 @@ impl ReplicaManager {
                 }
                 Err(error) => tracing::warn!(partition = %partition.id(), %error, "could not apply retention"),
             }
+            self.sync_manifest(&partition);
+        }
+    }
+
+    /// Fsyncs a log's manifest if it has changed. The log is not locked while it syncs.
+    pub(super) fn sync_manifest(&self, partition: &Partition) {
+        let Some(manifest) = partition.with_log(|log| log.take_unsynced_manifest()) else { return };
+        if let Err(error) = manifest.sync(self.dir.file_cache().fs().as_ref()) {
+            tracing::warn!(partition = %partition.id(), %error, "could not sync the manifest of a log");
         }
     }
 
@@ -427,6 +404,7 @@ impl ReplicaManager {
             if let Err(error) = sync(partition).and_then(|()| partition.with_log(|log| log.save_manifest())) {
                 tracing::warn!(partition = %partition.id(), %error, "could not sync a log");
             }
+            self.sync_manifest(partition);
         }
     }
 
@@ -505,6 +483,9 @@ impl ReplicaManager {
                 tracing::warn!(partition = %partition.id(), %error, "could not write a checkpoint");
             }
         }
+        if let Err(error) = self.sync_manifests(&all) {
+            failed = Some(error);
+        }
         self.checkpoint()?;
         match failed {
             Some(error) => Err(error),
@@ -513,6 +494,16 @@ impl ReplicaManager {
             }
             None => Ok(()),
         }
+    }
+
+    /// Fsyncs the manifests that have changed. They are not rebuilt after a clean shutdown.
+    fn sync_manifests(&self, partitions: &[Arc<Partition>]) -> Result<(), StorageError> {
+        let take_manifest = |partition: &Arc<Partition>| partition.with_log(|log| log.take_unsynced_manifest());
+        let manifests: Vec<_> = partitions.iter().filter_map(take_manifest).collect();
+        if manifests.len() > MAX_INDIVIDUAL_SYNCS {
+            return self.dir.sync();
+        }
+        manifests.into_iter().try_for_each(|manifest| manifest.sync(self.dir.file_cache().fs().as_ref()))
     }
 
     /// Returns the log dir.
@@ -524,27 +515,6 @@ impl ReplicaManager {
     pub fn root(&self) -> &Path {
         self.dir.root()
     }
-}
-
-/// Returns a hook that lowers a log's checkpointed recovery point before the log is truncated, and prevents it from
-/// being raised until the truncation is done.
-fn truncation_hook(dir: &Arc<LogDir>, kept: Arc<Mutex<OffsetCheckpoints>>) -> LogTruncationHook {
-    // Use a weak reference, so that a lingering reader does not keep a stopped broker's log dir locked.
-    let dir = Arc::downgrade(dir);
-    Box::new(move |id, to, cut| {
-        let Some(dir) = dir.upgrade() else { return Ok(()) };
-        let points = &mut kept.lock().recovery_points;
-        let mut lower = |to| match points.get_mut(id).filter(|point| **point > to) {
-            Some(point) => {
-                *point = to;
-                dir.write_checkpoint(checkpoint::RECOVERY_POINT, points)
-            }
-            None => Ok(()),
-        };
-        lower(to)?;
-        // Truncation removes whole batches, so the log may end before `to`. Lower the recovery point again if so.
-        cut().map_or(Ok(()), lower)
-    })
 }
 
 fn put_or_remove(offsets: &mut CheckpointOffsets, id: &TopicPartition, offset: Offset) {
@@ -579,6 +549,7 @@ mod tests {
             partition_epoch: 0,
             replicas: vec![1],
             isr: vec![1],
+            assignment_epoch: None,
             config: LogConfig::default(),
             min_in_sync_replicas: 1,
             throttled: ThrottledReplicaRoles::default(),

@@ -101,6 +101,12 @@ impl ReplicaManager {
         }
         let mut log = self.open_log(spec, start)?;
         log.enable_manifest(spec.topic_id);
+        log.set_replicated(spec.replicas.len() > 1);
+        if !self.dir.was_clean()
+            && let Err(error) = log.rebuild_manifest()
+        {
+            tracing::warn!(partition = %id, %error, "could not rebuild the manifest of a log");
+        }
         if spec.replicas == [spec.local] {
             accept_missing_start(&mut log)?;
         }
@@ -134,8 +140,11 @@ impl ReplicaManager {
             let lost_end = self.lost_logs.lock().get(&spec.id).copied();
             // The checkpoints may still list a deleted partition with this name, if the disk was full when it was
             // deleted.
-            self.forget(&BTreeSet::from([spec.id.clone()]))?;
+            self.forget_logs(&BTreeSet::from([spec.id.clone()]))?;
             let mut log = self.dir.create_log(spec.id.clone(), spec.topic_id, spec.config.clone(), now)?;
+            if let Some(epoch) = spec.assignment_epoch {
+                log.set_assignment(spec.topic_id, epoch)?;
+            }
             if let Some(start) = start {
                 let partition = &spec.id;
                 let offset = start.offset;
@@ -155,6 +164,7 @@ impl ReplicaManager {
             let (_, saved_end) = self.offsets(&spec.id);
             self.resume_lost_log(spec, &mut log, saved_end)?;
         }
+        self.forget_lost_tail(&log)?;
         if let Some(offset) = report.truncated_at {
             let bytes = report.dropped_bytes;
             tracing::warn!(partition = %spec.id, offset, bytes, "truncated a damaged log");

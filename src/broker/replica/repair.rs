@@ -14,31 +14,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition, Uuid};
-use strandline_log::{CorruptSegmentRange, Log, LogDir, StorageError, ownership, partition_metadata};
+use strandline_common::ids::{LeaderEpoch, TopicPartition};
+use strandline_log::{CorruptSegmentRange, Log, LogDir, StorageError};
 use strandline_metadata::plan::{CorruptReplicaReport, ReplicaRepairAction};
 
+use super::quarantine::QuarantinedLog;
 use super::{Partition, PartitionSpec, ReplicaManager};
 
 /// The maximum number of repairs per replica within [`REPAIR_WINDOW`]. More than that indicates a failing disk.
 const MAX_REPAIRS: usize = 3;
 const REPAIR_WINDOW: Duration = Duration::from_secs(24 * 60 * 60);
+const QUARANTINE_REASON: &str = "damaged";
 
 /// Tracks the repairs of a broker's replicas.
 #[derive(Debug, Default)]
 pub(super) struct ReplicaRepairTracker {
+    /// The damaged logs whose replacements are not in sync yet.
     set_aside: Mutex<Vec<QuarantinedLog>>,
     /// When each partition's repairs began.
     started: Mutex<HashMap<TopicPartition, Vec<Duration>>>,
-}
-
-/// A damaged log whose replacement is not in sync yet.
-#[derive(Debug, Clone)]
-struct QuarantinedLog {
-    path: PathBuf,
-    topic_id: Uuid,
-    partition: i32,
-    high_watermark: Offset,
 }
 
 /// A corrupt replica on this broker.
@@ -55,14 +49,7 @@ pub struct CorruptReplica {
 impl ReplicaRepairTracker {
     /// Finds the repairs that an earlier run has left unfinished.
     pub(super) fn load(dir: &LogDir) -> Result<ReplicaRepairTracker, StorageError> {
-        let parse = |path: PathBuf| {
-            let (id, suffix) = path.file_name()?.to_str()?.rsplit_once('.')?;
-            let partition = id.rsplit_once('-')?.1.parse().ok()?;
-            let high_watermark = suffix.strip_prefix("damaged_")?.split_once('_')?.0.parse().ok()?;
-            let topic_id = partition_metadata::read(dir.file_cache().fs().as_ref(), &path).ok()??;
-            Some(QuarantinedLog { path, topic_id, partition, high_watermark })
-        };
-        let set_aside = dir.strays()?.into_iter().filter_map(parse).collect();
+        let set_aside = QuarantinedLog::find_all(dir, QUARANTINE_REASON)?;
         Ok(ReplicaRepairTracker { set_aside: Mutex::new(set_aside), started: Mutex::default() })
     }
 }
@@ -144,14 +131,15 @@ impl ReplicaManager {
         self.unfinished_repairs().into_iter().map(|(partition, _)| partition.id().clone()).collect()
     }
 
-    /// Returns the directories that were set aside, except those that a repair will delete.
+    /// Returns the directories that were set aside, except those that will be deleted automatically.
     ///
     /// # Errors
     /// File system errors.
     pub fn strays(&self) -> Result<Vec<PathBuf>, StorageError> {
         let mut strays = self.dir.strays()?;
-        let repairs = self.unfinished_repairs();
-        strays.retain(|path| repairs.iter().all(|(_, old)| old.path != *path));
+        let mut quarantined = self.unfinished_repairs();
+        quarantined.extend(self.with_replacements(self.outdated_logs.all()));
+        strays.retain(|path| quarantined.iter().all(|(_, old)| old.path != *path));
         Ok(strays)
     }
 
@@ -162,13 +150,7 @@ impl ReplicaManager {
 
     fn unfinished_repairs(&self) -> Vec<(Arc<Partition>, QuarantinedLog)> {
         let set_aside = self.repairs.set_aside.lock().clone();
-        if set_aside.is_empty() {
-            return Vec::new();
-        }
-
-        let keyed = |partition: Arc<Partition>| ((partition.topic_id(), partition.id().partition), partition);
-        let open: HashMap<_, _> = self.all_open().into_iter().map(keyed).collect();
-        set_aside.into_iter().filter_map(|old| Some((open.get(&(old.topic_id, old.partition))?.clone(), old))).collect()
+        self.with_replacements(set_aside)
     }
 
     /// Executes the controller's decision for a corrupt replica. `current` reads the partition's spec from the image.
@@ -226,38 +208,26 @@ impl ReplicaManager {
         debug_assert!(spec.leader >= 0 && !spec.isr.contains(&spec.local), "another replica has the committed records");
 
         let id = partition.id();
-        let high_watermark = partition.high_watermark();
-        let name = format!("{id}.damaged_{high_watermark}_{:032x}-stray", u128::from_be_bytes(Uuid::random().0));
-        // Directory names are limited to 255 bytes.
-        let path = self.root().join(&name[name.len().saturating_sub(255)..]);
+        let old = QuarantinedLog::new(&self.dir, partition, QUARANTINE_REASON, partition.high_watermark());
+        self.evict(partition, |log| self.dir.move_log(log, old.path.clone()))?;
 
-        self.fetchers.unfollow(id);
-        partition.retire();
-        partition.with_log(|log| self.dir.move_log(log, path.clone()))?;
-        if let Some(partitions) = self.open.write().get_mut(&id.topic) {
-            partitions.remove(&id.partition);
-        }
-
-        tracing::warn!(partition = %id, path = %path.display(), "set a damaged log aside: fetching it again from broker {}", spec.leader);
-        let old = QuarantinedLog { path, topic_id: spec.topic_id, partition: id.partition, high_watermark };
+        tracing::warn!(partition = %id, path = %old.path.display(), "set a damaged log aside: fetching it again from broker {}", spec.leader);
         self.repairs.set_aside.lock().push(old);
         self.repairs.started.lock().entry(id.clone()).or_default().push(self.clock.monotonic());
-        self.cleaner.forget(partition);
 
-        // Pending deletions refer to file names that the new log will use.
-        self.empty_trash(Timestamp::MAX);
-        self.dir.file_cache().fs().sync_dir(self.root()).map_err(StorageError::io("syncing", self.root()))?;
-        self.update_fetcher(&self.open_claimed(spec, None)?);
+        self.update_fetcher(&self.open_replacement(spec)?);
         Ok(())
     }
 
     /// Returns whether [`ReplicaManager::finish_repairs`] may have work to do.
     pub fn may_have_repairs(&self) -> bool {
-        self.dir.file_cache().integrity().has_found_damage() || !self.repairs.set_aside.lock().is_empty()
+        self.dir.file_cache().integrity().has_found_damage()
+            || !self.repairs.set_aside.lock().is_empty()
+            || !self.outdated_logs.all().is_empty()
     }
 
-    /// Deletes the logs whose replacements are in sync, and resumes replicas whose damage has been deleted or truncated.
-    /// Call it regularly, once the metadata is current. Blocks on disk I/O.
+    /// Deletes the quarantined logs that are not needed any more, and resumes replicas whose damage has been deleted or
+    /// truncated. Call it regularly, once the metadata is current. Blocks on disk I/O.
     ///
     /// # Errors
     /// File system errors.
@@ -285,7 +255,7 @@ impl ReplicaManager {
             self.repairs.set_aside.lock().retain(|other| other.path != old.path);
             tracing::info!(partition = %partition.id(), "repaired a damaged log: the replica is in sync again");
         }
-        Ok(())
+        self.release_outdated_logs()
     }
 
     /// Deletes a replaced log, or keeps it as an ordinary stray directory if its replacement may be missing records.
@@ -294,9 +264,7 @@ impl ReplicaManager {
             return self.dir.remove_log_dir(&old.path);
         }
 
-        let kept = old.path.with_extension(format!("{:032x}-stray", u128::from_be_bytes(Uuid::random().0)));
-        let fs = self.dir.file_cache().fs().as_ref();
-        ownership::move_log(fs, &old.path, &kept).map_err(StorageError::io("renaming", &old.path))?;
+        let kept = old.keep(&self.dir)?;
         tracing::warn!(
             partition = %partition.id(),
             "kept the damaged log as {}, because it may contain records that `verify --drop-damaged` dropped from the leader",

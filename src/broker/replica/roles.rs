@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_common::ids::{NodeId, TopicPartition, Uuid};
 use strandline_common::quota::QuotaWindows;
 use strandline_common::shutdown::Shutdown;
 use strandline_connection::NodeDialer;
@@ -90,7 +90,16 @@ impl ReplicaManager {
             // The topic was deleted after `spec` was read, and a request has opened a new topic with the same name.
             return Ok(());
         }
-        let partition = self.identify(partition, &spec)?;
+        let mut partition = self.identify(partition, &spec)?;
+        if partition.is_outdated(&spec)? {
+            // The log must not catch up. But if the image is stale, the replica may have joined the ISR long ago.
+            if self.defer(&spec.id) {
+                self.fetchers.unfollow(&spec.id);
+                return Ok(());
+            }
+            partition = self.replace_outdated_log(&partition, &spec)?;
+        }
+
         partition.apply(&spec, self.clock.monotonic());
         self.update_fetcher(&partition);
         Ok(())
@@ -143,9 +152,9 @@ impl ReplicaManager {
     }
 
     /// Handles the controller's response to an ISR change request. After a transient error, the request is retried
-    /// automatically.
-    pub fn isr_answered(&self, id: &TopicPartition, response: Result<IsrState, ErrorCode>) {
-        if let Some(partition) = self.get(&id.topic, id.partition) {
+    /// automatically. A response for a deleted topic with the same name is ignored.
+    pub fn isr_answered(&self, id: &TopicPartition, topic_id: Uuid, response: Result<IsrState, ErrorCode>) {
+        if let Some(partition) = self.get(&id.topic, id.partition).filter(|open| open.topic_id() == topic_id) {
             partition.handle_isr_response(response.as_ref().map_err(|code| *code), self.clock.monotonic());
         }
     }

@@ -1,6 +1,5 @@
 //! State that all partitions of a broker share: the maximum lag, the brokers that may join an ISR, the replication
-//! quotas, the channel for ISR requests, the recovery point checkpoint that must be lowered before a truncation, and the
-//! metrics.
+//! quotas, the channel for ISR requests, the checkpoints that must be lowered before a truncation, and the metrics.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -26,7 +25,7 @@ use super::throttle::ReplicationThrottles;
 /// Returns whether a broker may join an ISR, given its ID and the broker epoch that it sent (-1 matches any epoch).
 pub type IsrEligibility = Arc<dyn Fn(NodeId, i64) -> bool + Send + Sync>;
 
-/// Lowers a log's checkpointed recovery point to an offset, and holds it there while the callback truncates the log.
+/// Lowers a log's checkpoints to an offset, and holds them there while the callback truncates the log.
 /// The callback returns the new log end offset.
 pub(super) type LogTruncationHook =
     Box<dyn Fn(&TopicPartition, Offset, &mut dyn FnMut() -> Option<Offset>) -> Result<(), StorageError> + Send + Sync>;
@@ -149,8 +148,8 @@ impl SharedReplicaState {
         let _ = self.cutting.set(cutting);
     }
 
-    /// Runs `cut` to truncate a log at `to`, after lowering its checkpointed recovery point. Otherwise new records
-    /// after `to` would be treated as synced after a crash, and recovery would neither scan nor sync them.
+    /// Runs `cut` to truncate a log at `to`, after lowering its checkpoints. Otherwise new records after `to` would be
+    /// treated as synced, committed or compacted after a restart.
     ///
     /// # Errors
     /// [`FollowerAppendError::Storage`] if the checkpoint cannot be written, and the errors of `cut`.

@@ -45,7 +45,12 @@ impl ReplicaManager {
             return false;
         }
         let is_doubtful = self.dir.topic_id(&spec.id).is_ok_and(|id| id != Some(spec.topic_id));
-        is_doubtful && self.deferred.lock().as_mut().map(|deferred| deferred.insert(spec.id.clone())).is_some()
+        is_doubtful && self.defer(&spec.id)
+    }
+
+    /// Records that a partition's state must be applied again once the image is current. Returns `false` if it is.
+    pub(super) fn defer(&self, id: &TopicPartition) -> bool {
+        self.deferred.lock().as_mut().map(|deferred| deferred.insert(id.clone())).is_some()
     }
 
     /// Forgets the unopened directories for whose name and topic ID `is_copy` returns `true`. The user has copied a
@@ -107,7 +112,7 @@ impl ReplicaManager {
                 self.dir.remove_log_dir(&path)?;
             }
         }
-        self.forget(&removed)
+        self.forget_logs(&removed)
     }
 
     /// Returns whether a closed log may belong to either of two topics. It is then set aside instead of deleted.
@@ -147,11 +152,7 @@ impl ReplicaManager {
                 Ok(partition)
             }
             MissingTopicIdPolicy::SetAside => {
-                partition.retire();
-                partition.with_log(|log| self.dir.move_log(log, stray_path(&self.dir, id)))?;
-                if let Some(partitions) = self.open.write().get_mut(&id.topic) {
-                    partitions.remove(&id.partition);
-                }
+                self.evict(&partition, |log| self.dir.move_log(log, stray_path(&self.dir, id)))?;
                 self.open_blocking(spec.clone())
             }
         }

@@ -102,8 +102,6 @@ pub(super) struct Node {
     pub(super) formatted: u8,
     /// Whether the disk is slow, which delays everything that depends on it.
     pub(super) slow: bool,
-    /// Whether a power loss may have removed the log's manifest, and no scrub has rebuilt the header digests since.
-    pub(super) needs_scrub: bool,
     pub(super) up: Option<BrokerProcess>,
 }
 
@@ -117,7 +115,6 @@ impl Node {
             stopped: None,
             formatted: 0,
             slow: false,
-            needs_scrub: false,
             up: None,
         }
     }
@@ -271,7 +268,6 @@ impl World {
     }
 
     fn apply_metadata(&mut self, id: NodeId) {
-        let now = self.monotonic(id);
         let min_in_sync = if self.wrong == InjectedBug::AcknowledgesAlone { 1 } else { MIN_IN_SYNC };
         let log = self.log.clone();
         let forgets = self.wrong == InjectedBug::ForgetsBatchesInFlight;
@@ -302,7 +298,9 @@ impl World {
             partition.with_log(|log| log.producers_mut().forget_history());
         }
         let before = partition.leader_epoch();
-        partition.apply(&spec, now);
+        up.manager.apply(vec![spec.clone()]);
+        // This replaces a log from an earlier assignment, unless the disk fails.
+        let Some(partition) = up.manager.get(TOPIC, 0) else { return };
         if spec.leader_epoch != before || spec.leader == id {
             up.position = None;
             up.patience = 0;
@@ -428,8 +426,9 @@ impl World {
                 }
             }
             Message::Granted { to, id, answer } => {
+                let topic_id = self.controllers.image.topic(TOPIC).unwrap().id;
                 if let Some(up) = self.up(to) {
-                    up.manager.isr_answered(&id, answer);
+                    up.manager.isr_answered(&id, topic_id, answer);
                 }
             }
             Message::Repair { to, partition, action } => self.repair(to, &partition, action),
@@ -473,6 +472,7 @@ pub(super) fn spec(
         partition_epoch: partition.partition_epoch,
         replicas: partition.replicas.clone(),
         isr: partition.isr.clone(),
+        assignment_epoch: partition.assignment_epochs.get(&local).copied(),
         config,
         min_in_sync_replicas,
         throttled: ThrottledReplicaRoles::default(),

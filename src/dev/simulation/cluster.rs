@@ -108,6 +108,7 @@ impl Broker {
             partition_epoch: self.epoch,
             isr: replicas.clone(),
             replicas,
+            assignment_epoch: None,
             config: self.config.clone(),
             min_in_sync_replicas: 1,
             throttled: ThrottledReplicaRoles::default(),

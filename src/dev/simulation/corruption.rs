@@ -37,11 +37,6 @@ impl World {
 
     fn corrupt_replica(&mut self, id: NodeId) {
         let Some(partition) = self.partition(id) else { return };
-        // Without a manifest, nothing protects offsets and leader epochs until the first scrub after startup.
-        if std::mem::take(&mut self.nodes.get_mut(&id).unwrap().needs_scrub) {
-            self.scrub(id);
-        }
-
         let now = self.wall(id);
         partition.with_log(|log| log.flush(now).and_then(|()| log.save_manifest())).unwrap();
 
@@ -77,19 +72,12 @@ impl World {
         self.trace(|| format!("{id} is corrupted in way {kind} at byte {position} of {}", path.display()));
     }
 
-    /// Runs a complete scrub pass on a running broker.
-    fn scrub(&self, id: NodeId) {
-        let manager = &self.nodes[&id].up.as_ref().unwrap().manager;
-        LogScrubProgress::new(manager, 0).step(manager, u64::MAX);
-    }
-
     /// Scrubs a broker's log, and sends its damage report to the controller.
     pub(super) fn report_damage(&mut self, id: NodeId) {
-        if self.corrupted.contains(&id) {
-            self.scrub(id);
-        }
-
         let manager = &self.nodes[&id].up.as_ref().unwrap().manager;
+        if self.corrupted.contains(&id) {
+            LogScrubProgress::new(manager, 0).step(manager, u64::MAX);
+        }
         if let Err(error) = manager.finish_repairs() {
             return self.trace(|| format!("{id} cannot finish a repair: {error}"));
         }

@@ -45,7 +45,6 @@ impl World {
         let seed = self.one_of(1 << 30) as u64;
         let node = self.nodes.get_mut(&id).unwrap();
         node.fs = Arc::new(node.fs.crash(at, &mut choices(seed)));
-        node.needs_scrub = true;
     }
 
     /// Kills a broker and gives it an empty disk, usually with a new directory id. The broker is marked as damaged.
@@ -190,11 +189,12 @@ impl World {
     /// Drops all messages in flight.
     pub(super) fn lose_messages(&mut self) {
         self.messages.clear();
+        let topic_id = self.controllers.image.topic(TOPIC).unwrap().id;
         for id in NODES {
             if let Some(up) = self.up(id) {
                 up.patience = 0;
                 // An ISR request that was lost gets no response, so the broker treats it as failed.
-                up.manager.isr_answered(&TopicPartition::new(TOPIC, 0), Err(ErrorCode::REQUEST_TIMED_OUT));
+                up.manager.isr_answered(&TopicPartition::new(TOPIC, 0), topic_id, Err(ErrorCode::REQUEST_TIMED_OUT));
             }
         }
     }

@@ -44,6 +44,7 @@ fn spec(leader: i32, epoch: LeaderEpoch) -> PartitionSpec {
         partition_epoch: epoch,
         replicas: vec![1, 2],
         isr: vec![1, 2],
+        assignment_epoch: None,
         config: LogConfig::default(),
         min_in_sync_replicas: 1,
         throttled: ThrottledReplicaRoles::default(),

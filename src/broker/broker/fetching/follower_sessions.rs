@@ -345,6 +345,7 @@ mod tests {
                 partition_epoch: 0,
                 replicas: vec![1, 2],
                 isr: vec![1, 2],
+                assignment_epoch: None,
                 config: LogConfig::default(),
                 min_in_sync_replicas: 1,
                 throttled: ThrottledReplicaRoles::default(),

@@ -178,7 +178,7 @@ impl AlterPartitionManager {
                             }),
                             code => Err(code),
                         };
-                        self.replicas.isr_answered(&id, result);
+                        self.replicas.isr_answered(&id, topic.topic_id, result);
                     }
                 }
                 ErrorCode::UNKNOWN_SERVER_ERROR
@@ -187,8 +187,8 @@ impl AlterPartitionManager {
             Err(code) => code,
         };
 
-        for id in unanswered.into_values() {
-            self.replicas.isr_answered(&id, Err(code));
+        for ((topic_id, _), id) in unanswered {
+            self.replicas.isr_answered(&id, topic_id, Err(code));
         }
     }
 }

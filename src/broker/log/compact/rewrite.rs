@@ -40,7 +40,7 @@ type CompactionCancelCheck<'a> = &'a dyn Fn() -> bool;
 /// A compaction job whose key map is built. Rewrites the segments one group at a time.
 #[derive(Debug)]
 pub struct SegmentRewriter {
-    compaction: CompactionJob,
+    pub(super) compaction: CompactionJob,
     map: OffsetMap,
     /// The map contains all keys before this offset.
     end: Offset,
@@ -185,7 +185,16 @@ impl SegmentRewriter {
             let indexes = written.build_indexes()?;
             let summary = written.summarize(ExpectedSegmentContents::empty(written.base_offset()))?;
             let effects = markers.take_effects();
-            Ok(CleanedSegments { size: out.size, indexes, summary, path: path.clone(), old: old.clone(), effects })
+            let cuts = self.compaction.cuts;
+            Ok(CleanedSegments {
+                size: out.size,
+                indexes,
+                summary,
+                path: path.clone(),
+                old: old.clone(),
+                effects,
+                cuts,
+            })
         };
         let written = write();
         self.markers = markers;

@@ -83,7 +83,7 @@ pub fn segment_base(name: &str) -> Option<Offset> {
 pub enum LogDirSuffix {
     /// `.UNIQUE-delete`: the log is being deleted.
     Delete,
-    /// `.UNIQUE-stray` or `.damaged_OFFSET_UNIQUE-stray`: the log was set aside.
+    /// `.UNIQUE-stray`, `.damaged_OFFSET_UNIQUE-stray` or `.outdated_OFFSET_UNIQUE-stray`: the log was set aside.
     Stray,
     /// `.UNIQUE-future`: Kafka was moving the log between disks.
     Future,
@@ -93,16 +93,17 @@ pub enum LogDirSuffix {
 pub fn split_suffix(name: &str) -> Option<(&str, LogDirSuffix)> {
     let (original, suffix) = name.rsplit_once('.')?;
     let (unique, kind) = suffix.split_once('-')?;
-    let damaged = unique.strip_prefix("damaged_").and_then(|rest| rest.split_once('_'));
+    let after_reason = unique.strip_prefix("damaged_").or_else(|| unique.strip_prefix("outdated_"));
+    let quarantined = after_reason.and_then(|rest| rest.split_once('_'));
 
-    let kind = match (kind, damaged) {
+    let kind = match (kind, quarantined) {
         ("delete", None) => LogDirSuffix::Delete,
         ("stray", _) => LogDirSuffix::Stray,
         ("future", None) => LogDirSuffix::Future,
         _ => return None,
     };
     let has_partition = original.rsplit_once('-').is_some_and(|(_, index)| is_number(index));
-    (has_partition && is_unique_id(damaged.map_or(unique, |(_, unique)| unique))).then_some((original, kind))
+    (has_partition && is_unique_id(quarantined.map_or(unique, |(_, unique)| unique))).then_some((original, kind))
 }
 
 /// Strips a log file's name from the start of `name` and returns the rest, or `None` if `name` has no such prefix.

@@ -2,6 +2,7 @@
 
 mod fetching;
 mod follow;
+mod invalidation;
 mod plan;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -250,6 +251,7 @@ impl Trio {
             partition_epoch: self.partition_epoch,
             replicas: vec![1, 2, 3],
             isr: self.isr.clone(),
+            assignment_epoch: None,
             config: self.config.clone(),
             min_in_sync_replicas: self.min_in_sync_replicas,
             throttled: self.throttled,
@@ -301,7 +303,7 @@ impl Trio {
         let leader_epoch = self.leader_epoch;
         let partition_epoch = self.partition_epoch;
         let state = IsrState { leader_epoch, partition_epoch, isr: self.isr.clone() };
-        broker.manager.isr_answered(&request.id, Ok(state));
+        broker.manager.isr_answered(&request.id, request.topic_id, Ok(state));
         self.isr.clone()
     }
 
