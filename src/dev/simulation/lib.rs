@@ -44,8 +44,8 @@
 //! | the controller crashes | its proposal is committed or lost, without a response. Another controller takes over from a snapshot and the log |
 //!
 //! There are separate simulations for transactions, which need several partitions ([`transactions`]), share groups
-//! ([`shares`]), remote segments in an object store ([`tiers`]), and long network outages between complete brokers
-//! ([`outages`]).
+//! ([`shares`]), remote segments in an object store ([`tiers`]), long network outages between complete brokers
+//! ([`outages`]), and unclean elections, reassignment and topic recreation on a compacted topic ([`lifecycles`]).
 //!
 //! If a bug is injected deliberately ([`InjectedBug`]), some seed must fail.
 //!
@@ -63,6 +63,7 @@ mod controllers;
 mod corruption;
 mod failures;
 mod housekeeping;
+mod lifecycles;
 mod moves;
 mod outages;
 mod promise;
