@@ -233,7 +233,8 @@ def state(*, key: str | list[str], schema: Any, ttl: Duration | None = None) -> 
     needs("pyarrow", "a pipeline")
     from strandline.pipeline._changelogs import checked_schema
 
-    fields, keys = checked_schema(schema), _column_names("key", key)
+    fields = checked_schema(schema)
+    keys = _column_names("key", key)
     for name in keys:
         if name not in fields.names or fields.field(name).type.num_fields:
             message = f"key is {key!r}: it must name non-nested schema columns (the schema has {fields.names})"
@@ -283,20 +284,25 @@ def _is_frame(value: object) -> bool:
     return has_arrow and not isinstance(value, Topic | DataDirTopic)
 
 
+def _named_after_topics(sources: Collection[Any]) -> dict[str, Any]:
+    if any(isinstance(source, State) or _is_frame(source) for source in sources):
+        message = "inputs contains an unnamed state or DataFrame: pass a dict that names each input"
+        raise TypeError(message)
+
+    names = [
+        source.topic if isinstance(source, Rows | Table) else convert.topic("inputs", source) for source in sources
+    ]
+    if len({*names}) < len(names):
+        message = f"inputs contains the same topic twice, {names}: pass a dict that names each input"
+        raise ValueError(message)
+    return dict(zip(names, sources, strict=True))
+
+
 def _inputs_by_name(inputs: Any) -> dict[str, Any]:
     """Return the inputs as a dict keyed by name, with bare topics wrapped in `rows`."""
     if not isinstance(inputs, Mapping):
-        listed = inputs if isinstance(inputs, list | tuple | set) else [inputs]
-        if any(isinstance(source, State) or _is_frame(source) for source in listed):
-            message = "inputs contains an unnamed state or DataFrame: pass a dict that names each input"
-            raise TypeError(message)
-        names = [
-            source.topic if isinstance(source, Rows | Table) else convert.topic("inputs", source) for source in listed
-        ]
-        if len({*names}) < len(names):
-            message = f"inputs contains the same topic twice, {names}: pass a dict that names each input"
-            raise ValueError(message)
-        inputs = dict(zip(names, listed, strict=True))
+        inputs = _named_after_topics(inputs if isinstance(inputs, list | tuple | set) else [inputs])
+
     sources = {
         name: rows(source) if isinstance(source, str | Topic | DataDirTopic) else source
         for name, source in inputs.items()
@@ -440,9 +446,8 @@ class Pipeline(BaseJob[PipelineStatus]):
         return pipeline
 
     def _reads(self) -> set[str]:
-        return {source.topic for source in self._spec.rows.values()} | {
-            source.topic for source in self._spec.tables.values()
-        }
+        inputs: list[Rows | Table] = [*self._spec.rows.values(), *self._spec.tables.values()]
+        return {source.topic for source in inputs}
 
     def _writes(self, topic: str) -> bool:
         return topic in self._spec.named_outputs()
@@ -539,9 +544,9 @@ class Pipeline(BaseJob[PipelineStatus]):
         if frame is None and self._spec.sql is not None:
             frame = next(name for name in ("polars", "pandas", "pyarrow") if find_spec(name))
         kind = frame or next(iter(self._kinds.values())).replace("lazy", "polars")
-        results = {
-            topic: to_frame(result, kind) for topic, result in preview(self._spec, self._query(), inputs, check).items()
-        }
+
+        tables = preview(self._spec, self._query(), inputs, check)
+        results = {topic: to_frame(table, kind) for topic, table in tables.items()}
         output = self._spec.output or NO_TOPIC
         return results[output] if [*results] == [output] else results
 

@@ -17,11 +17,15 @@ from strandline._jobs.origins import lineage_of, topic_id
 from strandline._jobs.topic_configs import COMPACTED, STATE_CONFIGS, TopicConfigs
 from strandline._schemas import to_arrow
 from strandline.pipeline._partition_buffer import KEY, TIME, TOMBSTONE
+from strandline.pipeline._sessions import SessionWindows
 from strandline.pipeline._topics import retention_of
 from strandline.scan._ends import UncheckedEnds
 
 if TYPE_CHECKING:
     from strandline.pipeline._keyed import KeyedRows
+    from strandline.pipeline._memory import StateStore
+    from strandline.pipeline._specs import State
+    from strandline.pipeline._windows import Windows
     from strandline.pipeline._writer import MicroBatchWriter
 
 # The JSON field that stores the event time at which a row's `ttl` starts.
@@ -55,7 +59,9 @@ class Changelog:
         self, writer: MicroBatchWriter, topic: str, rows: KeyedRows, key: list[Any], saved: dict[str, Any] | None
     ) -> None:
         """Load the committed rows. `key` describes the key columns, and `saved` is an earlier result of `state()`."""
-        spec, self.topic, self.rows, self.key = writer.spec, writer.client.topic(topic), rows, key
+        self.topic = writer.client.topic(topic)
+        self.rows = rows
+        self.key = key
         self.writer = writer
         writer.create(topic, partitions=1, configs=_CONFIGS)
         if retention_of(writer.client, topic) is not None:
@@ -67,20 +73,32 @@ class Changelog:
         self.first: int = end if saved is None else self.lineage.rewound(saved["id"], 0, saved["first"])
         if saved is None:
             return
-        if not self.lineage.continues(saved["id"]):
-            self.lineage.check_visible(spec.job, topic)
-        if not self.lineage.continues(saved["id"]) or first > self.first:
-            raise spec.needs_reset(f"topic {topic} or its earliest records were deleted")
-        if saved["key"] != key:
-            raise spec.needs_reset(f"the key in topic {topic} changed from {saved['key']} to {key}")
+
+        self._verify(saved, first)
         rows.clock = saved["clock"]
+        self._restore_rows(end)
+
+    def _verify(self, saved: dict[str, Any], log_start: int) -> None:
+        """Raise unless the topic still contains the rows that the checkpoint describes."""
+        spec = self.writer.spec
+        topic = self.topic.name
+        is_same_topic = self.lineage.continues(saved["id"])
+        if not is_same_topic:
+            self.lineage.check_visible(spec.job, topic)
+        if not is_same_topic or log_start > self.first:
+            raise spec.needs_reset(f"topic {topic} or its earliest records were deleted")
+        if saved["key"] != self.key:
+            raise spec.needs_reset(f"the key in topic {topic} changed from {saved['key']} to {self.key}")
+
+    def _restore_rows(self, end: int) -> None:
+        rows = self.rows
         columns = {name: f"value.{name}" for name in rows.fields.names} | {KEY: "key", TIME: _SINCE}
         options = {"value_format": "json", "schema": pa.schema([*rows.fields, (_SINCE, pa.int64())])}
         scan = self.topic._job_scan(
             self.first, UncheckedEnds({0: end}), partitions=[0], columns=columns, tombstones=TOMBSTONE, **options
         )
         for batch in scan.to_batches():
-            writer.pause(0)
+            self.writer.pause(0)
             rows.restore(as_table(batch).cast(rows.schema.append(pa.field(TOMBSTONE, pa.bool_()))))
 
     def state(self) -> dict[str, Any]:
@@ -89,7 +107,8 @@ class Changelog:
 
     def changes(self) -> list[tuple[str, pa.Table, dict[str, Any]]]:
         """Drain the changes since the last commit, as `(topic, rows, send_table options)` tuples."""
-        tables, self.rows.changes = self.rows.changes, []
+        tables = self.rows.changes
+        self.rows.changes = []
         if not tables:
             return []
         if topic_id(self.topic.scan(columns=["offset"])) != self.lineage.own_id:
@@ -97,3 +116,29 @@ class Changelog:
         value = self.rows.fields.names + [_SINCE] * (self.rows.ttl is not None)
         options = {"key": KEY, "value": value, "tombstones": TOMBSTONE, "partition": 0, "allow_nan": True}
         return [(self.topic.name, pa.concat_tables(tables).rename_columns({TIME: _SINCE}), options)]
+
+
+def _key_description(state: State) -> list[str]:
+    """Describe a state's key columns, ignoring integer widths and string layouts, which do not affect the encoding."""
+    described = []
+    for column in dict.fromkeys(state.key):
+        type_name = str(state.schema.field(column).type)
+        normalized = re.sub(r"^large_|^u?(?=int)|(?<=int)\d+", "", type_name)
+        described.append(f"{column} {normalized}")
+    return described
+
+
+def load_changelogs(
+    writer: MicroBatchWriter, state_store: StateStore, windows: Windows, saved: dict[str, Any]
+) -> dict[str, Changelog]:
+    """Load the rows of each `state` input and the split points of sessions. Return the changelogs by topic."""
+    spec = writer.spec
+    changelogs = {}
+    for name, state in spec.states.items():
+        topic = spec.topic_of_state(name)
+        changelogs[topic] = Changelog(writer, topic, state_store.rows[name], _key_description(state), saved.get(topic))
+
+    if isinstance(windows, SessionWindows) and windows.rule.longest is not None:
+        topic = f"{spec.name}-sessions"
+        changelogs[topic] = Changelog(writer, topic, windows.cuts, windows.rule.by, saved.get(topic))
+    return changelogs

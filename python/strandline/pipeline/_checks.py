@@ -50,27 +50,44 @@ def slices(query: Query, call: Call, count: int) -> list[Call]:
     if not call.count:
         return []
     if query.spec.grid is None:
+        return _row_slices(call, count)
+    return _window_slices(query, call, count)
 
-        def piece(table: pa.Table, index: int) -> pa.Table:
-            return table[table.num_rows * index // count : table.num_rows * (index + 1) // count]
 
-        found = [
-            Call({name: [piece(table, index) for table in parts] for name, parts in call.rows.items()})
-            for index in range(count)
-        ]
-        return [sliced for sliced in found if sliced.count]
-    spec, tables = query.spec, [table for parts in call.rows.values() for table in parts]
+def _row_slices(call: Call, count: int) -> list[Call]:
+    def piece(table: pa.Table, index: int) -> pa.Table:
+        return table[table.num_rows * index // count : table.num_rows * (index + 1) // count]
+
+    calls = []
+    for index in range(count):
+        sliced = Call({name: [piece(table, index) for table in tables] for name, tables in call.rows.items()})
+        if sliced.count:
+            calls.append(sliced)
+    return calls
+
+
+def _window_slices(query: Query, call: Call, count: int) -> list[Call]:
+    spec = query.spec
+    tables = [table for parts in call.rows.values() for table in parts]
     if spec.sessions is None:
         tables = [between(table.select([TIME]), call.start, call.end) for table in tables]
-    starts = pa.concat_arrays([pc.unique(ordering_times(spec, call, table)[1]) for table in tables]).unique().sort()
-    inner = (starts[len(starts) * index // count].as_py() for index in range(1, count) if len(starts))
-    cuts = sorted({call.start, *inner, call.end})
-    found = [call.part(query.spec, start, end) for start, end in itertools.pairwise(cuts)]
-    return [
-        sliced
-        for sliced in found
-        if query.wants_windows or sliced.in_windows() or (not spec.has_margins and sliced.count)
-    ]
+
+    starts = _distinct_ordering_times(spec, call, tables)
+    inner_cuts = [starts[len(starts) * index // count].as_py() for index in range(1, count) if len(starts)]
+    cuts = sorted({call.start, *inner_cuts, call.end})
+
+    calls = []
+    for start, end in itertools.pairwise(cuts):
+        sliced = call.part(spec, start, end)
+        if query.wants_windows or sliced.in_windows() or (not spec.has_margins and sliced.count):
+            calls.append(sliced)
+    return calls
+
+
+def _distinct_ordering_times(spec: Spec, call: Call, tables: list[pa.Table]) -> pa.Array:
+    """Return the distinct ordering times of these rows, in ascending order."""
+    times = [pc.unique(ordering_times(spec, call, table)[1]) for table in tables]
+    return pa.concat_arrays(times).unique().sort()
 
 
 def batching_error(spec: Spec, results: Tables, count: int, slice_results: Iterable[Tables]) -> str | None:
@@ -81,48 +98,61 @@ def batching_error(spec: Spec, results: Tables, count: int, slice_results: Itera
     # A query that reads its own output as a table sees different rows in each call.
     if count < 2 or any(table.topic in results for table in spec.tables.values()):
         return None
+
     sliced = list(slice_results)
     for topic in {*results, *itertools.chain(*sliced)}:
-        whole, parts = (
-            [results[topic]] if topic in results else [],
-            [result[topic] for result in sliced if topic in result],
-        )
         # A stateful query may emit one row per key and call to a keyed output, so the row counts can differ.
         if spec.states and (spec.keys_of(topic) or topic == spec.output in spec.states):
             continue
-        rows = [sum(table.num_rows for table in tables) for tables in (whole, parts)]
-        problem = f"{rows[0]:,} row{'' if rows[0] == 1 else 's'} in a single batch but {rows[1]:,} in {count} batches"
-        if rows[0] == rows[1]:
-            if not rows[0]:
-                continue
-            both = concat(_without_unions([table for table in whole + parts if table.num_rows]))
-            single, batched = both[: rows[0]], both[rows[0] :]
-            if (column := _differing_column(single, batched)) is None:
-                _warn_of_order(spec, topic, single, batched)
-                continue
-            problem = f"different values of {column!r} in {count} batches than in a single batch"
-        advice = (
-            "group by window_start"
-            if spec.window
-            else "aggregates need a window, and lag or a running total needs sl.state"
-        )
-        advice = f"each result must take the state into account, and {_ONLY_OWN_KEYS}" if spec.states else advice
-        others = "joins require margins, list aggregates require ORDER BY, and LIMIT is not supported"
-        message = f"the query of pipeline {spec.name!r} returns {problem}, so its output would depend on timing"
-        return f"{message}: {advice}; {others}"
+
+        whole = [results[topic]] if topic in results else []
+        parts = [result[topic] for result in sliced if topic in result]
+        if (problem := _difference(spec, topic, whole, parts, count)) is not None:
+            message = f"the query of pipeline {spec.name!r} returns {problem}, so its output would depend on timing"
+            others = "joins require margins, list aggregates require ORDER BY, and LIMIT is not supported"
+            return f"{message}: {_batching_advice(spec)}; {others}"
     return None
+
+
+def _difference(spec: Spec, topic: str, whole: list[pa.Table], parts: list[pa.Table], count: int) -> str | None:
+    """Describe how the results of `count` slices differ from the `whole` result. Warn if only their order differs."""
+    whole_rows = sum(table.num_rows for table in whole)
+    part_rows = sum(table.num_rows for table in parts)
+    if whole_rows != part_rows:
+        noun = "row" if whole_rows == 1 else "rows"
+        return f"{whole_rows:,} {noun} in a single batch but {part_rows:,} in {count} batches"
+    if not whole_rows:
+        return None
+
+    both = concat(_without_unions([table for table in whole + parts if table.num_rows]))
+    single = both[:whole_rows]
+    batched = both[whole_rows:]
+    if (column := _differing_column(single, batched)) is not None:
+        return f"different values of {column!r} in {count} batches than in a single batch"
+
+    _warn_of_order(spec, topic, single, batched)
+    return None
+
+
+def _batching_advice(spec: Spec) -> str:
+    if spec.states:
+        return f"each result must take the state into account, and {_ONLY_OWN_KEYS}"
+    if spec.window:
+        return "group by window_start"
+    return "aggregates need a window, and lag or a running total needs sl.state"
 
 
 def _without_unions(tables: list[pa.Table]) -> list[pa.Table]:
     """Convert union columns to strings, because equal values can get different union types in different slices."""
     names = {field.name for table in tables for field in table.schema if has(field.type, pa.types.is_union)}
 
+    if not names:
+        return tables
+
     def column(table: pa.Table, name: str) -> Any:
         return [*map(_comparable, table[name].to_pylist())] if name in names else table[name]
 
-    return (
-        [pa.table({name: column(table, name) for name in table.column_names}) for table in tables] if names else tables
-    )
+    return [pa.table({name: column(table, name) for name in table.column_names}) for table in tables]
 
 
 def _comparable(cell: object) -> str | None:
@@ -142,11 +172,11 @@ def _sortable_fields(table: pa.Table) -> list[pa.Field]:
 
 def _differing_column(one: pa.Table, other: pa.Table) -> str | None:
     """Return the name of a column whose values differ between two tables, ignoring row order."""
-    if order := [
-        (field.name, "ascending")
-        for field in sorted(_sortable_fields(one), key=lambda field: pa.types.is_floating(field.type))
-    ]:
-        one, other = one.sort_by(order), other.sort_by(order)
+    floats_last = sorted(_sortable_fields(one), key=lambda field: pa.types.is_floating(field.type))
+    if order := [(field.name, "ascending") for field in floats_last]:
+        one = one.sort_by(order)
+        other = other.sort_by(order)
+
     differing = [field for field in one.schema if _differ(one[field.name], other[field.name])]
     if not differing:
         return None
@@ -161,7 +191,10 @@ def _warn_of_order(spec: Spec, topic: str, one: pa.Table, other: pa.Table) -> No
     keys = spec.keys_of(topic)
     if not keys or not {*keys} <= {field.name for field in _sortable_fields(one)}:
         return
-    one, other = (table.sort_by([(key, "ascending") for key in keys]) for table in (one, other))
+
+    order = [(key, "ascending") for key in keys]
+    one = one.sort_by(order)
+    other = other.sort_by(order)
     if any(_differ(one[field.name], other[field.name]) for field in _sortable_fields(one)):
         message = f"the query of pipeline {spec.name!r} returns each key's rows in an order that depends on timing"
         advice = 'joins and GROUP BY do not preserve order, so end the query with an ORDER BY, for example on "offset"'
@@ -177,6 +210,13 @@ def _differ(left: Any, right: Any) -> bool:
     return not pa.types.is_floating(left.type) or floats_differ(left, right)
 
 
+def _digest_of(query: object) -> str:
+    """Return a hash of a query's SQL or bytecode."""
+    code = getattr(query, "__code__", None)
+    identity = query if isinstance(query, str | dict) else code and (code.co_code, code.co_names)
+    return hashlib.sha256(repr(identity).encode()).hexdigest()[:16]
+
+
 class BatchingCheck:
     """Applies the batching checks of `preview` to the first calls of a run.
 
@@ -186,10 +226,8 @@ class BatchingCheck:
 
     def __init__(self, query: Query, saved: list[Any] | None, *, is_enabled: bool) -> None:
         """Resume from `saved`, an earlier result of `state()`. If the query has changed, it is checked again."""
-        self.query, given = query, query.spec.query
-        code = getattr(given, "__code__", None)
-        identity = given if isinstance(given, str | dict) else code and (code.co_code, code.co_names)
-        self._digest = hashlib.sha256(repr(identity).encode()).hexdigest()[:16]
+        self.query = query
+        self._digest = _digest_of(query.spec.query)
         if not saved or saved[0] != self._digest:
             saved = [self._digest, 0]
         function_state = saved[2] if len(saved) > 2 else {}
@@ -215,35 +253,39 @@ class BatchingCheck:
 
         Calls without results are skipped. `run` runs the query, given a call and the rows of each state.
         """
-        spec, whole = self.query.spec, call
+        spec = self.query.spec
         if self._has_warned or self._passed >= CHECKED_ROWS or not results or not self._may_repeat:
             return
-        if spec.grid is None and spec.sql is not None:
-            # Accumulate small calls, because an aggregate cannot be detected in calls of a single row.
-            if self._earlier is not None:
-                whole = Call(
-                    {name: _joined([*tables, *call.rows[name]]) for name, tables in self._earlier.rows.items()}
-                )
-            size = sum(table.nbytes for tables in whole.rows.values() for table in tables)
-            self._earlier = whole if whole.count < CHECKED_ROWS and size < _ACCUMULATED_BYTES else None
+
+        whole = self._accumulate(call) if spec.grid is None and spec.sql is not None else call
         if whole.count < min(CHECKED_ROWS, max(2, 4 * self._passed)):
             return
-        count, whole = whole.count, _sampled(spec, whole)
+
+        sample = _sampled(spec, whole)
         # A stateful query depends on the row order across inputs, so its slices must preserve that order.
-        pieces = _halves(spec, whole) if spec.states and spec.grid is None else slices(self.query, whole, 2)
+        pieces = _halves(spec, sample) if spec.states and spec.grid is None else slices(self.query, sample, 2)
         if len(pieces) < 2:
             return
 
         def compared() -> str | None:
             if spec.states:
-                return batching_error(
-                    spec, replayed(spec, [whole], empty, run), 2, [replayed(spec, pieces, empty, run)]
-                )
-            unsliced = results if whole is call else run(whole, {})
+                unsliced = replayed(spec, [sample], empty, run)
+                return batching_error(spec, unsliced, 2, [replayed(spec, pieces, empty, run)])
+            unsliced = results if sample is call else run(sample, {})
             return batching_error(spec, unsliced, 2, (run(piece, {}) for piece in pieces))
 
-        self._passed = count
+        self._passed = whole.count
         self._warn(compared)
+
+    def _accumulate(self, call: Call) -> Call:
+        """Prepend the rows of earlier small calls, because an aggregate cannot be detected in calls of a single row."""
+        whole = call
+        if self._earlier is not None:
+            whole = Call({name: _joined([*tables, *call.rows[name]]) for name, tables in self._earlier.rows.items()})
+
+        size = sum(table.nbytes for tables in whole.rows.values() for table in tables)
+        self._earlier = whole if whole.count < CHECKED_ROWS and size < _ACCUMULATED_BYTES else None
+        return whole
 
     def check_hidden(
         self, call: Call, empty: Tables, state_store: StateStore, run: Callable[[Call, Tables], Tables]
@@ -292,7 +334,7 @@ class BatchingCheck:
 def _halves(spec: Spec, call: Call) -> list[Call]:
     """Split an unwindowed call at its median distinct rank. Return an empty list if all rows share one rank."""
     tables = [table for parts in call.rows.values() for table in parts]
-    ranks = pa.concat_arrays([pc.unique(ordering_times(spec, call, table)[1]) for table in tables]).unique().sort()
+    ranks = _distinct_ordering_times(spec, call, tables)
     if len(ranks) < 2:
         return []
     middle = ranks[len(ranks) // 2].as_py()
@@ -316,10 +358,8 @@ def _sampled(spec: Spec, call: Call) -> Call:
         return call
 
     def some(table: pa.Table) -> pa.Table:
-        return (
-            table[: table.num_rows // stride + 1]
-            if spec.grid is None
-            else table.take(row_numbers(len(table))[::stride])
-        )
+        if spec.grid is None:
+            return table[: table.num_rows // stride + 1]
+        return table.take(row_numbers(len(table))[::stride])
 
     return Call({name: [some(table) for table in tables] for name, tables in call.rows.items()}, call.start, call.end)

@@ -17,7 +17,7 @@ from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError, source_of
 from strandline.pipeline._times import is_text, is_time, millis_of, parse_times
 
 if TYPE_CHECKING:
-    from strandline.pipeline._specs import Spec
+    from strandline.pipeline._specs import Rows, Spec
 
 # Numbers that look like Unix timestamps in seconds (2001 to 2103). `Producer.send` uses the same range.
 _SECONDS = range(1_000_000_001, 4_200_000_000)
@@ -33,11 +33,24 @@ def _resolve_column(table: pa.Table, column: str) -> str | None:
 
 def _with_paths(table: pa.Table, names: list[str]) -> pa.Table:
     """Add a top-level column for each name that is a dotted path to a nested field."""
-    for name in (path for path in dict.fromkeys(names) if "." in path and _resolve_column(table, path) is None):
-        found = (at_path(table, path) for path in (name, name.removeprefix("value."), f"value.{name}"))
-        if (cells := next((column for column in found if column is not None), None)) is not None:
-            table = table.append_column(name, cells)
+    for name in dict.fromkeys(names):
+        if "." not in name or _resolve_column(table, name) is not None:
+            continue
+        for path in (name, name.removeprefix("value."), f"value.{name}"):
+            if (cells := at_path(table, path)) is not None:
+                table = table.append_column(name, cells)
+                break
     return table
+
+
+def _required_column(name: str, table: pa.Table, column: str, purpose: str, lacks_fields: bool) -> str | None:
+    """Resolve a column of the input `name`. Raise if it is missing, unless no value has had a field yet."""
+    resolved = _resolve_column(table, column)
+    if resolved is None and not lacks_fields:
+        known = ", ".join(visible(table).column_names)
+        problem = f"input {name!r} has no column {column!r} {purpose}"
+        raise PipelineError(f"{problem}: its columns are {known}. {MOVED_COLUMNS}")
+    return resolved
 
 
 def prepare_input(spec: Spec, name: str, table: pa.Table, lacks_fields: bool = False) -> pa.Table:
@@ -46,62 +59,90 @@ def prepare_input(spec: Spec, name: str, table: pa.Table, lacks_fields: bool = F
     For a `table` input, the rows must already have `TOMBSTONE`, and the record keys in `KEY`. `lacks_fields` means that
     no record value has had a field yet, so missing columns are not an error.
     """
-
-    def needed(column: str, purpose: str) -> str | None:
-        if (found := _resolve_column(table, column)) is None and not lacks_fields:
-            known = ", ".join(visible(table).column_names)
-            problem = f"input {name!r} has no column {column!r} {purpose}"
-            raise PipelineError(f"{problem}: its columns are {known}. {MOVED_COLUMNS}")
-        return found
-
-    source_spec = spec.rows.get(name) or spec.tables[name]
-    texts = {}
+    options = (spec.rows.get(name) or spec.tables[name]).options
+    columns = options.get("columns")
     _warn_of_hidden_fields(spec, name, table.column_names)
-    scanned, is_rows = table.column_names, name in spec.rows
-    unit, by = spec.rows[name].unit if is_rows else None, spec.session_sources(name)
-    named = [spec.rows[name].time_source] if is_rows else []
-    table = _with_paths(table, [*named, *by, *(source_spec.options.get("columns") or {}).values()])
-    path_columns = table.column_names[len(scanned) :]
-    if by:
-        found_by = [needed(column, "to group sessions by") for column in by]
-        table = table.append_column(
-            KEY, identities(table[column] if column else pa.nulls(len(table)) for column in found_by)
-        )
+
+    scanned_count = table.num_columns
+    time_sources = [spec.rows[name].time_source] if name in spec.rows else []
+    session_sources = spec.session_sources(name)
+    table = _with_paths(table, [*time_sources, *session_sources, *(columns or {}).values()])
+    path_columns = table.column_names[scanned_count:]
+
+    if session_sources:
+        table = _with_session_key(name, table, session_sources, lacks_fields)
+
+    time_texts: dict[str, Any] = {}
     if name in spec.tables:
-        key = source_of(source_spec.options, spec.tables[name].key)
+        key = source_of(options, spec.tables[name].key)
         table, identity = _keyed(spec, name, table, _resolve_column(table, key) or key)
         table = table.drop_columns(KEY).append_column(KEY, identity)
     elif spec.window is not None:
-        time = needed(spec.rows[name].time_source, "to use as its event time")
-        if time is not None and is_text(table[time].type):
-            texts[time] = table[time]
-            table = table.set_column(table.column_names.index(time), time, parse_times(table[time], unit))
-        if time is not None and not is_time(kind := table[time].type):
-            raise PipelineError(
-                f"column {time!r} of input {name!r} is {kind}: an event time must be a timestamp, text or a number"
-            )
-        table = table.append_column(TIME, _times(name, table, time, unit))
-        if time is not None and (unit is not None or time in path_columns):
-            table = table.append_column(EXACT, table[time])
+        table, time_texts = _with_event_time(name, spec.rows[name], table, path_columns, lacks_fields)
     else:
-        # Without a window, the time only orders rows, so the column is optional and is passed on unconverted.
-        time = _resolve_column(table, source := spec.rows[name].time_source)
-        if time is None or not (is_time(table[time].type) or is_text(table[time].type)):
-            time = None
-            if source != "timestamp" and not lacks_fields:
-                message = f"input {name!r} has no time column {source!r}, so its partitions are not merged by time"
-                warnings.warn(f"{message}: its columns are {', '.join(visible(table).column_names)}", stacklevel=1)
-        table = table.append_column(TIME, _times(name, table, time, unit))
+        table = _with_merge_time(name, spec.rows[name], table, lacks_fields)
+
     sources = {target: target for target in table.column_names if target not in path_columns}
-    if (columns := source_spec.options.get("columns")) is not None:
-        chosen = {target: found for target, source in columns.items() if (found := needed(source, "for columns="))}
-        sources = chosen | {target: target for target in sources if target.startswith(INTERNAL_PREFIX)}
+    if columns is not None:
+        internal = {target: target for target in sources if target.startswith(INTERNAL_PREFIX)}
+        sources = _selected_sources(name, table, columns, lacks_fields) | internal
     if columns is not None or path_columns:
         table = table.select(list(sources.values())).rename_columns(list(sources))
+
     for column, source in sources.items():
-        if source in texts:
-            table = table.append_column(TEXT + column, texts[source])
+        if source in time_texts:
+            table = table.append_column(TEXT + column, time_texts[source])
     return table
+
+
+def _with_session_key(name: str, table: pa.Table, sources: list[str], lacks_fields: bool) -> pa.Table:
+    columns = [_required_column(name, table, source, "to group sessions by", lacks_fields) for source in sources]
+    keys = identities(table[column] if column else pa.nulls(len(table)) for column in columns)
+    return table.append_column(KEY, keys)
+
+
+def _with_event_time(
+    name: str, rows: Rows, table: pa.Table, path_columns: list[str], lacks_fields: bool
+) -> tuple[pa.Table, dict[str, Any]]:
+    """Add `TIME` for a windowed pipeline. Also return the time column's original strings, if it was parsed."""
+    column = _required_column(name, table, rows.time_source, "to use as its event time", lacks_fields)
+    if column is None:
+        return table.append_column(TIME, _times(name, table, None, rows.unit)), {}
+
+    texts = {}
+    if is_text(table[column].type):
+        texts[column] = table[column]
+        table = table.set_column(table.column_names.index(column), column, parse_times(table[column], rows.unit))
+    if not is_time(kind := table[column].type):
+        raise PipelineError(
+            f"column {column!r} of input {name!r} is {kind}: an event time must be a timestamp, text or a number"
+        )
+
+    table = table.append_column(TIME, _times(name, table, column, rows.unit))
+    if rows.unit is not None or column in path_columns:
+        table = table.append_column(EXACT, table[column])
+    return table, texts
+
+
+def _with_merge_time(name: str, rows: Rows, table: pa.Table, lacks_fields: bool) -> pa.Table:
+    """Add `TIME` for an unwindowed pipeline. It only orders rows, so its column is optional and stays unconverted."""
+    source = rows.time_source
+    column = _resolve_column(table, source)
+    if column is None or not (is_time(table[column].type) or is_text(table[column].type)):
+        column = None
+        if source != "timestamp" and not lacks_fields:
+            message = f"input {name!r} has no time column {source!r}, so its partitions are not merged by time"
+            warnings.warn(f"{message}: its columns are {', '.join(visible(table).column_names)}", stacklevel=1)
+    return table.append_column(TIME, _times(name, table, column, rows.unit))
+
+
+def _selected_sources(name: str, table: pa.Table, columns: dict[str, str], lacks_fields: bool) -> dict[str, str]:
+    """Map each target of `columns=` to the table's name for its source."""
+    sources = {}
+    for target, source in columns.items():
+        if resolved := _required_column(name, table, source, "for columns=", lacks_fields):
+            sources[target] = resolved
+    return sources
 
 
 def _times(name: str, table: pa.Table, column: str | None, unit: str | None) -> Any:
@@ -121,19 +162,17 @@ def _times(name: str, table: pa.Table, column: str | None, unit: str | None) -> 
 def _warn_of_hidden_fields(spec: Spec, name: str, columns: list[str]) -> None:
     """Warn if a value field is shadowed by a record metadata column, or could be mistaken for `window_end`."""
     chosen = (spec.rows.get(name) or spec.tables[name]).options.get("columns")
-    used = spec.sql.words if chosen is None and spec.sql is not None else {*(chosen or {}).values()} or {*columns}
-    is_timed = name in spec.rows and spec.window is not None and spec.rows[name].time_source == "timestamp"
-    if (
-        name in spec.rows
-        and spec.window is not None
-        and spec.sessions is None
-        and chosen is None
-        and spec.sql is not None
-    ):
-        is_meant = spec.rows[name].time_source == "window_end"
-        if "window_end" in columns and "window_end" in used and not is_meant and not spec.sql.reads_windows:
+    sql = spec.sql if chosen is None else None
+    used = sql.words if sql is not None else {*(chosen or {}).values()} or {*columns}
+    is_windowed = name in spec.rows and spec.window is not None
+    is_timed = is_windowed and spec.rows[name].time_source == "timestamp"
+
+    if is_windowed and spec.sessions is None and sql is not None:
+        is_event_time = spec.rows[name].time_source == "window_end"
+        if "window_end" in columns and "window_end" in used and not is_event_time and not sql.reads_windows:
             message = f"the column window_end of input {name!r} is a field, not the end of its window"
             warnings.warn(f"{message}: omit or rename the field with columns=", stacklevel=1)
+
     for column in RECORD_COLUMNS:
         if column not in columns or (field := f"value.{column}") not in columns:
             continue
@@ -150,7 +189,8 @@ def _keyed(spec: Spec, name: str, table: pa.Table, column: str) -> tuple[pa.Tabl
 
     If a value has no key field, the record key is used.
     """
-    keys, table_spec = table[KEY], spec.tables[name]
+    keys = table[KEY]
+    table_spec = spec.tables[name]
     is_bytes = pa.types.is_large_binary(keys.type) or pa.types.is_binary(keys.type)
     identity = keys.cast(pa.large_binary()) if is_bytes else as_bytes(keys)
     if column in table.column_names and pa.types.is_null(table[column].type):
@@ -166,17 +206,22 @@ def _keyed(spec: Spec, name: str, table: pa.Table, column: str) -> tuple[pa.Tabl
     is_missing = pc.and_(table[column].is_null(), pc.and_(keys.is_valid(), pc.invert(table[TOMBSTONE])))
     if not pc.any(is_missing).as_py():
         return table, identity
-    keys, kind = pc.if_else(is_missing, keys, None), table[column].type
+    keys = pc.if_else(is_missing, keys, None)
+    kind = table[column].type
     if (values := _key_as(keys, kind)) is None:
         if table_spec.options["errors"] != "null":
             raise PipelineError(
                 f"a value of topic {table_spec.topic} lacks {column!r}, and its key is not a valid {kind}: {advice}"
             )
         # With `errors="null"`, convert the keys one at a time, so that only the invalid keys become null.
-        distinct = pc.unique(keys)
-        converted = (_key_as(distinct[index : index + 1], kind) or pa.nulls(1, kind) for index in range(len(distinct)))
-        values = pa.concat_arrays(list(converted)).take(pc.index_in(keys, distinct))
+        values = _each_key_as(keys, kind)
     return table.set_column(table.column_names.index(column), column, pc.coalesce(table[column], values)), identity
+
+
+def _each_key_as(keys: Any, kind: pa.DataType) -> Any:
+    distinct = pc.unique(keys)
+    converted = [_key_as(distinct[index : index + 1], kind) or pa.nulls(1, kind) for index in range(len(distinct))]
+    return pa.concat_arrays(converted).take(pc.index_in(keys, distinct))
 
 
 def _key_as(keys: Any, kind: pa.DataType) -> Any:

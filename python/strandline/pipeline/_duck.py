@@ -82,16 +82,14 @@ def narrowed(arrow_type: pa.DataType, duckdb_type: Any) -> pa.DataType:
         return pa.int64()
     children = duck.children(duckdb_type)
     if pa.types.is_struct(arrow_type):
-        return pa.struct(
-            [field.with_type(narrowed(field.type, child)) for field, child in zip(arrow_type, children, strict=True)]
-        )
+        pairs = zip(arrow_type, children, strict=True)
+        return pa.struct([field.with_type(narrowed(field.type, child)) for field, child in pairs])
     if pa.types.is_map(arrow_type):
         return pa.map_(narrowed(arrow_type.key_type, children[0]), narrowed(arrow_type.item_type, children[1]))
-    if (
-        duckdb_type.id in ("list", "array")
-        and (item := narrowed(arrow_type.value_type, children[0])) != arrow_type.value_type
-    ):
-        return pa.list_(item)
+    if duckdb_type.id in ("list", "array"):
+        item_type = narrowed(arrow_type.value_type, children[0])
+        if item_type != arrow_type.value_type:
+            return pa.list_(item_type)
     return arrow_type
 
 
@@ -115,8 +113,11 @@ def relation_to_table(relation: Any, is_protobuf: bool) -> pa.Table:
         if any(_is_infinite(leaf) for chunk in cells.chunks for leaf in _leaves(chunk)):
             message = f"column {column!r} has an infinite date or timestamp, which only DuckDB supports"
             raise PipelineError(f"{message}: replace it with null, or cast it to VARCHAR")
-    if not is_protobuf:
-        return table
+    return _for_protobuf(table, kinds) if is_protobuf else table
+
+
+def _for_protobuf(table: pa.Table, kinds: list[Any]) -> pa.Table:
+    """Convert the types that Protobuf lacks. `kinds` are the DuckDB types of the columns."""
     # DuckDB sums integers as 128-bit HUGEINT, which Protobuf does not support.
     fields = [field.with_type(narrowed(field.type, kind)) for field, kind in zip(table.schema, kinds, strict=True)]
     table = table.cast(pa.schema(fields))

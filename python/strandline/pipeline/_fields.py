@@ -23,7 +23,8 @@ if TYPE_CHECKING:
 Path = tuple[str, ...]
 # Limits on the fields added after the first sample, per column and in total. A JSON object used as a map would
 # otherwise add fields without bound.
-MAX_ADDED, MAX_ADDED_IN_ALL = 1000, 3000
+MAX_ADDED = 1000
+MAX_ADDED_IN_ALL = 3000
 _NO_COMMON_TYPE = (pa.ArrowTypeError, pa.ArrowInvalid, pa.ArrowNotImplementedError)
 
 
@@ -54,27 +55,29 @@ def at_path(table: pa.Table, path: str) -> Any:
 
     The longest matching name is tried first at each level, so a field with a dot in its name takes precedence.
     """
+    return _within(dict(zip(table.column_names, table.columns, strict=True)), path)
 
-    def within(columns: dict[str, Any], rest: str) -> Any:
-        for name in sorted(
-            (column for column in columns if f"{rest}.".startswith(f"{column}.")), key=len, reverse=True
-        ):
-            if name == rest:
-                return columns[name]
-            if pa.types.is_struct(kind := columns[name].type):
-                inner = {field.name: pc.struct_field(columns[name], [index]) for index, field in enumerate(kind)}
-                if (found := within(inner, rest[len(name) + 1 :])) is not None:
-                    return found
-        return None
 
-    return within(dict(zip(table.column_names, table.columns, strict=True)), path)
+def _within(columns: dict[str, Any], path: str) -> Any:
+    prefixes = [name for name in columns if f"{path}.".startswith(f"{name}.")]
+    for name in sorted(prefixes, key=len, reverse=True):
+        cells = columns[name]
+        if name == path:
+            return cells
+        if pa.types.is_struct(cells.type):
+            children = {field.name: pc.struct_field(cells, [index]) for index, field in enumerate(cells.type)}
+            if (nested := _within(children, path[len(name) + 1 :])) is not None:
+                return nested
+    return None
 
 
 def moved_branches(kind: pa.DataType, prefix: str = "") -> Iterator[str]:
     """Yield the branch paths of each Avro union whose struct also holds fields from when it was a plain record."""
     fields = [kind.field(index) for index in range(kind.num_fields)]
     branches = [prefix + field.name for field in fields if _is_branch(field)]
-    yield from branches if len(branches) < len(fields) else ()
+    if len(branches) < len(fields):
+        yield from branches
+
     for field in fields:
         yield from moved_branches(field.type, f"{prefix}{field.name}." if pa.types.is_struct(kind) else prefix)
 
@@ -110,17 +113,22 @@ def joined(known: pa.DataType, found: pa.DataType, fixed: pa.DataType | None = N
 
 def grown(known: pa.StructType, found: pa.StructType, fixed: pa.StructType) -> tuple[pa.StructType, list[str]]:
     """Return the `joined` struct, subject to the limits on new fields, and the reasons for omitting any fields."""
-    first = {field.name: len([*paths([field])]) for field in fixed}
+    first_counts = {field.name: len([*paths([field])]) for field in fixed}
 
-    def added(column: pa.Field) -> int:
-        return len([*paths([column])]) - first.get(column.name, 0)
+    def added_count(column: pa.Field) -> int:
+        return len([*paths([column])]) - first_counts.get(column.name, 0)
 
-    both, without = joined(known, found, fixed), joined(known, found, fixed, grows=False)
-    full = {old.name: old for old, new in zip(without, both, strict=False) if old != new and added(new) > MAX_ADDED}
-    both = pa.struct([full.get(field.name, field) for field in both])
-    if sum(map(added, both)) > MAX_ADDED_IN_ALL:
-        return without, [f"its values have more than {MAX_ADDED_IN_ALL} new fields"]
-    return both, [f"{name} has more than {MAX_ADDED} new fields" for name in full]
+    with_new_fields = joined(known, found, fixed)
+    without_new_fields = joined(known, found, fixed, grows=False)
+    full_columns = {}
+    for old, new in zip(without_new_fields, with_new_fields, strict=False):
+        if old != new and added_count(new) > MAX_ADDED:
+            full_columns[old.name] = old
+
+    limited = pa.struct([full_columns.get(field.name, field) for field in with_new_fields])
+    if sum(map(added_count, limited)) > MAX_ADDED_IN_ALL:
+        return without_new_fields, [f"its values have more than {MAX_ADDED_IN_ALL} new fields"]
+    return limited, [f"{name} has more than {MAX_ADDED} new fields" for name in full_columns]
 
 
 def leaves(cells: Any, path: Path = ()) -> Iterator[tuple[Path, Any]]:
@@ -144,15 +152,18 @@ def mixed_type_fields(known: pa.Schema | None, found: pa.Schema, both: pa.Schema
 
     A field has mixed types if it has a non-string type in `known` or `found`, or if the scan marked it as JSON.
     """
-    texts = {path for path, kind in leaf_types(both).items() if is_text(kind)}
-    typed = [
-        path
-        for fields in (known or both, found)
-        for path, kind in leaf_types(fields).items()
-        if not is_text(kind) and not pa.types.is_null(kind)
-    ]
-    names = {path[0] for path in typed if any(path[: end + 1] in texts for end in range(len(path)))}
-    return names | {field.name for field in found if _has_json(field.metadata or {})} & {path[0] for path in texts}
+    text_paths = {path for path, kind in leaf_types(both).items() if is_text(kind)}
+
+    names = set()
+    for fields in (known or both, found):
+        for path, kind in leaf_types(fields).items():
+            is_typed = not is_text(kind) and not pa.types.is_null(kind)
+            if is_typed and any(path[: end + 1] in text_paths for end in range(len(path))):
+                names.add(path[0])
+
+    json_columns = {field.name for field in found if _has_json(field.metadata or {})}
+    text_columns = {path[0] for path in text_paths}
+    return names | (json_columns & text_columns)
 
 
 def _has_json(marks: dict[bytes, bytes]) -> bool:
@@ -195,9 +206,8 @@ def conformed(table: pa.Table, schema: pa.Schema) -> pa.Table:
     for index, field in enumerate(schema):
         if field.type != table.field(index).type:
             chunks = [_converted(chunk, field.type) for chunk in table[index].chunks]
-            table = table.set_column(
-                index, table.field(index).with_type(field.type), pa.chunked_array(chunks, field.type)
-            )
+            converted_field = table.field(index).with_type(field.type)
+            table = table.set_column(index, converted_field, pa.chunked_array(chunks, field.type))
     return table
 
 
@@ -225,8 +235,9 @@ def concat(tables: list[pa.Table]) -> pa.Table:
     with suppress(pa.ArrowInvalid):
         return pa.concat_tables(tables)
     kinds: dict[str, list[pa.DataType]] = {}
-    for field in (field for table in tables for field in table.schema):
-        kinds.setdefault(field.name, []).append(field.type)
+    for table in tables:
+        for field in table.schema:
+            kinds.setdefault(field.name, []).append(field.type)
     for name, column_types in kinds.items():
         if len(distinct := dict.fromkeys(column_types)) > 1:
             kind = reduce(joined, distinct)
@@ -241,8 +252,11 @@ def concat(tables: list[pa.Table]) -> pa.Table:
 def _lossless_type(kind: pa.DataType, name: str, tables: list[pa.Table]) -> pa.DataType:
     """Return `kind` with string in place of each leaf type that cannot represent all of the column's values."""
     column = pa.schema({name: kind})
-    kinds, lossy_paths = leaf_types(column), set()
-    for table in (candidate for candidate in tables if name in candidate.column_names and candidate[name].type != kind):
+    kinds = leaf_types(column)
+    lossy_paths = set()
+    for table in tables:
+        if name not in table.column_names or table[name].type == kind:
+            continue
         for path, cells in (leaf for chunk in table[name].chunks for leaf in leaves(chunk, (name,))):
             try:
                 _converted(cells, kinds.get(path, cells.type))
@@ -256,6 +270,5 @@ def _lossless_type(kind: pa.DataType, name: str, tables: list[pa.Table]) -> pa.D
 
 
 def _with_type(table: pa.Table, name: str, kind: pa.DataType) -> pa.Table:
-    return conformed(
-        table, pa.schema([field.with_type(kind) if field.name == name else field for field in table.schema])
-    )
+    fields = [field.with_type(kind) if field.name == name else field for field in table.schema]
+    return conformed(table, pa.schema(fields))

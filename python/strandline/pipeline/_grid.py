@@ -61,7 +61,8 @@ class Grid:
         return _EPOCH - 3 if self.size % (7 * DAY) == 0 else _EPOCH
 
     def _index(self, time: int) -> int:
-        day = (dt.datetime(1970, 1, 1, tzinfo=dt.timezone.utc) + dt.timedelta(milliseconds=time)).astimezone(self._zone)
+        instant = dt.datetime(1970, 1, 1, tzinfo=dt.timezone.utc) + dt.timedelta(milliseconds=time)
+        day = instant.astimezone(self._zone)
         if self.months:
             index = ((day.year - 1970) * 12 + day.month - 1) // self.months
         else:

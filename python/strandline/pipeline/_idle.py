@@ -45,15 +45,17 @@ def upstream_statuses(windows: Windows, upstreams: Mapping[str, Upstream]) -> di
         buffers = {key: buffer for key, buffer in windows.buffers.items() if key[0] == name}
         if not upstream.writers or any(buffer.last >= upstream.end(key[1]) for key, buffer in buffers.items()):
             continue
-        has_time, quiet = upstream.has_time, upstream.quiet
+        has_time = upstream.has_time
+        quiet = upstream.quiet
         if any(buffer.next < upstream.end(key[1]) for key, buffer in buffers.items()):
             quiet = None
         max_clock = max(buffer.clock for buffer in buffers.values())
         if quiet is not None and (has_time or max_clock > NEVER):
             max_clock = quiet[1] if has_time else max_clock + quiet[1] - quiet[0]
-        statuses |= dict.fromkeys(
-            buffers, UpstreamStatus(has_time, quiet is not None, max_clock, quiet is not None and upstream.is_fresh)
-        )
+
+        is_quiet = quiet is not None
+        status = UpstreamStatus(has_time, is_quiet, max_clock, may_follow=is_quiet and upstream.is_fresh)
+        statuses |= dict.fromkeys(buffers, status)
     return statuses
 
 
@@ -65,7 +67,9 @@ class IdleTracker:
 
         Clocks advance with wall-clock time only if `follows` is true, that is, in a run without `until`.
         """
-        self.windows, self.timeout, self.follows = windows, idle / 1000, follows
+        self.windows = windows
+        self.timeout = idle / 1000
+        self.follows = follows
         self._max_gap = max(MAX_GAP, self.timeout / 10)
         self.idle: list[PartitionId] = []
         # The event time reached by wall-clock advancement. Set only if all partitions are idle and all upstream
@@ -99,46 +103,57 @@ class IdleTracker:
 
         `drained` partitions have been read to their high watermarks. `immediately_idle` partitions skip the timeout.
         """
-        buffers = self.windows.buffers
         gap = 0.0 if self._observed is None else now - self._observed
-        self._watched, self._observed = self._watched + min(gap, self._max_gap), now
+        self._watched += min(gap, self._max_gap)
+        self._observed = now
+
         upstream_quiet = {key: status.is_quiet for key, status in upstream_status.items() if status.has_time}
-        self._quiet = {
-            key: known if (known := self._quiet.get(key)) and known[0] == buffer.next else (buffer.next, self._watched)
-            for key, buffer in buffers.items()
-            if upstream_quiet.get(key, key in drained)
-        }
+        self._update_quiet([key for key in self.windows.buffers if upstream_quiet.get(key, key in drained)])
         self.idle = [
             key
             for key, (_, since) in self._quiet.items()
             if key in upstream_quiet or key in immediately_idle or self._watched - since >= self.timeout
         ]
+
         self.wall = None
-        if len(self.idle) < len(buffers):
+        if len(self.idle) < len(self.windows.buffers):
             self._silence = None
-            slowest_clock = min(buffer.latest for key, buffer in buffers.items() if key not in self.idle)
-            for key in self.idle:
-                self.windows.move(
-                    [key],
-                    slowest_clock
-                    if key not in upstream_status or upstream_status[key].may_follow
-                    else min(slowest_clock, upstream_status[key].max_clock),
-                )
+            self._follow_slowest(upstream_status)
         else:
             self._move_all(upstream_status)
 
+    def _update_quiet(self, keys: list[PartitionId]) -> None:
+        """Set the quiet partitions. The timer of a partition restarts if it has advanced."""
+        earlier = self._quiet
+        self._quiet = {}
+        for key in keys:
+            offset = self.windows.buffers[key].next
+            is_unchanged = key in earlier and earlier[key][0] == offset
+            self._quiet[key] = earlier[key] if is_unchanged else (offset, self._watched)
+
+    def _follow_slowest(self, upstream_status: Mapping[PartitionId, UpstreamStatus]) -> None:
+        """Advance the idle partitions to the clock of the slowest active partition."""
+        slowest_clock = min(buffer.latest for key, buffer in self.windows.buffers.items() if key not in self.idle)
+        for key in self.idle:
+            status = upstream_status.get(key)
+            may_follow = status is None or status.may_follow
+            self.windows.move(
+                [key], slowest_clock if may_follow else min(slowest_clock, upstream_status[key].max_clock)
+            )
+
     def _move_all(self, upstream_status: Mapping[PartitionId, UpstreamStatus]) -> None:
-        windows, clocks = self.windows, sorted({buffer.latest for buffer in self.windows.buffers.values()})
+        windows = self.windows
+        clocks = sorted({buffer.latest for buffer in self.windows.buffers.values()})
         quiet_since = max(since for _, since in self._quiet.values())
         if self._silence is None or self._silence[1] != quiet_since:
             self._silence = (clocks[-1], quiet_since)
         if not self.follows:
             # A run with `until` ignores the wall clock, so only the slowest partitions advance, to the next clock.
             local_target = clocks[:2][-1]
+        elif clocks[-1] == NEVER:
+            local_target = NEVER
         else:
-            local_target = (
-                NEVER if clocks[-1] == NEVER else self._silence[0] + round((self._watched - quiet_since) * 1000)
-            )
+            local_target = self._silence[0] + round((self._watched - quiet_since) * 1000)
         targets = dict.fromkeys(windows.buffers, local_target)
         targets |= {
             key: max(status.max_clock, clocks[-1] if status.may_follow else NEVER)

@@ -15,7 +15,6 @@ import pyarrow.compute as pc
 from strandline import errors
 from strandline._base.arrow import empty_table, text
 from strandline._jobs.cursor import InputCursor
-from strandline._jobs.origins import topic_id
 from strandline.pipeline._columns import prepare_input
 from strandline.pipeline._fields import (
     as_inferred,
@@ -32,7 +31,6 @@ from strandline.pipeline._fields import (
 )
 from strandline.pipeline._partition_buffer import ERROR, KEY, OFFSET, PARTITION, STAMP, TOMBSTONE, count_before
 from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError, Rows, Table, source_of
-from strandline.pipeline._watermarks import Upstream, topic_of
 from strandline.scan import _formats as formats, _reading as reading
 
 if TYPE_CHECKING:
@@ -101,6 +99,19 @@ def _starts_and_ends(ranges: Ranges) -> list[dict[int, int]]:
     return [{partition: offsets[side] for partition, offsets in ranges.items()} for side in (0, 1)]
 
 
+def _fully_sampled_pieces(ranges: Ranges) -> Iterator[Ranges]:
+    """Split offset ranges into pieces that are so short that schema inference samples every record."""
+    for partition, (start, end) in sorted(ranges.items()):
+        for offset in range(start, end, _SAMPLE_RECORDS):
+            yield {partition: (offset, min(end, offset + _SAMPLE_RECORDS))}
+
+
+def _has_inexact_integer(integers: Any) -> bool:
+    """Return whether an array has a value that float64 may round."""
+    bounds = pc.min_max(integers).as_py().values()
+    return any(abs(bound or 0) > _MAX_EXACT_INTEGER for bound in bounds)
+
+
 def _saved_format(saved: dict[str, Any], part: str) -> str | None:
     return formats.canonical(saved[part]) if part in saved else None
 
@@ -123,7 +134,9 @@ class Reader:
 
     def __init__(self, spec: Spec, name: str, client: Connected, saved: dict[str, Any] | None = None) -> None:
         """Create a reader, restoring the topic ID and schema from `saved`, an earlier result of `state()`."""
-        self.spec, self.name, self.client = spec, name, client
+        self.spec = spec
+        self.name = name
+        self.client = client
         self.input: Rows | Table = spec.rows.get(name) or spec.tables[name]
         self.topic = client.topic(self.input.topic)
         self.options = dict(self.input.options)
@@ -149,12 +162,8 @@ class Reader:
         # The schema of the first sample. Its non-null types are fixed.
         self._fixed = (_decode_schema(saved.get("fixed")) if given is None else None) or self.fields
         self._empty: pa.Table | None = None
-        main = self.input.time_source if isinstance(self.input, Rows) else source_of(self.input.options, self.input.key)
         # The columns that the input refers to by name. `_wanted` limits the columns to read; `None` means all.
-        self._named = {*(chosen or {}).values(), *([main] if isinstance(self.input, Rows) else [])}
-        self._named |= {*spec.session_sources(name)}
-        outer = {path[:index] for path in self._named for index, char in enumerate(path) if char == "."}
-        self._wanted = None if chosen is None else {main, *self._named, *outer}
+        self._named, self._wanted = self._referenced_columns(chosen)
         self._has_searched = False
         self._left_out: set[str] = set()
         self._rounded: set[Path] = set()
@@ -163,6 +172,20 @@ class Reader:
         # that value again.
         is_strict = bool(saved.get("fields")) and not saved.get("fractions") and self.options["errors"] != "raise"
         self._takes_fractions = not is_strict
+
+    def _referenced_columns(self, selection: dict[str, str] | None) -> tuple[set[str], set[str] | None]:
+        """Return the columns that the input names, and those that it must read given its `columns=` selection."""
+        named = {*(selection or {}).values(), *self.spec.session_sources(self.name)}
+        if isinstance(self.input, Rows):
+            main_column = self.input.time_source
+            named.add(main_column)
+        else:
+            main_column = source_of(self.input.options, self.input.key)
+        if selection is None:
+            return named, None
+
+        parents = {path[:index] for path in named for index, char in enumerate(path) if char == "."}
+        return named, {main_column, *named, *parents}
 
     def _restore_formats(self, saved: dict[str, Any]) -> None:
         """Restore the formats detected in an earlier run. Undetected parts use a placeholder format for now."""
@@ -307,34 +330,35 @@ class Reader:
         wider &= {path for path, kind in leaf_types(self._fixed).items() if kind == pa.int64()}
         # Never widen output keys, because floats are serialized and partitioned differently from integers.
         wider -= {(source_of(self.input.options, key).removeprefix("value."),) for key in self.spec.key_names()}
-        chosen = set()
-        for path, cells in self._values(retyped(self.fields, wider, pa.float64()), ranges) if wider else ():
+        if not wider:
+            return
+
+        fractional = set()
+        for path, cells in self._values(retyped(self.fields, wider, pa.float64()), ranges):
             if path in wider and pc.any(pc.not_equal(cells, pc.floor(cells))).as_py():
-                chosen.add(path)
-        for path, cells in self._values(self.fields, None) if chosen else ():
-            if path in chosen and any(
-                abs(bound or 0) > _MAX_EXACT_INTEGER for bound in pc.min_max(cells).as_py().values()
-            ):
-                chosen.remove(path)
-            if not chosen:
+                fractional.add(path)
+        if not fractional:
+            return
+
+        for path, cells in self._values(self.fields, None):
+            if path in fractional and _has_inexact_integer(cells):
+                fractional.remove(path)
+            if not fractional:
                 return
-        if chosen:
-            self.fields, self._fixed = (retyped(schema, chosen, pa.float64()) for schema in (self.fields, self._fixed))
-            LOG.info(
-                "pipeline %r found fractional values in %s: %s",
-                self.spec.name,
-                self.name,
-                sorted(map(".".join, chosen)),
-            )
+
+        self.fields = retyped(self.fields, fractional, pa.float64())
+        self._fixed = retyped(self._fixed, fractional, pa.float64())
+        names = sorted(map(".".join, fractional))
+        LOG.info("pipeline %r found fractional values in %s: %s", self.spec.name, self.name, names)
 
     def _values(self, fields: pa.Schema, ranges: Ranges | None) -> Iterator[tuple[Path, Any]]:
         """Yield the leaf values in `ranges`, or in the whole topic. Values that do not match `fields` are null."""
         options = self.options | {"schema": fields, "errors": "null"}
-        scan = (
-            self.topic._job_scan(partitions=self.partitions, **options)
-            if ranges is None
-            else self._scan(ranges, **options)
-        )
+        if ranges is None:
+            scan = self.topic._job_scan(partitions=self.partitions, **options)
+        else:
+            scan = self._scan(ranges, **options)
+
         for batch in map(pa.record_batch, scan._native.batches(False, whole=True)):
             for name, column in zip(fields.names, column_names(fields.names), strict=True):
                 yield from leaves(batch[column], (name,))
@@ -342,39 +366,46 @@ class Reader:
     def _merge_fields(self, found: pa.Schema) -> None:
         if not found.names:
             return
-        if (wanted := self._wanted) is not None:
-            kept = [field for field in found if field.name in wanted or f"value.{field.name}" in wanted]
-            # Reserve a table's key field. It is filled from the record key until a value contains it.
-            keys = [] if isinstance(self.input, Rows) else [source_of(self.input.options, self.input.key)]
-            kept += [
-                pa.field(key, pa.null())
-                for key in keys
-                if key not in (*RECORD_COLUMNS, *found.names) and "." not in key
-            ]
-            # If no field is wanted, keep one so that the schema is not empty. A string field accepts any value.
-            found = pa.schema(kept or [found.field(0).with_type(pa.string())])
+        if self._wanted is not None:
+            found = self._only_wanted(found, self._wanted)
+
         known = self.fields
-        if self.fields is None or self._fixed is None:
+        if known is None or self._fixed is None:
             self.fields = self._fixed = found
         else:
-            both, reasons = grown(*map(pa.struct, (self.fields, found, self._fixed)))
-            for reason in reasons:
-                self._warn_of_ignored_fields(f"{reason}: give the input a schema")
-            # Joining int64 and uint64 yields a decimal, which JSON scans do not support, so use a string.
-            wide = {path for path, kind in leaf_types(pa.schema(both)).items() if pa.types.is_decimal(kind)}
-            fields = retyped(pa.schema(both), wide, pa.string())
-            if changed := [field.name for field in fields if field not in list(self.fields)]:
-                LOG.info("pipeline %r found new or wider columns in %s: %s", self.spec.name, self.name, changed[:10])
-            self.fields = fields
+            self.fields = self._grown(known, found, self._fixed)
         self._warn_of_mixed_types(mixed_type_fields(known, found, self.fields))
         self._empty = None
+
+    def _only_wanted(self, found: pa.Schema, wanted: set[str]) -> pa.Schema:
+        kept = [field for field in found if field.name in wanted or f"value.{field.name}" in wanted]
+        if isinstance(self.input, Table):
+            # Reserve a table's key field. It is filled from the record key until a value contains it.
+            key = source_of(self.input.options, self.input.key)
+            if key not in (*RECORD_COLUMNS, *found.names) and "." not in key:
+                kept.append(pa.field(key, pa.null()))
+
+        # If no field is wanted, keep one so that the schema is not empty. A string field accepts any value.
+        return pa.schema(kept or [found.field(0).with_type(pa.string())])
+
+    def _grown(self, known: pa.Schema, found: pa.Schema, fixed: pa.Schema) -> pa.Schema:
+        """Return the `known` fields, extended and widened by the `found` ones, and log the changes."""
+        both, reasons = grown(pa.struct(known), pa.struct(found), pa.struct(fixed))
+        for reason in reasons:
+            self._warn_of_ignored_fields(f"{reason}: give the input a schema")
+
+        # Joining int64 and uint64 yields a decimal, which JSON scans do not support, so use a string.
+        decimals = {path for path, kind in leaf_types(pa.schema(both)).items() if pa.types.is_decimal(kind)}
+        fields = retyped(pa.schema(both), decimals, pa.string())
+        if changed := [field.name for field in fields if field not in list(known)]:
+            LOG.info("pipeline %r found new or wider columns in %s: %s", self.spec.name, self.name, changed[:10])
+        return fields
 
     def _warn_of_mixed_types(self, names: set[str]) -> None:
         for name in sorted(names - self._mixed):
             found = f"{name} of {self.input.topic} can have several types, so it is compared and written as text"
-            quotes = (
-                "" if self.options["value_format"] == "json" else ', in which a string such as "5" may keep its quotes'
-            )
+            is_json = self.options["value_format"] == "json"
+            quotes = "" if is_json else ', in which a string such as "5" may keep its quotes'
             LOG.warning("pipeline %r: %s%s: convert it in the query", self.spec.name, found, quotes)
         self._mixed |= names
 
@@ -481,27 +512,24 @@ class Reader:
                 raise
             if max_bytes is not None:
                 raise _MayNotFit from error
-            # An invalid argument raises again here. Otherwise, no sampled value has a registered schema.
-            table = self._scan(ranges, value_format="binary").to_pyarrow()
-            if sum(end - start for start, end in ranges.values()) > _SAMPLE_RECORDS:
-                starts = [
-                    (index, offset, end)
-                    for index, (start, end) in ranges.items()
-                    for offset in range(start, end, _SAMPLE_RECORDS)
-                ]
-                return concat(
-                    [
-                        self._records({index: (offset, min(end, offset + _SAMPLE_RECORDS))})
-                        for index, offset, end in sorted(starts)
-                    ]
-                )
-            is_undecodable, table = table["value"].is_valid(), table.drop_columns("value")
-            if self.options["errors"] == "raise" and pc.any(is_undecodable).as_py():
-                raise self._unreadable(error) from error
-            if self.options["errors"] != "column":
-                return table
-            found = pa.scalar({"column": "value", "bytes": b"", "reason": str(error)}).cast(table["error"].type)
-            return table.drop_columns("error").append_column("error", pc.if_else(is_undecodable, found, table["error"]))
+            return self._records_without_schema(ranges, error)
+
+    def _records_without_schema(self, ranges: Ranges, error: ValueError) -> pa.Table:
+        """Read records whose scan has failed with `error`, because no sampled value has a registered schema."""
+        # If an invalid argument was the cause instead, it raises again here.
+        table = self._scan(ranges, value_format="binary").to_pyarrow()
+        if sum(end - start for start, end in ranges.values()) > _SAMPLE_RECORDS:
+            return concat([self._records(piece) for piece in _fully_sampled_pieces(ranges)])
+
+        is_undecodable = table["value"].is_valid()
+        table = table.drop_columns("value")
+        if self.options["errors"] == "raise" and pc.any(is_undecodable).as_py():
+            raise self._unreadable(error) from error
+        if self.options["errors"] != "column":
+            return table
+
+        failure = pa.scalar({"column": "value", "bytes": b"", "reason": str(error)}).cast(table["error"].type)
+        return table.drop_columns("error").append_column("error", pc.if_else(is_undecodable, failure, table["error"]))
 
     def _unreadable(self, error: Exception) -> PipelineError:
         policy = "reject" if isinstance(self.input, Rows) else "null"
@@ -524,10 +552,8 @@ class Reader:
 
     def _with_known_fields(self, table: pa.Table) -> pa.Table:
         """Add the columns from other versions of the registered schema, and remember any new columns."""
-        metadata_columns, known = (
-            [name for name in table.column_names if name in (*RECORD_COLUMNS, TOMBSTONE)],
-            self.field_columns(),
-        )
+        metadata_columns = [name for name in table.column_names if name in (*RECORD_COLUMNS, TOMBSTONE)]
+        known = self.field_columns()
         scanned = table.schema
         table = concat([table.select(metadata_columns).slice(0, 0), empty_table(known), table])
         self._warn_of_mixed_types(mixed_type_fields(known, scanned, table.schema))
@@ -538,7 +564,8 @@ class Reader:
             if field.name not in metadata_columns
         ]
         if fields and pa.schema(fields) != self.fields:
-            self.fields, self._empty = pa.schema(fields), None
+            self.fields = pa.schema(fields)
+            self._empty = None
             if moved := ", ".join(moved_branches(pa.struct(fields))):
                 found = f"a record of {self.input.topic} has become a union, so its fields are null in new rows"
                 LOG.warning("pipeline %r: %s: read its values from %s", self.spec.name, found, moved)
@@ -557,56 +584,3 @@ def search_all(readers: Iterable[Reader]) -> bool:
     """
     changes = [reader.search() for reader in readers if isinstance(reader.input, Rows)]
     return any(changes)
-
-
-class WatermarkReader:
-    """Reads the watermarks of the upstream pipelines that write a `rows` input."""
-
-    def __init__(self, reader: Reader, column: str) -> None:
-        """Create a reader. `column` is the input's time column, as named by the upstream pipelines."""
-        self.reader, self.upstream = reader, Upstream(column)
-        self.topic = reader.client.topic(topic_of(reader.input.topic))
-        self.exists, self._is_denied = False, False
-        self._id: str | None = None
-        # The next offset to read in the watermark topic.
-        self.next = 0
-
-    def read(self) -> bool:
-        """Read new watermarks. Return `False` if some are written but not yet readable, as in an open transaction."""
-        if self._is_denied:
-            return True
-        try:
-            written = self.topic.scan(columns=["offset"], isolation_level="read_uncommitted")
-            if (found := topic_id(written)) != self._id:
-                self.upstream, self._id, self.next = Upstream(self.upstream.column), found, 0
-            self.exists, (first, end) = True, written._ranges[0]
-            if self.next < end:
-                scan = self.topic._job_scan(max(self.next, first), partitions=[0], columns=["offset", "value"])
-                for offset, value in zip(*scan.to_pyarrow().to_pydict().values(), strict=True):
-                    self.upstream.add(offset, value, self.reader.cursor.known_lineage)
-                self.next = scan._ranges[0][1]
-            return bool(self.next >= end)
-        except (errors.UnknownTopicOrPartitionError, errors.InvalidTopicError):
-            pass
-        except errors.TopicAuthorizationFailedError:
-            # Without DESCRIBE permission, the broker does not reveal whether the topic exists. Most inputs have no
-            # watermarks, so in that case the warning is deferred until the first late row.
-            level, self._is_denied = logging.WARNING if self.exists else logging.INFO, True
-            message = (
-                "pipeline %r is not authorized to read topic %s, so it receives no watermarks from pipelines that "
-                "write %s"
-            )
-            LOG.log(level, message, self.reader.spec.name, self.topic.name, self.reader.input.topic)
-        self.upstream = Upstream(self.upstream.column, self.topic.name if self._is_denied else None)
-        self.exists = False
-        self.next = 0
-        return True
-
-
-def watermark_readers(spec: Spec, readers: dict[str, Reader]) -> dict[str, WatermarkReader]:
-    """Return a watermark reader for each input whose event time is a value field.
-
-    Watermarks do not apply to record timestamps, which only tell when a result was written.
-    """
-    times = {name: rows.time_source for name, rows in spec.rows.items() if rows.time_source != "timestamp"}
-    return {name: WatermarkReader(readers[name], column.removeprefix("value.")) for name, column in times.items()}

@@ -22,9 +22,9 @@ _NULL = text("\\N").cast(pa.large_binary())
 def as_bytes(values: Any) -> Any:
     """Return a column as bytes. Non-binary values are converted to strings first."""
     if pa.types.is_nested(values.type):
-        return pa.array(
-            [None if value is None else repr(value).encode() for value in values.to_pylist()], pa.large_binary()
-        )
+        encoded = [None if value is None else repr(value).encode() for value in values.to_pylist()]
+        return pa.array(encoded, pa.large_binary())
+
     is_bytes = pa.types.is_large_binary(values.type) or pa.types.is_binary(values.type)
     return (values if is_bytes else values.cast(pa.large_string())).cast(pa.large_binary())
 
@@ -43,7 +43,9 @@ class KeyedRows:
 
     def __init__(self, fields: pa.Schema, ttl: int | None) -> None:
         """Create an empty state."""
-        self.fields, self.ttl, self.clock = fields, ttl, NEVER
+        self.fields = fields
+        self.ttl = ttl
+        self.clock = NEVER
         self.schema = pa.schema([*fields, (KEY, pa.large_binary()), (TIME, pa.int64())])
         # The upserts and deletes since the last commit, with a `TOMBSTONE` column.
         self.changes: list[pa.Table] = []
@@ -95,6 +97,7 @@ class KeyedRows:
         """Advance the event-time clock, and delete expired keys. The sweep runs at most once per `ttl`."""
         self.clock = max(self.clock, clock)
         if self.ttl is not None and self.clock >= self._swept_at + self.ttl:
-            rows, self._swept_at = self.get(), self.clock
+            rows = self.get()
+            self._swept_at = self.clock
             rows = rows.filter(self.is_expired(rows, self.clock))
             self.put(rows.append_column(TOMBSTONE, pa.repeat(TRUE, rows.num_rows)))

@@ -45,10 +45,7 @@ class StateStore:
         gaps: list[tuple[int, int]] = []
         for name, rows in self.rows.items():
             if rows.ttl is not None and self._is_keyed(name, empty) and call.count:
-                seen = self._keys_and_times(name, call).sort_by([(KEY, "ascending"), (TIME, "ascending")])
-                earlier, later = seen[:-1], seen[1:]
-                is_gap = pc.and_(pc.equal(earlier[KEY], later[KEY]), rows.is_expired(earlier, later[TIME]))
-                gaps += zip(*(side[TIME].filter(is_gap).to_pylist() for side in (later, earlier)), strict=True)
+                gaps += self._expiry_gaps(name, call)
         if not gaps:
             return [call]
         cuts = [NEVER if self.spec.grid is None else call.start]
@@ -57,6 +54,17 @@ class StateStore:
                 cuts.append(end)
         cuts.append(-NEVER if self.spec.grid is None else call.end)
         return [call.part(self.spec, start, end) for start, end in pairwise(cuts)]
+
+    def _expiry_gaps(self, name: str, call: Call) -> list[tuple[int, int]]:
+        """Return the later and the earlier time of each two consecutive rows between which their key expires."""
+        seen = self._keys_and_times(name, call).sort_by([(KEY, "ascending"), (TIME, "ascending")])
+        earlier = seen[:-1]
+        later = seen[1:]
+        is_gap = pc.and_(pc.equal(earlier[KEY], later[KEY]), self.rows[name].is_expired(earlier, later[TIME]))
+
+        ends = later[TIME].filter(is_gap).to_pylist()
+        starts = earlier[TIME].filter(is_gap).to_pylist()
+        return list(zip(ends, starts, strict=True))
 
     def call(self, call: Call, empty: Tables, run: Callable[[Tables], Tables]) -> Tables:
         """Call `run` with the state rows for one piece, apply its state updates, and return its topic outputs."""
@@ -69,12 +77,14 @@ class StateStore:
 
     def with_hidden_rows(self, call: Call, empty: Tables, limit: int) -> tuple[Tables, Tables]:
         """Return the state rows that a call receives, without and with up to `limit` rows of other keys per state."""
-        given, shown = {}, {}
+        given = {}
+        shown = {}
         for name, state in self.rows.items():
             given[name] = self._rows_for_call(name, call, empty)[0]
             shown[name] = given[name]
             if self._is_keyed(name, empty):
-                seen, others = self._keys_and_times(name, call), state.some(limit)
+                seen = self._keys_and_times(name, call)
+                others = state.some(limit)
                 is_own = pc.is_in(others[KEY], seen[KEY].combine_chunks())
                 is_expired = state.is_expired(others, pc.max(seen[TIME]))
                 shown[name] = pa.concat_tables([given[name], others.filter(pc.invert(pc.or_(is_own, is_expired)))])
@@ -82,11 +92,11 @@ class StateStore:
 
     def current(self) -> Tables:
         """Return all rows that have not expired."""
-        found = {name: (rows, rows.get()) for name, rows in self.rows.items()}
-        return {
-            name: visible(rows.filter(pc.invert(state.is_expired(rows, state.clock))))
-            for name, (state, rows) in found.items()
-        }
+        tables = {}
+        for name, state in self.rows.items():
+            rows = state.get()
+            tables[name] = visible(rows.filter(pc.invert(state.is_expired(rows, state.clock))))
+        return tables
 
     def _is_keyed(self, name: str, empty: Tables) -> bool:
         """Return whether every `rows` input contains the key columns of the state `name`."""
@@ -106,17 +116,24 @@ class StateStore:
 
     def _keys_and_times(self, name: str, call: Call, has_keys: bool = True) -> pa.Table:
         """Return the state key and ordering time of each row in a call. Times are raised to the state's clock."""
-        parts, rows = [empty_table(pa.schema({KEY: pa.large_binary(), TIME: pa.int64()}))], self.rows[name]
-        for input_name, table in ((input_name, table) for input_name, tables in call.rows.items() for table in tables):
-            if rows.ttl:
-                table, times = ordering_times(self.spec, call, table)
-            else:
-                times = pa.repeat(integer(NEVER), table.num_rows)
-            columns = (
-                self._typed(name, table, column, f"input {input_name!r}") for column in self.spec.states[name].key
-            )
-            keys = identities(columns) if has_keys else pa.nulls(table.num_rows, pa.large_binary())
-            parts.append(pa.table({KEY: keys, TIME: pc.max_element_wise(times, integer(rows.clock))}))
+        state = self.rows[name]
+        key_columns = self.spec.states[name].key
+        parts = [empty_table(pa.schema({KEY: pa.large_binary(), TIME: pa.int64()}))]
+        for input_name, tables in call.rows.items():
+            for table in tables:
+                if state.ttl:
+                    rows, times = ordering_times(self.spec, call, table)
+                else:
+                    rows = table
+                    times = pa.repeat(integer(NEVER), rows.num_rows)
+
+                if has_keys:
+                    keys = identities(
+                        self._typed(name, rows, column, f"input {input_name!r}") for column in key_columns
+                    )
+                else:
+                    keys = pa.nulls(rows.num_rows, pa.large_binary())
+                parts.append(pa.table({KEY: keys, TIME: pc.max_element_wise(times, integer(state.clock))}))
         return pa.concat_tables(parts)
 
     def _rows_for_call(self, name: str, call: Call, empty: Tables) -> tuple[pa.Table, pa.Table]:
@@ -125,7 +142,8 @@ class StateStore:
         The keys are null if the inputs lack the key columns. With a `ttl`, the table also has each key's `first` and
         `last` ordering time.
         """
-        state, is_keyed = self.rows[name], self._is_keyed(name, empty)
+        state = self.rows[name]
+        is_keyed = self._is_keyed(name, empty)
         seen = self._keys_and_times(name, call, is_keyed)
         # Keys need deduplicating only to compute their first and last times.
         spans = pa.table({KEY: seen[KEY] if state.ttl is None else pc.unique(seen[KEY])})
@@ -135,11 +153,13 @@ class StateStore:
                 ordered = seen.sort_by([(TIME, order)])
                 found = pc.index_in(spans[KEY], ordered[KEY].combine_chunks())
                 spans = spans.append_column(side, ordered[TIME].take(found))
-            rows = rows.filter(pc.invert(state.is_expired(rows, _key_times(spans, "first", rows[KEY], state.clock))))
+            first_times = _key_times(spans, "first", rows[KEY], state.clock)
+            rows = rows.filter(pc.invert(state.is_expired(rows, first_times)))
         return rows, spans
 
     def _apply(self, name: str, call: Call, given: pa.Table, spans: pa.Table, result: pa.Table | None) -> None:
-        state, is_keyed = self.rows[name], not spans[KEY].null_count
+        state = self.rows[name]
+        is_keyed = not spans[KEY].null_count
         changes = [] if result is None or not result.num_rows else [self._changes(name, result)]
         if changes and is_keyed and call.count:
             self._warn_of_unseen(name, changes[0], spans)
@@ -157,7 +177,9 @@ class StateStore:
 
     def _changes(self, name: str, result: pa.Table) -> pa.Table:
         """Cast a result to the state's schema, and add the `KEY`, `TIME` and `TOMBSTONE` columns."""
-        state, what, count = self.spec.states[name], f"the result for {name}", result.num_rows
+        state = self.spec.states[name]
+        what = f"the result for {name}"
+        count = result.num_rows
         marker = self.spec.tombstones_of(name)
         is_deleted = result[marker].fill_null(FALSE) if marker in result.column_names else pa.repeat(FALSE, count)
         needed = state.key if pc.all(is_deleted).as_py() else state.schema.names
@@ -183,7 +205,8 @@ class StateStore:
 
 def replayed(spec: Spec, calls: Iterable[Call], empty: Tables, run: Callable[[Call, Tables], Tables]) -> Tables:
     """Run calls starting from an empty state, and return their results together with the final state."""
-    store, parts = StateStore(spec), dict[str, list[pa.Table]]()
+    store = StateStore(spec)
+    parts: dict[str, list[pa.Table]] = {}
     for call in calls:
         for piece in store.pieces(call, empty):
             for topic, table in store.call(piece, empty, partial(run, piece)).items():

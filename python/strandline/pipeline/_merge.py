@@ -148,10 +148,8 @@ class Merge:
         buffer.end = end
         if rows is not None and rows.num_rows:
             rows = ranked(rows, buffer.rank)
-            buffer.rank, buffer.rows = (
-                rows[RANK][-1].as_py(),
-                rows if buffer.rows is None else concat([buffer.rows, rows]),
-            )
+            buffer.rank = rows[RANK][-1].as_py()
+            buffer.rows = rows if buffer.rows is None else concat([buffer.rows, rows])
 
     @property
     def held_bytes(self) -> int:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import math
-import re
 import warnings
 from typing import TYPE_CHECKING, Any
 
@@ -14,26 +13,25 @@ from strandline import errors
 from strandline._base.arrow import empty_table, integer, text
 from strandline._jobs.arrivals import MAX_POLL_INTERVAL, POLL_INTERVAL
 from strandline._jobs.display import newest_rows
-from strandline._jobs.identity import AFTER_RENAME
 from strandline._jobs.pace import MicroBatchPace
-from strandline._jobs.topics import exists
 from strandline.pipeline import _failovers as failovers, _topics as topics
-from strandline.pipeline._changelogs import Changelog
+from strandline.pipeline._changelogs import load_changelogs
 from strandline.pipeline._checks import BatchingCheck
 from strandline.pipeline._idle import IdleTracker, upstream_statuses
-from strandline.pipeline._inputs import Reader, search_all, watermark_readers
+from strandline.pipeline._inputs import Reader, search_all
 from strandline.pipeline._memory import StateStore
 from strandline.pipeline._merge import Merge
+from strandline.pipeline._output_topics import OutputTopics
 from strandline.pipeline._outputs import note_key
 from strandline.pipeline._partition_buffer import LATE, NEVER
 from strandline.pipeline._query import NO_TOPIC, column_errors
 from strandline.pipeline._read_ahead import ReadAhead
-from strandline.pipeline._sessions import SessionWindows, create_windows
+from strandline.pipeline._sessions import create_windows
 from strandline.pipeline._specs import PipelineError
 from strandline.pipeline._starts import first_ranges, resolve_start, resumable_state
 from strandline.pipeline._tables import KeptTable
 from strandline.pipeline._waits import describe_wait
-from strandline.pipeline._watermarks import WatermarkRecord
+from strandline.pipeline._watermark_reader import watermark_readers
 from strandline.pipeline._windows import Call
 from strandline.pipeline._writer import rejections
 from strandline.scan import Committed
@@ -67,33 +65,34 @@ class MicroBatchLoop:
 
     def __init__(self, runner: Runner, writer: MicroBatchWriter, saved: PipelineState | None) -> None:
         """Validate the checkpoint and the topics, and commit an initial checkpoint."""
-        self.runner, self.writer, self.until = runner, writer, runner.until
+        self.runner = runner
+        self.writer = writer
+        self.until = runner.until
         spec = self.spec = runner.spec
         may_have_lost_state = saved is None and not isinstance(spec.start, Committed)
-        # A first run that reads existing records may duplicate output that is already in the output topics.
-        is_from_latest = isinstance(spec.start, str) and spec.start == "latest"
-        self.may_duplicate = saved is None and not is_from_latest and not isinstance(spec.start, Committed)
+        self.outputs = OutputTopics(runner, writer, saved, recheck_interval=CHORES)
         saved = saved or {}
-        self.is_resumed = "windows" in saved and saved.get("origin") is None
         failovers.rewind(runner, saved, has_state_rows=bool(spec.states))
         state = resumable_state(spec, runner.client, {**saved})
+
         inputs = state.get("inputs", {})
         self.readers = {
             name: Reader(spec, name, runner.client, inputs.get(name)) for name in [*spec.rows, *spec.tables]
         }
         self.tables = {name: KeptTable(self.readers[name]) for name in spec.tables}
         self.watermarks = watermark_readers(spec, self.readers)
+
         self.windows = create_windows(spec, runner.query.wants_windows, state.get("windows"))
         self.state_store = StateStore(spec)
         self.merge = Merge(state.get("ranks", {}))
         self.read_ahead = ReadAhead(spec, self.readers, self.merge, runner.pause)
-        self.idle_tracker = (
-            None if spec.idle is None else IdleTracker(self.windows, spec.idle, follows=self.until is None)
-        )
+        follows = self.until is None
+        self.idle_tracker = None if spec.idle is None else IdleTracker(self.windows, spec.idle, follows=follows)
         self.batching_check = BatchingCheck(runner.query, state.get("checked"), is_enabled=runner.checks_batching)
         self.key_forms: dict[str, str] = state.get("keys", {})
         # The start position, kept until the first query call. Until then, a restart may change the settings.
         self.origin: dict[str, Any] | None = state.get("origin")
+
         self.upstream_status: dict[PartitionId, UpstreamStatus] = {}
         self.known_ends: dict[PartitionId, int] = {}
         self.drained: list[PartitionId] = []
@@ -101,86 +100,49 @@ class MicroBatchLoop:
         self.has_hidden_records = False
         # The offset ranges of the inputs that have no new records in this micro-batch, committed or not.
         self.unchanged: dict[str, Ranges] = {}
+
         # The current wait reason, the last closed window, and the time at which either last changed.
         self.stall: tuple[str | None, int, float] = (None, NEVER, 0.0)
         self.has_tried_query = False
         self.committed_at = self.chores_at = self.topic_checked_at = runner.now()
-        self.outputs_checked_at: dict[str, float] = {}
         self.published_wall: int | None = None
         self.pace = MicroBatchPace()
         # Whether the last micro-batch read all available records. Set only in a run without `until`.
         self.has_caught_up = False
-        topics.check_inputs(spec, runner.client, self.until)
-        self.marks: dict[str, WatermarkRecord | None] = {}
-        self._open_outputs({topic: WatermarkRecord(**fields) for topic, fields in saved.get("outputs", {}).items()})
-        # Fail at startup if a table's topic is missing. Later, the error would be retried as transient.
-        for name in spec.tables:
-            self._table_ends(name)
-        topics.check_tables(spec, runner.client)
-        self.changelogs = self._load_changelogs(state.get("changelogs", {}))
+
+        self._open_topics(saved)
+        self.changelogs = load_changelogs(writer, self.state_store, self.windows, state.get("changelogs", {}))
         if "windows" not in state:
-            self.origin = self.origin or runner.origin or resolve_start(spec, runner.client, spec.start)
-            self.windows.start, found = first_ranges(spec, runner.client, self.readers, self.origin)
-            for name, ranges in found.items():
-                for partition, (offset, _) in ranges.items():
-                    self.windows.open(name, partition, offset)
-        if may_have_lost_state and writer.has_offsets() and runner.group.is_own():
-            message = f"pipeline {spec.name!r} has no state in {spec.state_topic}, but its group has offsets"
-            warnings.warn(
-                f"{message}: it restarts from the configured start position and may write duplicate results",
-                stacklevel=1,
-            )
+            self._open_partitions()
+        if may_have_lost_state:
+            self._warn_of_lost_state()
+
         # Save the run ID and the resolved start offsets, because "latest" or "1h" would differ after a restart.
         self._commit([], [])
 
-    def _load_changelogs(self, saved: dict[str, Any]) -> dict[str, Changelog]:
-        spec, kept = self.spec, {}
-        for name, state in spec.states.items():
-            # Normalize the type names, because keys are encoded the same for all integer widths and string layouts.
-            kinds = {
-                column: re.sub(r"^large_|^u?(?=int)|(?<=int)\d+", "", str(state.schema.field(column).type))
-                for column in state.key
-            }
-            kept[spec.topic_of_state(name)] = self.state_store.rows[name], [*map(" ".join, kinds.items())]
-        if isinstance(self.windows, SessionWindows) and self.windows.rule.longest is not None:
-            kept[f"{spec.name}-sessions"] = self.windows.cuts, self.windows.rule.by
-        return {
-            topic: Changelog(self.writer, topic, rows, key, saved.get(topic)) for topic, (rows, key) in kept.items()
-        }
+    def _open_topics(self, saved: PipelineState) -> None:
+        topics.check_inputs(self.spec, self.runner.client, self.until)
+        self.outputs.open_all(saved)
 
-    def _open_outputs(self, saved: dict[str, WatermarkRecord]) -> None:
-        spec, named = self.spec, self.spec.named_outputs()
-        for topic in named:
-            self._open_output(topic, saved.get(topic))
-        for topic, mark in saved.items():
-            # A query function can write to topics that are not declared, so reopen those. Retire any others.
-            if topic not in named and spec.sql is None and exists(self.runner.client, topic):
-                self._open_output(topic, mark)
-            elif topic not in named:
-                self.writer.retire(topic)
-        if spec.may_reject:
-            topics.try_rejected(self.writer)
+        # Fail at startup if a table's topic is missing. Later, the error would be retried as transient.
+        for name in self.spec.tables:
+            self._table_ends(name)
+        topics.check_tables(self.spec, self.runner.client)
 
-    def _open_output(self, topic: str, saved: WatermarkRecord | None = None) -> WatermarkRecord | None:
-        if topic not in self.marks:
-            mark = self.marks[topic] = topics.open_output(self.writer, topic, saved)
-            self.runner.outputs = list(self.marks)
-            is_unused = mark is not None and not any(mark.ends)
-            if self.may_duplicate and not is_unused and topics.has_records(self.runner.client, topic):
-                problem = f"has no checkpoint, and appends to topic {topic}, which already contains records"
-                self.runner.log_once(f"existing {topic}", f"{problem}. {AFTER_RENAME}")
-            if not self.is_resumed:
-                self.writer.recreated.discard(topic)
-            self.outputs_checked_at[topic] = self.runner.now()
-        elif self.runner.now() >= self.outputs_checked_at[topic] + CHORES:
-            self.writer.recheck(topic)
-            self.outputs_checked_at[topic] = self.runner.now()
-        if topic in self.writer.recreated:
-            self.writer.recreated.remove(topic)
-            advice = "if no other producer writes to the outputs, call reset(clear=True) to rebuild them"
-            effect = f"The recreated topic receives only new results: {advice}"
-            LOG.warning("%s found that its output topic %s was deleted. %s", self.runner.title, topic, effect)
-        return self.marks[topic]
+    def _open_partitions(self) -> None:
+        """Position the partitions of a pipeline that has no checkpoint to resume from."""
+        client = self.runner.client
+        self.origin = self.origin or self.runner.origin or resolve_start(self.spec, client, self.spec.start)
+        self.windows.start, ranges_by_input = first_ranges(self.spec, client, self.readers, self.origin)
+        for name, ranges in ranges_by_input.items():
+            for partition, (offset, _) in ranges.items():
+                self.windows.open(name, partition, offset)
+
+    def _warn_of_lost_state(self) -> None:
+        if self.writer.has_offsets() and self.runner.group.is_own():
+            message = f"pipeline {self.spec.name!r} has no state in {self.spec.state_topic}, but its group has offsets"
+            effect = "it restarts from the configured start position and may write duplicate results"
+            warnings.warn(f"{message}: {effect}", stacklevel=1)
 
     def run(self, arrivals: Arrivals) -> None:
         """Run micro-batches until the run is stopped, or has reached its end."""
@@ -193,9 +155,8 @@ class MicroBatchLoop:
             if self.has_caught_up and not seconds:
                 # Wake up on a timer if wall-clock time can close open windows, since no record signals that.
                 is_timed = self.idle_tracker is not None and self.idle_tracker.idle and self.windows.waiting
-                arrivals.wait(
-                    self._seen_ends(), min(longest_wait, POLL_INTERVAL if is_timed else arrivals.poll_interval)
-                )
+                poll_interval = POLL_INTERVAL if is_timed else arrivals.poll_interval
+                arrivals.wait(self._seen_ends(), min(longest_wait, poll_interval))
                 is_dormant = arrivals.poll_interval == MAX_POLL_INTERVAL
             self.writer.heartbeat()
             if self.runner.publisher.is_superseded:
@@ -211,7 +172,8 @@ class MicroBatchLoop:
 
         `is_dormant` means that many consecutive micro-batches were empty, so this one probably only tracks idle time.
         """
-        runner, buffers = self.runner, self.windows.buffers
+        runner = self.runner
+        buffers = self.windows.buffers
         began = runner.now()
         self.has_caught_up = False
         self.unchanged = self._unchanged_inputs() if is_dormant else {}
@@ -230,14 +192,7 @@ class MicroBatchLoop:
         ranges = {key: (buffers[key].next, end) for key, (_, end) in parts.items() if buffers[key].next < end}
         has_moved = self._run_micro_batch(parts, ranges, readable, ends, is_due=is_due)
         if is_due:
-            for name, table in self.tables.items():
-                table.read(self._table_ends(name))
-            # A deleted state topic must be noticed within `MAX_POLL_INTERVAL`. Every commit checks it too.
-            next_chores_at = began + (began - self.chores_at)
-            is_check_due = not is_dormant or next_chores_at >= self.topic_checked_at + MAX_POLL_INTERVAL
-            if is_check_due and self.topic_checked_at <= began:
-                self._check_state_topic()
-            self.chores_at = runner.now()
+            self._do_chores(began, is_dormant=is_dormant)
         lag = sum(max(0, end - max(buffers[key].next, buffers[key].checked)) for key, end in ends.items())
         runner.report(lag=lag, waits_for=self._wait_reason(ends))
         if not was_recovering:
@@ -256,17 +211,30 @@ class MicroBatchLoop:
             return None
         return POLL
 
+    def _do_chores(self, began: float, *, is_dormant: bool) -> None:
+        """Do the periodic work of the micro-batch that started at the time `began`."""
+        for name, table in self.tables.items():
+            table.read(self._table_ends(name))
+
+        # A deleted state topic must be noticed within `MAX_POLL_INTERVAL`. Every commit checks it too.
+        next_chores_at = began + (began - self.chores_at)
+        is_check_due = not is_dormant or next_chores_at >= self.topic_checked_at + MAX_POLL_INTERVAL
+        if is_check_due and self.topic_checked_at <= began:
+            self._check_state_topic()
+        self.chores_at = self.runner.now()
+
     def _wait_reason(self, ends: dict[PartitionId, int]) -> str | None:
         """Return the reason why windows remain open, and log it once the pipeline has stalled for a while."""
-        windows, upstreams = self.windows, {name: reader.upstream for name, reader in self.watermarks.items()}
-        read = [key for key, end in ends.items() if windows.buffers[key].next >= end]
-        wait = (
-            None
-            if windows.is_recovering
-            else describe_wait(windows, self.upstream_status, upstreams, read, self.drained)
-        )
-        if self.stall[:2] != (found := (wait.reason if wait else None, windows.closed or NEVER)):
-            self.stall = (*found, self.runner.now())
+        windows = self.windows
+        wait = None
+        if not windows.is_recovering:
+            upstreams = {name: reader.upstream for name, reader in self.watermarks.items()}
+            fully_read = [key for key, end in ends.items() if windows.buffers[key].next >= end]
+            wait = describe_wait(windows, self.upstream_status, upstreams, fully_read, self.drained)
+
+        situation = (wait.reason if wait else None, windows.closed or NEVER)
+        if self.stall[:2] != situation:
+            self.stall = (*situation, self.runner.now())
         elif wait and wait.is_obstacle and self.until is None and self.runner.now() >= self.stall[2] + STALL_SECONDS:
             self.runner.log_once(wait.reason, f"waits for {wait.reason}")
         return wait.reason if wait and (wait.is_obstacle or self.until is None) else None
@@ -298,8 +266,10 @@ class MicroBatchLoop:
             for partition, (first, end) in bounds.items():
                 if (name, partition) not in self.windows.buffers:
                     self.windows.open(name, partition, first)
-                if (needed := (buffer := self.windows.buffers[name, partition]).next) < first:
-                    problem = f"it needs offset {needed} of {rows.topic}-{partition}, whose log starts at {first}"
+
+                buffer = self.windows.buffers[name, partition]
+                if buffer.next < first:
+                    problem = f"it needs offset {buffer.next} of {rows.topic}-{partition}, whose log starts at {first}"
                     if not buffer.skip_margin(first):
                         raise self.spec.needs_reset(problem)
                     LOG.warning("pipeline %r continues with an incomplete margin: %s", self.spec.name, problem)
@@ -330,16 +300,22 @@ class MicroBatchLoop:
         else:
             slowest = self.windows.slowest(without=self.idle_tracker.idle if self.idle_tracker else ())
             can_advance = any(buffers[key].next < targets[key] for key in slowest)
-            may_idle = self.spec.idle is not None and all(buffers[key].next >= ends[key] for key in slowest)
-            may_idle = may_idle and not any(
-                key in self.upstream_status and self.upstream_status[key].has_time for key in slowest
-            )
-            # Waiting for a partition to become idle is slow, so do it only if that saves a lot of memory.
-            may_idle = may_idle and bool(slowest) and self.windows.held_bytes > self.spec.memory // 8
             ahead = {key for key, buffer in buffers.items() if buffer.lead >= shares[key]}
-            waiting = ahead if can_advance or may_idle else set()
+            waiting = ahead if can_advance or self._should_await_idle(slowest, ends) else set()
             unread = {key: (buffer.next, targets[key]) for key, buffer in buffers.items() if key not in waiting}
         return {key: (start, min(end, start + shares[key])) for key, (start, end) in unread.items() if start < end}
+
+    def _should_await_idle(self, slowest: list[PartitionId], ends: dict[PartitionId, int]) -> bool:
+        """Return whether to pause the other partitions until the `slowest` ones become idle."""
+        if self.spec.idle is None or not slowest:
+            return False
+        if any(self.windows.buffers[key].next < ends[key] or self._has_upstream_time(key) for key in slowest):
+            return False
+        # Waiting for a partition to become idle is slow, so do it only if that saves a lot of memory.
+        return self.windows.held_bytes > self.spec.memory // 8
+
+    def _has_upstream_time(self, key: PartitionId) -> bool:
+        return key in self.upstream_status and self.upstream_status[key].has_time
 
     def _progress(self) -> list[tuple[int, int]]:
         return [(buffer.next, self.windows.frontier(buffer.latest)) for buffer in self.windows.buffers.values()]
@@ -354,8 +330,10 @@ class MicroBatchLoop:
         is_due: bool,
     ) -> bool:
         """Process the rows of these offset ranges, and commit the results. Return whether any partition advanced."""
-        spec, windows = self.spec, self.windows
-        was_recovering, before = windows.is_recovering, self._progress()
+        spec = self.spec
+        windows = self.windows
+        was_recovering = windows.is_recovering
+        before = self._progress()
         rejected = self._add(parts)
         windows.recover()
         has_backlog = any(windows.buffers[key].next < end for key, end in targets.items())
@@ -368,14 +346,19 @@ class MicroBatchLoop:
             self._close(rejected, has_advanced and not was_recovering, self._failure_note(ranges))
         if was_recovering:
             self.runner.report(waiting=windows.waiting)
-        if ranges and (held := windows.held_bytes) > spec.memory:
+        if ranges:
+            self._check_memory()
+        return has_advanced
+
+    def _check_memory(self) -> None:
+        spec = self.spec
+        if (held := self.windows.held_bytes) > spec.memory:
             advice = "use shorter windows and a second pipeline on their results, set idle, or increase memory"
             message = (
                 f"the open windows of pipeline {spec.name!r} use {held:,} bytes, which exceeds the memory limit of "
                 f"{spec.memory:,}"
             )
             raise PipelineError(f"{message}: {advice}{self._upstream_clause()}")
-        return has_advanced
 
     def _add(self, parts: Parts) -> list[pa.Table]:
         """Add the rows and their watermarks to the partition buffers. Return the rejected rows."""
@@ -384,14 +367,14 @@ class MicroBatchLoop:
             parts = {key: (None, buffer.next) for key, buffer in buffers.items()} | parts
         rejected = []
         for (name, partition), (rows, end) in parts.items():
-            reader, start = self.watermarks.get(name), buffers[name, partition].next
+            reader = self.watermarks.get(name)
+            start = buffers[name, partition].next
             published = None if reader is None else reader.upstream.published(partition, start, end)
             if (table := self.windows.add((name, partition), rows, end, published)) is not None:
                 rejected.append(rejections(name, self.spec.rows[name].topic, table))
         for name, reader in self.watermarks.items():
-            reader.upstream.forget(
-                {partition: buffer.next for (input_name, partition), buffer in buffers.items() if input_name == name}
-            )
+            positions = {key[1]: buffer.next for key, buffer in buffers.items() if key[0] == name}
+            reader.upstream.forget(positions)
         return rejected
 
     def _drained(self, ends: dict[PartitionId, int], *, has_backlog: bool, is_due: bool) -> list[PartitionId]:
@@ -435,22 +418,22 @@ class MicroBatchLoop:
             found = self.unchanged.get(name) or self.readers[name].bounds(isolation_level="read_uncommitted")
             watermarks |= {(name, partition): end for partition, (_, end) in found.items()}
         for key in candidates:
-            if (end := watermarks[key]) < (needed := max(buffers[key].next, buffers[key].checked)):
-                raise self.readers[key[0]].cursor.truncated(key[1], needed, end)
+            name, partition = key
+            read_to = max(buffers[key].next, buffers[key].checked)
+            if watermarks[key] < read_to:
+                raise self.readers[name].cursor.truncated(partition, read_to, watermarks[key])
         return [key for key in candidates if watermarks[key] == buffers[key].next]
 
     def _move_idle(self, drained: list[PartitionId], has_backlog: bool) -> None:
         """Advance the clocks of idle partitions, and of partitions whose next row is beyond the merge horizon."""
-        windows, upstreams = self.windows, {name: reader.upstream for name, reader in self.watermarks.items()}
-        upstream_status = self.upstream_status = upstream_statuses(windows, upstreams)
-        windows.move(
-            (key for key in self.merge.waiting() if key not in upstream_status or not upstream_status[key].has_time),
-            self.merge.horizon,
-        )
+        upstreams = {name: reader.upstream for name, reader in self.watermarks.items()}
+        self.upstream_status = upstream_statuses(self.windows, upstreams)
+        beyond_horizon = [key for key in self.merge.waiting() if not self._has_upstream_time(key)]
+        self.windows.move(beyond_horizon, self.merge.horizon)
+
         if self.idle_tracker is not None:
-            self.idle_tracker.observe(
-                self.runner.now(), drained, upstream_status, self._immediately_idle(drained, has_backlog)
-            )
+            immediately_idle = self._immediately_idle(drained, has_backlog)
+            self.idle_tracker.observe(self.runner.now(), drained, self.upstream_status, immediately_idle)
         for upstream in upstreams.values():
             upstream.is_fresh &= has_backlog or self.until is not None
 
@@ -459,20 +442,21 @@ class MicroBatchLoop:
         saved = self.windows.closed
         for call in self.windows.calls():
             self._commit(self._results(call, failure_note), rejected)
-            rejected, is_unsaved, saved = [], False, self.windows.closed
+            rejected = []
+            is_unsaved = False
+            saved = self.windows.closed
         if is_unsaved or saved != self.windows.closed:
             self._commit([], rejected)
 
     def _results(self, call: Call, failure_note: str) -> list[tuple[str, pa.Table]]:
         empty = {name: self.readers[name].empty() for name in self.spec.rows}
-        written = [
-            result
-            for piece in self.state_store.pieces(call, empty)
-            for result in self._results_of_piece(piece, failure_note)
-        ]
+        written = []
+        for piece in self.state_store.pieces(call, empty):
+            written += self._results_of_piece(piece, failure_note)
+
         for topic, table in written:
             note_key(self.key_forms, topic, table, self.spec.key_of(topic))
-            if (mark := self._open_output(topic)) is not None:
+            if (mark := self.outputs.open(topic)) is not None:
                 mark.note(table, Call({}, call.start, call.end + self.spec.overlap), self.spec.time_names())
         return written
 
@@ -498,7 +482,8 @@ class MicroBatchLoop:
             error.__notes__ = [*getattr(error, "__notes__", []), failure_note]  # type: ignore[attr-defined]
             raise QueryFailed(error) from None
         self.batching_check.check(call, results, empty, run)
-        self.origin, self.has_tried_query = None, True
+        self.origin = None
+        self.has_tried_query = True
         return [(topic, table) for topic, table in results.items() if table.num_rows]
 
     def _try_query(self) -> None:
@@ -506,22 +491,24 @@ class MicroBatchLoop:
         query = self.runner.query
         if self.has_tried_query or self.spec.sql is None or query.has_side_effects:
             return
-        if all(reader.has_columns for name, reader in self.readers.items() if name in self.spec.rows):
-            self.has_tried_query = True
-            try:
-                empty = {name: reader.empty() for name, reader in self.readers.items()}
-                tables = {name: empty[name] for name in self.tables}
-                tables |= {name: empty_table(state.schema) for name, state in self.spec.states.items()}
-                query(Call({name: [] for name in self.spec.rows}), empty, tables)
-            except errors.KafkaError:
-                raise
-            except Exception as error:  # only warn: a later record may add the missing column
-                if isinstance(error, column_errors()) and search_all(self.readers.values()):
-                    self.has_tried_query = False
-                    self._try_query()
-                    return
-                message = f"the query of pipeline {self.spec.name!r} cannot run on its current input columns"
-                warnings.warn(f"{message}, so its next call may fail: {error}", stacklevel=1)
+        if not all(self.readers[name].has_columns for name in self.spec.rows):
+            return
+
+        self.has_tried_query = True
+        try:
+            empty = {name: reader.empty() for name, reader in self.readers.items()}
+            tables = {name: empty[name] for name in self.tables}
+            tables |= {name: empty_table(state.schema) for name, state in self.spec.states.items()}
+            query(Call({name: [] for name in self.spec.rows}), empty, tables)
+        except errors.KafkaError:
+            raise
+        except Exception as error:  # only warn: a later record may add the missing column
+            if isinstance(error, column_errors()) and search_all(self.readers.values()):
+                self.has_tried_query = False
+                self._try_query()
+                return
+            message = f"the query of pipeline {self.spec.name!r} cannot run on its current input columns"
+            warnings.warn(f"{message}, so its next call may fail: {error}", stacklevel=1)
 
     def _table_ends(self, name: str) -> Ranges:
         table = self.spec.tables[name]
@@ -547,20 +534,20 @@ class MicroBatchLoop:
 
     def _awaits_idle_timeout(self, has_moved: bool) -> bool:
         """Return whether open windows are only waiting for a partition without new rows to become idle."""
-        if (
-            self.idle_tracker is None
-            or not self.windows.waiting
-            or not (silent := self.idle_tracker.behind(self.upstream_status))
-        ):
+        tracker = self.idle_tracker
+        if tracker is None or not self.windows.waiting:
             return False
+        if not (silent := tracker.behind(self.upstream_status)):
+            return False
+
         # Skip partitions that received rows after the run started. Those are left for the next run, so the partition
         # never becomes idle.
         silent = [key for key in silent if self.windows.buffers[key].next >= self.known_ends[key]]
-        if awaited := [key for key in silent if key not in self.idle_tracker.idle]:
-            where, seconds = f"{self.spec.rows[awaited[0][0]].topic}-{awaited[0][1]}", self.idle_tracker.timeout
-            self.runner.log_once(
-                "silent", f"is waiting {seconds:g} s (idle=) for rows from {where}, which keeps windows open"
-            )
+        if awaited := [key for key in silent if key not in tracker.idle]:
+            name, partition = awaited[0]
+            source = f"{self.spec.rows[name].topic}-{partition}"
+            message = f"is waiting {tracker.timeout:g} s (idle=) for rows from {source}, which keeps windows open"
+            self.runner.log_once("silent", message)
         return bool(awaited) or has_moved
 
     def _quiet_time(self) -> int | None:
@@ -571,7 +558,7 @@ class MicroBatchLoop:
 
     def _keep_publishing(self) -> None:
         """Publish a watermark once per `idle` interval while idle, so downstream pipelines can close their windows."""
-        if self.idle_tracker is None or not any(self.marks.values()):
+        if self.idle_tracker is None or not self.outputs.marks:
             return
         is_due = self.runner.now() >= self.committed_at + max(CHORES, self.idle_tracker.timeout)
         is_new = self.idle_tracker.wall != self.published_wall or self.idle_tracker.wall == NEVER
@@ -581,12 +568,13 @@ class MicroBatchLoop:
     def _finish(self) -> None:
         windows = self.windows
         if self.until == "end":
-            before, closing = self._progress(), {name: windows.closing_clock(name) for name in self.spec.rows}
+            before = self._progress()
+            closing = {name: windows.closing_clock(name) for name in self.spec.rows}
             for key in windows.buffers:
                 windows.move([key], closing[key[0]])
             self._close([], self._progress() != before, self._failure_note({}))
             self.runner.report(waits_for=None)
-        elif any(mark is not None and mark.quiet != self._quiet_time() for mark in self.marks.values()):
+        elif any(mark.quiet != self._quiet_time() for mark in self.outputs.marks.values()):
             self._commit([], [])
         if waiting := windows.waiting:
             message = (
@@ -596,33 +584,51 @@ class MicroBatchLoop:
         self.writer.settle_all()
 
     def _commit(self, results: list[tuple[str, pa.Table]], rejected: list[pa.Table]) -> None:
-        runner, windows = self.runner, self.windows
-        state: PipelineState = {
-            "run": runner.id,
+        checkpoint = self._checkpoint()
+        offsets = self._group_offsets()
+
+        marks = self.outputs.marks
+        quiet = self._quiet_time()
+        for mark in marks.values():
+            mark.time = self.windows.watermark
+            mark.quiet = quiet
+        self.committed_at = self.runner.now()
+        self.published_wall = self.idle_tracker.wall if self.idle_tracker else None
+
+        self._check_state_topic()
+        changes = [change for changelog in self.changelogs.values() for change in changelog.changes()]
+        self.writer.write_micro_batch(results, rejected, checkpoint, offsets, marks, changes)
+        self._report_commit(results, rejected)
+
+    def _checkpoint(self) -> PipelineState:
+        return {
+            "run": self.runner.id,
             "settings": self.spec.settings(),
             "times": self.spec.times(),
             "inputs": {name: reader.state() for name, reader in self.readers.items()},
-            "windows": windows.state(),
+            "windows": self.windows.state(),
             "ranks": self.merge.state(),
             "origin": self.origin,
             "checked": self.batching_check.state(),
             "keys": self.key_forms,
             "changelogs": {topic: changelog.state() for topic, changelog in self.changelogs.items()},
         }
+
+    def _group_offsets(self) -> dict[tuple[str, int], int]:
+        """Return the offset up to which every input has read each topic partition."""
         offsets: dict[tuple[str, int], int] = {}
-        for (name, partition), buffer in windows.buffers.items():
+        for (name, partition), buffer in self.windows.buffers.items():
             key = (self.spec.rows[name].topic, partition)
             read_to = max(buffer.next, buffer.checked)
             offsets[key] = min(read_to, offsets.get(key, read_to))
-        marks, quiet = {topic: mark for topic, mark in self.marks.items() if mark is not None}, self._quiet_time()
-        for mark in marks.values():
-            mark.time, mark.quiet = windows.watermark, quiet
-        self.committed_at, self.published_wall = runner.now(), self.idle_tracker.wall if self.idle_tracker else None
-        self._check_state_topic()
-        changes = [change for changelog in self.changelogs.values() for change in changelog.changes()]
-        self.writer.write_micro_batch(results, rejected, state, offsets, marks, changes)
+        return offsets
+
+    def _report_commit(self, results: list[tuple[str, pa.Table]], rejected: list[pa.Table]) -> None:
+        runner = self.runner
+        windows = self.windows
         if results:
             runner.newest = newest_rows(results[-1][1])
+
         status = runner.status
         runner.report(
             read=status.read + windows.read,
@@ -633,6 +639,7 @@ class MicroBatchLoop:
             closed=None if windows.closed is None else windows.closed + self.spec.overlap,
         )
         windows.read = windows.used = 0
+
         for table in rejected:
             self._log_rejections(table)
 

@@ -31,12 +31,10 @@ def for_schema(table: pa.Table, value_format: str) -> pa.Table:
 
 def with_placeholders(table: pa.Table) -> pa.Table:
     """Mark null-typed columns that have valid Protobuf names, so they get a field before their first value."""
-    fields = [
-        _marked(field, _PLACEHOLDER)
-        if pa.types.is_null(field.type) and field.name.isascii() and field.name.isidentifier()
-        else field
-        for field in table.schema
-    ]
+    fields = []
+    for field in table.schema:
+        has_valid_name = field.name.isascii() and field.name.isidentifier()
+        fields.append(_marked(field, _PLACEHOLDER) if pa.types.is_null(field.type) and has_valid_name else field)
     return pa.Table.from_arrays(table.columns, schema=pa.schema(fields))
 
 

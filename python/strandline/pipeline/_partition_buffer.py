@@ -29,24 +29,34 @@ PartitionId = tuple[str, int]
 # The prefix of internal columns. It uses control characters, because user fields may start with underscores.
 INTERNAL_PREFIX = "\x1f\x1f"
 # Columns that the reader adds to each row. `ERROR` is the reason why a record could not be decoded.
-PARTITION, OFFSET, STAMP, TIME, ERROR = (
-    INTERNAL_PREFIX + name for name in ("partition", "offset", "timestamp", "time", "error")
-)
+PARTITION = INTERNAL_PREFIX + "partition"
+OFFSET = INTERNAL_PREFIX + "offset"
+STAMP = INTERNAL_PREFIX + "timestamp"
+TIME = INTERNAL_PREFIX + "time"
+ERROR = INTERNAL_PREFIX + "error"
 # The partition's clock just before the row, and the reason why the row was rejected.
-CLOCK, REASON = INTERNAL_PREFIX + "clock", INTERNAL_PREFIX + "reason"
+CLOCK = INTERNAL_PREFIX + "clock"
+REASON = INTERNAL_PREFIX + "reason"
 # The encoded key of a table, state or session row, and whether the record is a tombstone.
-KEY, TOMBSTONE = INTERNAL_PREFIX + "key", INTERNAL_PREFIX + "tombstone"
+KEY = INTERNAL_PREFIX + "key"
+TOMBSTONE = INTERNAL_PREFIX + "tombstone"
 # The bounds of a row's session, and a full-precision copy of the time column for sorting.
-START, END, EXACT = INTERNAL_PREFIX + "start", INTERNAL_PREFIX + "end", INTERNAL_PREFIX + "exact"
+START = INTERNAL_PREFIX + "start"
+END = INTERNAL_PREFIX + "end"
+EXACT = INTERNAL_PREFIX + "exact"
 # The prefix for the original strings of a parsed time column. Only rejected rows keep these columns.
 TEXT = INTERNAL_PREFIX + "text of "
 # The clock of a partition without rows, and an upper bound for offsets and times. Both leave room for arithmetic in
 # int64.
-NEVER, ENDLESS = -(2**62), 2**62
+NEVER = -(2**62)
+ENDLESS = 2**62
 # How far a row's event time may be ahead of its record timestamp, in milliseconds.
 MAX_AHEAD_MS = 5 * 60_000
-LATE, AFTER_MOVE, AFTER_WATERMARK = "late", "late after an idle move", "late after a watermark"
-NO_TIME, TOO_EARLY = "no time", "more than 5 minutes ahead of the record's timestamp"
+LATE = "late"
+AFTER_MOVE = "late after an idle move"
+AFTER_WATERMARK = "late after a watermark"
+NO_TIME = "no time"
+TOO_EARLY = "more than 5 minutes ahead of the record's timestamp"
 _NULL = null(pa.int64())
 
 
@@ -75,7 +85,8 @@ def floor(times: Any, grid: Grid) -> Any:
         return starts
     # At most two windows start within one UTC day, so each time falls in one of three candidate windows.
     days = pc.unique(starts).drop_null()
-    index, bounds = pc.index_in(starts, days), [grid.floor(day) for day in days.to_pylist()]
+    index = pc.index_in(starts, days)
+    bounds = [grid.floor(day) for day in days.to_pylist()]
     starts = integers(bounds).take(index)
     for _ in range(2):
         bounds = [grid.end(bound) for bound in bounds]
@@ -106,8 +117,18 @@ def count_before(column: Any, value: int) -> int:
 
 def plausible_times(rows: pa.Table) -> Any:
     """Return the rows' event times, with null for rows that are undecodable or too far in the future."""
-    is_wrong = pc.or_kleene(pc.greater(rows[TIME], pc.add(rows[STAMP], integer(MAX_AHEAD_MS))), rows[ERROR].is_valid())
-    return pc.if_else(is_wrong.fill_null(FALSE), _NULL, rows[TIME]) if pc.any(is_wrong).as_py() else rows[TIME]
+    is_too_early = pc.greater(rows[TIME], pc.add(rows[STAMP], integer(MAX_AHEAD_MS)))
+    is_implausible = pc.or_kleene(is_too_early, rows[ERROR].is_valid())
+    if not pc.any(is_implausible).as_py():
+        return rows[TIME]
+    return pc.if_else(is_implausible.fill_null(FALSE), _NULL, rows[TIME])
+
+
+def _rejected(reasons: Any, mask: Any, reason: Any) -> Any:
+    """Return `reasons` with `reason` for the rows in `mask` that have none yet."""
+    if not pc.any(mask).as_py():
+        return reasons
+    return pc.coalesce(reasons, pc.if_else(mask, reason, null(pa.string())))
 
 
 @dataclass
@@ -152,7 +173,10 @@ class PartitionBuffer:
         if self.saved is not None:
             return self.saved
         oldest = self.oldest
-        self.moves = [move for move in self.moves if move[0] <= oldest][-1:] + [m for m in self.moves if m[0] > oldest]
+        earlier_moves = [move for move in self.moves if move[0] <= oldest]
+        later_moves = [move for move in self.moves if move[0] > oldest]
+        self.moves = earlier_moves[-1:] + later_moves
+
         waiting = (between(table.select([TIME, OFFSET]), closed)[OFFSET] for table in self.held)
         return {
             "next": self.next,
@@ -169,7 +193,8 @@ class PartitionBuffer:
     @classmethod
     def restored(cls, state: dict[str, Any]) -> PartitionBuffer:
         """Restore a buffer from a checkpoint, positioned at the oldest row that must be reread."""
-        moves, span = [(offset, clock) for offset, clock in state["moves"]], tuple(state.get("span", (0, 0)))
+        moves = [(offset, clock) for offset, clock in state["moves"]]
+        span = tuple(state.get("span", (0, 0)))
         last = state.get("last", -1)
         return cls(state["oldest"], state["clock"], moves, span, last, checked=state["next"], saved=state)
 
@@ -177,7 +202,8 @@ class PartitionBuffer:
         """Skip ahead to the offset `first` if that loses only margin rows. Return whether the skip was possible."""
         if self.saved is None or first > self.saved.get("open", self.saved["oldest"]):
             return False
-        self.next, self.saved = first, {**self.saved, "oldest": first, "held": None}
+        self.next = first
+        self.saved = {**self.saved, "oldest": first, "held": None}
         return True
 
     def recovered(self) -> None:
@@ -196,7 +222,8 @@ class PartitionBuffer:
         start, end = self.span
         # Only one span is checkpointed, so a new span can start only once no buffered row is in the old one.
         if end != ENDLESS and end <= self.oldest and published is not None and self.next < published.end:
-            start, end = max(self.next, published.first), ENDLESS
+            start = max(self.next, published.first)
+            end = ENDLESS
         if end == ENDLESS and (published is None or last >= published.end):
             end = max(self.next, 0 if published is None else published.end)
         self.span = (start, end)
@@ -215,31 +242,39 @@ class PartitionBuffer:
 
         `rows` must be a single chunk. `marks` are the new upstream watermarks, in ascending order.
         """
+        times = rows[TIME].chunk(0)
+        is_too_early = pc.greater(times, pc.add(rows[STAMP].chunk(0), integer(MAX_AHEAD_MS)))
+        reasons = _rejected(rows[ERROR].chunk(0), times.is_null(), text(NO_TIME))
+        reasons = _rejected(reasons, is_too_early, text(TOO_EARLY))
 
-        def reject(condition: Any, reason: Any) -> Any:
-            if not pc.any(condition).as_py():
-                return reasons
-            return pc.coalesce(reasons, pc.if_else(condition, reason, null(pa.string())))
-
-        times, reasons = rows[TIME].chunk(0), rows[ERROR].chunk(0)
-        reasons = reject(times.is_null(), text(NO_TIME))
-        reasons = reject(pc.greater(times, pc.add(rows[STAMP].chunk(0), integer(MAX_AHEAD_MS))), text(TOO_EARLY))
-        counted = self.times_outside_span(
-            rows, times if reasons.null_count == len(times) else pc.if_else(reasons.is_null(), times, _NULL)
-        )
+        valid_times = times if reasons.null_count == len(times) else pc.if_else(reasons.is_null(), times, _NULL)
+        counted = self.times_outside_span(rows, valid_times)
         clocks = pc.cumulative_max(pa.concat_arrays([integers([self.clock]), counted.fill_null(integer(NEVER))]))
-        self.clock, before = clocks[-1].as_py(), clocks[:-1]
+        self.clock = clocks[-1].as_py()
+        clocks_before = clocks[:-1]
+
         # Skip the exact check in the common case that no row is out of order by more than `lateness`.
-        if pc.any(pc.less(times, earliest := pc.subtract(before, integer(lateness)))).as_py():
-            reasons = reject(pc.less(times, floor(earliest, grid)), text(LATE))
-        if moves := self.moves + marks:
-            cuts = [0, *(count_before(rows[OFFSET].chunk(0), offset) for offset, _ in moves), len(times)]
-            frontiers = [NEVER, *(grid.floor(clock - lateness) for _, clock in moves)]
-            lengths = [end - start for start, end in pairwise(cuts)]
-            runs = [pa.repeat(frontier, length) for frontier, length in zip(integers(frontiers), lengths, strict=True)]
-            is_late = pc.less(times, moved := pa.concat_arrays(runs))
-            reasons = reject(is_late, pc.if_else(self._is_in_span(rows), text(AFTER_WATERMARK), text(AFTER_MOVE)))
-            # A backfill has thousands of watermarks, so keep only the last one and those that made a row late.
-            needed = {*pc.unique(moved.filter(is_late)).to_pylist(), frontiers[-1]}
-            self.moves = self.moves + [move for move in marks if grid.floor(move[1] - lateness) in needed]
-        return reasons, before
+        earliest = pc.subtract(clocks_before, integer(lateness))
+        if pc.any(pc.less(times, earliest)).as_py():
+            reasons = _rejected(reasons, pc.less(times, floor(earliest, grid)), text(LATE))
+
+        if self.moves or marks:
+            is_late = self._check_moves(rows, grid, lateness, marks)
+            reason = pc.if_else(self._is_in_span(rows), text(AFTER_WATERMARK), text(AFTER_MOVE))
+            reasons = _rejected(reasons, is_late, reason)
+        return reasons, clocks_before
+
+    def _check_moves(self, rows: pa.Table, grid: Grid, lateness: int, marks: list[tuple[int, int]]) -> Any:
+        """Return a mask of the rows that are late after a clock move or a watermark, and add the `marks` to `moves`."""
+        moves = self.moves + marks
+        cuts = [0, *(count_before(rows[OFFSET].chunk(0), offset) for offset, _ in moves), rows.num_rows]
+        frontiers = [NEVER, *(grid.floor(clock - lateness) for _, clock in moves)]
+        lengths = [end - start for start, end in pairwise(cuts)]
+        runs = [pa.repeat(frontier, length) for frontier, length in zip(integers(frontiers), lengths, strict=True)]
+        row_frontiers = pa.concat_arrays(runs)
+        is_late = pc.less(rows[TIME].chunk(0), row_frontiers)
+
+        # A backfill has thousands of watermarks, so keep only the last one and those that made a row late.
+        needed = {*pc.unique(row_frontiers.filter(is_late)).to_pylist(), frontiers[-1]}
+        self.moves = self.moves + [move for move in marks if grid.floor(move[1] - lateness) in needed]
+        return is_late

@@ -18,12 +18,7 @@ from strandline.pipeline._checks import Tables, batching_error, slices
 from strandline.pipeline._columns import prepare_input
 from strandline.pipeline._duck import narrowed
 from strandline.pipeline._fields import column_names, concat
-from strandline.pipeline._inputs import (
-    Reader,
-    by_partition,
-    search_all,
-    watermark_readers,
-)
+from strandline.pipeline._inputs import Reader, by_partition, search_all
 from strandline.pipeline._memory import replayed
 from strandline.pipeline._merge import ranked
 from strandline.pipeline._partition_buffer import ERROR, KEY, NEVER, OFFSET, PARTITION, REASON, STAMP, TOMBSTONE
@@ -33,6 +28,7 @@ from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError, source_of
 from strandline.pipeline._starts import first_ranges, resolve_start, resumable_state
 from strandline.pipeline._tables import KeptTable
 from strandline.pipeline._times import as_dates, cast, is_text, parse_times
+from strandline.pipeline._watermark_reader import watermark_readers
 from strandline.pipeline._windows import Call, Start
 from strandline.pipeline._writer import FORMAT
 from strandline.scan._arrays import row_numbers
@@ -45,6 +41,7 @@ if TYPE_CHECKING:
     from strandline.pipeline._query import Query
     from strandline.pipeline._specs import Spec
     from strandline.pipeline._watermarks import Upstream
+    from strandline.pipeline._windows import Windows
     from strandline.typing import KeyReading
 
 # The number of slices that the batching check splits the rows into.
@@ -70,7 +67,8 @@ def inputs_from_topics(spec: Spec, client: Connected, start: Any, end: Any) -> I
         saved = {name: {**saved_input, "id": None} for name, saved_input in found.items()}
     readers = {name: Reader(spec, name, client, saved.get(name)) for name in [*spec.rows, *spec.tables]}
     begin, ranges = first_ranges(spec, client, readers, resolve_start(spec, client, start), end)
-    until = readers[next(iter(spec.rows))].topic.scan(end=end, columns=["offset"])._native.state()["times"][1]
+    first_topic = readers[next(iter(spec.rows))].topic
+    until = first_topic.scan(end=end, columns=["offset"])._native.state()["times"][1]
     rows = {}
     for name in spec.rows:
         table = readers[name].read({index: (min(first, last), last) for index, (first, last) in ranges[name].items()})
@@ -93,13 +91,11 @@ def _table(reader: Reader) -> pa.Table:
     # All topics have the same record metadata columns, so take them from another input.
     other = reader.client.topic(next(iter(reader.spec.rows.values())).topic)
     key: KeyReading = reader.options["key_format"] if reader.options["key_format"] != "schema" else "binary"
-    records = (
-        other.scan("latest", key_format=key, headers=reader.wants_headers, limit=0).drop("value").to_pyarrow().schema
-    )
-    internal = {KEY: records.field("key").type, TOMBSTONE: pa.bool_()}
-    return prepare_input(
-        reader.spec, reader.name, pa.schema([*records, *reader.field_columns(), *internal.items()]).empty_table()
-    )
+    no_records = other.scan("latest", key_format=key, headers=reader.wants_headers, limit=0)
+    metadata = no_records.drop("value").to_pyarrow().schema
+    internal = {KEY: metadata.field("key").type, TOMBSTONE: pa.bool_()}
+    schema = pa.schema([*metadata, *reader.field_columns(), *internal.items()])
+    return prepare_input(reader.spec, reader.name, schema.empty_table())
 
 
 def inputs_from_frames(spec: Spec, frames: Mapping[str, Any]) -> Inputs:
@@ -116,42 +112,65 @@ def inputs_from_frames(spec: Spec, frames: Mapping[str, Any]) -> Inputs:
 
 def _as_read(spec: Spec, name: str, table: pa.Table) -> pa.Table:
     """Give a DataFrame's rows the columns that `Reader` would produce for the equivalent records."""
-    options, count = (spec.rows.get(name) or spec.tables[name]).options, table.num_rows
-    main = source_of(options, spec.rows[name].time if name in spec.rows else spec.tables[name].key)
-    named = {main, *(options.get("columns") or {}).values()}
+    options = (spec.rows.get(name) or spec.tables[name]).options
+    row_count = table.num_rows
+    main_column = source_of(options, spec.rows[name].time if name in spec.rows else spec.tables[name].key)
+    named = {main_column, *(options.get("columns") or {}).values()}
     is_json = options["value_format"] in (None, "auto", "json")
     fields = pa.schema(options["schema"]) if options["schema"] is not None and is_json else None
+
     if options["parse_dates"] and is_json and fields is None:
-        for index, column in enumerate(table.column_names):
-            if isinstance(options["parse_dates"], list) and column not in options["parse_dates"]:
-                continue
-            if column not in RECORD_COLUMNS and (dates := as_dates(table[index])) is not None:
-                table = table.set_column(index, column, dates)
-    wanted = named | {*column_names(fields.names if fields else [])}
-    for column in RECORD_COLUMNS:
-        # If the input refers to `value.NAME`, treat the DataFrame's column `NAME` as that value field.
-        if f"value.{column}" in wanted - {*table.column_names} and column in table.column_names:
-            table = table.append_column(f"value.{column}", table[column])
-            table = table if column in named else table.drop_columns(column)
+        table = _with_dates(table, options["parse_dates"])
+    table = _with_shadowed_fields(table, named, column_names(fields.names if fields else []))
     if fields is not None:
-        table = _with_schema(name, table, fields, [*RECORD_COLUMNS, main] if name in spec.tables else [*RECORD_COLUMNS])
-    internal = {PARTITION: pa.repeat(0, count), OFFSET: row_numbers(count), STAMP: pa.repeat(-NEVER, count)}
-    internal[ERROR] = pa.nulls(count, pa.string())
-    missing = named - {*table.column_names}
-    internal |= {
-        column: internal[source]
-        for column, source in (("partition", PARTITION), ("offset", OFFSET))
-        if column in missing
+        kept = [*RECORD_COLUMNS, main_column] if name in spec.tables else [*RECORD_COLUMNS]
+        table = _with_schema(name, table, fields, kept)
+
+    internal = {
+        PARTITION: pa.repeat(0, row_count),
+        OFFSET: row_numbers(row_count),
+        STAMP: pa.repeat(-NEVER, row_count),
+        ERROR: pa.nulls(row_count, pa.string()),
     }
+    for column, source in (("partition", PARTITION), ("offset", OFFSET)):
+        if column in named and column not in table.column_names:
+            internal[column] = internal[source]
     if name in spec.tables:
-        keys = [column for column in (main, main.removeprefix("value."), "key") if column in table.column_names]
-        if not keys:
-            known = ", ".join(table.column_names)
-            raise PipelineError(f"input {name!r} has no key column {main!r}: its columns are {known}")
-        internal |= {KEY: table[keys[0]], TOMBSTONE: pa.repeat(False, count)}
+        internal |= {KEY: _record_keys(name, table, main_column), TOMBSTONE: pa.repeat(False, row_count)}
+
     for column, values in internal.items():
         table = table.append_column(column, values)
     return table
+
+
+def _with_dates(table: pa.Table, parse_dates: bool | list[str]) -> pa.Table:
+    for index, column in enumerate(table.column_names):
+        if isinstance(parse_dates, list) and column not in parse_dates:
+            continue
+        if column not in RECORD_COLUMNS and (dates := as_dates(table[index])) is not None:
+            table = table.set_column(index, column, dates)
+    return table
+
+
+def _with_shadowed_fields(table: pa.Table, named: set[str], declared: list[str]) -> pa.Table:
+    """Treat a DataFrame's column `NAME` as a value field if the input names or declares `value.NAME`."""
+    wanted = named | {*declared}
+    for column in RECORD_COLUMNS:
+        field = f"value.{column}"
+        if field in wanted and field not in table.column_names and column in table.column_names:
+            table = table.append_column(field, table[column])
+            if column not in named:
+                table = table.drop_columns(column)
+    return table
+
+
+def _record_keys(name: str, table: pa.Table, key: str) -> pa.ChunkedArray:
+    """Return the column that stands in for the record keys of a `table` input."""
+    for column in (key, key.removeprefix("value."), "key"):
+        if column in table.column_names:
+            return table[column]
+    known = ", ".join(table.column_names)
+    raise PipelineError(f"input {name!r} has no key column {key!r}: its columns are {known}")
 
 
 def _with_schema(name: str, table: pa.Table, fields: pa.Schema, kept: list[str]) -> pa.Table:
@@ -172,25 +191,12 @@ def _with_schema(name: str, table: pa.Table, fields: pa.Schema, kept: list[str])
 
 def preview(spec: Spec, query: Query, inputs: Inputs, check: bool) -> Tables:
     """Return the query's results by topic, including windows that are still open."""
-    windows, reasons = create_windows(spec, query.wants_windows), Counter[str]()
-    windows.start = inputs.start
-    for name, table in inputs.rows.items():
-        for partition, part in by_partition(table):
-            first, end = part[OFFSET][0].as_py(), part[OFFSET][-1].as_py() + 1
-            windows.open(name, partition, first)
-            published = inputs.upstreams[name].published(partition, first, end) if name in inputs.upstreams else None
-            rejected = windows.add((name, partition), part if spec.window else ranked(part), end, published)
-            if rejected is not None:
-                reasons.update(reason.partition(":")[0] for reason in rejected[REASON].to_pylist())
-    if reasons:
-        counts = ", ".join(f"{count:,} {reason}" for reason, count in reasons.most_common())
-        total = sum(table.num_rows for name, table in inputs.rows.items() if spec.first_like(name) == name)
-        message = f"pipeline {spec.name!r} rejects {reasons.total():,} of {total:,} rows: {counts}"
-        advice = "; send rows in event time order, or increase lateness" if "late" in reasons else ""
-        if "late" in reasons:
-            advice += "".join(dict.fromkeys(upstream.cause_of_late_rows() for upstream in inputs.upstreams.values()))
-        warnings.warn(message + advice, stacklevel=4)
-    empty, whole = {name: table.slice(0, 0) for name, table in inputs.rows.items()}, windows.whole()
+    windows = create_windows(spec, query.wants_windows)
+    if reasons := _add_rows(windows, inputs):
+        warnings.warn(_rejection_summary(spec, inputs, reasons), stacklevel=4)
+
+    empty = {name: table.slice(0, 0) for name, table in inputs.rows.items()}
+    whole = windows.whole()
 
     def run(*calls: Call) -> Tables:
         return replayed(spec, calls, empty, lambda piece, state: query(piece, empty, inputs.tables | state))
@@ -210,6 +216,34 @@ def preview(spec: Spec, query: Query, inputs: Inputs, check: bool) -> Tables:
     return {topic: _as_written(spec, query, topic, table) for topic, table in results.items()}
 
 
+def _add_rows(windows: Windows, inputs: Inputs) -> Counter[str]:
+    """Add all rows to the windows, and return the number of rejected rows per reason."""
+    windows.start = inputs.start
+    reasons = Counter[str]()
+    for name, table in inputs.rows.items():
+        for partition, rows in by_partition(table):
+            first = rows[OFFSET][0].as_py()
+            end = rows[OFFSET][-1].as_py() + 1
+            windows.open(name, partition, first)
+
+            published = inputs.upstreams[name].published(partition, first, end) if name in inputs.upstreams else None
+            rejected = windows.add((name, partition), rows if windows.spec.window else ranked(rows), end, published)
+            if rejected is not None:
+                reasons.update(reason.partition(":")[0] for reason in rejected[REASON].to_pylist())
+    return reasons
+
+
+def _rejection_summary(spec: Spec, inputs: Inputs, reasons: Counter[str]) -> str:
+    counts = ", ".join(f"{count:,} {reason}" for reason, count in reasons.most_common())
+    total = sum(table.num_rows for name, table in inputs.rows.items() if spec.first_like(name) == name)
+    message = f"pipeline {spec.name!r} rejects {reasons.total():,} of {total:,} rows: {counts}"
+    if "late" not in reasons:
+        return message
+
+    causes = dict.fromkeys(upstream.cause_of_late_rows() for upstream in inputs.upstreams.values())
+    return f"{message}; send rows in event time order, or increase lateness{''.join(causes)}"
+
+
 def _as_written(spec: Spec, query: Query, topic: str, table: pa.Table) -> pa.Table:
     """Cast a result to the types that would be written: its declared schema, and int64 for integer sums."""
     sql_types = {} if topic in spec.states else query.sql_types.get(topic, {})
@@ -223,11 +257,13 @@ def _as_written(spec: Spec, query: Query, topic: str, table: pa.Table) -> pa.Tab
         if mismatch := _first_misfit(values, schema, spec.value_format):
             message = f"row {mismatch[0]} of the result of pipeline {spec.name!r} does not match its output_schema"
             raise PipelineError(f"{message}: {mismatch[1]}")
-        kinds |= {field.name: field.type for field in to_arrow(schema)} if has_columns(schema) else {}
+        if has_columns(schema):
+            kinds |= {field.name: field.type for field in to_arrow(schema)}
     for index, field in enumerate(table.schema):
         # A column keeps its type if the cast fails, as for a sum that overflows int64.
         with suppress(pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowTypeError):
-            cells, kind = table[index], kinds.get(field.name, field.type)
+            cells = table[index]
+            kind = kinds.get(field.name, field.type)
             if pa.types.is_decimal(field.type) and pa.types.is_floating(kind):
                 # Cast through strings, because a direct decimal cast does not always yield the nearest float.
                 cells = cells.cast(pa.string())

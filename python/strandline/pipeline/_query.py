@@ -66,9 +66,8 @@ def to_frame(table: pa.Table, kind: str) -> Any:
         return for_pandas.with_exact_cells(for_pandas.to_frame(table, types_mapper=for_pandas.stable_type))
     for index, field in enumerate(table.schema):
         if pa.types.is_interval(field.type):
-            table = table.set_column(
-                index, field.name, durations(field.name, 'polars does not support: pass frame="pyarrow"', table[index])
-            )
+            cells = durations(field.name, 'polars does not support: pass frame="pyarrow"', table[index])
+            table = table.set_column(index, field.name, cells)
     frame = needs("polars", "a polars pipeline").from_arrow(table)
     return frame.lazy() if kind == "lazy" else frame
 
@@ -80,9 +79,37 @@ def _with_one_type(cells: list[Any]) -> pa.Array:
             cells = [cell if cell is None else Decimal(cell) for cell in cells]
         if has_one_type(cells, True) and not any(map(has_inner_nanos, cells)):
             return pa.array(cells)
-    return pa.array(
-        [cell if cell is None or isinstance(cell, str) else written(cell) for cell in cells], pa.large_string()
-    )
+
+    texts = [cell if cell is None or isinstance(cell, str) else written(cell) for cell in cells]
+    return pa.array(texts, pa.large_string())
+
+
+def _collected(frame: Any, what: str, keys: Sequence[str], value_format: str | None) -> Any:
+    """Evaluate a lazy DataFrame or a relation, and turn a named pandas index into columns."""
+    polars = imported("polars")
+    pandas = imported("pandas")
+    duckdb = imported("duckdb")
+    if duckdb is not None and isinstance(frame, duckdb.DuckDBPyRelation):
+        return relation_to_table(frame, value_format == "protobuf")
+    if polars is not None and isinstance(frame, polars.LazyFrame | polars.DataFrame):
+        return frame.lazy().collect()
+
+    if pandas is not None and isinstance(frame, pandas.DataFrame | pandas.Series):
+        # pandas `groupby` puts its keys in the index.
+        frame = pandas.DataFrame(frame)
+        levels = {*frame.index.names} - {None}
+        # Leave the index to `exported` if `reset_index` would fail or would give a key a multi-level name.
+        if levels and levels.isdisjoint(frame.columns if frame.columns.nlevels == 1 else keys):
+            return frame.reset_index()
+        return frame
+
+    if not hasattr(frame, "__arrow_c_stream__") and not hasattr(frame, "__arrow_c_array__"):
+        message = (
+            f"{what} is {type(frame).__name__}: it must be a polars or pandas DataFrame, a pyarrow table or a "
+            "DuckDB relation"
+        )
+        raise TypeError(message)
+    return frame
 
 
 def to_table(
@@ -93,25 +120,10 @@ def to_table(
     `keys` are the record key columns. An empty DataFrame may omit them unless `is_exact` is true. `value_format` is
     `None` when converting an input.
     """
-    polars, pandas = imported("polars"), imported("pandas")
-    duckdb, is_json = imported("duckdb"), value_format in (None, "json", "json-schema")
-    if duckdb is not None and isinstance(frame, duckdb.DuckDBPyRelation):
-        frame = relation_to_table(frame, value_format == "protobuf")
-    elif polars is not None and isinstance(frame, polars.LazyFrame | polars.DataFrame):
-        frame = frame.lazy().collect()
-    elif pandas is not None and isinstance(frame, pandas.DataFrame | pandas.Series):
-        # pandas `groupby` puts its keys in the index.
-        frame = pandas.DataFrame(frame)
-        levels = {*frame.index.names} - {None}
-        # Leave the index to `exported` if `reset_index` would fail or would give a key a multi-level name.
-        if levels and levels.isdisjoint(frame.columns if frame.columns.nlevels == 1 else keys):
-            frame = frame.reset_index()
-    elif not hasattr(frame, "__arrow_c_stream__") and not hasattr(frame, "__arrow_c_array__"):
-        message = (
-            f"{what} is {type(frame).__name__}: it must be a polars or pandas DataFrame, a pyarrow table or a "
-            "DuckDB relation"
-        )
-        raise TypeError(message)
+    polars = imported("polars")
+    frame = _collected(frame, what, keys, value_format)
+
+    is_json = value_format in (None, "json", "json-schema")
     converted: Any
     whole = [*keys] if len(keys) == 1 else []
     converted, json_columns = exported(frame, whole, None, [*keys], [], is_json, value_format, is_for_query=True)
@@ -166,37 +178,52 @@ class Query:
         names = [*spec.rows, *spec.tables, *spec.states, *spec.frames]
         self._positional_input: str | None = None
         if isinstance(spec.query, str | dict):
-            reads_windows = spec.sql is not None and spec.sql.reads_windows
-            self.kinds = dict.fromkeys([*names, "windows"] if reads_windows else names, "pyarrow")
-            if len({name.lower() for name in names}) < len(names):
-                message = f"two inputs of pipeline {spec.name!r} differ only in case, which SQL ignores: rename one"
-                raise ValueError(message)
+            self.kinds = self._sql_kinds(names)
         else:
-            self.kinds = _kinds(spec.query)
-            if inspect.iscoroutinefunction(spec.query):
-                message = f"the function of pipeline {spec.name!r} is async: it must be a regular function"
-                raise TypeError(message)
-            self._positional_input = self._bind(spec.query, names)
-            if self._positional_input is not None:
-                first, *others = self.kinds
-                self.kinds = {self._positional_input: self.kinds[first]} | {
-                    name: self.kinds[name] for name in others if name != self._positional_input
-                }
+            self.kinds = self._function_kinds(spec.query, names)
+
         self.wants_windows = "windows" in self.kinds and "windows" not in names
-        if self.wants_windows and spec.window is None:
+        if self.wants_windows:
+            self._check_has_empty_windows()
+
+    def _sql_kinds(self, names: list[str]) -> dict[str, str]:
+        """Check the input names, and return the DataFrame type of each table that the SQL can read."""
+        spec = self.spec
+        reads_windows = spec.sql is not None and spec.sql.reads_windows
+        if len({name.lower() for name in names}) < len(names):
+            message = f"two inputs of pipeline {spec.name!r} differ only in case, which SQL ignores: rename one"
+            raise ValueError(message)
+        return dict.fromkeys([*names, "windows"] if reads_windows else names, "pyarrow")
+
+    def _function_kinds(self, function: Callable[..., Any], names: list[str]) -> dict[str, str]:
+        """Check the function, and return the DataFrame type that it expects for each input."""
+        kinds = _kinds(function)
+        if inspect.iscoroutinefunction(function):
+            message = f"the function of pipeline {self.spec.name!r} is async: it must be a regular function"
+            raise TypeError(message)
+
+        positional = self._positional_input = self._bind(function, names, "windows" in kinds)
+        if positional is None:
+            return kinds
+        first, *others = kinds
+        return {positional: kinds[first]} | {name: kinds[name] for name in others if name != positional}
+
+    def _check_has_empty_windows(self) -> None:
+        spec = self.spec
+        if spec.window is None:
             message = f"the query of pipeline {spec.name!r} uses windows, but the pipeline has no window"
             raise ValueError(message)
-        if self.wants_windows and spec.sessions is not None:
+        if spec.sessions is not None:
             message = (
                 f"the query of pipeline {spec.name!r} uses windows, which is not available with sessions because a "
                 "session is never empty"
             )
             raise ValueError(message)
 
-    def _bind(self, function: Callable[..., Any], names: list[str]) -> str | None:
+    def _bind(self, function: Callable[..., Any], names: list[str], takes_windows: bool) -> str | None:
         """Check the function's parameters. Return the name of the only input if it must be passed by position."""
         signature = inspect.signature(function)
-        windows = {"windows": None} if "windows" in self.kinds else {}
+        windows = {"windows": None} if takes_windows else {}
         try:
             signature.bind(**dict.fromkeys(names) | windows)
         except TypeError as error:
@@ -222,7 +249,8 @@ class Query:
         `empty` maps each `rows` input to an empty table with its columns. `window_end` is added to the inputs only if
         the query fails without it, so that `SELECT *` does not write that column.
         """
-        spec, grid = self.spec, self.spec.grid
+        spec = self.spec
+        grid = self.spec.grid
         inputs = {name: self._input(name, [empty[name], *parts], call) for name, parts in call.rows.items()}
         inputs.update({name: visible(table) for name, table in tables.items()})
         inputs.update(spec.frames)
@@ -230,11 +258,11 @@ class Query:
             return self._results(inputs)
         if self.wants_windows:
             bounds = integers(grid.boundaries(call.start, call.end))
-            starts, ends = (
-                times.cast(_instant(grid)) for times in (bounds[:-1], pc.add(bounds[1:], integer(spec.overlap)))
-            )
+            starts = bounds[:-1].cast(_instant(grid))
+            ends = pc.add(bounds[1:], integer(spec.overlap)).cast(_instant(grid))
             inputs["windows"] = pa.table({"window_start": starts, "window_end": ends})
-        results, names_end = None, spec.sql is None or "window_end" in spec.sql.words
+        results = None
+        names_end = spec.sql is None or "window_end" in spec.sql.words
         if not self._has_ends and spec.sessions is None:
             with suppress(*column_errors() if names_end else ()):
                 results = self._results(inputs)
@@ -250,34 +278,28 @@ class Query:
     def _input(self, name: str, parts: list[pa.Table], call: Call) -> pa.Table:
         if (grid := self.spec.grid) is None:
             return concat([visible(part) for part in parts])
-        kept_internal = (TIME, EXACT, START, END)
-        table = concat(
-            [
-                part.select([c for c in part.column_names if c in kept_internal or not c.startswith(INTERNAL_PREFIX)])
-                for part in parts
-            ]
-        )
-        # Break ties with the sub-millisecond time. The sort is stable, so remaining ties keep partition and offset
-        # order.
-        exact = [column for column in self.spec.rows[name].time_names if column in table.column_names][:1]
-        finer = [column for column in exact if table[column].type not in (pa.int64(), pa.timestamp("ms", "UTC"))]
-        finer = [EXACT] if EXACT in table.column_names and not pa.types.is_null(table[EXACT].type) else finer
-        table = table.take(pc.sort_indices(table.select([TIME, *finer]).combine_chunks(), _ascending([TIME, *finer])))
+
+        table = self._in_time_order(name, concat([_with_time_columns_only(part) for part in parts]))
         table, starts = in_their_windows(self.spec, call, table)
         bounds = {"window_start": starts}
         if self.spec.sessions is not None:
             bounds["window_end"] = table[END] if table.num_rows else starts
+
         table = visible(table)
         for bound, times in bounds.items():
-            if bound in table.column_names:
-                table = table.rename_columns(
-                    [
-                        f"value.{column}" if re.fullmatch(rf"(value\.)*{bound}", column) else column
-                        for column in table.column_names
-                    ]
-                )
-            table = table.append_column(bound, times.cast(_instant(grid)))
+            table = _with_field_prefixed(table, bound).append_column(bound, times.cast(_instant(grid)))
         return table
+
+    def _in_time_order(self, name: str, table: pa.Table) -> pa.Table:
+        # Break ties with the sub-millisecond time. The sort is stable, so remaining ties keep partition and offset
+        # order.
+        columns = [TIME]
+        time_columns = [column for column in self.spec.rows[name].time_names if column in table.column_names]
+        if EXACT in table.column_names and not pa.types.is_null(table[EXACT].type):
+            columns.append(EXACT)
+        elif time_columns and table[time_columns[0]].type not in (pa.int64(), pa.timestamp("ms", "UTC")):
+            columns.append(time_columns[0])
+        return table.take(pc.sort_indices(table.select(columns).combine_chunks(), _ascending(columns)))
 
     def _results(self, inputs: dict[str, pa.Table]) -> dict[str, pa.Table]:
         """Run the query. Fields that have had no value are null-typed, and are retried as strings if it fails."""
@@ -292,7 +314,14 @@ class Query:
                 if isinstance(error, column_errors()):
                     error.__notes__ = [*getattr(error, "__notes__", []), untyped.advice(parts)]  # type: ignore[attr-defined]
                 raise
-            results, has_texts = found, True
+            results = found
+            has_texts = True
+        return self._without_guessed_types(results, inputs, parts, has_texts)
+
+    def _without_guessed_types(
+        self, results: dict[str, pa.Table], inputs: dict[str, pa.Table], parts: list[Path], has_texts: bool
+    ) -> dict[str, pa.Table]:
+        """Keep the types that were guessed for the null-typed `parts` out of the results' registered schemas."""
         typed = {name for table in inputs.values() for name in table.column_names} - {path[1] for path in parts}
         for topic, table in results.items():
             if (form := self.spec.inferred_format(topic)) == "json":
@@ -317,7 +346,8 @@ class Query:
         """
         schemas = [table.schema for table in inputs.values()]
         if schemas != self._doubles[0]:
-            names, empty = set(), {name: table[:0] for name, table in inputs.items()}
+            names = set()
+            empty = {name: table[:0] for name, table in inputs.items()}
             empty = untyped.with_type(empty, [*{*texts} & {*parts}], pa.string())
             named = [path for path in parts if path[-1].lower() in words]
             for part, kind in product(named, (pa.float64(), pa.list_(pa.float64()))):
@@ -331,9 +361,8 @@ class Query:
 
     def _log_untyped_columns(self, inputs: dict[str, pa.Table], parts: list[Path]) -> None:
         """Warn once per null-typed column passed to pandas, where it behaves differently from its eventual type."""
-        columns = {
-            path for path in parts if self.kinds.get(path[0]) == "pandas" and len(inputs[path[0]])
-        } - self._logged
+        pandas_inputs = {name for name, table in inputs.items() if self.kinds.get(name) == "pandas" and len(table)}
+        columns = {path for path in parts if path[0] in pandas_inputs} - self._logged
         if new := sorted(path for path in columns if pa.types.is_null(inputs[path[0]][path[1]].type)):
             self._logged |= {*new}
             found = "pandas receives None, so results may differ from a backfill"
@@ -374,17 +403,21 @@ class Query:
         for topic, frame in results.items():
             if frame is not None:
                 what = f"the result for {topic}" if topic else "the result"
-                tables[topic] = to_table(
-                    frame, what, spec.keys_of(topic), spec.inferred_format(topic), spec.sql is not None
-                )
+                value_format = spec.inferred_format(topic)
+                tables[topic] = to_table(frame, what, spec.keys_of(topic), value_format, spec.sql is not None)
         _check_tombstones(spec, tables, is_exact)
         return tables
 
     def _run(self, inputs: dict[str, pa.Table]) -> Any:
-        if not isinstance(self.spec.query, str | dict):
-            frames = {name: to_frame(table, self.kinds.get(name, "pyarrow")) for name, table in inputs.items()}
-            positional = [] if self._positional_input is None else [frames.pop(self._positional_input)]
-            return self.spec.query(*positional, **frames)
+        query = self.spec.query
+        if isinstance(query, str | dict):
+            return self._run_sql(query, inputs)
+
+        frames = {name: to_frame(table, self.kinds.get(name, "pyarrow")) for name, table in inputs.items()}
+        positional = [] if self._positional_input is None else [frames.pop(self._positional_input)]
+        return query(*positional, **frames)
+
+    def _run_sql(self, query: str | dict[str, str], inputs: dict[str, pa.Table]) -> Any:
         duckdb = needs("duckdb", "a SQL pipeline")
         if self._connection is None:
             self._connection = duckdb.connect()
@@ -399,9 +432,9 @@ class Query:
                 # A DuckDB transaction can write to only one database, so this write makes writes to attached databases
                 # fail.
                 self._connection.execute(f'CREATE TABLE memory.main."{INTERNAL_PREFIX}" (unused INTEGER)')
-            if isinstance(self.spec.query, dict):
-                return {name: self._select(name, statement, inputs) for name, statement in self.spec.query.items()}
-            return self._select(self.spec.output or NO_TOPIC, self.spec.query, inputs)
+            if isinstance(query, dict):
+                return {name: self._select(name, statement, inputs) for name, statement in query.items()}
+            return self._select(self.spec.output or NO_TOPIC, query, inputs)
         except duckdb.TransactionException as error:
             if not is_guarded:
                 raise
@@ -454,6 +487,22 @@ class Query:
         return table.sort_by(_ascending(columns)) if columns else table
 
 
+def _with_time_columns_only(table: pa.Table) -> pa.Table:
+    """Drop the internal columns, except those that assign rows to windows and order them."""
+    kept = (TIME, EXACT, START, END)
+    return table.select([name for name in table.column_names if name in kept or not name.startswith(INTERNAL_PREFIX)])
+
+
+def _with_field_prefixed(table: pa.Table, name: str) -> pa.Table:
+    """Free a column name by renaming the field `NAME`, if there is one, to `value.NAME`."""
+    if name not in table.column_names:
+        return table
+    pattern = rf"(value\.)*{name}"
+    return table.rename_columns(
+        [f"value.{column}" if re.fullmatch(pattern, column) else column for column in table.column_names]
+    )
+
+
 def _column_at(table: pa.Table, name: Path) -> Any:
     """Return the value field that a SQL column reference resolves to. The reference may include a table name."""
     columns = {column.lower(): column for column in table.column_names if column not in RECORD_COLUMNS}
@@ -469,15 +518,12 @@ def _check_tombstones(spec: Spec, results: dict[str, pa.Table], is_exact: bool) 
     `is_exact` means that the set of results is the same in every call, so one of them must contain the column.
     """
     filled = {name: table for name, table in results.items() if table.num_rows or spec.sql is not None}
-    marked = {
-        name: marker for name, table in filled.items() if (marker := spec.tombstones_of(name)) in table.column_names
-    }
-    if (
-        is_exact
-        and not marked
-        and (named := [marker for marker in map(spec.tombstones_of, filled) if marker is not None])
-    ):
-        raise PipelineError(f"tombstones: no result of pipeline {spec.name!r} has a column {named[0]!r}")
+    markers = {name: marker for name in filled if (marker := spec.tombstones_of(name)) is not None}
+    marked = {name: marker for name, marker in markers.items() if marker in filled[name].column_names}
+    if is_exact and markers and not marked:
+        missing = next(iter(markers.values()))
+        raise PipelineError(f"tombstones: no result of pipeline {spec.name!r} has a column {missing!r}")
+
     for name, column in marked.items():
         if (cells := filled[name][column]).type != pa.bool_():
             if cells.null_count < len(cells):
@@ -494,14 +540,15 @@ def _renamed_time(table: pa.Table, stamps: list[str], call: Call, grid: Grid, is
     spans = {column: pc.min_max(cells).as_py() for column, cells in times.items() if cells.null_count < table.num_rows}
     within = [column for column, span in spans.items() if call.start <= span["min"] and span["max"] <= call.end]
     boundaries = [column for column in within if floor(times[column], grid).equals(times[column])]
-    rising = [
-        column
-        for column in stamps
-        if column in spans and pc.all(pc.less_equal(times[column][:-1], times[column][1:])).as_py()
-    ]
+    rising = [column for column in stamps if column in spans and _is_sorted(times[column])]
+
     if is_ordered:
         return [] if any(spans[column]["min"] < spans[column]["max"] for column in rising) else boundaries
     return [column for column in rising + stamps if column in within] or boundaries
+
+
+def _is_sorted(times: Any) -> bool:
+    return bool(pc.all(pc.less_equal(times[:-1], times[1:])).as_py())
 
 
 def _ascending(columns: list[str]) -> list[tuple[str, str]]:
@@ -514,11 +561,11 @@ def _instant(grid: Grid) -> pa.DataType:
 
 def column_errors() -> tuple[type[Exception], ...]:
     """Return the exception types that the query libraries raise for a missing or mistyped column."""
-    polars, duckdb = imported("polars"), imported("duckdb")
-    library_errors = [
-        *([polars.exceptions.PolarsError] if polars else []),
-        *([duckdb.BinderException] if duckdb else []),
-    ]
+    library_errors = []
+    if polars := imported("polars"):
+        library_errors.append(polars.exceptions.PolarsError)
+    if duckdb := imported("duckdb"):
+        library_errors.append(duckdb.BinderException)
     return (KeyError, NameError, AttributeError, TypeError, pa.ArrowException, *library_errors)
 
 

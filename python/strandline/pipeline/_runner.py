@@ -59,7 +59,9 @@ class Runner(BaseRunner[PipelineStatus]):
         super().__init__(spec.name, client, until, PipelineStatus(), spec.start)
         if callable(spec.query):
             self.watchdog.descriptions["its query"] = "its Python function"
-        self.spec, self.query, self.now = spec, query, now
+        self.spec = spec
+        self.query = query
+        self.now = now
         self.checks_batching = checks_batching
         # The start position, if it was resolved before all input topics existed.
         self.origin: dict[str, Any] | None = None
@@ -111,9 +113,9 @@ class Runner(BaseRunner[PipelineStatus]):
         """
         spec = self.spec
         tables = [table.topic for table in spec.tables.values() if not spec.may_write(table)]
-        missing = [
-            topic for topic in [*(rows.topic for rows in spec.rows.values()), *tables] if not exists(self.client, topic)
-        ]
+        needed = [*(rows.topic for rows in spec.rows.values()), *tables]
+        missing = [topic for topic in needed if not exists(self.client, topic)]
+
         if missing and isinstance(spec.start, str) and spec.start == "latest":
             self.origin = latest(spec, self.client, missing)
         self.await_topics(missing)
@@ -158,9 +160,8 @@ class Runner(BaseRunner[PipelineStatus]):
             with closing(MicroBatchWriter(self.spec, self.client, self.pause)) as writer:
                 loop = self.begin(writer)
                 self.note_begun()
-                with closing(
-                    Arrivals(self.client, self.pause, self.stopping.future, on_idle=self.note_progress)
-                ) as arrivals:
+                arrivals = Arrivals(self.client, self.pause, self.stopping.future, on_idle=self.note_progress)
+                with closing(arrivals):
                     loop.run(arrivals)
         except QueryFailed as failed:
             self.has_query_failed = True

@@ -30,7 +30,8 @@ def _bounds(rule: Sessions, keys: Any, times: Any) -> tuple[Any, Any, Any]:
     """Return the start and end of each row's session, and whether `longest` cut that session short."""
     rows = pa.table({"key": keys.dictionary_encode().indices, "time": times})
     order = pc.sort_indices(rows, [("key", "ascending"), ("time", "ascending")])
-    keys, times = rows["key"].chunk(0).take(order), times.take(order)
+    keys = rows["key"].chunk(0).take(order)
+    times = times.take(order)
     is_after_gap = pc.greater_equal(pc.subtract(times[1:], times[:-1]), rule.gap)
     is_first = pa.concat_arrays([pa.array([True]), pc.or_(pc.not_equal(keys[1:], keys[:-1]), is_after_gap)])
     if rule.longest is not None:
@@ -52,10 +53,14 @@ def _with_cuts(is_first: Any, times: Any, longest: int) -> Any:
     starts, lasts = _firsts_and_lasts(is_first, times)
     if not (long := pc.indices_nonzero(pc.greater_equal(pc.subtract(lasts, starts), longest)).to_pylist()):
         return is_first
-    spans, cuts = [*pairwise([*pc.indices_nonzero(is_first).to_pylist(), len(times)])], []
-    for first, end in map(spans.__getitem__, long):
-        run, index = times[first:end].to_pylist(), 0
-        while (index := bisect_left(run, run[index] + longest, index)) < len(run):
+
+    spans = list(pairwise([*pc.indices_nonzero(is_first).to_pylist(), len(times)]))
+    cuts = []
+    for session in long:
+        first, end = spans[session]
+        session_times = times[first:end].to_pylist()
+        index = 0
+        while (index := bisect_left(session_times, session_times[index] + longest, index)) < len(session_times):
             cuts.append(first + index)
     return pc.or_(is_first, pc.is_in(row_numbers(len(times)), pa.array(cuts, pa.int64())))
 
@@ -90,11 +95,15 @@ class SessionWindows(Windows):
 
     def calls(self) -> Iterator[Call]:
         """Close the sessions that every frontier has passed, and yield one call with their rows."""
-        if self.is_recovering or (end := self._min_frontier()) <= (NEVER if self.closed is None else self.closed):
+        if self.is_recovering:
+            return
+        end = self._min_frontier()
+        if end <= (NEVER if self.closed is None else self.closed):
             return
         call = self._take(end, saves_cuts=True)
         self.cuts.advance(end)
-        self.closed, self._watermark = end, min(end, self._times()[0])
+        self.closed = end
+        self._watermark = min(end, self._times()[0])
         self.used += call.count
         if call.count:
             yield call
@@ -113,9 +122,10 @@ class SessionWindows(Windows):
         return min((self.frontier(buffer.latest) for buffer in self.buffers.values()), default=NEVER)
 
     def _forget(self, closed: int) -> None:
-        for buffer in self.buffers.values() if self.cuts else ():
-            kept = (table.filter(pc.greater_equal(table[TIME], self._cuts_of(table[KEY]))) for table in buffer.held)
-            buffer.held = [table for table in kept if table.num_rows]
+        if self.cuts:
+            for buffer in self.buffers.values():
+                kept = [table.filter(pc.greater_equal(table[TIME], self._cuts_of(table[KEY]))) for table in buffer.held]
+                buffer.held = [table for table in kept if table.num_rows]
         self._take(closed)
 
     def _cuts_of(self, keys: Any) -> Any:
@@ -128,15 +138,18 @@ class SessionWindows(Windows):
         held = [(key, table) for key, buffer in sorted(self.buffers.items()) for table in buffer.held]
         if call.start + min(self.rule.gap, self.rule.longest or self.rule.gap) > end:
             return call
-        keys, times = (
-            pa.concat_arrays([chunk for _, table in held for chunk in table[name].chunks]) for name in (KEY, TIME)
-        )
+
+        keys = pa.concat_arrays([chunk for _, table in held for chunk in table[KEY].chunks])
+        times = pa.concat_arrays([chunk for _, table in held for chunk in table[TIME].chunks])
         starts, ends, is_cut = _bounds(self.rule, keys, times)
-        is_closed, position = pc.less_equal(ends, end), 0
+        is_closed = pc.less_equal(ends, end)
+
         for buffer in self.buffers.values():
             buffer.held = []
+        position = 0
         for key, table in held:
-            span, position = slice(position, position + table.num_rows), position + table.num_rows
+            span = slice(position, position + table.num_rows)
+            position = span.stop
             if count := is_closed[span].true_count:
                 rows = table.append_column(START, starts[span]).append_column(END, ends[span])
                 call.rows[key[0]].append(rows.filter(is_closed[span]))

@@ -182,7 +182,8 @@ class Spec:
     def __post_init__(self) -> None:
         """Reject invalid combinations of options."""
         self.job.check_name()
-        has_margins, statements = self.has_margins, self.query.values() if isinstance(self.query, dict) else [""]
+        has_margins = self.has_margins
+        statements = self.query.values() if isinstance(self.query, dict) else [""]
         for is_wrong, message in [
             (not self.rows, "it requires at least one rows() input"),
             (self.window == 0, "window must be at least 1 ms"),
@@ -292,11 +293,9 @@ class Spec:
 
     def tombstones_of(self, result: str) -> str | None:
         """Return the name of the tombstone column configured for a result, if any."""
-        return (
-            self.tombstones
-            if self.tombstones is None or isinstance(self.tombstones, str)
-            else self.tombstones.get(result)
-        )
+        if self.tombstones is None or isinstance(self.tombstones, str):
+            return self.tombstones
+        return self.tombstones.get(result)
 
     @property
     def state_topic(self) -> str:

@@ -38,23 +38,31 @@ def parsed(text: str) -> Sql:
             statements = [(statement.type.name, statement.query) for statement in connection.extract_statements(text)]
         except duckdb.Error:
             statements = []
-        reads_windows = False
-        for _, statement in statements if "windows" in words else ():
-            pairs = {*pairwise(word for _, word in _words(duckdb, statement))}
-            if any(first in ("pivot", "unpivot") for first, _ in pairs):
-                # DuckDB cannot serialize a PIVOT, whose columns depend on the data, so match tokens instead.
-                is_named = any((word, "windows") in pairs for word in ("from", "join", "pivot", "unpivot"))
-                reads_windows |= is_named and ("with", "windows") not in pairs
-            else:
-                names = syntax.tables(_tree(duckdb, connection, statement), frozenset())
-                reads_windows |= any(name[-1].lower() == "windows" for name in names)
-            if not pairs.isdisjoint({("table", "windows"), ("view", "windows")}):
-                break
+        reads_windows = "windows" in words and _reads_windows(duckdb, connection, [query for _, query in statements])
         last = _tree(duckdb, connection, statements[-1][1]) if statements else {}
+
     is_ordered = any(modifier["type"] == "ORDER_MODIFIER" for modifier in last.get("modifiers", ()))
     kinds = [kind for kind, _ in statements]
     is_plain = kinds == ["SELECT"] and words.isdisjoint({"pivot", "unpivot", "pivot_wider", "pivot_longer"})
     return Sql(words, frozenset(kinds), reads_windows, is_ordered, syntax.columns(last) if is_plain and last else None)
+
+
+def _reads_windows(duckdb: Any, connection: Any, statements: list[str]) -> bool:
+    """Return whether the statements read a table named `windows` before they create one."""
+    reads_windows = False
+    for statement in statements:
+        pairs = {*pairwise(word for _, word in _words(duckdb, statement))}
+        if any(first in ("pivot", "unpivot") for first, _ in pairs):
+            # DuckDB cannot serialize a PIVOT, whose columns depend on the data, so match tokens instead.
+            is_named = any((word, "windows") in pairs for word in ("from", "join", "pivot", "unpivot"))
+            reads_windows |= is_named and ("with", "windows") not in pairs
+        else:
+            names = syntax.tables(_tree(duckdb, connection, statement), frozenset())
+            reads_windows |= any(name[-1].lower() == "windows" for name in names)
+
+        if not pairs.isdisjoint({("table", "windows"), ("view", "windows")}):
+            break
+    return reads_windows
 
 
 def parse_all(texts: Iterable[str]) -> Sql:

@@ -71,9 +71,10 @@ def resumable_state(spec: Spec, client: Connected, state: dict[str, Any]) -> dic
         if state["origin"] is None:
             raise spec.needs_reset(problem)
         return {"origin": state["origin"]}
-    for name, rows in spec.rows.items() if state["origin"] is not None else ():
-        if not lineage_of_topic(client, rows.topic).continues(state["inputs"][name]["id"]):
-            return {}
+    if state["origin"] is not None:
+        for name, rows in spec.rows.items():
+            if not lineage_of_topic(client, rows.topic).continues(state["inputs"][name]["id"]):
+                return {}
     if state.get("times") == spec.times():
         return state
     # An unwindowed pipeline may change its time column, which resets the clocks.
@@ -87,39 +88,45 @@ def resumable_state(spec: Spec, client: Connected, state: dict[str, Any]) -> dic
 
 def _earlier_origin(state: dict[str, Any]) -> dict[str, Any] | None:
     """Derive the start position of an older checkpoint without "origin". Return `None` if a window has closed."""
-    settings, windows = state["settings"], state["windows"]
+    settings = state["settings"]
+    windows = state["windows"]
     if settings["window"] is None or windows["closed"] is not None:
         return None
     if (time := max(windows.get("begin", NEVER), windows.get("since", NEVER))) > NEVER:
         return {"start": time}
     starts: dict[str, dict[str, int]] = {}
     for name, partitions in windows["lanes"].items():
-        starts.setdefault(settings["inputs"][name][0], {}).update(
-            {index: saved["oldest"] for index, saved in partitions.items()}
-        )
+        topic = settings["inputs"][name][0]
+        starts.setdefault(topic, {}).update({index: saved["oldest"] for index, saved in partitions.items()})
     return {"starts": starts, "ahead": windows.get("ahead", {})}
 
 
 def _changed_setting(spec: Spec, state: dict[str, Any]) -> str | None:
     """Describe the first setting that has changed since the checkpoint and affects how rows are assigned to calls."""
+    old = _labeled_settings(state["settings"], state.get("times", spec.times()))
+    new = _labeled_settings(spec.settings(), spec.times())
+    for label, value in new.items():
+        if old[label] != value:
+            return f"its {label} changed from {old[label]} to {value}"
+    return None
 
-    def described(settings: dict[str, Any], times: dict[str, str]) -> dict[str, Any]:
-        has_window, inputs = settings["window"] is not None, dict(sorted(settings["inputs"].items()))
-        return {
-            "zone": settings.get("zone"),
-            "window (months)": settings.get("months", 0),
-            "sessions (gap in ms, by, longest)": settings.get("sessions"),
-            "window (ms)": settings["window"] and settings["window"] + settings.get("overlap", 0),
-            "every= interval (ms)": settings["window"],
-            "lateness (ms)": settings["lateness"],
-            "input topics": {name: entry[0] for name, entry in inputs.items()},
-            "time columns": {name: times.get(name) for name in inputs} if has_window else None,
-            "margins (ms)": {name: entry[2:4] for name, entry in inputs.items()},
-            "partitions": {name: entry[4] or "all" for name, entry in inputs.items()},
-        }
 
-    old, new = described(state["settings"], state.get("times", spec.times())), described(spec.settings(), spec.times())
-    return next((f"its {name} changed from {old[name]} to {new[name]}" for name in new if old[name] != new[name]), None)
+def _labeled_settings(settings: dict[str, Any], times: dict[str, str]) -> dict[str, Any]:
+    """Return a result of `Spec.settings`, keyed by the labels that error messages use."""
+    has_window = settings["window"] is not None
+    inputs = dict(sorted(settings["inputs"].items()))
+    return {
+        "zone": settings.get("zone"),
+        "window (months)": settings.get("months", 0),
+        "sessions (gap in ms, by, longest)": settings.get("sessions"),
+        "window (ms)": settings["window"] and settings["window"] + settings.get("overlap", 0),
+        "every= interval (ms)": settings["window"],
+        "lateness (ms)": settings["lateness"],
+        "input topics": {name: entry[0] for name, entry in inputs.items()},
+        "time columns": {name: times.get(name) for name in inputs} if has_window else None,
+        "margins (ms)": {name: entry[2:4] for name, entry in inputs.items()},
+        "partitions": {name: entry[4] or "all" for name, entry in inputs.items()},
+    }
 
 
 def first_ranges(
@@ -130,21 +137,18 @@ def first_ranges(
     Offsets can be looked up only by record timestamp. If that is the event time, the ranges are extended to cover the
     whole first window and its margin.
     """
+    uses_record_time = all(rows.time_source == "timestamp" for rows in spec.rows.values())
+    if "start" in saved and spec.grid is not None and spec.sessions is None and uses_record_time:
+        begin = spec.grid.floor(saved["start"])
+        found = {name: readers[name].bounds(_to_datetime(begin - rows.before), end) for name, rows in spec.rows.items()}
+        return Start(begin=begin), found
+
     if "start" in saved:
-        if (
-            spec.grid is not None
-            and spec.sessions is None
-            and all(rows.time_source == "timestamp" for rows in spec.rows.values())
-        ):
-            begin = spec.grid.floor(saved["start"])
-            found = {
-                name: readers[name].bounds(_to_datetime(begin - rows.before), end) for name, rows in spec.rows.items()
-            }
-            return Start(begin=begin), found
         start = Start(since=saved["start"] if saved["start"] > 0 else NEVER)
         found = {name: readers[name].bounds(_to_datetime(saved["start"]), end) for name in spec.rows}
     else:
-        start, found = Start(ahead=saved.get("ahead", {})), {}
+        start = Start(ahead=saved.get("ahead", {}))
+        found = {}
         for name, rows in spec.rows.items():
             # An input that was added after the reset has no saved offsets.
             firsts = saved["starts"].get(rows.topic, {})
@@ -156,7 +160,10 @@ def first_ranges(
 
 def _warn_of_skipped(spec: Spec, readers: Mapping[str, Reader], start: Start, found: Mapping[str, Ranges]) -> None:
     is_ahead = bool(start.ahead) or _to_datetime(start.since) > dt.datetime.now(dt.timezone.utc)
-    for name in found if spec.window is not None else ():
+    if spec.window is None:
+        return
+
+    for name in found:
         log = readers[name].bounds()
         if is_ahead or any(index in log and first > log[index][0] for index, (first, _) in found[name].items()):
             message = f"pipeline {spec.name!r} starts after the first records of {spec.rows[name].topic}"

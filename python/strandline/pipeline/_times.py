@@ -14,7 +14,8 @@ from strandline._base.arguments import convert
 from strandline._base.arrow import combined, integer, null
 
 # The valid range of times: the years 1 to 9999. Times outside it become null.
-_FIRST, _LAST = -62_135_596_800_000, 253_402_300_799_999
+_FIRST = -62_135_596_800_000
+_LAST = 253_402_300_799_999
 _NANOS = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
 _PARSED = pa.timestamp("us", "UTC")
 # The lengths at which a digit string must be epoch milliseconds, plus `None` for nulls. Eight digits could be a date.
@@ -44,8 +45,11 @@ def as_dates(cells: Any) -> Any:
         return None
     texts = cells.cast(pa.large_string())
     first = texts.drop_null()[:1]
+    if not len(first):
+        return None
+
     stamps = [pa.timestamp(unit, zone) for zone in (None, "UTC") for unit in ("us", "ns")]
-    for kind in [pa.date32(), *stamps] if len(first) else ():
+    for kind in [pa.date32(), *stamps]:
         # Try one value first, because a cast that fails for every value is slow.
         with suppress(pa.ArrowInvalid):
             first.cast(kind)
@@ -64,16 +68,13 @@ def parse_times(texts: Any, unit: str | None = None) -> Any:
     texts = combined(texts.cast(pa.large_string()))
     if unit is not None:
         is_number = pc.match_substring_regex(texts, r"^-?\d{1,20}(\.\d{1,18})?$")
-        numbers = pc.if_else(is_number, texts, None).cast(pa.decimal128(38, 18)).cast(pa.decimal256(38, 18))
-        micros = pc.floor(pc.multiply(numbers, pa.scalar(Decimal(_NANOS[unit]) / 1000, pa.decimal256(10, 3))))
-        is_valid = millis_of(micros.cast(pa.float64()), "us").is_valid()
-        parsed = pc.if_else(is_valid, micros, None).cast(pa.int64()).cast(_PARSED)
-        return pc.if_else(is_number, parsed, parse_times(pa.chunked_array([pc.if_else(is_number, None, texts)])))
+        numbers = _parse_numbers(pc.if_else(is_number, texts, None), unit)
+        others = parse_times(pa.chunked_array([pc.if_else(is_number, None, texts)]))
+        return pc.if_else(is_number, numbers, others)
+
     # Fast paths: Arrow casts the common formats without creating Python objects.
-    if (
-        pc.all(pc.ascii_is_decimal(texts)).as_py()
-        and {*pc.unique(pc.binary_length(texts)).to_pylist()} <= _MILLIS_LENGTHS
-    ):
+    is_numeric = pc.all(pc.ascii_is_decimal(texts)).as_py()
+    if is_numeric and {*pc.unique(pc.binary_length(texts)).to_pylist()} <= _MILLIS_LENGTHS:
         return pc.multiply(texts.cast(pa.int64()), integer(1000)).cast(_PARSED)
     for zone in ("UTC", None):
         # Try one value first, because a cast that fails for every value is slow.
@@ -81,6 +82,15 @@ def parse_times(texts: Any, unit: str | None = None) -> Any:
             texts[:1].cast(pa.timestamp("us", zone))
             return texts.cast(pa.timestamp("us", zone)).cast(_PARSED)
     return pa.array(convert.micros(texts.fill_null("").to_pylist()), pa.int64()).cast(_PARSED)
+
+
+def _parse_numbers(texts: Any, unit: str) -> Any:
+    """Parse decimal numbers in `unit` as timestamps, without the rounding errors of floats."""
+    numbers = texts.cast(pa.decimal128(38, 18)).cast(pa.decimal256(38, 18))
+    micros_per_unit = pa.scalar(Decimal(_NANOS[unit]) / 1000, pa.decimal256(10, 3))
+    micros = pc.floor(pc.multiply(numbers, micros_per_unit))
+    is_valid = millis_of(micros.cast(pa.float64()), "us").is_valid()
+    return pc.if_else(is_valid, micros, None).cast(pa.int64()).cast(_PARSED)
 
 
 def millis_of(times: Any, unit: str | None = None) -> Any:

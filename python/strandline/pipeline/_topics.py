@@ -50,7 +50,8 @@ def check_inputs(spec: Spec, client: Connected, until: str | None) -> None:
         # This fails if the topic is missing.
         _ = client.topic(rows.topic).partitions
         needed = (spec.window or 0) + spec.overlap + spec.lateness + rows.before + rows.after
-        needed += 0 if spec.sessions is None else spec.sessions.longest or spec.sessions.gap
+        if spec.sessions is not None:
+            needed += spec.sessions.longest or spec.sessions.gap
         if until != "end" and (retention := retention_of(client, rows.topic)) is not None and retention < needed:
             message = f"retention.ms for topic {rows.topic} is {retention}, but a restart of pipeline"
             advice = 'increase the retention, or use run(until="end") if the input is complete'
@@ -79,7 +80,10 @@ def warn_of_rows_counted_twice(spec: Spec, client: Connected, outputs: set[str],
                 "strandline.state, which every reset clears"
             )
             warnings.warn(f"{message}, so the next run may count rows twice: {advice}", stacklevel=3)
-    for state_topic in (name for name in client.topics() if name.endswith(STATE_SUFFIX) and name != spec.state_topic):
+
+    for state_topic in client.topics():
+        if not state_topic.endswith(STATE_SUFFIX) or state_topic == spec.state_topic:
+            continue
         # The topic may not belong to a pipeline, or this client may not be authorized to read it.
         with suppress(errors.KafkaError, TypeError, ValueError):
             reader = state_topic.removesuffix(STATE_SUFFIX)
@@ -116,34 +120,47 @@ def open_output(writer: MicroBatchWriter, topic: str, saved: WatermarkRecord | N
 
     Return the watermark record to publish, or `None` if the watermark topic is unusable.
     """
-    spec, client, watermark_topic = writer.spec, writer.client, topic_of(topic)
+    name = writer.spec.name
     writer.create(topic)
-    problem = _write_problem(writer, topic)
-    if problem is None and not spec.keys_of(topic):
-        configs = configs_for_check(client, topic, "that a pipeline's output accepts records without keys")
-        if "compact" in configs.get("cleanup.policy", ""):
-            problem = f"has no key= for topic {topic}, which is compacted"
-    if problem is not None:
-        warnings.warn(f"pipeline {spec.name!r} {problem}, so its first result will stop it", stacklevel=1)
-    problem = _write_problem(writer, watermark_topic, partitions=1, configs=_WATERMARK_CONFIGS)
-    if problem is None:
-        configs = configs_for_check(client, watermark_topic, "that retention will not delete a pipeline's watermarks")
-        if configs.get("cleanup.policy", "compact") != "compact":
-            problem = f"needs cleanup.policy=compact for topic {watermark_topic}"
-    if problem is not None:
-        LOG.warning("pipeline %r %s, so pipelines that read %s get no watermarks", spec.name, problem, topic)
+    if (problem := _output_problem(writer, topic)) is not None:
+        warnings.warn(f"pipeline {name!r} {problem}, so its first result will stop it", stacklevel=1)
+
+    if (problem := _watermark_problem(writer, topic_of(topic))) is not None:
+        LOG.warning("pipeline %r %s, so pipelines that read %s get no watermarks", name, problem, topic)
         return None
+    return _watermark_record(writer, topic, saved)
+
+
+def _output_problem(writer: MicroBatchWriter, topic: str) -> str | None:
+    problem = _write_problem(writer, topic)
+    if problem is None and not writer.spec.keys_of(topic):
+        configs = configs_for_check(writer.client, topic, "that a pipeline's output accepts records without keys")
+        if "compact" in configs.get("cleanup.policy", ""):
+            return f"has no key= for topic {topic}, which is compacted"
+    return problem
+
+
+def _watermark_problem(writer: MicroBatchWriter, topic: str) -> str | None:
+    problem = _write_problem(writer, topic, partitions=1, configs=_WATERMARK_CONFIGS)
+    if problem is None:
+        configs = configs_for_check(writer.client, topic, "that retention will not delete a pipeline's watermarks")
+        if configs.get("cleanup.policy", "compact") != "compact":
+            return f"needs cleanup.policy=compact for topic {topic}"
+    return problem
+
+
+def _watermark_record(writer: MicroBatchWriter, topic: str, saved: WatermarkRecord | None) -> WatermarkRecord:
+    """Return the first watermark record of this run for an output topic."""
+    client = writer.client
+    watermark_topic = topic_of(topic)
     scan = writer.once_known(lambda: client.topic(topic).scan(columns=["offset"], isolation_level="read_uncommitted"))
     lookup = in_background(lambda: lineage_of(client, scan))
     began = writer.once_known(lambda: log_ends(client.topic(watermark_topic))[0])
     lineage = lookup.result()
+
     # Reuse the saved record unless the topics were recreated or failed over, which invalidates its offsets.
-    if (
-        saved is not None
-        and lineage.continues(saved.id)
-        and not lineage.has_failed_over(saved.id)
-        and saved.began < began
-    ):
+    is_same_log = saved is not None and lineage.continues(saved.id) and not lineage.has_failed_over(saved.id)
+    if saved is not None and is_same_log and saved.began < began:
         return replace(saved, id=lineage.saved_id)
     ends = [end for _, (_, end) in sorted(scan._ranges.items())]
     return WatermarkRecord(lineage.saved_id, began, ends, ends)

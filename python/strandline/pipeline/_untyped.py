@@ -59,7 +59,8 @@ def fewest_texts(parts: list[Path], attempt: Callable[[list[Path]], Tables | Non
     while waiting:
         group = waiting.pop()
         if (fewer := sorted({*texts} - {*group})) and (found := attempt(fewer)) is not None:
-            texts, results = fewer, found
+            texts = fewer
+            results = found
         elif len(group) > 1:
             waiting += [group[len(group) // 2 :], group[: len(group) // 2]]
     return texts, results
@@ -72,12 +73,13 @@ def default_types(result: pa.Table, parts: list[Path], has_nan: bool) -> set[str
     uses NaN and NaT for missing values of any type.
     """
     untyped = {path[1] for path in parts}
-    return {
-        field.name
-        for field in result.schema
-        if (field.name in untyped and field.type == pa.int32())
-        or (has_nan and (pa.types.is_floating(field.type) or pa.types.is_temporal(field.type)))
-    }
+    names = set()
+    for field in result.schema:
+        may_be_null_default = field.name in untyped and field.type == pa.int32()
+        may_be_nan = has_nan and (pa.types.is_floating(field.type) or pa.types.is_temporal(field.type))
+        if may_be_null_default or may_be_nan:
+            names.add(field.name)
+    return names
 
 
 def without_types(result: pa.Table, names: set[str], has_texts: bool, typed: set[str]) -> pa.Table:
@@ -88,9 +90,8 @@ def without_types(result: pa.Table, names: set[str], has_texts: bool, typed: set
     """
     names = names | {field.name for field in result.schema if has_texts and is_text(field.type)}
     empty = {name for name in names - typed if result[name].null_count == len(result)}
-    return conformed(
-        result, pa.schema([field.with_type(pa.null()) if field.name in empty else field for field in result.schema])
-    )
+    fields = [field.with_type(pa.null()) if field.name in empty else field for field in result.schema]
+    return conformed(result, pa.schema(fields))
 
 
 def without_decimals(result: pa.Table, names: set[str]) -> pa.Table:

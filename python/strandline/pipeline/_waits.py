@@ -33,20 +33,29 @@ def describe_wait(
 
     Partitions in `read` have no unread committed records. Partitions in `drained` have no unread records at all.
     """
-    spec, limits = windows.spec, {key: windows.limit(key[0], buffer.latest) for key, buffer in windows.buffers.items()}
-    if not windows.waiting or (key := min(limits, key=lambda partition: (limits[partition], partition))) not in read:
+    if not windows.waiting:
         return None
-    topic = spec.rows[key[0]].topic
-    if key in upstream_status and (upstream_status[key].has_time or not upstream_status[key].is_quiet):
-        names = ", ".join(sorted(map(repr, upstreams[key[0]].writers)))
+
+    limits = {key: windows.limit(key[0], buffer.latest) for key, buffer in windows.buffers.items()}
+    slowest = min(limits, key=lambda key: (limits[key], key))
+    if slowest not in read:
+        return None
+
+    spec = windows.spec
+    name, partition = slowest
+    topic = spec.rows[name].topic
+    status = upstream_status.get(slowest)
+    if status is not None and (status.has_time or not status.is_quiet):
+        writers = ", ".join(sorted(map(repr, upstreams[name].writers)))
         remedy = 'run that pipeline (with idle= or until="end" to close its last windows), or reset() it'
-        return Wait(f"pipeline {names}, which writes {topic}: {remedy}", not upstream_status[key].is_quiet)
-    if key not in drained:
-        return Wait(
-            f"an open transaction in {topic}-{key[1]}: it is aborted after its producer's transaction_timeout_ms", True
-        )
-    is_behind = max(limits.values()) > limits[key]
+        return Wait(f"pipeline {writers}, which writes {topic}: {remedy}", is_obstacle=not status.is_quiet)
+
+    if slowest not in drained:
+        remedy = "it is aborted after its producer's transaction_timeout_ms"
+        return Wait(f"an open transaction in {topic}-{partition}: {remedy}", is_obstacle=True)
+
+    is_behind = max(limits.values()) > limits[slowest]
     remedy = 'set idle=, or use run(until="end")'
     if spec.idle is not None:
         remedy = f"idle= ends the wait after {spec.idle / 1000:g} s without rows"
-    return Wait(f"{'' if is_behind else 'later '}rows of {topic}-{key[1]}: {remedy}", is_behind)
+    return Wait(f"{'' if is_behind else 'later '}rows of {topic}-{partition}: {remedy}", is_obstacle=is_behind)

@@ -78,16 +78,19 @@ class WatermarkRecord:
         """
         self.rows += result.num_rows
         named = {name: cells for name in units if (cells := at_path(result, name)) is not None}
-        for name, cells in (dict(zip(result.column_names, result.columns, strict=True)) | named).items():
+        columns = dict(zip(result.column_names, result.columns, strict=True)) | named
+
+        for name, cells in columns.items():
             if name in self.others or cells.null_count == len(cells):
                 continue
-            if is_time(cells.type) or (name in units and is_text(cells.type)):
-                spans = (pc.min_max(millis_of(cells, unit)).as_py() for unit in {units.get(name), None})
-                is_within = any(
-                    span["min"] is not None and call.start <= span["min"] <= span["max"] <= call.end for span in spans
-                )
-                self.columns = [column for column in self.columns if column != name] + [name] * is_within
-                self.others += [] if is_within else [name]
+            if not is_time(cells.type) and not (name in units and is_text(cells.type)):
+                continue
+
+            self.columns = [column for column in self.columns if column != name]
+            if any(_is_within(call, cells, unit) for unit in {units.get(name), None}):
+                self.columns.append(name)
+            else:
+                self.others.append(name)
 
     def wrote(self, ends: Mapping[int, int]) -> None:
         """Record the end offsets of the records that a micro-batch wrote."""
@@ -98,6 +101,17 @@ class WatermarkRecord:
         """Return the key and value of the Kafka record to publish."""
         value = {"format": FORMAT, "pipeline": pipeline, **asdict(self)}
         return f"{pipeline} {self.rows // ROWS_PER_KEY}", json.dumps(value, separators=(",", ":"))
+
+
+def _is_within(call: Call, times: Any, unit: str | None) -> bool:
+    """Return whether a column's times all lie within a call's time range."""
+    span = pc.min_max(millis_of(times, unit)).as_py()
+    return span["min"] is not None and bool(call.start <= span["min"] <= span["max"] <= call.end)
+
+
+def _count_passed(history: list[WatermarkRecord], partition: int, offset: int) -> int:
+    """Return how many of a writer's watermarks apply at an offset."""
+    return bisect_right(history, offset, key=lambda mark: mark.end(partition))
 
 
 def _matches_output(record: dict[str, Any], output: Lineage | None) -> bool:
@@ -139,14 +153,17 @@ class Upstream:
         if not record or not _matches_output(record, output):
             self._marks.pop(name, None)
             return
-        mark, known = WatermarkRecord(**record), self._marks.get(name, [])
+        mark = WatermarkRecord(**record)
+        known = self._marks.get(name, [])
         if known and known[-1].began != mark.began:
             known = []
         elif known and known[-1].ends == mark.ends:
             # A watermark replaces the previous one if the output offsets have not changed.
             known.pop()
         known.append(mark)
-        self._marks[name], self._seen[name], self.is_fresh = known, offset, True
+        self._marks[name] = known
+        self._seen[name] = offset
+        self.is_fresh = True
 
     @property
     def writers(self) -> dict[str, WatermarkRecord]:
@@ -189,34 +206,33 @@ class Upstream:
         """Return a partition's watermarks between two offsets, or `None` if they do not apply to the time column."""
         if not self.has_time:
             return None
+
+        offsets = {start}
+        for history in self._marks.values():
+            new_marks = history[_count_passed(history, partition, start) : _count_passed(history, partition, end)]
+            offsets.update(mark.end(partition) for mark in new_marks)
         writers = self.writers
+        moves = [(offset, self._watermark_at(partition, offset, writers)) for offset in sorted(offsets)]
 
-        def passed(marks: list[WatermarkRecord], offset: int) -> int:
-            return bisect_right(marks, offset, key=lambda mark: mark.end(partition))
+        firsts = [history[-1].first for history in self._marks.values()]
+        first = min(starts[partition] if partition < len(starts) else 0 for starts in firsts)
+        return PublishedWatermarks(first, self.end(partition), moves)
 
-        def watermark(offset: int) -> int:
-            counts = [(name, marks, passed(marks, offset)) for name, marks in self._marks.items()]
-            times = (
-                history[count - 1].time if count else NEVER
-                for name, history, count in counts
-                if name in writers or count < len(history)
-            )
-            return min(times)
-
-        offsets = {
-            mark.end(partition)
-            for history in self._marks.values()
-            for mark in history[passed(history, start) : passed(history, end)]
-        }
-        firsts = [marks[-1].first[partition : partition + 1] or [0] for marks in self._marks.values()]
-        return PublishedWatermarks(
-            min(firsts)[0], self.end(partition), [(offset, watermark(offset)) for offset in sorted({start, *offsets})]
-        )
+    def _watermark_at(self, partition: int, offset: int, writers: Mapping[str, WatermarkRecord]) -> int:
+        """Return the lowest watermark at an offset, among the current `writers` and any others with later records."""
+        times = []
+        for name, history in self._marks.items():
+            count = _count_passed(history, partition, offset)
+            if name in writers or count < len(history):
+                times.append(history[count - 1].time if count else NEVER)
+        return min(times)
 
     def forget(self, positions: Mapping[int, int]) -> None:
         """Drop the watermarks that are superseded once the partitions have been read up to `positions`."""
-        for marks in self._marks.values():
-            count = bisect_right(
-                marks, False, key=lambda mark: any(mark.end(partition) > end for partition, end in positions.items())
-            )
-            del marks[: max(0, count - 1)]
+
+        def is_ahead(mark: WatermarkRecord) -> bool:
+            return any(mark.end(partition) > position for partition, position in positions.items())
+
+        for history in self._marks.values():
+            passed_count = bisect_right(history, False, key=is_ahead)
+            del history[: max(0, passed_count - 1)]

@@ -114,14 +114,18 @@ def in_their_windows(spec: Spec, call: Call, rows: pa.Table) -> tuple[pa.Table, 
         return rows, rows[START] if rows.num_rows else pa.array([], pa.int64())
     if not spec.overlap:
         return rows, floor(rows[TIME], spec.grid)
-    times, every = rows[TIME].combine_chunks(), spec.grid.size
+    times = rows[TIME].combine_chunks()
+    every = spec.grid.size
     firsts = pc.max_element_wise(floor(pc.subtract(times, spec.overlap), spec.grid), call.start)
     ends = pc.min_element_wise(pc.add(floor(times, spec.grid), every), call.end)
     counts = pc.max_element_wise(pc.divide(pc.subtract(ends, firsts), every), 0)
     offsets = pa.concat_arrays([pa.array([0], pa.int64()), pc.cumulative_sum(counts)])
     copies = row_numbers(offsets[-1].as_py())
-    row = pc.list_parent_indices(pa.LargeListArray.from_arrays(offsets, copies))
-    return rows.take(row), pc.add(firsts.take(row), pc.multiply(pc.subtract(copies, offsets.take(row)), every))
+    source_rows = pc.list_parent_indices(pa.LargeListArray.from_arrays(offsets, copies))
+
+    window_numbers = pc.subtract(copies, offsets.take(source_rows))
+    starts = pc.add(firsts.take(source_rows), pc.multiply(window_numbers, every))
+    return rows.take(source_rows), starts
 
 
 def ordering_times(spec: Spec, call: Call, rows: pa.Table) -> tuple[pa.Table, Any]:
@@ -185,12 +189,15 @@ class Windows:
     @property
     def waiting(self) -> int:
         """The number of rows in open windows."""
-        return sum(
-            between(table.select([TIME]), self._first_open).num_rows if self.spec.rows[name].before else table.num_rows
-            for (name, _), buffer in self.buffers.items()
-            for table in buffer.held
-            if self.spec.grid is not None
-        )
+        if self.spec.grid is None:
+            return 0
+
+        count = 0
+        for (name, _), buffer in self.buffers.items():
+            has_margin = bool(self.spec.rows[name].before)
+            for table in buffer.held:
+                count += between(table.select([TIME]), self._first_open).num_rows if has_margin else table.num_rows
+        return count
 
     @property
     def watermark(self) -> int:
@@ -235,34 +242,53 @@ class Windows:
 
         Return the rejected rows that have not been reported before.
         """
-        buffer, marks = self.buffers[key], list[tuple[int, int]]()
+        buffer = self.buffers[key]
         last = rows[OFFSET][-1].as_py() if rows is not None and rows.num_rows else -1
         if rows is not None:
-            rows = self.start.without_earlier(self.spec.rows[key[0]].topic, key[1], rows)
+            name, partition = key
+            rows = self.start.without_earlier(self.spec.rows[name].topic, partition, rows)
+
         # During recovery, the span and the watermarks come from the checkpoint.
+        marks: list[tuple[int, int]] = []
         if not self.is_recovering:
             buffer.follow(published, last)
-            for offset, clock in published.moves if published is not None else ():
-                if self.frontier(clock) > self.frontier(marks[-1][1] if marks else buffer.latest):
-                    marks.append((offset, clock))
+            if published is not None:
+                marks = self._advancing_marks(published, buffer.latest)
             self.read += 0 if rows is None else rows.num_rows
-        buffer.next, buffer.last = end, max(buffer.last, last)
-        if rows is None or not rows.num_rows or self.spec.grid is None:
-            for offset, clock in marks[-1:]:
-                buffer.moves = [*(move for move in buffer.moves if move[0] < offset), (offset, clock)]
+        buffer.next = end
+        buffer.last = max(buffer.last, last)
+
+        if marks and (rows is None or not rows.num_rows or self.spec.grid is None):
+            offset, clock = marks[-1]
+            buffer.moves = [*(move for move in buffer.moves if move[0] < offset), (offset, clock)]
         if rows is None or not rows.num_rows:
             return None
+        return self._add_rows(key, rows, marks)
+
+    def _advancing_marks(self, published: PublishedWatermarks, clock: int) -> list[tuple[int, int]]:
+        """Return the watermarks that move the frontier of a partition that is at `clock`."""
+        marks = []
+        for offset, watermark in published.moves:
+            if self.frontier(watermark) > self.frontier(clock):
+                marks.append((offset, watermark))
+                clock = watermark
+        return marks
+
+    def _add_rows(self, key: PartitionId, rows: pa.Table, marks: list[tuple[int, int]]) -> pa.Table | None:
+        """Advance a partition's clock, and buffer the accepted rows. Return the newly rejected rows."""
+        buffer = self.buffers[key]
         buffer.lead += rows.num_rows
-        accepted = rows
         if self.spec.grid is None:
             reasons = rows[ERROR]
             times = buffer.times_outside_span(rows, plausible_times(rows)).fill_null(integer(NEVER))
             buffer.clock = max(buffer.clock, pc.max(times).as_py())
+            accepted = rows
         else:
             rows = rows.combine_chunks()
             reasons, clocks = buffer.check(rows, self.spec.grid, self.spec.lateness, marks)
             accepted = rows.drop_columns([column for column in rows.column_names if column.startswith(TEXT)])
             accepted = accepted.append_column(CLOCK, clocks)
+
         has_rejected = reasons.null_count < len(reasons)
         self._hold(key, accepted.filter(reasons.is_null()) if has_rejected else accepted)
         return self._new_rejections(key, rows.append_column(REASON, reasons)) if has_rejected else None
@@ -289,7 +315,8 @@ class Windows:
 
     def move(self, keys: Iterable[PartitionId], clock: int) -> None:
         """Advance these partitions to `clock`, wherever that moves the frontier."""
-        for buffer in map(self.buffers.__getitem__, keys):
+        for key in keys:
+            buffer = self.buffers[key]
             if self.frontier(clock) > self.frontier(buffer.latest):
                 buffer.move(clock)
 
@@ -312,7 +339,9 @@ class Windows:
             call = self._held().part(self.spec, start, stop)
             self.closed = start = stop
             self._forget(stop)
-            self.used += (count := call.in_windows())
+
+            count = call.in_windows()
+            self.used += count
             if count or self.wants_empty or (self.spec.overlap and call.count):
                 yield call
 
@@ -349,7 +378,8 @@ class Windows:
         if self.closed is not None:
             self._forget(self.closed)
         for (name, partition), buffer in restored.items():
-            found, expected = sum(table.num_rows for table in buffer.held), (buffer.saved or {})["held"]
+            found = sum(table.num_rows for table in buffer.held)
+            expected = (buffer.saved or {})["held"]
             if expected not in (None, found):
                 raise self.spec.needs_reset(
                     f"its open windows had {expected} rows of {self.spec.rows[name].topic}-{partition}, but have "
@@ -360,7 +390,8 @@ class Windows:
     def span(self, grid: Grid) -> tuple[int, int]:
         """Return the start of the first window that contains a buffered row, and the end of the last such window."""
         first, last = self._times()
-        first, last = max(grid.floor(first - self.spec.overlap), self.start.begin), grid.end(last)
+        first = max(grid.floor(first - self.spec.overlap), self.start.begin)
+        last = grid.end(last)
         if self.wants_empty and self.closed is None and (count := (last - first) // grid.size) > 100 * MAX_WINDOWS:
             message = f"the rows of pipeline {self.spec.name!r} span {count:,} windows starting at {first}"
             raise PipelineError(
@@ -372,9 +403,9 @@ class Windows:
         """Return the lowest and highest event times of the buffered rows."""
         spans = [pc.min_max(table[TIME]).as_py() for buffer in self.buffers.values() for table in buffer.held]
         spans = [span for span in spans if span["min"] is not None]
-        return min((span["min"] for span in spans), default=ENDLESS), max(
-            (span["max"] for span in spans), default=NEVER
-        )
+        lowest = min((span["min"] for span in spans), default=ENDLESS)
+        highest = max((span["max"] for span in spans), default=NEVER)
+        return lowest, highest
 
     def _held(self) -> Call:
         rows: dict[str, list[pa.Table]] = {name: [] for name in self.spec.rows}

@@ -136,8 +136,10 @@ class MicroBatchWriter(StateLog[PipelineState]):
         changes: Sequence[tuple[str, pa.Table, Mapping[str, Any]]] = (),
     ) -> None:
         """Commit one micro-batch. Each entry of `marks` is updated with the offsets written, and is checkpointed."""
-        for topic in [topic for topic, _ in results] + [self.spec.rejected_topic] * bool(rejected):
+        for topic, _ in results:
             self.create(topic)
+        if rejected:
+            self.create(self.spec.rejected_topic)
         for topic, table, options in changes:
             self.send(topic, table, **options)
         for topic, table in results:
@@ -146,16 +148,22 @@ class MicroBatchWriter(StateLog[PipelineState]):
                 marks[topic].wrote(self.written_ends(topic))
         for table in rejected:
             self.send(self.spec.rejected_topic, table)
-        records = dict.fromkeys(self._retired, retirement(self.spec.name))
-        records |= {topic: mark.record(self.spec.name) for topic, mark in marks.items()}
-        for topic, (key, value) in records.items():
-            self.send_text(topic_of(topic), key, value)
-        for topic in self._cleared:
-            self.send_text(topic_of(topic), cleared.KEY, cleared.value(self.client.topic(topic).scan()._native))
+        self._send_watermarks(marks)
+
         outputs = {topic: asdict(mark) for topic, mark in marks.items()}
         self.commit({**state, "outputs": outputs}, offsets)
         self._retired = []
         self._cleared = []
+
+    def _send_watermarks(self, marks: Mapping[str, WatermarkRecord]) -> None:
+        """Send the `marks`, and announce the outputs that were retired or cleared."""
+        records = dict.fromkeys(self._retired, retirement(self.spec.name))
+        records |= {topic: mark.record(self.spec.name) for topic, mark in marks.items()}
+        for topic, (key, value) in records.items():
+            self.send_text(topic_of(topic), key, value)
+
+        for topic in self._cleared:
+            self.send_text(topic_of(topic), cleared.KEY, cleared.value(self.client.topic(topic).scan()._native))
 
     def _send_result(self, topic: str, table: pa.Table) -> None:
         spec = self.spec

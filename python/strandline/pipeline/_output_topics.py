@@ -1,0 +1,93 @@
+"""Opens a pipeline's output topics, and notices when one is recreated."""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING
+
+from strandline._jobs.identity import AFTER_RENAME
+from strandline._jobs.topics import exists
+from strandline.pipeline import _topics as topics
+from strandline.pipeline._watermarks import WatermarkRecord
+from strandline.scan import Committed
+
+if TYPE_CHECKING:
+    from strandline.pipeline._runner import Runner
+    from strandline.pipeline._writer import MicroBatchWriter, PipelineState
+
+LOG = logging.getLogger("strandline")
+
+
+class OutputTopics:
+    """The output topics of one producer, and their watermarks."""
+
+    def __init__(
+        self, runner: Runner, writer: MicroBatchWriter, saved: PipelineState | None, *, recheck_interval: float
+    ) -> None:
+        """Start without topics. An open topic is checked at most once per `recheck_interval` seconds."""
+        self._runner = runner
+        self._writer = writer
+        self._recheck_interval = recheck_interval
+        # The watermark record of each open topic, or `None` if its watermark topic is unusable.
+        self._opened: dict[str, WatermarkRecord | None] = {}
+        self._checked_at: dict[str, float] = {}
+
+        # A first run that reads existing records may duplicate output that is already in the output topics.
+        start = runner.spec.start
+        is_from_latest = isinstance(start, str) and start == "latest"
+        self._may_duplicate = saved is None and not is_from_latest and not isinstance(start, Committed)
+        self._is_resumed = saved is not None and "windows" in saved and saved.get("origin") is None
+
+    @property
+    def marks(self) -> dict[str, WatermarkRecord]:
+        """The watermark records to publish, by output topic."""
+        return {topic: mark for topic, mark in self._opened.items() if mark is not None}
+
+    def open_all(self, saved: PipelineState) -> None:
+        """Open the declared outputs, and those in the checkpoint that the query may still write."""
+        spec = self._runner.spec
+        saved_marks = {topic: WatermarkRecord(**fields) for topic, fields in saved.get("outputs", {}).items()}
+        named = spec.named_outputs()
+        for topic in named:
+            self.open(topic, saved_marks.get(topic))
+
+        for topic, mark in saved_marks.items():
+            if topic in named:
+                continue
+            # A query function can write to topics that are not declared, so reopen those. Retire any others.
+            if spec.sql is None and exists(self._runner.client, topic):
+                self.open(topic, mark)
+            else:
+                self._writer.retire(topic)
+
+        if spec.may_reject:
+            topics.try_rejected(self._writer)
+
+    def open(self, topic: str, saved: WatermarkRecord | None = None) -> WatermarkRecord | None:
+        """Prepare to write to a topic, and return its watermark record, if it has one."""
+        runner = self._runner
+        if topic not in self._opened:
+            self._open_new(topic, saved)
+            self._checked_at[topic] = runner.now()
+        elif runner.now() >= self._checked_at[topic] + self._recheck_interval:
+            self._writer.recheck(topic)
+            self._checked_at[topic] = runner.now()
+
+        if topic in self._writer.recreated:
+            self._writer.recreated.remove(topic)
+            advice = "if no other producer writes to the outputs, call reset(clear=True) to rebuild them"
+            effect = f"The recreated topic receives only new results: {advice}"
+            LOG.warning("%s found that its output topic %s was deleted. %s", runner.title, topic, effect)
+        return self._opened[topic]
+
+    def _open_new(self, topic: str, saved: WatermarkRecord | None) -> None:
+        runner = self._runner
+        mark = self._opened[topic] = topics.open_output(self._writer, topic, saved)
+        runner.outputs = list(self._opened)
+
+        is_unused = mark is not None and not any(mark.ends)
+        if self._may_duplicate and not is_unused and topics.has_records(runner.client, topic):
+            problem = f"has no checkpoint, and appends to topic {topic}, which already contains records"
+            runner.log_once(f"existing {topic}", f"{problem}. {AFTER_RENAME}")
+        if not self._is_resumed:
+            self._writer.recreated.discard(topic)
