@@ -129,6 +129,7 @@ def rows(
     if unit not in (None, "s", "ms", "us", "ns"):
         message = f'unit is {unit!r}: it must be "s", "ms", "us" or "ns"'
         raise ValueError(message)
+
     options = scan_options(
         partitions=partitions,
         columns=columns,
@@ -188,6 +189,7 @@ def table(
     if str(errors) in ("reject", "column"):
         message = f'errors for table {topic} is {errors!r}: it must be "raise" or "null"'
         raise ValueError(message)
+
     options = scan_options(
         partitions=partitions,
         columns=columns,
@@ -418,6 +420,7 @@ class Pipeline(BaseJob[PipelineStatus]):
             batch_rows=int(batch_rows),
             memory=convert.size("memory", memory),
         )
+
         self._given_client = client
         # Each run creates its own `Query`, because a DuckDB connection is not thread-safe.
         self._query: Callable[[], Query] = lambda: Query(self._spec)
@@ -619,22 +622,27 @@ class Pipeline(BaseJob[PipelineStatus]):
 
         self._stop_earlier()
         state: Any = {} if start is None else resolve_start(self._spec, self._client, start)
+
         with closing(MicroBatchWriter(self._spec, self._client)) as writer:
             saved: PipelineState = {}
             with suppress(PipelineError):  # an unreadable checkpoint is discarded too
                 saved = writer.load() or {}
+
             outputs = {*self._spec.named_outputs(), *saved.get("outputs", {}), *saved.get("written", ())}
             for output in saved.get("outputs", {}):
                 writer.retire(output)
             if clear:
                 clear_outputs(writer, sorted(outputs), saved)
+
             # Save the output topics so that a later reset can clear them, even if only the query function names them.
             state["written"] = sorted(outputs)
             writer.write_micro_batch([], [], state, {}, {})
+
             # The commit made the changelog records obsolete, so failing to delete them is harmless.
             for topic in saved.get("changelogs", {}):
                 with suppress(errors.KafkaError):
                     delete_records(writer, topic)
+
         topics.warn_of_rows_counted_twice(self._spec, self._client, outputs, is_cleared=clear)
 
     def __repr__(self) -> str:

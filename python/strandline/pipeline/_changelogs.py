@@ -63,10 +63,12 @@ class Changelog:
         self.rows = rows
         self.key = key
         self.writer = writer
+
         writer.create(topic, partitions=1, configs=_CONFIGS)
         if retention_of(writer.client, topic) is not None:
             writer.check_compacted(topic)
         writer.once_known(lambda: writer.settle(topic))
+
         offsets = self.topic.scan(columns=["offset"])
         self.lineage = lineage_of(writer.client, offsets)
         first, end = offsets._ranges[0]

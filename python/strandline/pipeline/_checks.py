@@ -230,6 +230,7 @@ class BatchingCheck:
         self._digest = _digest_of(query.spec.query)
         if not saved or saved[0] != self._digest:
             saved = [self._digest, 0]
+
         function_state = saved[2] if len(saved) > 2 else {}
         # The row count of the largest call that passed `check`.
         self._passed: int = saved[1]
@@ -237,6 +238,7 @@ class BatchingCheck:
         self._passed_with_hidden = Counter[str](function_state.get("hidden", {}))
         self._has_warned: bool = function_state.get("warned", False)
         self._earlier: Call | None = None
+
         # A stateful function may rely on seeing each row once, so it is rerun only if it joins several inputs.
         is_plain_state = bool(query.spec.states) and query.spec.sql is None and len(query.spec.rows) == 1
         self._may_repeat = is_enabled and not query.has_side_effects and not is_plain_state
@@ -294,6 +296,7 @@ class BatchingCheck:
         spec = self.query.spec
         if self._has_warned or not spec.states or not self._may_repeat:
             return
+
         counts = {name: min(CHECKED_ROWS, sum(map(len, tables))) for name, tables in call.rows.items()}
         if all(count <= 4 * self._passed_with_hidden[name] for name, count in counts.items()):
             return
@@ -304,9 +307,11 @@ class BatchingCheck:
             hiding = [name for name in given if len(given[name]) < len(shown[name])]
             if not hiding or not _lacks_rows(spec, run(sample, given), run(sample, shown)):
                 return None
+
             # Ignore nondeterministic queries, such as those that use the current time or random numbers.
             if _lacks_rows(spec, run(sample, given), run(sample, given)):
                 return None
+
             problem = (
                 f"returns different results with all rows of state {hiding[0]!r} than with the rows that a call "
                 "receives"

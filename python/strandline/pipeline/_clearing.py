@@ -73,6 +73,7 @@ def delete_records(writer: MicroBatchWriter, topic: str) -> bool:
     client = writer.client
     if not topics.exists(client, topic):
         return True
+
     admin = client.admin()
     ends = {(topic, partition): -1 for partition in topics.ends(client.topic(topic))}
     try:
@@ -83,6 +84,7 @@ def delete_records(writer: MicroBatchWriter, topic: str) -> bool:
             admin.delete_records(ends)
             return True
         raise
+
     if configs["cleanup.policy"].value != "compact":
         admin.delete_records(ends)
         return True
@@ -94,6 +96,7 @@ def delete_records(writer: MicroBatchWriter, topic: str) -> bool:
         admin.alter_configs(topic=topic, set=_WHILE_CLEARING)
     except REJECTIONS:
         return False
+
     try:
         # The new cleanup policy reaches the partition leaders asynchronously, so retry until it applies.
         for _ in range(_POLICY_ATTEMPTS):

@@ -193,6 +193,7 @@ def _keyed(spec: Spec, name: str, table: pa.Table, column: str) -> tuple[pa.Tabl
     table_spec = spec.tables[name]
     is_bytes = pa.types.is_large_binary(keys.type) or pa.types.is_binary(keys.type)
     identity = keys.cast(pa.large_binary()) if is_bytes else as_bytes(keys)
+
     if column in table.column_names and pa.types.is_null(table[column].type):
         table = table.drop_columns(column)
     advice = f'give input {name!r} a key_format such as "int64"'
@@ -202,10 +203,12 @@ def _keyed(spec: Spec, name: str, table: pa.Table, column: str) -> tuple[pa.Tabl
                 f"the keys of topic {table_spec.topic} are not text, and its values lack {column!r}: {advice}"
             )
         return table.append_column(column, values), identity
+
     identity = pc.coalesce(identity, as_bytes(table[column])) if identity.null_count else identity
     is_missing = pc.and_(table[column].is_null(), pc.and_(keys.is_valid(), pc.invert(table[TOMBSTONE])))
     if not pc.any(is_missing).as_py():
         return table, identity
+
     keys = pc.if_else(is_missing, keys, None)
     kind = table[column].type
     if (values := _key_as(keys, kind)) is None:

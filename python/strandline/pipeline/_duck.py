@@ -28,6 +28,7 @@ def for_sql(name: str, table: pa.Table, read: frozenset[str] | None) -> pa.Table
     table = table.select(
         [column for column in table.column_names if names[column.lower()] == 1 or column not in RECORD_COLUMNS]
     )
+
     # Check the top-level names of unread columns too, because DuckDB could rename a duplicate to a name in `read`.
     fields = [
         field if read is None or field.name.lower() in read else field.with_type(pa.null()) for field in table.schema
@@ -51,6 +52,7 @@ def _leaves(cells: pa.Array) -> Iterator[pa.Array]:
     else:
         yield cells
         return
+
     for part in parts:
         yield from _leaves(part)
 
@@ -80,6 +82,7 @@ def narrowed(arrow_type: pa.DataType, duckdb_type: Any) -> pa.DataType:
         return arrow_type
     if duckdb_type.id == "hugeint":
         return pa.int64()
+
     children = duck.children(duckdb_type)
     if pa.types.is_struct(arrow_type):
         pairs = zip(arrow_type, children, strict=True)

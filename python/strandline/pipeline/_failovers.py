@@ -24,13 +24,16 @@ def rewind(runner: BaseRunner[Any], state: PipelineState, *, has_state_rows: boo
     """Rewind the saved partitions of each input that has failed over since the checkpoint, and log a warning."""
     if "windows" not in state:
         return
+
     for name, saved_partitions in state["windows"]["lanes"].items():
         saved = state["inputs"][name]
         if not exists(runner.client, saved["topic"]):
             continue
+
         lineage = lineage_of_topic(runner.client, saved["topic"])
         if not lineage.continues(saved["id"]) or not lineage.has_failed_over(saved["id"]):
             continue
+
         runner.warn_of_failover(saved["topic"], _WRONG_STATE if has_state_rows else "")
         for partition, saved_partition in saved_partitions.items():
             _rewind_partition(saved_partition, partial(lineage.rewound, saved["id"], int(partition)))
@@ -40,6 +43,7 @@ def _rewind_partition(saved: dict[str, Any], rewound: Callable[[int], int]) -> N
     end = rewound(saved["next"])
     if end == saved["next"]:
         return
+
     saved["next"] = end
     saved["oldest"] = min(saved["oldest"], end)
     saved["open"] = min(saved.get("open", saved["oldest"]), end)

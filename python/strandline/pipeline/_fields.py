@@ -89,6 +89,7 @@ def joined(known: pa.DataType, found: pa.DataType, fixed: pa.DataType | None = N
     """
     if pa.types.is_null(known) or pa.types.is_null(found) or known == found:
         return found if pa.types.is_null(known) else known
+
     if pa.types.is_struct(known) and pa.types.is_struct(found):
         new = {field.name: field for field in found}
         kept = {field.name: field.type for field in fixed} if fixed is not None and pa.types.is_struct(fixed) else {}
@@ -97,11 +98,14 @@ def joined(known: pa.DataType, found: pa.DataType, fixed: pa.DataType | None = N
             for field in known
         ]
         return pa.struct([*old, *(new.values() if grows else ())])
+
     if pa.types.is_list(known) and pa.types.is_list(found):
         item = fixed.value_type if fixed is not None and pa.types.is_list(fixed) else None
         return pa.list_(joined(known.value_type, found.value_type, item, grows))
+
     if fixed is not None and not pa.types.is_null(fixed):
         return known
+
     if (both := _join_types(pa.schema({"known": known, "found": found}).serialize().to_pybytes())) is not None:
         return pa.ipc.read_schema(pa.py_buffer(both)).field(0).type
     # Fall back to pyarrow for the types that the native join does not support, such as large_string.
@@ -216,15 +220,18 @@ def _converted(cells: Any, kind: pa.DataType) -> Any:
         return cells
     if cells.null_count == len(cells):
         return pa.nulls(len(cells), kind)
+
     if pa.types.is_struct(kind):
         children = dict(zip(cells.type.names, parts_of(cells), strict=True))
         parts = [_converted(children.get(field.name, pa.nulls(len(cells))), field.type) for field in kind]
         return pa.StructArray.from_arrays(parts, fields=list(kind), mask=cells.is_null())
+
     if pa.types.is_list(kind) or pa.types.is_large_list(kind):
         # Copy the array, because Arrow cannot combine a null mask with the offsets of a slice.
         cells = pa.concat_arrays([cells])
         items = _converted(cells.values, kind.value_type)
         return type(cells).from_arrays(cells.offsets, items, type=kind, mask=cells.is_null())
+
     if is_text(kind) and (pa.types.is_nested(cells.type) or "binary" in str(cells.type)):
         return pa.array([None if cell is None else written(cell) for cell in cells.to_pylist()], kind)
     return cells.cast(kind)
@@ -234,10 +241,12 @@ def concat(tables: list[pa.Table]) -> pa.Table:
     """Concatenate tables of one input, adding and widening columns as needed. Incompatible types become strings."""
     with suppress(pa.ArrowInvalid):
         return pa.concat_tables(tables)
+
     kinds: dict[str, list[pa.DataType]] = {}
     for table in tables:
         for field in table.schema:
             kinds.setdefault(field.name, []).append(field.type)
+
     for name, column_types in kinds.items():
         if len(distinct := dict.fromkeys(column_types)) > 1:
             kind = reduce(joined, distinct)
@@ -254,6 +263,7 @@ def _lossless_type(kind: pa.DataType, name: str, tables: list[pa.Table]) -> pa.D
     column = pa.schema({name: kind})
     kinds = leaf_types(column)
     lossy_paths = set()
+
     for table in tables:
         if name not in table.column_names or table[name].type == kind:
             continue
@@ -262,6 +272,7 @@ def _lossless_type(kind: pa.DataType, name: str, tables: list[pa.Table]) -> pa.D
                 _converted(cells, kinds.get(path, cells.type))
             except _NO_COMMON_TYPE:
                 lossy_paths.add(path)
+
     for path in sorted(lossy_paths):
         warnings.warn(
             f"{'.'.join(path)} is read as text because {kinds[path]} cannot represent all its values", stacklevel=1

@@ -45,10 +45,12 @@ def upstream_statuses(windows: Windows, upstreams: Mapping[str, Upstream]) -> di
         buffers = {key: buffer for key, buffer in windows.buffers.items() if key[0] == name}
         if not upstream.writers or any(buffer.last >= upstream.end(key[1]) for key, buffer in buffers.items()):
             continue
+
         has_time = upstream.has_time
         quiet = upstream.quiet
         if any(buffer.next < upstream.end(key[1]) for key, buffer in buffers.items()):
             quiet = None
+
         max_clock = max(buffer.clock for buffer in buffers.values())
         if quiet is not None and (has_time or max_clock > NEVER):
             max_clock = quiet[1] if has_time else max_clock + quiet[1] - quiet[0]
@@ -71,10 +73,12 @@ class IdleTracker:
         self.timeout = idle / 1000
         self.follows = follows
         self._max_gap = max(MAX_GAP, self.timeout / 10)
+
         self.idle: list[PartitionId] = []
         # The event time reached by wall-clock advancement. Set only if all partitions are idle and all upstream
         # pipelines are quiet.
         self.wall: int | None = None
+
         # The total seconds spent polling, and the time of the last observation.
         self._watched = 0.0
         self._observed: float | None = None
@@ -147,6 +151,7 @@ class IdleTracker:
         quiet_since = max(since for _, since in self._quiet.values())
         if self._silence is None or self._silence[1] != quiet_since:
             self._silence = (clocks[-1], quiet_since)
+
         if not self.follows:
             # A run with `until` ignores the wall clock, so only the slowest partitions advance, to the next clock.
             local_target = clocks[:2][-1]
@@ -154,6 +159,7 @@ class IdleTracker:
             local_target = NEVER
         else:
             local_target = self._silence[0] + round((self._watched - quiet_since) * 1000)
+
         targets = dict.fromkeys(windows.buffers, local_target)
         targets |= {
             key: max(status.max_clock, clocks[-1] if status.may_follow else NEVER)
@@ -161,6 +167,7 @@ class IdleTracker:
         }
         if all(status.is_quiet for status in upstream_status.values()):
             self.wall = min(targets.values())
+
         # Unless the query wants empty windows, advance only far enough to close the open windows, because older rows
         # may still arrive.
         closing = {name: windows.closing_clock(name) for name in windows.spec.rows}

@@ -139,22 +139,26 @@ class Reader:
         self.client = client
         self.input: Rows | Table = spec.rows.get(name) or spec.tables[name]
         self.topic = client.topic(self.input.topic)
+
         self.options = dict(self.input.options)
         self.partitions = self.options.pop("partitions", None)
         chosen = self.options.pop("columns", None)
         self.wants_headers = "headers" in (chosen or {}).values()
+
         saved = saved if saved and saved["topic"] == self.input.topic else {}
         # A `table` input is reread in full at every start, so its topic may have been recreated.
         saved_id = saved.get("id") if name in spec.rows else None
         self.cursor = InputCursor(
             spec.job, client, self.input.topic, self._error_for, partitions=self.partitions, saved_id=saved_id
         )
+
         given = self.options.pop("schema", None)
         self._is_declared = given is not None
         # The record parts ("key", "value") whose format is auto-detected, and those not yet detected.
         self._chosen = {part for part in ("key", "value") if self.options[f"{part}_format"] in (None, "auto")}
         self._open: set[str] = set()
         self._restore_formats(saved)
+
         has_same_format = "value" not in self._open and _saved_format(saved, "value") == self.options["value_format"]
         if not has_same_format or saved.get("dates", False) != self.options["parse_dates"]:
             saved = {}
@@ -162,12 +166,14 @@ class Reader:
         # The schema of the first sample. Its non-null types are fixed.
         self._fixed = (_decode_schema(saved.get("fixed")) if given is None else None) or self.fields
         self._empty: pa.Table | None = None
+
         # The columns that the input refers to by name. `_wanted` limits the columns to read; `None` means all.
         self._named, self._wanted = self._referenced_columns(chosen)
         self._has_searched = False
         self._left_out: set[str] = set()
         self._rounded: set[Path] = set()
         self._mixed: set[str] = set()
+
         # A checkpoint without "fractions" may have rejected a fractional value in an open window. Recovery must reject
         # that value again.
         is_strict = bool(saved.get("fields")) and not saved.get("fractions") and self.options["errors"] != "raise"
@@ -205,6 +211,7 @@ class Reader:
         scan = partial(self.topic.scan, partitions=self.partitions)
         if ranges is not None:
             scan = partial(self.topic.scan, *_starts_and_ends(ranges), partitions=sorted(ranges))
+
         for part in sorted(self._open):
             if self.input.options[f"{part}_format"] is None:
                 found = formats.of_fields(scan, reads_all=ranges is not None)
@@ -212,12 +219,14 @@ class Reader:
                 found = formats.of_auto(scan, part, self.options["errors"])
             if found is None:
                 continue
+
             if part == "value" and found in ("text", "binary"):
                 if self._is_declared:
                     found = "json"
                 else:
                     message = "pipeline %r reads %s as %s, because not all values are JSON objects or have a schema"
                     LOG.warning(message, self.spec.name, self.input.topic, found)
+
             self.options[f"{part}_format"] = found
             self._open.remove(part)
             self._empty = None
@@ -278,6 +287,7 @@ class Reader:
                     self._merge_fields(_inferred(scan._native))
                 else:
                     self._with_known_fields(self._without_errors(_table(scan._native)))
+
         if self._infers and self.fields is not None and not self._has_searched:
             self._has_searched = True
             if self._named - {*RECORD_COLUMNS, *paths(self.fields), *paths(self.fields, "value.")}:
@@ -441,6 +451,7 @@ class Reader:
         """Shorten the ranges to the first records whose decompressed bytes fit in `max_bytes`, and at least one."""
         columns = ["partition", "offset", "timestamp", "key", "value", *["headers"] * self.wants_headers]
         scan = self.cursor.scan(ranges, allow_expired=isinstance(self.input, Table), columns=columns)
+
         bytes_left = max_bytes
         for batch in map(pa.record_batch, scan._native.batches(False)):
             if batch.nbytes > bytes_left:
@@ -460,21 +471,25 @@ class Reader:
         self._detect_formats()
         self._detect_formats(ranges)
         self._init_fields()
+
         decode = self._json if self.options["value_format"] == "json" else self._records
         try:
             table = decode(ranges, max_bytes)
         except errors.InvalidRecordError as error:
             raise self._unreadable(error) from error
+
         internal = {PARTITION: table["partition"], OFFSET: table["offset"], STAMP: table["timestamp"].cast(pa.int64())}
         internal[ERROR] = pa.nulls(table.num_rows, pa.string())
         if self.options["errors"] == "column":
             reasons = pc.struct_field(table["error"], "reason").cast(pa.string())
             internal[ERROR] = pc.binary_join_element_wise(text("undecodable"), reasons, text(": "))
+
         table = self._without_errors(table)
         if self.options["value_format"] != "json" and self._has_fields:
             table = self._with_known_fields(table)
         if isinstance(self.input, Table):
             internal[KEY] = table["key"]
+
         for name, column in internal.items():
             table = table.append_column(name, column)
         return prepare_input(self.spec, self.name, table, lacks_fields=not self.has_columns)
@@ -487,14 +502,17 @@ class Reader:
                 return scan.to_pyarrow()
             batches = _batches(scan._native.batches(False, whole=True), max_bytes)
             return pa.Table.from_batches(batches, reading.schema(scan._native))
+
         native = scan._native.continued()
         if self._wanted is not None and self.fields is not None:
             # Selecting the known columns makes the scan ignore all other fields.
             native = native.select(scan.columns)
+
         reader = native.batches(False, whole=True)
         batches = _batches(reader, max_bytes)
         if not reader.outgrown:
             return conformed(pa.Table.from_batches(batches, reading.schema(native)), scan.schema)
+
         del batches
         self._widen(native, ranges)
         self._init_fields()
@@ -540,6 +558,7 @@ class Reader:
         """Drop the `error` column, and restore the field names that a scan without that column would use."""
         if self.options["errors"] != "column":
             return table
+
         table = table.drop_columns("error")
         if self.options["value_format"] != "json":
             return table.rename_columns(
@@ -557,6 +576,7 @@ class Reader:
         scanned = table.schema
         table = concat([table.select(metadata_columns).slice(0, 0), empty_table(known), table])
         self._warn_of_mixed_types(mixed_type_fields(known, scanned, table.schema))
+
         unprefixed = {f"value.{name}": name for name in RECORD_COLUMNS}
         fields = [
             field.with_name(unprefixed.get(field.name, field.name))

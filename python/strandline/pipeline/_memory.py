@@ -48,6 +48,7 @@ class StateStore:
                 gaps += self._expiry_gaps(name, call)
         if not gaps:
             return [call]
+
         cuts = [NEVER if self.spec.grid is None else call.start]
         for end, start in sorted(gaps):
             if start >= cuts[-1]:
@@ -148,6 +149,7 @@ class StateStore:
         # Keys need deduplicating only to compute their first and last times.
         spans = pa.table({KEY: seen[KEY] if state.ttl is None else pc.unique(seen[KEY])})
         rows = state.get(spans[KEY] if is_keyed else None)
+
         if state.ttl is not None:
             for side, order in (("first", "ascending"), ("last", "descending")):
                 ordered = seen.sort_by([(TIME, order)])
@@ -163,6 +165,7 @@ class StateStore:
         changes = [] if result is None or not result.num_rows else [self._changes(name, result)]
         if changes and is_keyed and call.count:
             self._warn_of_unseen(name, changes[0], spans)
+
         if state.ttl is not None and is_keyed:
             # Every input row renews its key's `ttl`, even if the result does not update that key.
             changes.insert(0, given.append_column(TOMBSTONE, pa.repeat(FALSE, given.num_rows)))
@@ -172,6 +175,7 @@ class StateStore:
                 times = _key_times(spans, "last", rows[KEY], state.clock)
                 rows = rows.set_column(rows.column_names.index(TIME), TIME, times)
             state.put(rows)
+
         if state.ttl is not None and spans.num_rows:
             state.advance(pc.max(spans["last"]).as_py())
 
@@ -180,6 +184,7 @@ class StateStore:
         state = self.spec.states[name]
         what = f"the result for {name}"
         count = result.num_rows
+
         marker = self.spec.tombstones_of(name)
         is_deleted = result[marker].fill_null(FALSE) if marker in result.column_names else pa.repeat(FALSE, count)
         needed = state.key if pc.all(is_deleted).as_py() else state.schema.names
@@ -187,6 +192,7 @@ class StateStore:
             raise PipelineError(
                 f"{what} is missing the state column {missing[0]!r}: its columns are {result.column_names}"
             )
+
         columns = {column: self._typed(name, result, column, what) for column in state.schema.names}
         internal = {
             KEY: identities(map(columns.get, state.key)),

@@ -158,6 +158,7 @@ class MicroBatchLoop:
                 poll_interval = POLL_INTERVAL if is_timed else arrivals.poll_interval
                 arrivals.wait(self._seen_ends(), min(longest_wait, poll_interval))
                 is_dormant = arrivals.poll_interval == MAX_POLL_INTERVAL
+
             self.writer.heartbeat()
             if self.runner.publisher.is_superseded:
                 self.runner.ownership.check()
@@ -176,6 +177,7 @@ class MicroBatchLoop:
         buffers = self.windows.buffers
         began = runner.now()
         self.has_caught_up = False
+
         self.unchanged = self._unchanged_inputs() if is_dormant else {}
         ends = self._ends()
         if self.until is not None and runner.targets is None:
@@ -183,6 +185,7 @@ class MicroBatchLoop:
         targets = ends if runner.targets is None else {key: runner.targets.get(key, 0) for key in ends}
         is_due = runner.now() > self.chores_at + CHORES
         readable = self._readable({key: min(end, targets[key]) for key, end in ends.items()}, ends, is_due)
+
         was_recovering = self.windows.is_recovering
         self.windows.recover()
         if self.spec.window is None:
@@ -191,16 +194,20 @@ class MicroBatchLoop:
             parts = self.read_ahead.read(self._unread_for_windows(readable, ends))
         ranges = {key: (buffers[key].next, end) for key, (_, end) in parts.items() if buffers[key].next < end}
         has_moved = self._run_micro_batch(parts, ranges, readable, ends, is_due=is_due)
+
         if is_due:
             self._do_chores(began, is_dormant=is_dormant)
+
         lag = sum(max(0, end - max(buffers[key].next, buffers[key].checked)) for key, end in ends.items())
         runner.report(lag=lag, waits_for=self._wait_reason(ends))
         if not was_recovering:
             runner.note_success()
         if ranges or has_moved:
             self.pace.note_micro_batch(began, runner.now())
+
         if any(buffers[key].next < target for key, target in targets.items()) or was_recovering:
             return 0 if ranges or has_moved else POLL
+
         self._try_query()
         if self.until is None:
             self._keep_publishing()
@@ -295,6 +302,7 @@ class MicroBatchLoop:
         buffers = self.windows.buffers
         max_rows = max(1, self.spec.batch_rows // len(buffers))
         shares = {key: min(max_rows, self.read_ahead.rows_in_share(key, len(buffers))) for key in buffers}
+
         if self.windows.is_recovering:
             unread = {key: (buffer.next, min(buffer.checked, ends[key])) for key, buffer in buffers.items()}
         else:
@@ -336,11 +344,13 @@ class MicroBatchLoop:
         before = self._progress()
         rejected = self._add(parts)
         windows.recover()
+
         has_backlog = any(windows.buffers[key].next < end for key, end in targets.items())
         self.drained = self._drained(ends, has_backlog=has_backlog, is_due=is_due)
         if not was_recovering:
             self._move_idle(self.drained, has_backlog)
         has_advanced = self._progress() != before
+
         # Wall-clock time advances session frontiers continuously, so throttle the commits when there are no new rows.
         if ranges or spec.sessions is None or self.until or self.runner.now() >= self.committed_at + CHORES:
             self._close(rejected, has_advanced and not was_recovering, self._failure_note(ranges))
@@ -365,6 +375,7 @@ class MicroBatchLoop:
         buffers = self.windows.buffers
         if not self.windows.is_recovering:
             parts = {key: (None, buffer.next) for key, buffer in buffers.items()} | parts
+
         rejected = []
         for (name, partition), (rows, end) in parts.items():
             reader = self.watermarks.get(name)
@@ -372,6 +383,7 @@ class MicroBatchLoop:
             published = None if reader is None else reader.upstream.published(partition, start, end)
             if (table := self.windows.add((name, partition), rows, end, published)) is not None:
                 rejected.append(rejections(name, self.spec.rows[name].topic, table))
+
         for name, reader in self.watermarks.items():
             positions = {key[1]: buffer.next for key, buffer in buffers.items() if key[0] == name}
             reader.upstream.forget(positions)
@@ -393,6 +405,7 @@ class MicroBatchLoop:
         explains_wait = self.spec.window is not None and (is_due or self.until is not None or self.has_hidden_records)
         if not (may_be_truncated or may_idle or explains_wait):
             return read
+
         drained = self._at_high_watermarks(ends)
         self.has_hidden_records = drained != read
         return drained
@@ -413,10 +426,12 @@ class MicroBatchLoop:
         candidates = [
             key for key, buffer in buffers.items() if buffer.next >= ends[key] or buffer.next < buffer.checked
         ]
+
         watermarks: dict[PartitionId, int] = {}
         for name in {name for name, _ in candidates}:
             found = self.unchanged.get(name) or self.readers[name].bounds(isolation_level="read_uncommitted")
             watermarks |= {(name, partition): end for partition, (_, end) in found.items()}
+
         for key in candidates:
             name, partition = key
             read_to = max(buffers[key].next, buffers[key].checked)
@@ -481,6 +496,7 @@ class MicroBatchLoop:
                 return self._results_of_piece(call, failure_note)
             error.__notes__ = [*getattr(error, "__notes__", []), failure_note]  # type: ignore[attr-defined]
             raise QueryFailed(error) from None
+
         self.batching_check.check(call, results, empty, run)
         self.origin = None
         self.has_tried_query = True
@@ -576,6 +592,7 @@ class MicroBatchLoop:
             self.runner.report(waits_for=None)
         elif any(mark.quiet != self._quiet_time() for mark in self.outputs.marks.values()):
             self._commit([], [])
+
         if waiting := windows.waiting:
             message = (
                 f'has {waiting:,} rows waiting in open windows{self._upstream_clause()}: run(until="end") closes them'

@@ -58,6 +58,7 @@ def note_key(forms: dict[str, str], topic: str, table: pa.Table, key: str | list
         form = f"the type {kind}" if pa.types.is_primitive(kind) else "text or bytes"
     else:
         return
+
     if (known := forms.get(topic, form)) != form:
         advice = "so equal keys may be serialized and partitioned differently: cast the key in the query"
         LOG.warning("the key type of topic %s changed from %s to %s, %s", topic, known, form, advice)
@@ -78,6 +79,7 @@ def _with_fractions(field: pa.Field, cells: Any) -> pa.Field:
         return _marked(field, _FRACTIONS) if has_fraction else field
     if not has(kind, pa.types.is_floating) and not has(kind, _has_scale):
         return field
+
     if pa.types.is_struct(kind):
         chunks = [*map(parts_of, cells.chunks)]
         parts = (pa.chunked_array([chunk[index] for chunk in chunks], child.type) for index, child in enumerate(kind))
@@ -85,6 +87,7 @@ def _with_fractions(field: pa.Field, cells: Any) -> pa.Field:
     if pa.types.is_list(kind) or pa.types.is_large_list(kind):
         item = _with_fractions(kind.value_field, pc.list_flatten(cells))
         return field.with_type(pa.list_(item) if pa.types.is_list(kind) else pa.large_list(item))
+
     if kind in (pa.float64(), pa.float32()):
         has_fraction = pc.any(pc.less(pc.floor(cells), cells)).as_py()
     else:

@@ -83,11 +83,13 @@ def floor(times: Any, grid: Grid) -> Any:
         starts = pc.if_else(is_negative, pc.subtract(starts, size), starts)
     if grid.is_fixed:
         return starts
+
     # At most two windows start within one UTC day, so each time falls in one of three candidate windows.
     days = pc.unique(starts).drop_null()
     index = pc.index_in(starts, days)
     bounds = [grid.floor(day) for day in days.to_pylist()]
     starts = integers(bounds).take(index)
+
     for _ in range(2):
         bounds = [grid.end(bound) for bound in bounds]
         later = integers(bounds).take(index)
@@ -172,6 +174,7 @@ class PartitionBuffer:
         """Return the data to save in the checkpoint. Buffered rows before the time `closed` are only margin rows."""
         if self.saved is not None:
             return self.saved
+
         oldest = self.oldest
         earlier_moves = [move for move in self.moves if move[0] <= oldest]
         later_moves = [move for move in self.moves if move[0] > oldest]

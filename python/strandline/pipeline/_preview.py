@@ -65,15 +65,18 @@ def inputs_from_topics(spec: Spec, client: Connected, start: Any, end: Any) -> I
     with suppress(UnknownTopicOrPartitionError, TopicAuthorizationFailedError, PipelineError):
         found = resumable_state(spec, client, {**(FORMAT.last(spec.job, client) or {})}).get("inputs", {})
         saved = {name: {**saved_input, "id": None} for name, saved_input in found.items()}
+
     readers = {name: Reader(spec, name, client, saved.get(name)) for name in [*spec.rows, *spec.tables]}
     begin, ranges = first_ranges(spec, client, readers, resolve_start(spec, client, start), end)
     first_topic = readers[next(iter(spec.rows))].topic
     until = first_topic.scan(end=end, columns=["offset"])._native.state()["times"][1]
+
     rows = {}
     for name in spec.rows:
         table = readers[name].read({index: (min(first, last), last) for index, (first, last) in ranges[name].items()})
         table = table if until is None else table.filter(pc.less(table[STAMP], until))
         rows[name] = concat([readers[name].empty(), table])
+
     watermarks = watermark_readers(spec, readers)
     for reader in watermarks.values():
         reader.read()
@@ -88,6 +91,7 @@ def _table(reader: Reader) -> pa.Table:
     except UnknownTopicOrPartitionError:
         if reader.fields is None or reader.spec.output not in (None, reader.input.topic):
             raise
+
     # All topics have the same record metadata columns, so take them from another input.
     other = reader.client.topic(next(iter(reader.spec.rows.values())).topic)
     key: KeyReading = reader.options["key_format"] if reader.options["key_format"] != "schema" else "binary"
@@ -208,6 +212,7 @@ def preview(spec: Spec, query: Query, inputs: Inputs, check: bool) -> Tables:
             raise
         empty = {name: inputs.readers[name].empty() for name in spec.rows}
         results = run(whole)
+
     pieces = slices(query, whole, CHECK_SLICES) if check else []
     # A stateful query must run all slices in sequence, on the same state.
     sliced = starmap(run, [pieces]) if spec.states else map(run, pieces)
@@ -250,6 +255,7 @@ def _as_written(spec: Spec, query: Query, topic: str, table: pa.Table) -> pa.Tab
     kinds = {
         field.name: narrowed(field.type, sql_types[field.name]) for field in table.schema if field.name in sql_types
     }
+
     if (schema := spec.schema_of(topic)) is not None:
         marker = spec.tombstones_of(topic)
         values = table.filter(pc.invert(table[marker].fill_null(False))) if marker in table.column_names else table
@@ -259,6 +265,7 @@ def _as_written(spec: Spec, query: Query, topic: str, table: pa.Table) -> pa.Tab
             raise PipelineError(f"{message}: {mismatch[1]}")
         if has_columns(schema):
             kinds |= {field.name: field.type for field in to_arrow(schema)}
+
     for index, field in enumerate(table.schema):
         # A column keeps its type if the cast fails, as for a sum that overflows int64.
         with suppress(pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowTypeError):

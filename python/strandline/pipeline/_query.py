@@ -130,12 +130,14 @@ def to_table(
     if polars is not None and isinstance(converted, polars.DataFrame):
         converted = converted.to_arrow(compat_level=polars.CompatLevel.oldest())
     table = as_table(converted)
+
     if duplicates := [name for name, count in Counter(table.column_names).items() if count > 1]:
         raise PipelineError(f"two columns of {what} are named {duplicates[0]!r}: rename one of them")
     if missing := [name for name in keys if name not in table.column_names and (table.num_rows or is_exact)]:
         raise PipelineError(
             f"key: {what} has no column {missing[0]!r}: its columns are {', '.join(table.column_names)}"
         )
+
     fields = [field.with_metadata(_JSON) if field.name in json_columns else field for field in table.schema]
     return pa.Table.from_arrays(table.columns, schema=pa.schema(fields)) if json_columns else table
 
@@ -171,10 +173,12 @@ class Query:
         self._compared: dict[str, set[Path]] = {}
         # The DuckDB type of each SQL result column, by topic and column name.
         self.sql_types: dict[str, dict[str, Any]] = {}
+
         for schema in spec.output_schema.values() if is_by_topic(spec.output_schema) else [spec.output_schema]:
             if schema is not None:
                 # Validate the schema: this raises if it is invalid.
                 _first_misfit(pa.table({}), schema, spec.value_format)
+
         names = [*spec.rows, *spec.tables, *spec.states, *spec.frames]
         self._positional_input: str | None = None
         if isinstance(spec.query, str | dict):
@@ -256,11 +260,13 @@ class Query:
         inputs.update(spec.frames)
         if grid is None:
             return self._results(inputs)
+
         if self.wants_windows:
             bounds = integers(grid.boundaries(call.start, call.end))
             starts = bounds[:-1].cast(_instant(grid))
             ends = pc.add(bounds[1:], integer(spec.overlap)).cast(_instant(grid))
             inputs["windows"] = pa.table({"window_start": starts, "window_end": ends})
+
         results = None
         names_end = spec.sql is None or "window_end" in spec.sql.words
         if not self._has_ends and spec.sessions is None:
@@ -269,6 +275,7 @@ class Query:
         if results is None:
             results = self._results(inputs | {name: _with_ends(inputs[name], grid, spec.overlap) for name in spec.rows})
             self._has_ends = True
+
         # Do not sort state results, because the last row for each key wins.
         return {
             topic: table if topic in spec.states else self._sorted(topic, table, call, grid)
@@ -305,6 +312,7 @@ class Query:
         """Run the query. Fields that have had no value are null-typed, and are retried as strings if it fails."""
         if not (parts := untyped.untyped_parts(inputs)):
             return self._converted(self._run(inputs))
+
         self._log_untyped_columns(inputs, parts)
         has_texts = False
         try:
@@ -326,11 +334,13 @@ class Query:
         for topic, table in results.items():
             if (form := self.spec.inferred_format(topic)) == "json":
                 continue
+
             if self.spec.sql is None or self.has_side_effects or form == "json-schema":
                 names = untyped.default_types(table, parts, "pandas" in self.kinds.values() and form == "avro")
             else:
                 doubles = self._later_doubles(inputs, parts, self._texts if has_texts else [], self.spec.sql.words)
                 names = {field.name for field in table.schema if field.name in doubles and field.type != pa.float64()}
+
             plain = untyped.without_types(table, names, has_texts, typed)
             plain = untyped.without_decimals(plain, names - self.spec.key_names())
             results[topic] = with_placeholders(plain) if form == "protobuf" else plain
@@ -350,6 +360,7 @@ class Query:
             empty = {name: table[:0] for name, table in inputs.items()}
             empty = untyped.with_type(empty, [*{*texts} & {*parts}], pa.string())
             named = [path for path in parts if path[-1].lower() in words]
+
             for part, kind in product(named, (pa.float64(), pa.list_(pa.float64()))):
                 # Ignore failures, since the query may not accept numbers or empty inputs.
                 with suppress(sys.modules["duckdb"].Error, PipelineError, pa.ArrowException, OSError):
@@ -395,10 +406,12 @@ class Query:
         is_exact = spec.sql is not None or not isinstance(results, Mapping)
         if not isinstance(results, Mapping):
             results = {spec.output or NO_TOPIC: results}
+
         if looped := [rows.topic for rows in spec.rows.values() if rows.topic in {*results} - {*spec.states}]:
             raise PipelineError(f"pipeline {spec.name!r} returns rows for {looped[0]}, which is its input")
         if spec.state_topic in results:
             raise PipelineError(f"pipeline {spec.name!r} returns rows for {spec.state_topic}, which is its state topic")
+
         tables = {}
         for topic, frame in results.items():
             if frame is not None:
@@ -423,6 +436,7 @@ class Query:
             self._connection = duckdb.connect()
             zone = self.spec.grid.zone if self.spec.grid is not None else None
             self._connection.execute(f"SET TimeZone = '{zone or 'UTC'}'")
+
         kinds = self.spec.sql.kinds if self.spec.sql is not None else frozenset()
         is_guarded = "ATTACH" in kinds and "TRANSACTION" not in kinds
         # Use a transaction, so that objects that the SQL creates, such as macros, do not persist into the next call.
@@ -458,6 +472,7 @@ class Query:
         """Warn once per inferred JSON field that holds dates as strings and that the query compares with a string."""
         if query not in self._compared:
             self._compared[query] = hints.compared_with_text(sys.modules["duckdb"], query)
+
         for name in [*self.spec.rows, *self.spec.tables]:
             given = self.spec.rows.get(name) or self.spec.tables[name]
             is_json = given.options["value_format"] in (None, "auto", "json")
@@ -479,6 +494,7 @@ class Query:
         stamps = [
             field.name for field in table.schema if pa.types.is_timestamp(field.type) or pa.types.is_date(field.type)
         ]
+
         statement = self.spec.query[topic] if isinstance(self.spec.query, dict) else self.spec.query
         is_ordered = isinstance(statement, str) and parsed(statement).is_ordered
         if not first and table.num_rows > 1:

@@ -40,6 +40,7 @@ def has_rows(table: pa.Table, wanted: pa.Table, *, counts_duplicates: bool) -> b
     """Return whether `table` contains every row of `wanted` in any order, apart from rounding."""
     has_float16 = any(has(field.type, pa.types.is_float16) for field in wanted.schema)
     tolerance = _FLOAT16_TOLERANCE if has_float16 else _TOLERANCE
+
     candidates = _floats_by_shape(table)
     for shape, rows in _floats_by_shape(wanted).items():
         # Start at the end, where deleting a candidate is cheap.

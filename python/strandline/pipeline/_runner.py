@@ -56,6 +56,7 @@ class Runner(BaseRunner[PipelineStatus]):
         """Create a runner without sending any requests. `now` returns the current time in seconds."""
         if spec.output is None and isinstance(spec.query, str):
             raise spec.needs_output()
+
         super().__init__(spec.name, client, until, PipelineStatus(), spec.start)
         if callable(spec.query):
             self.watchdog.descriptions["its query"] = "its Python function"
@@ -63,6 +64,7 @@ class Runner(BaseRunner[PipelineStatus]):
         self.query = query
         self.now = now
         self.checks_batching = checks_batching
+
         # The start position, if it was resolved before all input topics existed.
         self.origin: dict[str, Any] | None = None
         # The offsets at which a run with `until` ends.
@@ -70,6 +72,7 @@ class Runner(BaseRunner[PipelineStatus]):
         # The output topics, including those discovered from a query function's results.
         self.outputs = spec.named_outputs()
         self._awaits_inputs = until is None
+
         advice = f"call reset(start=strandline.committed({spec.name!r})) to resume after the rows already read"
         self.ownership = Ownership(
             self, FORMAT, f", so the next run would start over: {advice} (open windows are lost)"
@@ -86,6 +89,7 @@ class Runner(BaseRunner[PipelineStatus]):
             else:
                 numbers = convert.numbers("partitions", chosen)
                 partitions[rows.topic] = sorted({*partitions.get(rows.topic, ()), *numbers})
+
         return Description(
             inputs=sorted({*whole_topics, *partitions}),
             outputs=self.outputs,
@@ -124,17 +128,20 @@ class Runner(BaseRunner[PipelineStatus]):
         """Return the lag and the last closed window, according to the checkpoint."""
         state = FORMAT.last(self.job, self.client) or {}
         windows: dict[str, Any] = state.get("windows", {"closed": None, "lanes": {}})
+
         lag = 0
         waits_for = None
         for name, rows in self.spec.rows.items():
             if not exists(self.client, rows.topic):
                 continue
+
             lineage = lineage_of_topic(self.client, rows.topic)
             saved = state.get("inputs", {}).get(name, {})
             saved_id = saved.get("id")
             # If the query has never been called, the checkpoint still has its origin and restarts without a reset.
             if not lineage.continues(saved_id) and saved["topic"] == rows.topic and state.get("origin") is None:
                 waits_for = lineage.remedy(rows.topic)
+
             saved_partitions = windows["lanes"].get(name, {}) if lineage.continues(saved_id) else {}
             positions = {
                 int(index): lineage.rewound(saved_id, int(index), partition["next"])
@@ -143,6 +150,7 @@ class Runner(BaseRunner[PipelineStatus]):
             start = "earliest" if saved_partitions else self.spec.start
             scan = self.client.topic(rows.topic)._job_scan(start, partitions=rows.options.get("partitions"))
             lag += unread_records(scan, positions)
+
         closed = None if windows["closed"] is None else windows["closed"] + self.spec.overlap
         return PipelineStatus(lag=lag, closed=closed)._with(waits_for=waits_for)
 
@@ -155,6 +163,7 @@ class Runner(BaseRunner[PipelineStatus]):
         if self._awaits_inputs:
             self._await_inputs()
             self._awaits_inputs = False
+
         self.ownership.check()
         try:
             with closing(MicroBatchWriter(self.spec, self.client, self.pause)) as writer:

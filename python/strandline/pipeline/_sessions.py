@@ -32,14 +32,17 @@ def _bounds(rule: Sessions, keys: Any, times: Any) -> tuple[Any, Any, Any]:
     order = pc.sort_indices(rows, [("key", "ascending"), ("time", "ascending")])
     keys = rows["key"].chunk(0).take(order)
     times = times.take(order)
+
     is_after_gap = pc.greater_equal(pc.subtract(times[1:], times[:-1]), rule.gap)
     is_first = pa.concat_arrays([pa.array([True]), pc.or_(pc.not_equal(keys[1:], keys[:-1]), is_after_gap)])
     if rule.longest is not None:
         is_first = _with_cuts(is_first, times, rule.longest)
+
     starts, lasts = _firsts_and_lasts(is_first, times)
     ends = uncut = pc.add(lasts, rule.gap)
     if rule.longest is not None:
         ends = pc.min_element_wise(uncut, pc.add(starts, rule.longest))
+
     session = pc.subtract(pc.cumulative_sum(is_first.cast(pa.int64())), 1).take(pc.sort_indices(order))
     return starts.take(session), ends.take(session), pc.less(ends, uncut).take(session)
 
@@ -100,10 +103,12 @@ class SessionWindows(Windows):
         end = self._min_frontier()
         if end <= (NEVER if self.closed is None else self.closed):
             return
+
         call = self._take(end, saves_cuts=True)
         self.cuts.advance(end)
         self.closed = end
         self._watermark = min(end, self._times()[0])
+
         self.used += call.count
         if call.count:
             yield call
@@ -155,6 +160,7 @@ class SessionWindows(Windows):
                 call.rows[key[0]].append(rows.filter(is_closed[span]))
             if count < table.num_rows:
                 self._hold(key, table.filter(pc.invert(is_closed[span])) if count else table)
+
         if saves_cuts and (is_cut := pc.and_(is_cut, is_closed)).true_count:
             cuts = pa.table({KEY: keys, "end": ends}).filter(is_cut).group_by(KEY).aggregate([("end", "max")])
             self.cuts.put(pa.table({"end": cuts["end_max"], KEY: cuts[KEY], TIME: cuts["end_max"]}))

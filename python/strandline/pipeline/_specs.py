@@ -42,9 +42,11 @@ def grid_of(window: object, zone: object) -> Grid | None:
         except (ZoneInfoNotFoundError, ValueError, OSError):
             message = f'zone is {zone!r}: it must be a name such as "Europe/Berlin" (on Windows: pip install tzdata)'
             raise ValueError(message) from None
+
     if isinstance(window, str) and (found := re.fullmatch(r"(\d+) ?(?:(mo|months?)|y|years?)", window)):
         months = int(found[1]) * (1 if found[2] else 12)
         return Grid(months * 31 * DAY, months, name)
+
     size = None if window is None else millis("window", window, is_exact=True)
     if name is not None and (size is None or size % DAY):
         message = f'window is {window!r}: with a zone it must be whole days, weeks or months, such as "1d" or "1mo"'
@@ -59,9 +61,11 @@ def windows_of_arguments(window: object, every: object, zone: object) -> dict[st
             message = "window is sessions(...), which cannot be combined with every or zone"
             raise ValueError(message)
         return {"grid": Grid(1), "sessions": window}
+
     grid = grid_of(window, zone)
     if every is None:
         return {"grid": grid}
+
     if grid is None or not grid.is_fixed:
         message = f'every is {every!r}: it requires a fixed-length window, such as "10m", without a zone'
         raise ValueError(message)
@@ -77,6 +81,7 @@ def scan_options(**options: Any) -> dict[str, Any]:
     if errors not in ("raise", "null", "reject", "column"):
         message = f'errors is {errors!r}: it must be "raise", "null" or "reject"'
         raise ValueError(message)
+
     checked = {**options, "errors": "column" if errors == "reject" else errors}
     for name in ("key_format", "value_format"):
         checked[name] = options[name] and canonical(options[name])
@@ -184,6 +189,7 @@ class Spec:
         self.job.check_name()
         has_margins = self.has_margins
         statements = self.query.values() if isinstance(self.query, dict) else [""]
+
         for is_wrong, message in [
             (not self.rows, "it requires at least one rows() input"),
             (self.window == 0, "window must be at least 1 ms"),
@@ -314,6 +320,7 @@ class Spec:
             for name, rows in self.rows.items()
         }
         settings: dict[str, Any] = {"window": self.window, "lateness": self.lateness, "inputs": inputs}
+
         if self.grid is not None and not self.grid.is_fixed:
             settings |= {"months": self.grid.months, "zone": self.grid.zone}
         if self.overlap:

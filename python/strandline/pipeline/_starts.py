@@ -67,16 +67,19 @@ def resumable_state(spec: Spec, client: Connected, state: dict[str, Any]) -> dic
         return {"origin": {key: state[key] for key in ("start", "starts", "ahead") if key in state}}
     if "origin" not in state:
         state = {**state, "origin": _earlier_origin(state)}
+
     if (problem := _changed_setting(spec, state)) is not None:
         if state["origin"] is None:
             raise spec.needs_reset(problem)
         return {"origin": state["origin"]}
+
     if state["origin"] is not None:
         for name, rows in spec.rows.items():
             if not lineage_of_topic(client, rows.topic).continues(state["inputs"][name]["id"]):
                 return {}
     if state.get("times") == spec.times():
         return state
+
     # An unwindowed pipeline may change its time column, which resets the clocks.
     reset_clocks = {"clock": NEVER, "newest": NEVER, "moves": []} if spec.window is None else {}
     partitions = {
@@ -94,6 +97,7 @@ def _earlier_origin(state: dict[str, Any]) -> dict[str, Any] | None:
         return None
     if (time := max(windows.get("begin", NEVER), windows.get("since", NEVER))) > NEVER:
         return {"start": time}
+
     starts: dict[str, dict[str, int]] = {}
     for name, partitions in windows["lanes"].items():
         topic = settings["inputs"][name][0]
@@ -154,6 +158,7 @@ def first_ranges(
             firsts = saved["starts"].get(rows.topic, {})
             bounds = readers[name].bounds("earliest" if firsts else spec.start, end)
             found[name] = {index: (firsts.get(str(index), first), last) for index, (first, last) in bounds.items()}
+
     _warn_of_skipped(spec, readers, start, found)
     return start, found
 

@@ -45,11 +45,13 @@ class KeptTable:
         while unread := self._unread(ends, max_bytes // 2):
             table, unread = self.reader.read_within(self._sizes.first_ranges(name, unread, max_bytes), max_bytes)
             self._sizes.observe(name, dict(by_partition(table)))
+
             if self._records is not None and self._key_type(self._records) != self._key_type(table):
                 # The key field got its first value, which changes the type of the key column, so reread the topic.
                 self.next = {}
                 self._clear()
                 continue
+
             if table.num_rows:
                 self._add(table.filter(table[ERROR].is_null()))
             self.next.update({partition: end for partition, (_, end) in unread.items()})

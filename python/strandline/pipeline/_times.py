@@ -103,16 +103,19 @@ def millis_of(times: Any, unit: str | None = None) -> Any:
         # As a float, 0.123 s is slightly less than 123 ms, so round to microseconds before flooring.
         times = pc.multiply(times.cast(pa.float64(), safe=False), _NANOS[str(unit)] / 1000)
         times = pc.divide(pc.round(times) if unit == "s" else times, 1000.0)
+
     if pa.types.is_date(times.type):
         times = times.cast(pa.timestamp("ms"))
     if pa.types.is_timestamp(times.type):
         if times.type.unit in ("us", "ns"):
             times = pc.floor_temporal(times.cast(pa.timestamp(times.type.unit)), unit="millisecond")
         times = times.cast(pa.timestamp("ms"), safe=False).cast(pa.int64())
+
     if times.type == pa.int64():
         bounds = pc.min_max(times).as_py()
         if bounds["min"] is None or (bounds["min"] >= _FIRST and bounds["max"] <= _LAST):
             return times
+
     times = pc.floor(times.cast(pa.float64(), safe=False))
     is_valid = pc.and_(pc.greater_equal(times, integer(_FIRST)), pc.less_equal(times, integer(_LAST)))
     return pc.if_else(is_valid, times, null(times.type)).cast(pa.int64())

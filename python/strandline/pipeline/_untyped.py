@@ -49,11 +49,13 @@ def fewest_texts(parts: list[Path], attempt: Callable[[list[Path]], Tables | Non
     columns: dict[Path, list[Path]] = {}
     for path in parts:
         columns.setdefault(path[:2], []).append(path)
+
     for texts in [parts, *(columns.values() if len(columns) > 1 else ())]:
         if (results := attempt(texts)) is not None:
             break
     else:
         return None
+
     # A struct may have many null-typed fields, so eliminate them by bisection.
     waiting = [texts]
     while waiting:

@@ -149,10 +149,12 @@ class Upstream:
             record = json.loads(value or b"")
         if not isinstance(record, dict) or record.pop("format", None) != FORMAT or "pipeline" not in record:
             return
+
         name = record.pop("pipeline")
         if not record or not _matches_output(record, output):
             self._marks.pop(name, None)
             return
+
         mark = WatermarkRecord(**record)
         known = self._marks.get(name, [])
         if known and known[-1].began != mark.began:
@@ -161,6 +163,7 @@ class Upstream:
             # A watermark replaces the previous one if the output offsets have not changed.
             known.pop()
         known.append(mark)
+
         self._marks[name] = known
         self._seen[name] = offset
         self.is_fresh = True
@@ -182,6 +185,7 @@ class Upstream:
         if self._denied_topic is not None:
             cause = "if another pipeline writes this input, rows can be late because access to its watermarks is denied"
             return f"; {cause}: grant READ on topic {self._denied_topic}"
+
         names = sorted(name for name, mark in self.writers.items() if mark.rows and self.column not in mark.columns)
         if not names:
             return ""

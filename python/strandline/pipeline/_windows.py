@@ -114,11 +114,13 @@ def in_their_windows(spec: Spec, call: Call, rows: pa.Table) -> tuple[pa.Table, 
         return rows, rows[START] if rows.num_rows else pa.array([], pa.int64())
     if not spec.overlap:
         return rows, floor(rows[TIME], spec.grid)
+
     times = rows[TIME].combine_chunks()
     every = spec.grid.size
     firsts = pc.max_element_wise(floor(pc.subtract(times, spec.overlap), spec.grid), call.start)
     ends = pc.min_element_wise(pc.add(floor(times, spec.grid), every), call.end)
     counts = pc.max_element_wise(pc.divide(pc.subtract(ends, firsts), every), 0)
+
     offsets = pa.concat_arrays([pa.array([0], pa.int64()), pc.cumulative_sum(counts)])
     copies = row_numbers(offsets[-1].as_py())
     source_rows = pc.list_parent_indices(pa.LargeListArray.from_arrays(offsets, copies))
@@ -324,6 +326,7 @@ class Windows:
         """Close the windows that every frontier has passed, and yield the calls for them."""
         if self.is_recovering:
             return
+
         if (grid := self.spec.grid) is None:
             if (call := self.whole()).count:
                 for buffer in self.buffers.values():
@@ -331,6 +334,7 @@ class Windows:
                 self.used += call.count
                 yield call
             return
+
         end = min((self.limit(name, buffer.latest) for (name, _), buffer in self.buffers.items()), default=NEVER)
         start = self.closed if self.closed is not None else self.span(grid)[0]
         while start < end:
@@ -375,8 +379,10 @@ class Windows:
         restored = {key: buffer for key, buffer in self.buffers.items() if buffer.saved is not None}
         if not restored or self.is_recovering:
             return
+
         if self.closed is not None:
             self._forget(self.closed)
+
         for (name, partition), buffer in restored.items():
             found = sum(table.num_rows for table in buffer.held)
             expected = (buffer.saved or {})["held"]

@@ -64,6 +64,7 @@ def rejections(name: str, topic: str, rows: pa.Table) -> pa.Table:
         if TEXT + column in rows.column_names:
             row = row.set_column(index, column, rows[TEXT + column])
     row = row.drop_columns([column for column in ("partition", "offset") if column in row.column_names])
+
     columns = {"input": pa.repeat(text(name), rows.num_rows), "topic": pa.repeat(text(topic), rows.num_rows)}
     columns |= {"partition": rows[PARTITION], "offset": rows[OFFSET], "reason": rows[REASON]}
     if row.num_columns:
@@ -140,6 +141,7 @@ class MicroBatchWriter(StateLog[PipelineState]):
             self.create(topic)
         if rejected:
             self.create(self.spec.rejected_topic)
+
         for topic, table, options in changes:
             self.send(topic, table, **options)
         for topic, table in results:
@@ -170,11 +172,13 @@ class MicroBatchWriter(StateLog[PipelineState]):
         marker = spec.tombstones_of(topic)
         if marker not in table.column_names:
             marker = None
+
         keys = spec.keys_of(topic)
         if marker is not None and pc.all(table[marker].fill_null(FALSE)).as_py():
             # A result with only tombstones may have only key columns, so do not derive the topic's schema from it.
             self.send(topic, table.select([*keys, marker]), key=spec.key_of(topic), tombstones=marker)
             return
+
         warn_of_float_keys(table, keys)
         self.send(
             topic,
