@@ -170,32 +170,32 @@ def _sortable_fields(table: pa.Table) -> list[pa.Field]:
     return [field for field in table.schema if not any(is_kind(field.type) for is_kind in _UNSORTABLE)]
 
 
-def _differing_column(one: pa.Table, other: pa.Table) -> str | None:
+def _differing_column(single: pa.Table, batched: pa.Table) -> str | None:
     """Return the name of a column whose values differ between two tables, ignoring row order."""
-    floats_last = sorted(_sortable_fields(one), key=lambda field: pa.types.is_floating(field.type))
+    floats_last = sorted(_sortable_fields(single), key=lambda field: pa.types.is_floating(field.type))
     if order := [(field.name, "ascending") for field in floats_last]:
-        one = one.sort_by(order)
-        other = other.sort_by(order)
+        single = single.sort_by(order)
+        batched = batched.sort_by(order)
 
-    differing = [field for field in one.schema if _differ(one[field.name], other[field.name])]
+    differing = [field for field in single.schema if _differ(single[field.name], batched[field.name])]
     if not differing:
         return None
     # Rounding can also change the sort order, and `_differ` compares nested floats exactly.
-    if all(may_have_floats(field.type) for field in differing) and has_rows(other, one, counts_duplicates=True):
+    if all(may_have_floats(field.type) for field in differing) and has_rows(batched, single, counts_duplicates=True):
         return None
     return str(differing[0].name)
 
 
-def _warn_of_order(spec: Spec, topic: str, one: pa.Table, other: pa.Table) -> None:
+def _warn_of_order(spec: Spec, topic: str, single: pa.Table, batched: pa.Table) -> None:
     """Warn if two tables with the same rows order the rows of some key differently."""
     keys = spec.keys_of(topic)
-    if not keys or not {*keys} <= {field.name for field in _sortable_fields(one)}:
+    if not keys or not {*keys} <= {field.name for field in _sortable_fields(single)}:
         return
 
     order = [(key, "ascending") for key in keys]
-    one = one.sort_by(order)
-    other = other.sort_by(order)
-    if any(_differ(one[field.name], other[field.name]) for field in _sortable_fields(one)):
+    single = single.sort_by(order)
+    batched = batched.sort_by(order)
+    if any(_differ(single[field.name], batched[field.name]) for field in _sortable_fields(single)):
         message = f"the query of pipeline {spec.name!r} returns each key's rows in an order that depends on timing"
         advice = 'joins and GROUP BY do not preserve order, so end the query with an ORDER BY, for example on "offset"'
         warnings.warn(f"{message}: {advice}", stacklevel=1)
@@ -269,7 +269,7 @@ class BatchingCheck:
         if len(pieces) < 2:
             return
 
-        def compared() -> str | None:
+        def compare() -> str | None:
             if spec.states:
                 unsliced = replayed(spec, [sample], empty, run)
                 return batching_error(spec, unsliced, 2, [replayed(spec, pieces, empty, run)])
@@ -277,7 +277,7 @@ class BatchingCheck:
             return batching_error(spec, unsliced, 2, (run(piece, {}) for piece in pieces))
 
         self._passed = whole.count
-        self._warn(compared)
+        self._warn(compare)
 
     def _accumulate(self, call: Call) -> Call:
         """Prepend the rows of earlier small calls, because an aggregate cannot be detected in calls of a single row."""
@@ -301,11 +301,11 @@ class BatchingCheck:
         if all(count <= 4 * self._passed_with_hidden[name] for name, count in counts.items()):
             return
 
-        def compared() -> str | None:
+        def compare() -> str | None:
             sample = _sampled(spec, call)
-            given, shown = state_store.with_hidden_rows(sample, empty, _HIDDEN_ROWS)
-            hiding = [name for name in given if len(given[name]) < len(shown[name])]
-            if not hiding or not _lacks_rows(spec, run(sample, given), run(sample, shown)):
+            given, with_hidden = state_store.with_hidden_rows(sample, empty, _HIDDEN_ROWS)
+            hidden_states = [name for name in given if len(given[name]) < len(with_hidden[name])]
+            if not hidden_states or not _lacks_rows(spec, run(sample, given), run(sample, with_hidden)):
                 return None
 
             # Ignore nondeterministic queries, such as those that use the current time or random numbers.
@@ -313,7 +313,7 @@ class BatchingCheck:
                 return None
 
             problem = (
-                f"returns different results with all rows of state {hiding[0]!r} than with the rows that a call "
+                f"returns different results with all rows of state {hidden_states[0]!r} than with the rows that a call "
                 "receives"
             )
             return f"the query of pipeline {spec.name!r} {problem}: {_ONLY_OWN_KEYS}, so rename the state's key"
@@ -321,12 +321,12 @@ class BatchingCheck:
         # There is nothing to check while every state is empty.
         if any(map(len, state_store.rows.values())):
             self._passed_with_hidden |= Counter(counts)
-            self._warn(compared)
+            self._warn(compare)
 
-    def _warn(self, compared: Callable[[], str | None]) -> None:
+    def _warn(self, compare: Callable[[], str | None]) -> None:
         """Run a comparison, and warn if it reports a problem or fails."""
         try:
-            message = compared()
+            message = compare()
         except Warning:
             raise
         except Exception as error:  # only the real call may fail the pipeline

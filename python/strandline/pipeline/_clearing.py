@@ -91,7 +91,7 @@ def delete_records(writer: MicroBatchWriter, topic: str) -> bool:
 
     # Kafka rejects DeleteRecords while the cleanup policy is only `compact`.
     entries = [entry for entry in configs.values() if entry.name in _WHILE_CLEARING]
-    earlier = {entry.name: entry.value for entry in entries if entry.source == "DYNAMIC_TOPIC_CONFIG"}
+    original_configs = {entry.name: entry.value for entry in entries if entry.source == "DYNAMIC_TOPIC_CONFIG"}
     try:
         admin.alter_configs(topic=topic, set=_WHILE_CLEARING)
     except REJECTIONS:
@@ -107,7 +107,9 @@ def delete_records(writer: MicroBatchWriter, topic: str) -> bool:
         admin.delete_records(ends)
         return True
     finally:
-        admin.alter_configs(topic=topic, set=earlier, delete=[name for name in _WHILE_CLEARING if name not in earlier])
+        admin.alter_configs(
+            topic=topic, set=original_configs, delete=[name for name in _WHILE_CLEARING if name not in original_configs]
+        )
 
 
 def _send_tombstones(writer: MicroBatchWriter, topic: str) -> None:

@@ -161,11 +161,11 @@ def _times(name: str, table: pa.Table, column: str | None, unit: str | None) -> 
 
 def _warn_of_hidden_fields(spec: Spec, name: str, columns: list[str]) -> None:
     """Warn if a value field is shadowed by a record metadata column, or could be mistaken for `window_end`."""
-    chosen = (spec.rows.get(name) or spec.tables[name]).options.get("columns")
-    sql = spec.sql if chosen is None else None
-    used = sql.words if sql is not None else {*(chosen or {}).values()} or {*columns}
+    selection = (spec.rows.get(name) or spec.tables[name]).options.get("columns")
+    sql = spec.sql if selection is None else None
+    used = sql.words if sql is not None else {*(selection or {}).values()} or {*columns}
     is_windowed = name in spec.rows and spec.window is not None
-    is_timed = is_windowed and spec.rows[name].time_source == "timestamp"
+    uses_record_time = is_windowed and spec.rows[name].time_source == "timestamp"
 
     if is_windowed and spec.sessions is None and sql is not None:
         is_event_time = spec.rows[name].time_source == "window_end"
@@ -176,10 +176,10 @@ def _warn_of_hidden_fields(spec: Spec, name: str, columns: list[str]) -> None:
     for column in RECORD_COLUMNS:
         if column not in columns or (field := f"value.{column}") not in columns:
             continue
-        if column == "timestamp" and is_timed:
+        if column == "timestamp" and uses_record_time:
             message = f"the event time of input {name!r} is the record timestamp, not the value field named timestamp"
             warnings.warn(f'{message}: pass time="value.timestamp" to use the field', stacklevel=1)
-        elif column in used and (field not in used or (chosen is None and spec.sql is None)):
+        elif column in used and (field not in used or (selection is None and spec.sql is None)):
             message = f"column {column} of input {name!r} is record metadata, not the value field named {column}"
             warnings.warn(f'{message}: refer to the field as "{field}", or rename it with columns=', stacklevel=1)
 

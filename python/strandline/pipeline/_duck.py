@@ -24,9 +24,9 @@ def for_sql(name: str, table: pa.Table, read: frozenset[str] | None) -> pa.Table
     Nested names are checked only in the columns in `read`, or in all columns if `read` is `None`. A metadata column is
     dropped if its name differs only in case from a value field.
     """
-    names = Counter(column.lower() for column in table.column_names)
+    name_counts = Counter(column.lower() for column in table.column_names)
     table = table.select(
-        [column for column in table.column_names if names[column.lower()] == 1 or column not in RECORD_COLUMNS]
+        [column for column in table.column_names if name_counts[column.lower()] == 1 or column not in RECORD_COLUMNS]
     )
 
     # Check the top-level names of unread columns too, because DuckDB could rename a duplicate to a name in `read`.
@@ -62,8 +62,8 @@ def _is_infinite(cells: pa.Array) -> bool:
     if not pa.types.is_timestamp(cells.type) and not pa.types.is_date(cells.type):
         return False
     bits = cells.type.bit_width
-    ends = pc.min_max(cells.view(pa.int32() if bits == 32 else pa.int64())).as_py()
-    return 2 ** (bits - 1) - 1 in (ends["max"], -(ends["min"] or 0))
+    bounds = pc.min_max(cells.view(pa.int32() if bits == 32 else pa.int64())).as_py()
+    return 2 ** (bits - 1) - 1 in (bounds["max"], -(bounds["min"] or 0))
 
 
 def _has_null_key_type(kind: pa.DataType) -> bool:

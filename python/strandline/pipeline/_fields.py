@@ -91,23 +91,27 @@ def joined(known: pa.DataType, found: pa.DataType, fixed: pa.DataType | None = N
         return found if pa.types.is_null(known) else known
 
     if pa.types.is_struct(known) and pa.types.is_struct(found):
-        new = {field.name: field for field in found}
-        kept = {field.name: field.type for field in fixed} if fixed is not None and pa.types.is_struct(fixed) else {}
-        old = [
-            field.with_type(joined(field.type, new.pop(field.name, field).type, kept.get(field.name), grows))
+        found_fields = {field.name: field for field in found}
+        fixed_types = (
+            {field.name: field.type for field in fixed} if fixed is not None and pa.types.is_struct(fixed) else {}
+        )
+        known_fields = [
+            field.with_type(
+                joined(field.type, found_fields.pop(field.name, field).type, fixed_types.get(field.name), grows)
+            )
             for field in known
         ]
-        return pa.struct([*old, *(new.values() if grows else ())])
+        return pa.struct([*known_fields, *(found_fields.values() if grows else ())])
 
     if pa.types.is_list(known) and pa.types.is_list(found):
-        item = fixed.value_type if fixed is not None and pa.types.is_list(fixed) else None
-        return pa.list_(joined(known.value_type, found.value_type, item, grows))
+        fixed_item = fixed.value_type if fixed is not None and pa.types.is_list(fixed) else None
+        return pa.list_(joined(known.value_type, found.value_type, fixed_item, grows))
 
     if fixed is not None and not pa.types.is_null(fixed):
         return known
 
-    if (both := _join_types(pa.schema({"known": known, "found": found}).serialize().to_pybytes())) is not None:
-        return pa.ipc.read_schema(pa.py_buffer(both)).field(0).type
+    if (serialized := _join_types(pa.schema({"known": known, "found": found}).serialize().to_pybytes())) is not None:
+        return pa.ipc.read_schema(pa.py_buffer(serialized)).field(0).type
     # Fall back to pyarrow for the types that the native join does not support, such as large_string.
     with suppress(*_NO_COMMON_TYPE):
         schemas = [pa.schema({"": kind}) for kind in (known, found)]

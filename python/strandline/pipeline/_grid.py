@@ -46,10 +46,10 @@ class Grid:
         """Return the starts of the windows between two boundaries, followed by `end`."""
         if self.is_fixed:
             return [*range(start, end + 1, self.size)]
-        found = [start]
-        while found[-1] < end:
-            found.append(self.end(found[-1]))
-        return found
+        boundaries = [start]
+        while boundaries[-1] < end:
+            boundaries.append(self.end(boundaries[-1]))
+        return boundaries
 
     @property
     def _zone(self) -> dt.tzinfo:

@@ -170,15 +170,15 @@ class IdleTracker:
 
         # Unless the query wants empty windows, advance only far enough to close the open windows, because older rows
         # may still arrive.
-        closing = {name: windows.closing_clock(name) for name in windows.spec.rows}
+        closing_clocks = {name: windows.closing_clock(name) for name in windows.spec.rows}
         for key, target in targets.items():
-            windows.move([key], target if windows.wants_empty else min(target, closing[key[0]]))
+            windows.move([key], target if windows.wants_empty else min(target, closing_clocks[key[0]]))
 
     def behind(self, upstream_status: Mapping[PartitionId, UpstreamStatus]) -> list[PartitionId]:
         """Return the lagging partitions that had no rows in this run. They catch up with the others once idle."""
         buffers = self.windows.buffers
-        timed = [key for key in buffers if key not in upstream_status or not upstream_status[key].has_time]
-        silent = [key for key in timed if buffers[key].latest == NEVER or not buffers[key].has_new_rows]
+        self_timed = [key for key in buffers if key not in upstream_status or not upstream_status[key].has_time]
+        silent = [key for key in self_timed if buffers[key].latest == NEVER or not buffers[key].has_new_rows]
         frontiers = {key: self.windows.frontier(buffer.latest) for key, buffer in buffers.items()}
         slowest_frontier = min((frontier for key, frontier in frontiers.items() if key not in silent), default=NEVER)
         return [key for key in silent if frontiers[key] == NEVER or frontiers[key] < slowest_frontier]

@@ -142,8 +142,8 @@ class Reader:
 
         self.options = dict(self.input.options)
         self.partitions = self.options.pop("partitions", None)
-        chosen = self.options.pop("columns", None)
-        self.wants_headers = "headers" in (chosen or {}).values()
+        selection = self.options.pop("columns", None)
+        self.wants_headers = "headers" in (selection or {}).values()
 
         saved = saved if saved and saved["topic"] == self.input.topic else {}
         # A `table` input is reread in full at every start, so its topic may have been recreated.
@@ -152,8 +152,8 @@ class Reader:
             spec.job, client, self.input.topic, self._error_for, partitions=self.partitions, saved_id=saved_id
         )
 
-        given = self.options.pop("schema", None)
-        self._is_declared = given is not None
+        declared_schema = self.options.pop("schema", None)
+        self._is_declared = declared_schema is not None
         # The record parts ("key", "value") whose format is auto-detected, and those not yet detected.
         self._chosen = {part for part in ("key", "value") if self.options[f"{part}_format"] in (None, "auto")}
         self._open: set[str] = set()
@@ -162,13 +162,13 @@ class Reader:
         has_same_format = "value" not in self._open and _saved_format(saved, "value") == self.options["value_format"]
         if not has_same_format or saved.get("dates", False) != self.options["parse_dates"]:
             saved = {}
-        self.fields = _decode_schema(saved.get("fields")) if given is None else pa.schema(given)
+        self.fields = _decode_schema(saved.get("fields")) if declared_schema is None else pa.schema(declared_schema)
         # The schema of the first sample. Its non-null types are fixed.
-        self._fixed = (_decode_schema(saved.get("fixed")) if given is None else None) or self.fields
+        self._fixed = (_decode_schema(saved.get("fixed")) if declared_schema is None else None) or self.fields
         self._empty: pa.Table | None = None
 
         # The columns that the input refers to by name. `_wanted` limits the columns to read; `None` means all.
-        self._named, self._wanted = self._referenced_columns(chosen)
+        self._named, self._wanted = self._referenced_columns(selection)
         self._has_searched = False
         self._left_out: set[str] = set()
         self._rounded: set[Path] = set()
@@ -196,15 +196,15 @@ class Reader:
     def _restore_formats(self, saved: dict[str, Any]) -> None:
         """Restore the formats detected in an earlier run. Undetected parts use a placeholder format for now."""
         for part in self._chosen:
-            found = _saved_format(saved, part)
+            saved_format = _saved_format(saved, part)
             is_decided = part in saved.get("decided", ())
             if self.options[f"{part}_format"] is None:
                 has_inferred = bool(saved.get("fields")) and not self._is_declared
-                is_decided = found in ("json", "schema") and (is_decided or has_inferred)
+                is_decided = saved_format in ("json", "schema") and (is_decided or has_inferred)
             if not is_decided:
                 self._open.add(part)
-                found = "json" if part == "value" else "binary"
-            self.options[f"{part}_format"] = found
+                saved_format = "json" if part == "value" else "binary"
+            self.options[f"{part}_format"] = saved_format
 
     def _detect_formats(self, ranges: Ranges | None = None) -> None:
         """Detect any undetected formats from the records in `ranges`, or from a sample of the whole topic."""
@@ -214,20 +214,20 @@ class Reader:
 
         for part in sorted(self._open):
             if self.input.options[f"{part}_format"] is None:
-                found = formats.of_fields(scan, reads_all=ranges is not None)
+                detected = formats.of_fields(scan, reads_all=ranges is not None)
             else:
-                found = formats.of_auto(scan, part, self.options["errors"])
-            if found is None:
+                detected = formats.of_auto(scan, part, self.options["errors"])
+            if detected is None:
                 continue
 
-            if part == "value" and found in ("text", "binary"):
+            if part == "value" and detected in ("text", "binary"):
                 if self._is_declared:
-                    found = "json"
+                    detected = "json"
                 else:
                     message = "pipeline %r reads %s as %s, because not all values are JSON objects or have a schema"
-                    LOG.warning(message, self.spec.name, self.input.topic, found)
+                    LOG.warning(message, self.spec.name, self.input.topic, detected)
 
-            self.options[f"{part}_format"] = found
+            self.options[f"{part}_format"] = detected
             self._open.remove(part)
             self._empty = None
 
@@ -336,16 +336,16 @@ class Reader:
         """
         if self.fields is None or self._fixed is None or not self._takes_fractions:
             return
-        wider = {path for path, kind in leaf_types(found).items() if kind in (pa.float64(), pa.string())}
-        wider &= {path for path, kind in leaf_types(self._fixed).items() if kind == pa.int64()}
+        candidates = {path for path, kind in leaf_types(found).items() if kind in (pa.float64(), pa.string())}
+        candidates &= {path for path, kind in leaf_types(self._fixed).items() if kind == pa.int64()}
         # Never widen output keys, because floats are serialized and partitioned differently from integers.
-        wider -= {(source_of(self.input.options, key).removeprefix("value."),) for key in self.spec.key_names()}
-        if not wider:
+        candidates -= {(source_of(self.input.options, key).removeprefix("value."),) for key in self.spec.key_names()}
+        if not candidates:
             return
 
         fractional = set()
-        for path, cells in self._values(retyped(self.fields, wider, pa.float64()), ranges):
-            if path in wider and pc.any(pc.not_equal(cells, pc.floor(cells))).as_py():
+        for path, cells in self._values(retyped(self.fields, candidates, pa.float64()), ranges):
+            if path in candidates and pc.any(pc.not_equal(cells, pc.floor(cells))).as_py():
                 fractional.add(path)
         if not fractional:
             return
@@ -413,10 +413,10 @@ class Reader:
 
     def _warn_of_mixed_types(self, names: set[str]) -> None:
         for name in sorted(names - self._mixed):
-            found = f"{name} of {self.input.topic} can have several types, so it is compared and written as text"
+            problem = f"{name} of {self.input.topic} can have several types, so it is compared and written as text"
             is_json = self.options["value_format"] == "json"
             quotes = "" if is_json else ', in which a string such as "5" may keep its quotes'
-            LOG.warning("pipeline %r: %s%s: convert it in the query", self.spec.name, found, quotes)
+            LOG.warning("pipeline %r: %s%s: convert it in the query", self.spec.name, problem, quotes)
         self._mixed |= names
 
     def _warn_of_ignored_fields(self, reason: str) -> None:
@@ -587,8 +587,8 @@ class Reader:
             self.fields = pa.schema(fields)
             self._empty = None
             if moved := ", ".join(moved_branches(pa.struct(fields))):
-                found = f"a record of {self.input.topic} has become a union, so its fields are null in new rows"
-                LOG.warning("pipeline %r: %s: read its values from %s", self.spec.name, found, moved)
+                problem = f"a record of {self.input.topic} has become a union, so its fields are null in new rows"
+                LOG.warning("pipeline %r: %s: read its values from %s", self.spec.name, problem, moved)
         return table
 
     def field_columns(self) -> pa.Schema:

@@ -79,17 +79,19 @@ class StateStore:
     def with_hidden_rows(self, call: Call, empty: Tables, limit: int) -> tuple[Tables, Tables]:
         """Return the state rows that a call receives, without and with up to `limit` rows of other keys per state."""
         given = {}
-        shown = {}
+        with_hidden = {}
         for name, state in self.rows.items():
             given[name] = self._rows_for_call(name, call, empty)[0]
-            shown[name] = given[name]
+            with_hidden[name] = given[name]
             if self._is_keyed(name, empty):
                 seen = self._keys_and_times(name, call)
                 others = state.some(limit)
-                is_own = pc.is_in(others[KEY], seen[KEY].combine_chunks())
+                is_in_call = pc.is_in(others[KEY], seen[KEY].combine_chunks())
                 is_expired = state.is_expired(others, pc.max(seen[TIME]))
-                shown[name] = pa.concat_tables([given[name], others.filter(pc.invert(pc.or_(is_own, is_expired)))])
-        return given, shown
+                with_hidden[name] = pa.concat_tables(
+                    [given[name], others.filter(pc.invert(pc.or_(is_in_call, is_expired)))]
+                )
+        return given, with_hidden
 
     def current(self) -> Tables:
         """Return all rows that have not expired."""
@@ -153,8 +155,8 @@ class StateStore:
         if state.ttl is not None:
             for side, order in (("first", "ascending"), ("last", "descending")):
                 ordered = seen.sort_by([(TIME, order)])
-                found = pc.index_in(spans[KEY], ordered[KEY].combine_chunks())
-                spans = spans.append_column(side, ordered[TIME].take(found))
+                indices = pc.index_in(spans[KEY], ordered[KEY].combine_chunks())
+                spans = spans.append_column(side, ordered[TIME].take(indices))
             first_times = _key_times(spans, "first", rows[KEY], state.clock)
             rows = rows.filter(pc.invert(state.is_expired(rows, first_times)))
         return rows, spans
@@ -222,6 +224,6 @@ def replayed(spec: Spec, calls: Iterable[Call], empty: Tables, run: Callable[[Ca
 
 def _key_times(spans: pa.Table, side: str, keys: Any, clock: int) -> Any:
     """Return the first or last ordering time of each key. Keys without rows use the time of the whole call."""
-    whole = (pc.min if side == "first" else pc.max)(spans[side]).as_py()
+    call_time = (pc.min if side == "first" else pc.max)(spans[side]).as_py()
     times = spans[side].take(pc.index_in(keys, spans[KEY].combine_chunks()))
-    return times.fill_null(integer(clock if whole is None else whole))
+    return times.fill_null(integer(clock if call_time is None else call_time))

@@ -175,7 +175,7 @@ class MicroBatchLoop:
         """
         runner = self.runner
         buffers = self.windows.buffers
-        began = runner.now()
+        started_at = runner.now()
         self.has_caught_up = False
 
         self.unchanged = self._unchanged_inputs() if is_dormant else {}
@@ -183,8 +183,8 @@ class MicroBatchLoop:
         if self.until is not None and runner.targets is None:
             runner.targets = dict(ends)
         targets = ends if runner.targets is None else {key: runner.targets.get(key, 0) for key in ends}
-        is_due = runner.now() > self.chores_at + CHORES
-        readable = self._readable({key: min(end, targets[key]) for key, end in ends.items()}, ends, is_due)
+        are_chores_due = runner.now() > self.chores_at + CHORES
+        readable = self._readable({key: min(end, targets[key]) for key, end in ends.items()}, ends, are_chores_due)
 
         was_recovering = self.windows.is_recovering
         self.windows.recover()
@@ -193,17 +193,17 @@ class MicroBatchLoop:
         else:
             parts = self.read_ahead.read(self._unread_for_windows(readable, ends))
         ranges = {key: (buffers[key].next, end) for key, (_, end) in parts.items() if buffers[key].next < end}
-        has_moved = self._run_micro_batch(parts, ranges, readable, ends, is_due=is_due)
+        has_moved = self._run_micro_batch(parts, ranges, readable, ends, is_due=are_chores_due)
 
-        if is_due:
-            self._do_chores(began, is_dormant=is_dormant)
+        if are_chores_due:
+            self._do_chores(started_at, is_dormant=is_dormant)
 
         lag = sum(max(0, end - max(buffers[key].next, buffers[key].checked)) for key, end in ends.items())
         runner.report(lag=lag, waits_for=self._wait_reason(ends))
         if not was_recovering:
             runner.note_success()
         if ranges or has_moved:
-            self.pace.note_micro_batch(began, runner.now())
+            self.pace.note_micro_batch(started_at, runner.now())
 
         if any(buffers[key].next < target for key, target in targets.items()) or was_recovering:
             return 0 if ranges or has_moved else POLL
@@ -218,15 +218,15 @@ class MicroBatchLoop:
             return None
         return POLL
 
-    def _do_chores(self, began: float, *, is_dormant: bool) -> None:
-        """Do the periodic work of the micro-batch that started at the time `began`."""
+    def _do_chores(self, started_at: float, *, is_dormant: bool) -> None:
+        """Do the periodic work of the micro-batch that started at the time `started_at`."""
         for name, table in self.tables.items():
             table.read(self._table_ends(name))
 
         # A deleted state topic must be noticed within `MAX_POLL_INTERVAL`. Every commit checks it too.
-        next_chores_at = began + (began - self.chores_at)
+        next_chores_at = started_at + (started_at - self.chores_at)
         is_check_due = not is_dormant or next_chores_at >= self.topic_checked_at + MAX_POLL_INTERVAL
-        if is_check_due and self.topic_checked_at <= began:
+        if is_check_due and self.topic_checked_at <= started_at:
             self._check_state_topic()
         self.chores_at = self.runner.now()
 
@@ -341,7 +341,7 @@ class MicroBatchLoop:
         spec = self.spec
         windows = self.windows
         was_recovering = windows.is_recovering
-        before = self._progress()
+        earlier_progress = self._progress()
         rejected = self._add(parts)
         windows.recover()
 
@@ -349,7 +349,7 @@ class MicroBatchLoop:
         self.drained = self._drained(ends, has_backlog=has_backlog, is_due=is_due)
         if not was_recovering:
             self._move_idle(self.drained, has_backlog)
-        has_advanced = self._progress() != before
+        has_advanced = self._progress() != earlier_progress
 
         # Wall-clock time advances session frontiers continuously, so throttle the commits when there are no new rows.
         if ranges or spec.sessions is None or self.until or self.runner.now() >= self.committed_at + CHORES:
@@ -397,17 +397,17 @@ class MicroBatchLoop:
         partition's idle timer.
         """
         buffers = self.windows.buffers
-        read = [key for key, buffer in buffers.items() if buffer.next >= ends[key]]
+        fully_read = [key for key, buffer in buffers.items() if buffer.next >= ends[key]]
         may_be_truncated = any(ends[key] < max(buffer.next, buffer.checked) for key, buffer in buffers.items())
         may_idle = self.idle_tracker is not None and (
-            self._immediately_idle(read, has_backlog) or self.idle_tracker.may_become_idle(read)
+            self._immediately_idle(fully_read, has_backlog) or self.idle_tracker.may_become_idle(fully_read)
         )
         explains_wait = self.spec.window is not None and (is_due or self.until is not None or self.has_hidden_records)
         if not (may_be_truncated or may_idle or explains_wait):
-            return read
+            return fully_read
 
         drained = self._at_high_watermarks(ends)
-        self.has_hidden_records = drained != read
+        self.has_hidden_records = drained != fully_read
         return drained
 
     def _immediately_idle(self, drained: list[PartitionId], has_backlog: bool) -> list[PartitionId]:
@@ -427,17 +427,17 @@ class MicroBatchLoop:
             key for key, buffer in buffers.items() if buffer.next >= ends[key] or buffer.next < buffer.checked
         ]
 
-        watermarks: dict[PartitionId, int] = {}
+        high_watermarks: dict[PartitionId, int] = {}
         for name in {name for name, _ in candidates}:
-            found = self.unchanged.get(name) or self.readers[name].bounds(isolation_level="read_uncommitted")
-            watermarks |= {(name, partition): end for partition, (_, end) in found.items()}
+            bounds = self.unchanged.get(name) or self.readers[name].bounds(isolation_level="read_uncommitted")
+            high_watermarks |= {(name, partition): end for partition, (_, end) in bounds.items()}
 
         for key in candidates:
             name, partition = key
             read_to = max(buffers[key].next, buffers[key].checked)
-            if watermarks[key] < read_to:
-                raise self.readers[name].cursor.truncated(partition, read_to, watermarks[key])
-        return [key for key in candidates if watermarks[key] == buffers[key].next]
+            if high_watermarks[key] < read_to:
+                raise self.readers[name].cursor.truncated(partition, read_to, high_watermarks[key])
+        return [key for key in candidates if high_watermarks[key] == buffers[key].next]
 
     def _move_idle(self, drained: list[PartitionId], has_backlog: bool) -> None:
         """Advance the clocks of idle partitions, and of partitions whose next row is beyond the merge horizon."""
@@ -454,13 +454,13 @@ class MicroBatchLoop:
 
     def _close(self, rejected: list[pa.Table], is_unsaved: bool, failure_note: str) -> None:
         """Run and commit each call that is ready. If none is, commit any rejected rows and unsaved progress."""
-        saved = self.windows.closed
+        saved_closed = self.windows.closed
         for call in self.windows.calls():
             self._commit(self._results(call, failure_note), rejected)
             rejected = []
             is_unsaved = False
-            saved = self.windows.closed
-        if is_unsaved or saved != self.windows.closed:
+            saved_closed = self.windows.closed
+        if is_unsaved or saved_closed != self.windows.closed:
             self._commit([], rejected)
 
     def _results(self, call: Call, failure_note: str) -> list[tuple[str, pa.Table]]:
@@ -483,10 +483,10 @@ class MicroBatchLoop:
             return self.runner.query(piece, empty, tables | state)
 
         def run_checked(state: dict[str, pa.Table]) -> dict[str, pa.Table]:
-            found = run(call, state)
+            piece_results = run(call, state)
             # Check here, before the results are applied to the state.
             self.batching_check.check_hidden(call, empty, self.state_store, run)
-            return found
+            return piece_results
 
         try:
             if NO_TOPIC in (results := self.state_store.call(call, empty, run_checked)):
@@ -535,11 +535,11 @@ class MicroBatchLoop:
         return self.readers[name].bounds()
 
     def _failure_note(self, ranges: dict[PartitionId, tuple[int, int]]) -> str:
-        read = [
+        described = [
             f"{self.spec.rows[name].topic}-{index} from {start} to {end}"
             for (name, index), (start, end) in ranges.items()
         ]
-        offsets = f"; it had read offsets of {', '.join(read[:8])}" if read else ""
+        offsets = f"; it had read offsets of {', '.join(described[:8])}" if described else ""
         return f"Pipeline {self.spec.name!r} wrote no output for this micro-batch{offsets}."
 
     def _upstream_clause(self) -> str:
@@ -584,11 +584,11 @@ class MicroBatchLoop:
     def _finish(self) -> None:
         windows = self.windows
         if self.until == "end":
-            before = self._progress()
-            closing = {name: windows.closing_clock(name) for name in self.spec.rows}
+            earlier_progress = self._progress()
+            closing_clocks = {name: windows.closing_clock(name) for name in self.spec.rows}
             for key in windows.buffers:
-                windows.move([key], closing[key[0]])
-            self._close([], self._progress() != before, self._failure_note({}))
+                windows.move([key], closing_clocks[key[0]])
+            self._close([], self._progress() != earlier_progress, self._failure_note({}))
             self.runner.report(waits_for=None)
         elif any(mark.quiet != self._quiet_time() for mark in self.outputs.marks.values()):
             self._commit([], [])

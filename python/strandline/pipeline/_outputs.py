@@ -42,11 +42,11 @@ def warn_of_float_keys(table: pa.Table, keys: list[str]) -> None:
     """Warn about float key columns that contain whole numbers, which may be integers that were widened."""
     for name in (key for key in keys if key in table.column_names):
         if pa.types.is_float64(table[name].type) and pc.any(pc.equal(pc.floor(table[name]), table[name])).as_py():
-            found = (
+            problem = (
                 f"key: column {name!r} contains whole-number floats, which are serialized and partitioned "
                 "differently from integers"
             )
-            warnings.warn(f"{found}: cast it in the query for integer keys", stacklevel=1)
+            warnings.warn(f"{problem}: cast it in the query for integer keys", stacklevel=1)
 
 
 def note_key(forms: dict[str, str], topic: str, table: pa.Table, key: str | list[str] | None) -> None:

@@ -63,25 +63,25 @@ def inputs_from_topics(spec: Spec, client: Connected, start: Any, end: Any) -> I
     saved = {}
     # Ignore a checkpoint that cannot be resumed, because the reset that it requires discards the saved schemas.
     with suppress(UnknownTopicOrPartitionError, TopicAuthorizationFailedError, PipelineError):
-        found = resumable_state(spec, client, {**(FORMAT.last(spec.job, client) or {})}).get("inputs", {})
-        saved = {name: {**saved_input, "id": None} for name, saved_input in found.items()}
+        saved_inputs = resumable_state(spec, client, {**(FORMAT.last(spec.job, client) or {})}).get("inputs", {})
+        saved = {name: {**saved_input, "id": None} for name, saved_input in saved_inputs.items()}
 
     readers = {name: Reader(spec, name, client, saved.get(name)) for name in [*spec.rows, *spec.tables]}
-    begin, ranges = first_ranges(spec, client, readers, resolve_start(spec, client, start), end)
+    origin, ranges = first_ranges(spec, client, readers, resolve_start(spec, client, start), end)
     first_topic = readers[next(iter(spec.rows))].topic
-    until = first_topic.scan(end=end, columns=["offset"])._native.state()["times"][1]
+    end_time = first_topic.scan(end=end, columns=["offset"])._native.state()["times"][1]
 
     rows = {}
     for name in spec.rows:
         table = readers[name].read({index: (min(first, last), last) for index, (first, last) in ranges[name].items()})
-        table = table if until is None else table.filter(pc.less(table[STAMP], until))
+        table = table if end_time is None else table.filter(pc.less(table[STAMP], end_time))
         rows[name] = concat([readers[name].empty(), table])
 
     watermarks = watermark_readers(spec, readers)
     for reader in watermarks.values():
         reader.read()
     tables = {name: _table(readers[name]) for name in spec.tables}
-    return Inputs(rows, tables, begin, {name: reader.upstream for name, reader in watermarks.items()}, readers)
+    return Inputs(rows, tables, origin, {name: reader.upstream for name, reader in watermarks.items()}, readers)
 
 
 def _table(reader: Reader) -> pa.Table:
@@ -93,9 +93,9 @@ def _table(reader: Reader) -> pa.Table:
             raise
 
     # All topics have the same record metadata columns, so take them from another input.
-    other = reader.client.topic(next(iter(reader.spec.rows.values())).topic)
-    key: KeyReading = reader.options["key_format"] if reader.options["key_format"] != "schema" else "binary"
-    no_records = other.scan("latest", key_format=key, headers=reader.wants_headers, limit=0)
+    other_topic = reader.client.topic(next(iter(reader.spec.rows.values())).topic)
+    key_format: KeyReading = reader.options["key_format"] if reader.options["key_format"] != "schema" else "binary"
+    no_records = other_topic.scan("latest", key_format=key_format, headers=reader.wants_headers, limit=0)
     metadata = no_records.drop("value").to_pyarrow().schema
     internal = {KEY: metadata.field("key").type, TOMBSTONE: pa.bool_()}
     schema = pa.schema([*metadata, *reader.field_columns(), *internal.items()])

@@ -125,8 +125,8 @@ def to_table(
 
     is_json = value_format in (None, "json", "json-schema")
     converted: Any
-    whole = [*keys] if len(keys) == 1 else []
-    converted, json_columns = exported(frame, whole, None, [*keys], [], is_json, value_format, is_for_query=True)
+    single_key = [*keys] if len(keys) == 1 else []
+    converted, json_columns = exported(frame, single_key, None, [*keys], [], is_json, value_format, is_for_query=True)
     if polars is not None and isinstance(converted, polars.DataFrame):
         converted = converted.to_arrow(compat_level=polars.CompatLevel.oldest())
     table = as_table(converted)
@@ -268,9 +268,9 @@ class Query:
             inputs["windows"] = pa.table({"window_start": starts, "window_end": ends})
 
         results = None
-        names_end = spec.sql is None or "window_end" in spec.sql.words
+        may_use_end = spec.sql is None or "window_end" in spec.sql.words
         if not self._has_ends and spec.sessions is None:
-            with suppress(*column_errors() if names_end else ()):
+            with suppress(*column_errors() if may_use_end else ()):
                 results = self._results(inputs)
         if results is None:
             results = self._results(inputs | {name: _with_ends(inputs[name], grid, spec.overlap) for name in spec.rows})
@@ -318,11 +318,11 @@ class Query:
         try:
             results = self._converted(self._run(inputs))
         except self._failures() as error:
-            if (found := self._with_fewest_texts(inputs, parts)) is None:
+            if (retried := self._with_fewest_texts(inputs, parts)) is None:
                 if isinstance(error, column_errors()):
                     error.__notes__ = [*getattr(error, "__notes__", []), untyped.advice(parts)]  # type: ignore[attr-defined]
                 raise
-            results = found
+            results = retried
             has_texts = True
         return self._without_guessed_types(results, inputs, parts, has_texts)
 
@@ -332,18 +332,18 @@ class Query:
         """Keep the types that were guessed for the null-typed `parts` out of the results' registered schemas."""
         typed = {name for table in inputs.values() for name in table.column_names} - {path[1] for path in parts}
         for topic, table in results.items():
-            if (form := self.spec.inferred_format(topic)) == "json":
+            if (value_format := self.spec.inferred_format(topic)) == "json":
                 continue
 
-            if self.spec.sql is None or self.has_side_effects or form == "json-schema":
-                names = untyped.default_types(table, parts, "pandas" in self.kinds.values() and form == "avro")
+            if self.spec.sql is None or self.has_side_effects or value_format == "json-schema":
+                names = untyped.default_types(table, parts, "pandas" in self.kinds.values() and value_format == "avro")
             else:
                 doubles = self._later_doubles(inputs, parts, self._texts if has_texts else [], self.spec.sql.words)
                 names = {field.name for field in table.schema if field.name in doubles and field.type != pa.float64()}
 
             plain = untyped.without_types(table, names, has_texts, typed)
             plain = untyped.without_decimals(plain, names - self.spec.key_names())
-            results[topic] = with_placeholders(plain) if form == "protobuf" else plain
+            results[topic] = with_placeholders(plain) if value_format == "protobuf" else plain
         return results
 
     def _later_doubles(
@@ -374,10 +374,10 @@ class Query:
         """Warn once per null-typed column passed to pandas, where it behaves differently from its eventual type."""
         pandas_inputs = {name for name, table in inputs.items() if self.kinds.get(name) == "pandas" and len(table)}
         columns = {path for path in parts if path[0] in pandas_inputs} - self._logged
-        if new := sorted(path for path in columns if pa.types.is_null(inputs[path[0]][path[1]].type)):
-            self._logged |= {*new}
-            found = "pandas receives None, so results may differ from a backfill"
-            LOG.warning("pipeline %r: %s. %s", self.spec.name, found, untyped.advice(new))
+        if unlogged := sorted(path for path in columns if pa.types.is_null(inputs[path[0]][path[1]].type)):
+            self._logged |= {*unlogged}
+            effect = "pandas receives None, so results may differ from a backfill"
+            LOG.warning("pipeline %r: %s. %s", self.spec.name, effect, untyped.advice(unlogged))
 
     def _failures(self) -> tuple[type[BaseException], ...]:
         """Return the exception types that trigger a retry with other input types. For a function, that is any error."""
@@ -407,8 +407,8 @@ class Query:
         if not isinstance(results, Mapping):
             results = {spec.output or NO_TOPIC: results}
 
-        if looped := [rows.topic for rows in spec.rows.values() if rows.topic in {*results} - {*spec.states}]:
-            raise PipelineError(f"pipeline {spec.name!r} returns rows for {looped[0]}, which is its input")
+        if input_topics := [rows.topic for rows in spec.rows.values() if rows.topic in {*results} - {*spec.states}]:
+            raise PipelineError(f"pipeline {spec.name!r} returns rows for {input_topics[0]}, which is its input")
         if spec.state_topic in results:
             raise PipelineError(f"pipeline {spec.name!r} returns rows for {spec.state_topic}, which is its state topic")
 
@@ -474,32 +474,32 @@ class Query:
             self._compared[query] = hints.compared_with_text(sys.modules["duckdb"], query)
 
         for name in [*self.spec.rows, *self.spec.tables]:
-            given = self.spec.rows.get(name) or self.spec.tables[name]
-            is_json = given.options["value_format"] in (None, "auto", "json")
-            if not is_json or given.options["schema"] is not None or given.options["parse_dates"]:
+            source = self.spec.rows.get(name) or self.spec.tables[name]
+            is_json = source.options["value_format"] in (None, "auto", "json")
+            if not is_json or source.options["schema"] is not None or source.options["parse_dates"]:
                 continue
             for compared in sorted(self._compared[query]):
                 cells = _column_at(inputs[name], compared)
                 if cells is not None and cells.null_count < len(cells):
                     self._compared[query].remove(compared)
                     if as_dates(cells.drop_null()[:1000]) is not None:
-                        warnings.warn(hints.compared_as_text(".".join(compared), given.topic), stacklevel=1)
+                        warnings.warn(hints.compared_as_text(".".join(compared), source.topic), stacklevel=1)
 
     def _sorted(self, topic: str, table: pa.Table, call: Call, grid: Grid) -> pa.Table:
         """Sort a result by time, so that the row order does not depend on the number of windows per call."""
         unsortable = (pa.types.is_null, pa.types.is_nested, pa.types.is_dictionary, pa.types.is_interval)
         bounds = ["window_start"] if self.spec.sessions is None else ["window_end", "window_start"]
         named = [column for column in (*bounds, *self.spec.time_names()) if column in table.column_names]
-        first = [column for column in named if not any(is_kind(table[column].type) for is_kind in unsortable)]
-        stamps = [
+        leading = [column for column in named if not any(is_kind(table[column].type) for is_kind in unsortable)]
+        temporal = [
             field.name for field in table.schema if pa.types.is_timestamp(field.type) or pa.types.is_date(field.type)
         ]
 
         statement = self.spec.query[topic] if isinstance(self.spec.query, dict) else self.spec.query
         is_ordered = isinstance(statement, str) and parsed(statement).is_ordered
-        if not first and table.num_rows > 1:
-            first = _renamed_time(table, stamps, call, grid, is_ordered)[:1]
-        columns = [*dict.fromkeys(first if is_ordered else first + stamps)]
+        if not leading and table.num_rows > 1:
+            leading = _renamed_time(table, temporal, call, grid, is_ordered)[:1]
+        columns = [*dict.fromkeys(leading if is_ordered else leading + temporal)]
         return table.sort_by(_ascending(columns)) if columns else table
 
 

@@ -84,10 +84,10 @@ class Runner(BaseRunner[PipelineStatus]):
         partitions: dict[str, list[int]] = {table.topic: [] for table in spec.tables.values()}
         whole_topics = set()
         for rows in spec.rows.values():
-            if (chosen := rows.options.get("partitions")) is None:
+            if (selected := rows.options.get("partitions")) is None:
                 whole_topics.add(rows.topic)
             else:
-                numbers = convert.numbers("partitions", chosen)
+                numbers = convert.numbers("partitions", selected)
                 partitions[rows.topic] = sorted({*partitions.get(rows.topic, ()), *numbers})
 
         return Description(

@@ -54,12 +54,12 @@ def _firsts_and_lasts(is_first: Any, times: Any) -> tuple[Any, Any]:
 def _with_cuts(is_first: Any, times: Any, longest: int) -> Any:
     """Extend the `is_first` mask with the rows that start a session because the previous one reached `longest`."""
     starts, lasts = _firsts_and_lasts(is_first, times)
-    if not (long := pc.indices_nonzero(pc.greater_equal(pc.subtract(lasts, starts), longest)).to_pylist()):
+    if not (long_sessions := pc.indices_nonzero(pc.greater_equal(pc.subtract(lasts, starts), longest)).to_pylist()):
         return is_first
 
     spans = list(pairwise([*pc.indices_nonzero(is_first).to_pylist(), len(times)]))
     cuts = []
-    for session in long:
+    for session in long_sessions:
         first, end = spans[session]
         session_times = times[first:end].to_pylist()
         index = 0

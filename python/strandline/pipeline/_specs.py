@@ -43,8 +43,8 @@ def grid_of(window: object, zone: object) -> Grid | None:
             message = f'zone is {zone!r}: it must be a name such as "Europe/Berlin" (on Windows: pip install tzdata)'
             raise ValueError(message) from None
 
-    if isinstance(window, str) and (found := re.fullmatch(r"(\d+) ?(?:(mo|months?)|y|years?)", window)):
-        months = int(found[1]) * (1 if found[2] else 12)
+    if isinstance(window, str) and (match := re.fullmatch(r"(\d+) ?(?:(mo|months?)|y|years?)", window)):
+        months = int(match[1]) * (1 if match[2] else 12)
         return Grid(months * 31 * DAY, months, name)
 
     size = None if window is None else millis("window", window, is_exact=True)

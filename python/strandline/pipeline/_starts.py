@@ -144,33 +144,35 @@ def first_ranges(
     uses_record_time = all(rows.time_source == "timestamp" for rows in spec.rows.values())
     if "start" in saved and spec.grid is not None and spec.sessions is None and uses_record_time:
         begin = spec.grid.floor(saved["start"])
-        found = {name: readers[name].bounds(_to_datetime(begin - rows.before), end) for name, rows in spec.rows.items()}
-        return Start(begin=begin), found
+        ranges = {
+            name: readers[name].bounds(_to_datetime(begin - rows.before), end) for name, rows in spec.rows.items()
+        }
+        return Start(begin=begin), ranges
 
     if "start" in saved:
         start = Start(since=saved["start"] if saved["start"] > 0 else NEVER)
-        found = {name: readers[name].bounds(_to_datetime(saved["start"]), end) for name in spec.rows}
+        ranges = {name: readers[name].bounds(_to_datetime(saved["start"]), end) for name in spec.rows}
     else:
         start = Start(ahead=saved.get("ahead", {}))
-        found = {}
+        ranges = {}
         for name, rows in spec.rows.items():
             # An input that was added after the reset has no saved offsets.
             firsts = saved["starts"].get(rows.topic, {})
             bounds = readers[name].bounds("earliest" if firsts else spec.start, end)
-            found[name] = {index: (firsts.get(str(index), first), last) for index, (first, last) in bounds.items()}
+            ranges[name] = {index: (firsts.get(str(index), first), last) for index, (first, last) in bounds.items()}
 
-    _warn_of_skipped(spec, readers, start, found)
-    return start, found
+    _warn_of_skipped(spec, readers, start, ranges)
+    return start, ranges
 
 
-def _warn_of_skipped(spec: Spec, readers: Mapping[str, Reader], start: Start, found: Mapping[str, Ranges]) -> None:
+def _warn_of_skipped(spec: Spec, readers: Mapping[str, Reader], start: Start, ranges: Mapping[str, Ranges]) -> None:
     is_ahead = bool(start.ahead) or _to_datetime(start.since) > dt.datetime.now(dt.timezone.utc)
     if spec.window is None:
         return
 
-    for name in found:
+    for name in ranges:
         log = readers[name].bounds()
-        if is_ahead or any(index in log and first > log[index][0] for index, (first, _) in found[name].items()):
+        if is_ahead or any(index in log and first > log[index][0] for index, (first, _) in ranges[name].items()):
             message = f"pipeline {spec.name!r} starts after the first records of {spec.rows[name].topic}"
             warnings.warn(f"{message}, so its first windows and margins may be incomplete", stacklevel=2)
             return

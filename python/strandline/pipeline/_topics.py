@@ -49,13 +49,13 @@ def check_inputs(spec: Spec, client: Connected, until: str | None) -> None:
     for rows in spec.rows.values():
         # This fails if the topic is missing.
         _ = client.topic(rows.topic).partitions
-        needed = (spec.window or 0) + spec.overlap + spec.lateness + rows.before + rows.after
+        needed_ms = (spec.window or 0) + spec.overlap + spec.lateness + rows.before + rows.after
         if spec.sessions is not None:
-            needed += spec.sessions.longest or spec.sessions.gap
-        if until != "end" and (retention := retention_of(client, rows.topic)) is not None and retention < needed:
+            needed_ms += spec.sessions.longest or spec.sessions.gap
+        if until != "end" and (retention := retention_of(client, rows.topic)) is not None and retention < needed_ms:
             message = f"retention.ms for topic {rows.topic} is {retention}, but a restart of pipeline"
             advice = 'increase the retention, or use run(until="end") if the input is complete'
-            raise PipelineError(f"{message} {spec.name!r} rereads the last {needed} ms: {advice}")
+            raise PipelineError(f"{message} {spec.name!r} rereads the last {needed_ms} ms: {advice}")
 
 
 def check_tables(spec: Spec, client: Connected) -> None:
@@ -86,11 +86,13 @@ def warn_of_rows_counted_twice(spec: Spec, client: Connected, outputs: set[str],
             continue
         # The topic may not belong to a pipeline, or this client may not be authorized to read it.
         with suppress(errors.KafkaError, TypeError, ValueError):
-            reader = state_topic.removesuffix(STATE_SUFFIX)
-            read = outputs & {topic for topic, _ in client.admin().list_offsets(reader)}
-            state = (last_record(client.topic(state_topic)) if read else None) or {}
+            downstream = state_topic.removesuffix(STATE_SUFFIX)
+            read_outputs = outputs & {topic for topic, _ in client.admin().list_offsets(downstream)}
+            state = (last_record(client.topic(state_topic)) if read_outputs else None) or {}
             if "inputs" in state or ("outputs" in state and not is_cleared):
-                message = f"pipeline {reader!r} reads {min(read)}, which pipeline {spec.name!r} will write again"
+                message = (
+                    f"pipeline {downstream!r} reads {min(read_outputs)}, which pipeline {spec.name!r} will write again"
+                )
                 advice = (
                     "call reset(clear=True) on both, starting with the downstream pipeline, if no other producer "
                     "writes to their outputs"

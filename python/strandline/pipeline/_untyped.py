@@ -57,14 +57,14 @@ def fewest_texts(parts: list[Path], attempt: Callable[[list[Path]], Tables | Non
         return None
 
     # A struct may have many null-typed fields, so eliminate them by bisection.
-    waiting = [texts]
-    while waiting:
-        group = waiting.pop()
-        if (fewer := sorted({*texts} - {*group})) and (found := attempt(fewer)) is not None:
+    pending = [texts]
+    while pending:
+        group = pending.pop()
+        if (fewer := sorted({*texts} - {*group})) and (fewer_results := attempt(fewer)) is not None:
             texts = fewer
-            results = found
+            results = fewer_results
         elif len(group) > 1:
-            waiting += [group[len(group) // 2 :], group[: len(group) // 2]]
+            pending += [group[len(group) // 2 :], group[: len(group) // 2]]
     return texts, results
 
 

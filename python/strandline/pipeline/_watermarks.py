@@ -156,15 +156,15 @@ class Upstream:
             return
 
         mark = WatermarkRecord(**record)
-        known = self._marks.get(name, [])
-        if known and known[-1].began != mark.began:
-            known = []
-        elif known and known[-1].ends == mark.ends:
+        history = self._marks.get(name, [])
+        if history and history[-1].began != mark.began:
+            history = []
+        elif history and history[-1].ends == mark.ends:
             # A watermark replaces the previous one if the output offsets have not changed.
-            known.pop()
-        known.append(mark)
+            history.pop()
+        history.append(mark)
 
-        self._marks[name] = known
+        self._marks[name] = history
         self._seen[name] = offset
         self.is_fresh = True
 

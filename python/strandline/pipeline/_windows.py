@@ -384,12 +384,12 @@ class Windows:
             self._forget(self.closed)
 
         for (name, partition), buffer in restored.items():
-            found = sum(table.num_rows for table in buffer.held)
-            expected = (buffer.saved or {})["held"]
-            if expected not in (None, found):
+            held_count = sum(table.num_rows for table in buffer.held)
+            expected_count = (buffer.saved or {})["held"]
+            if expected_count not in (None, held_count):
                 raise self.spec.needs_reset(
-                    f"its open windows had {expected} rows of {self.spec.rows[name].topic}-{partition}, but have "
-                    f"{found} after compaction or with this schema (the earlier schema still works)"
+                    f"its open windows had {expected_count} rows of {self.spec.rows[name].topic}-{partition}, but have "
+                    f"{held_count} after compaction or with this schema (the earlier schema still works)"
                 )
             buffer.recovered()
 
