@@ -4,6 +4,7 @@
 //! pandas, polars and DuckDB.
 
 mod arguments;
+mod decoding;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -50,12 +50,6 @@ impl DetectedPayloadFormat {
     }
 }
 
-/// Maps the registry-backed format names that `send_table` accepts to `schema`, and returns other names unchanged. Each
-/// record identifies its own schema, so a reader does not need the specific format.
-pub fn for_reading(name: &str) -> &str {
-    if matches!(name, "avro" | "protobuf" | "json-schema") { "schema" } else { name }
-}
-
 /// Returns the bytes as text if they are printable UTF-8.
 pub fn printable(bytes: &[u8]) -> Option<&str> {
     let is_printable = |letter: char| !letter.is_control() || matches!(letter, '\t' | '\n' | '\r');

@@ -17,6 +17,7 @@
 //! | `cap` | a row cap divided fairly among partitions ([`CappedScan`]) |
 //! | `missing` | rows that were deleted before they were read ([`GapPolicy`]) |
 //! | `exact_cast` | casts that never change a value silently |
+//! | `read_format`, [`projection`], `resolve` | a reader's formats and column names, and the columns they produce ([`ColumnRequest`]) |
 //! | `sample` | the records from which formats and types are inferred |
 //! | `schema_prefetch` | requesting the schemas of many records concurrently |
 //! | `infer`, `untyped` | schema inference, and fields whose type the sample did not reveal |
@@ -77,8 +78,11 @@ mod parts;
 mod paths;
 pub mod plan;
 mod plan_schemas;
+pub mod projection;
 mod ranges;
+mod read_format;
 mod reader;
+mod resolve;
 mod row_positions;
 mod rows;
 mod sample;
@@ -106,7 +110,9 @@ pub use pace::ReplayRate;
 pub use parts::TopicScanSpec;
 pub use paths::FieldPath;
 pub use plan::{ArrowProduceOptions, ArrowProducePlan};
+pub use read_format::ReadFormat;
 pub use reader::{ScanProgress, ScanReader};
+pub use resolve::{ColumnRequest, PayloadDecoding, ResolvedColumns};
 pub use scan::{ScanOptions, TopicScan};
 pub use schema::{Binary, DateFields, PrimitiveSerdeFormat, ScanColumn, ScanSchema};
 pub use selection::SelectedOffsetsByPartition;

@@ -22,15 +22,16 @@ use strandline_config::ConfigScope;
 use strandline_log::ReadOnlyDataDir;
 use strandline_log::fs::RealFs;
 use strandline_registry::client::RegistryClient;
-use strandline_scan::formats::{SchemaLookup, for_reading};
+use strandline_scan::formats::SchemaLookup;
+use strandline_scan::projection::selects_field;
 use strandline_scan::scan::{BATCH_ROWS, ScanBound};
 use strandline_scan::schema::{DecodeErrorPolicy, SchemaOrigin};
 use strandline_scan::source::SharedScanSource;
 use strandline_scan::store::ObjectStoreSource;
 use strandline_scan::store::data_dir::DataDirTopicSource;
 use strandline_scan::{
-    Binary, ColumnForm, ExpiredTimeRange, GapPolicy, KafkaFetchSource, LocalLogSource, PrimitiveSerdeFormat,
-    ScanColumn, ScanError, ScanOptions, ScanSchema, TopicScan, ValueSchemas, without_old_expiries,
+    Binary, ColumnForm, ExpiredTimeRange, GapPolicy, KafkaFetchSource, LocalLogSource, ReadFormat, ScanError,
+    ScanOptions, ScanSchema, TopicScan, ValueSchemas, without_old_expiries,
 };
 
 use super::Failure;
@@ -211,22 +212,24 @@ impl ScanTopic {
     }
 
     /// Returns the formats of keys and values. The default is `binary`, or `auto` if `--columns` selects a field.
-    fn formats(&self) -> [&str; 2] {
-        let is_field = |column: &String| ScanColumn::ALL.iter().all(|known| known.name() != named(column).1);
-        let default = if self.columns.iter().flatten().any(is_field) { "auto" } else { "binary" };
-        [self.key_format.as_deref().unwrap_or("binary"), self.value_format.as_deref().unwrap_or(default)]
-            .map(for_reading)
+    fn formats(&self) -> Result<[ReadFormat; 2], Failure> {
+        let default_value_format = if selects_field(self.selected_columns().as_deref()) { "auto" } else { "binary" };
+        let key = ReadFormat::parse_key("--key-format", self.key_format.as_deref().unwrap_or("binary"))?;
+        let value =
+            ReadFormat::parse_value("--value-format", self.value_format.as_deref().unwrap_or(default_value_format))?;
+        Ok([key, value])
+    }
+
+    fn selected_columns(&self) -> Option<Vec<(String, String)>> {
+        self.columns.as_ref().map(|columns| columns.iter().map(|column| named(column)).collect())
     }
 
     /// Returns the key and value schemas for the formats that need them, loading each with `lookup`.
     fn schemas(&self, lookup: impl Fn(ColumnForm) -> Result<Arc<ValueSchemas>, Failure>) -> Result<Schemas, Failure> {
-        let [key, value] = self.formats();
-        let value = match value {
-            "schema" => Some(lookup(ColumnForm::Value)?),
-            "debezium" => Some(lookup(ColumnForm::Debezium)?),
-            _ => None,
-        };
-        Ok(Schemas { key: (key == "schema").then(|| lookup(ColumnForm::Key)).transpose()?, value })
+        let [key, value] = self.formats()?;
+        let value = value.registry_form(ColumnForm::Value).map(&lookup).transpose()?;
+        let key = key.registry_form(ColumnForm::Key).map(&lookup).transpose()?;
+        Ok(Schemas { key, value })
     }
 
     /// Returns the schemas in a registry.
@@ -257,16 +260,10 @@ impl ScanTopic {
     }
 
     fn options(&self, now: Timestamp) -> Result<ScanOptions, Failure> {
-        let [key, value] = self.formats();
+        let [key, value] = self.formats()?;
         let scan_schema = ScanSchema {
-            key: match key {
-                "auto" | "json" | "schema" => PrimitiveSerdeFormat::Binary,
-                key => PrimitiveSerdeFormat::parse("--key-format", key)?,
-            },
-            value: match value {
-                "auto" | "json" | "schema" | "debezium" => PrimitiveSerdeFormat::Binary,
-                value => PrimitiveSerdeFormat::parse("--value-format", value)?,
-            },
+            key: key.primitive(),
+            value: value.primitive(),
             // Most readers of Arrow files support large binary arrays, but not binary views.
             binary: if matches!(self.format, Format::Arrow | Format::Parquet) { Binary::Large } else { Binary::View },
             on_error: self.errors,
@@ -317,26 +314,26 @@ impl ScanTopic {
         let max_rows = (self.format == Format::Table && self.limit.is_none()).then_some(TABLE_ROWS);
         let scan = max_rows.map_or(scan.clone(), |max_rows| scan.with_limit(max_rows + 1));
         // The schema cannot change once output has started, so infer the columns from all records.
-        let [key, value] = self.formats();
+        let [key, value] = self.formats()?;
         let json = match (value, &schemas.value) {
             (_, Some(schemas)) => Some(Arc::new(scan.infer_schemas(schemas, None)?)),
-            ("json", None) => Some(Arc::new(scan.infer_json(usize::MAX)?)),
+            (ReadFormat::Json, None) => Some(Arc::new(scan.infer_json(usize::MAX)?)),
             _ => None,
         };
         let key_schemas = match schemas.key {
             Some(schemas) => Some((schemas.clone(), scan.infer_key(&schemas, None)?)),
             None => None,
         };
-        let columns: Option<Vec<(String, String)>> =
-            self.columns.as_ref().map(|columns| columns.iter().map(|column| named(column)).collect());
+        let columns = self.selected_columns();
         let inferred = if json.is_some() { SchemaOrigin::Fields } else { SchemaOrigin::No };
-        let key_json = (key == "json").then(|| scan.infer_json_key(None)).transpose()?;
+        let key_json = (key == ReadFormat::Json).then(|| scan.infer_json_key(None)).transpose()?;
         let scan_schema = ScanSchema { json, schemas: schemas.value, key_schemas, key_json, inferred, ..scan_schema };
-        let mut scan_schema = scan.auto_shape(scan_schema, [key == "auto", value == "auto"], catalog, None)?;
+        let mut scan_schema =
+            scan.auto_shape(scan_schema, [key == ReadFormat::Auto, value == ReadFormat::Auto], catalog, None)?;
         if self.format == Format::Table {
             match scan.auto_shape(
                 scan_schema.clone(),
-                [self.key_format.is_none(), self.value_format.is_none() && value == "binary"],
+                [self.key_format.is_none(), self.value_format.is_none() && value == ReadFormat::BINARY],
                 catalog,
                 None,
             ) {

@@ -3,27 +3,20 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use arrow_schema::Schema;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use pyo3::types::PyDict;
 use strandline_common::ids::Offset;
 use strandline_python_names as names;
 use strandline_python_runtime::errors;
 use strandline_python_source as source;
-use strandline_scan::formats::{DetectedPayloadFormat, for_reading};
-use strandline_scan::scan::{BATCH_ROWS, INFERRED_FROM, ScanBound};
-use strandline_scan::schema::{DecodeErrorPolicy, SchemaOrigin};
+use strandline_scan::scan::{BATCH_ROWS, ScanBound};
 use strandline_scan::source::SharedScanSource;
-use strandline_scan::{
-    ColumnForm, GapPolicy, KafkaFetchSource, PrimitiveSerdeFormat, ScanColumn, ScanError, ScanOptions, ScanSchema,
-    TopicScan,
-};
+use strandline_scan::{ColumnRequest, GapPolicy, KafkaFetchSource, ResolvedColumns, ScanOptions, TopicScan};
 
 use super::NativeScan;
-use crate::columns::{columns, misspelled, parse_schema, selects_field, selects_unknown_column, with_field_value};
+use super::decoding::DecodingArguments;
 use crate::group::GroupOffsets;
-use crate::origin::{TopicOrigin, layout};
+use crate::origin::TopicOrigin;
 use crate::pins::RangeCheck;
 use crate::position::Resumed;
 use crate::start_check::StartCheck;
@@ -85,24 +78,9 @@ pub(crate) fn resolve_scan<'py>(
     given: ScanArguments<'_, 'py>,
 ) -> PyResult<ResolvedScan> {
     let auto = given.binary == "auto";
-    let columns = given.columns.map(columns).transpose()?;
-    let key = for_reading(given.key.unwrap_or("binary"));
-    let value = for_reading(given.value.unwrap_or(if selects_field(columns.as_deref()) { "auto" } else { "binary" }));
-    let mut scan_schema = ScanSchema {
-        key: match key {
-            "auto" | "json" | "schema" => PrimitiveSerdeFormat::Binary,
-            key => decoding("key_format", key, "json, schema, auto")?,
-        },
-        value: match value {
-            "auto" | "json" | "schema" | "debezium" => PrimitiveSerdeFormat::Binary,
-            value => decoding("value_format", value, "json, schema, debezium, auto")?,
-        },
-        date_fields: parse_dates::from_python(given.parse_dates)?,
-        binary: layout(given.binary)?,
-        on_error: DecodeErrorPolicy::parse(given.errors).map_err(errors::scan)?,
-        ..ScanSchema::default()
-    };
-    scan_schema.columns.extend(given.tombstones.map(|name| (name, ScanColumn::Tombstone)));
+    let decoding = DecodingArguments::parse(&given)?;
+    let scan_schema = decoding.base_schema(&given)?;
+
     let open_start = if given.follows { ScanBound::Latest } else { ScanBound::Earliest };
     let read = (topic, given.partitions.as_deref());
     // `latest` and `sql` select their records first, and pass the resulting scan as `start`.
@@ -125,48 +103,17 @@ pub(crate) fn resolve_scan<'py>(
     let options = ScanOptions {
         start: start.clone(),
         end: end.clone(),
-        partitions: given.partitions,
-        scan_schema: scan_schema.clone(),
+        partitions: given.partitions.clone(),
+        scan_schema,
         batch_rows: given.batch_rows.unwrap_or(BATCH_ROWS),
         limit: given.limit,
-        read_committed: match given.isolation {
-            "read_uncommitted" => false,
-            "read_committed" => true,
-            other => {
-                let message =
-                    format!("isolation_level is {other:?}: it must be 'read_uncommitted' or 'read_committed'");
-                return Err(PyValueError::new_err(message));
-            }
-        },
+        read_committed: is_read_committed(given.isolation)?,
     };
-    let checks_spelling = given.schema.is_some_and(|schema| schema.is_instance_of::<PyDict>());
-    let schema = match (value, given.schema) {
-        ("json" | "schema" | "debezium" | "auto", Some(schema)) => Some(parse_schema(schema)?),
-        (_, None) => None,
-        (value, Some(_)) => {
-            let message = format!(
-                "schema works only with value_format=\"json\", \"schema\", \"debezium\" or \"auto\": value_format is {value:?}"
-            );
-            return Err(PyValueError::new_err(message));
-        }
-    };
-    let mut schemas = match value {
-        "schema" => Some(origin.schemas(py, ColumnForm::Value)?),
-        "debezium" => Some(origin.schemas(py, ColumnForm::Debezium)?),
-        _ => None,
-    };
-    let key_registry = (key == "schema").then(|| origin.schemas(py, ColumnForm::Key)).transpose()?;
-    let mut infer = value == "json" || schemas.is_some();
-    let has_json_keys = key == "json";
-    let has_auto_keys = key == "auto";
-    let has_auto_values = value == "auto";
-    let catalog = origin.catalog()?;
-    let follows = given.follows;
-    let headers = given.headers;
+    let request = decoding.into_request(py, origin, &given)?;
+
     let read_to_end = given.read_to_end || given.strict || origin.shares_directory();
     let source = base.as_ref().map_or_else(|| open(py, origin, topic), |base| Ok(base.source().clone()))?;
     let source = if given.check_crcs { source } else { source.without_crc_checks().unwrap_or(source) };
-    let partitions = options.partitions.clone();
     let Resumed { mut scan, ahead: mut warnings, least } = match base {
         Some(base) => {
             Resumed { scan: base.read_with(options).map_err(errors::scan)?, ahead: Vec::new(), least: BTreeMap::new() }
@@ -188,85 +135,11 @@ pub(crate) fn resolve_scan<'py>(
         scan = capped.scan;
         group.next_partition = capped.next_partition;
     }
-    let may_sample = infer || has_auto_values || has_auto_keys || has_json_keys || key_registry.is_some();
-    if may_sample && !source.is_local() {
-        names::scan_progress::report_sampling.call(py, (scan.offsets(),))?;
-    }
-    let infer_columns = move || {
-        let as_given = columns;
-        let columns = as_given.clone().map(with_field_value);
-        let sample = || match follows {
-            true => {
-                let partitions = partitions.clone();
-                let scan_schema = scan.scan_schema().clone();
-                TopicScan::new(source.clone(), ScanOptions { partitions, scan_schema, ..ScanOptions::default() })
-            }
-            false => Ok(scan.clone()),
-        };
-        let key_schemas = match key_registry {
-            Some(schemas) => Some((schemas.clone(), sample()?.infer_key(&schemas, Some(INFERRED_FROM))?)),
-            None => None,
-        };
-        scan_schema.key_schemas = key_schemas;
-        if has_json_keys {
-            scan_schema.key_json = Some(sample()?.infer_json_key(Some(INFERRED_FROM))?);
-        } else if has_auto_keys {
-            scan_schema = sample()?.auto_shape(scan_schema, [true, false], &catalog, Some(INFERRED_FROM))?;
-        }
-        if has_auto_values {
-            match sample()?.format(ColumnForm::Value, &catalog, Some(INFERRED_FROM))? {
-                DetectedPayloadFormat::Schema(found) => (schemas, infer) = (Some(found), true),
-                DetectedPayloadFormat::Json => infer = true,
-                DetectedPayloadFormat::Text if schema.is_none() => scan_schema.value = PrimitiveSerdeFormat::Utf8,
-                DetectedPayloadFormat::Text | DetectedPayloadFormat::Binary => {}
-            }
-        }
-        let fields_of = |scan: &TopicScan, rows: Option<usize>| match &schemas {
-            Some(schemas) => scan.infer_schemas(schemas, rows),
-            None => scan.infer_json(rows.unwrap_or(usize::MAX)),
-        };
-        if let Some(declared) = schema.as_ref().filter(|_| checks_spelling) {
-            // Records that cannot be decoded are reported when they are read.
-            let check = |scan: &TopicScan, rows| {
-                fields_of(scan, rows).map(|found| misspelled(declared.fields(), found.fields())).unwrap_or_default()
-            };
-            let sampled = check(&sample()?, Some(INFERRED_FROM));
-            warnings.extend(if follows || sampled.is_empty() { sampled } else { check(&scan, None) });
-        }
-        let (mut json, inferred) = match (schema, &schemas) {
-            (Some(fields), Some(schemas)) => (Some(schemas.declared(fields)), SchemaOrigin::No),
-            (None, _) if infer => (Some(fields_of(&sample()?, Some(INFERRED_FROM))?), SchemaOrigin::Fields),
-            (fields, _) => (fields, SchemaOrigin::No),
-        };
-        // A requested field may be missing from the sample, or even from the scanned range, so widen the search step by
-        // step.
-        let lacks_named = |json: &Option<Schema>| {
-            inferred != SchemaOrigin::No && selects_unknown_column(json.as_ref(), columns.as_deref())
-        };
-        if lacks_named(&json) && !follows {
-            json = Some(fields_of(&scan, None)?);
-        }
-        if lacks_named(&json) {
-            let read_committed = scan.parts().read_committed;
-            let whole =
-                ScanOptions { read_committed, scan_schema: scan.scan_schema().clone(), ..ScanOptions::default() };
-            json = Some(fields_of(&TopicScan::new(source.clone(), whole)?, None)?);
-        }
-        let lacks_fields = inferred != SchemaOrigin::No && json.as_ref().is_some_and(|json| json.fields().is_empty());
-        // A stream that decodes with registry schemas cannot add columns after it starts.
-        if follows && lacks_fields && schemas.is_some() {
-            let message = "the topic is empty, and its subject has no schema: register one first";
-            return Err(ScanError::Invalid(message.to_owned()));
-        }
-        let has_value = json.as_ref().is_some_and(|json| json.column_with_name("value").is_some());
-        let columns = if has_value || (follows && lacks_fields) { columns } else { as_given };
-        let scan_schema = ScanSchema { json: json.map(Arc::new), schemas, inferred, ..scan_schema };
-        let mut scan_schema = scan_schema.choose(columns.as_deref())?;
-        scan_schema.columns.retain(|(_, column)| headers || *column != ScanColumn::Headers);
-        Ok((scan.with_shape(scan_schema)?, lacks_fields, columns, warnings))
-    };
-    let (scan, lacks_fields, columns, warnings) =
-        if may_sample { work::run(py, infer_columns)? } else { infer_columns().map_err(errors::scan)? };
+
+    let ResolvedColumns { scan, lacks_fields, columns, warnings: schema_warnings } =
+        resolve_columns(py, request, scan)?;
+    warnings.extend(schema_warnings);
+
     position::check_offset(&scan, &end, "end")?;
     if end == ScanBound::Latest {
         position::check_offset(&scan, &start, "start")?;
@@ -298,10 +171,26 @@ pub(crate) fn resolve_scan<'py>(
     Ok(ResolvedScan { scan, auto, lacks_fields, columns, least, start_group, member_offsets })
 }
 
-/// Parses the name of a primitive format. On failure, the error also lists the non-primitive formats in `others`.
-fn decoding(what: &str, name: &str, others: &str) -> PyResult<PrimitiveSerdeFormat> {
-    PrimitiveSerdeFormat::parse(what, name)
-        .map_err(|error| errors::scan(ScanError::Invalid(format!("{error}, {others}"))))
+fn is_read_committed(isolation_level: &str) -> PyResult<bool> {
+    match isolation_level {
+        "read_uncommitted" => Ok(false),
+        "read_committed" => Ok(true),
+        other => {
+            let message = format!("isolation_level is {other:?}: it must be 'read_uncommitted' or 'read_committed'");
+            Err(PyValueError::new_err(message))
+        }
+    }
+}
+
+/// Resolves the columns of a scan, releasing the GIL if that may read records.
+fn resolve_columns(py: Python<'_>, request: ColumnRequest, scan: TopicScan) -> PyResult<ResolvedColumns> {
+    if !request.may_sample() {
+        return request.resolve(&scan).map_err(errors::scan);
+    }
+    if !scan.source().is_local() {
+        names::scan_progress::report_sampling.call(py, (scan.offsets(),))?;
+    }
+    work::run(py, move || request.resolve(&scan))
 }
 
 /// Opens the source of a topic's records. The logs of an in-process cluster or a data directory are read directly.
