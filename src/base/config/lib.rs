@@ -11,6 +11,7 @@
 //! | [`stored`] | configs from the metadata log, without invalid entries |
 //! | [`alter`] | the operations of AlterConfigs: set, delete, append, subtract |
 //! | [`rules`] | rules that involve several keys |
+//! | [`schema_validation`] | the topic keys for broker-side schema validation |
 //! | [`bucket`] | a data directory in an object store |
 //! | [`listener`] | `NAME://host:port` |
 //! | [`listener_overrides`] | per-listener keys |
@@ -54,6 +55,7 @@ pub mod names;
 mod origin;
 pub mod properties;
 pub mod rules;
+pub mod schema_validation;
 pub mod security;
 pub mod share;
 mod stored;

@@ -60,9 +60,11 @@ fn key_names_are_unique_within_scope() {
 
 #[test]
 fn topic_has_36_kafka_keys_and_synonyms_are_broker_keys() {
-    // DescribeConfigs omits the restore and mirror keys unless they are set.
+    // DescribeConfigs omits the restore, mirror and schema validation keys unless they are set.
     let restored = crate::topic::REMOTE_LOG_RESTORE_FROM.name();
-    let is_hidden = |def: &&KeyDef| def.name == restored || crate::mirror::is_own_key(def.name);
+    let is_hidden = |def: &&KeyDef| {
+        def.name == restored || crate::mirror::is_own_key(def.name) || def.name.starts_with("confluent.")
+    };
     let own = |def: &&KeyDef| def.name.starts_with("iceberg.") || is_hidden(def);
     assert_eq!(all(ConfigScope::Topic).filter(|def| !own(def)).count(), 36);
     for def in all(ConfigScope::Topic).filter(|def| !is_hidden(def)) {

@@ -1,4 +1,5 @@
-//! Topic config keys: the 36 that Kafka 4.4 documents, plus Strandline's keys for Iceberg tables, mirrors and restores.
+//! Topic config keys: the 36 that Kafka 4.4 documents, Confluent's keys for schema validation, and Strandline's keys for
+//! Iceberg tables, mirrors and restores.
 
 use SupportLevel::{Honoured, NotYet};
 use ValidRange::{Any, AtLeast, Between, Fraction, OneOf, SpecialOrAtLeast, SpecialOrBetween, ThrottledReplicas};
@@ -18,6 +19,13 @@ const fn minutes(name: &'static str) -> ConfigSynonymDef {
 const fn hours(name: &'static str) -> ConfigSynonymDef {
     ConfigSynonymDef { name, factor: HOUR }
 }
+
+const TOPIC_NAME_STRATEGY: &str = "io.confluent.kafka.serializers.subject.TopicNameStrategy";
+const SUBJECT_NAME_STRATEGIES: &[&str] = &[
+    TOPIC_NAME_STRATEGY,
+    "io.confluent.kafka.serializers.subject.RecordNameStrategy",
+    "io.confluent.kafka.serializers.subject.TopicRecordNameStrategy",
+];
 
 keys! {
     /// A topic's keys.
@@ -39,6 +47,18 @@ keys! {
     /// Compression level for zstd.
     COMPRESSION_ZSTD_LEVEL: Int = "compression.zstd.level", (3), Between(-131_072, 22), Medium, Honoured, ClusterWide,
         synonyms [from(b::COMPRESSION_ZSTD_LEVEL.name())];
+    /// Whether the broker rejects a record unless its key is null or has a schema ID that is registered for this topic.
+    /// Requires the built-in schema registry. Not in Apache Kafka.
+    KEY_SCHEMA_VALIDATION: Bool = "confluent.key.schema.validation", (false), Any, Medium, Honoured, OnlyWhileRunning;
+    /// How `confluent.key.schema.validation` derives the subject of a key schema. Not in Apache Kafka.
+    KEY_SUBJECT_NAME_STRATEGY: Text = "confluent.key.subject.name.strategy", (TOPIC_NAME_STRATEGY),
+        OneOf(SUBJECT_NAME_STRATEGIES), Medium, Honoured, OnlyWhileRunning;
+    /// Whether the broker rejects a record unless its value is null or has a schema ID that is registered for this
+    /// topic. Requires the built-in schema registry. Not in Apache Kafka.
+    VALUE_SCHEMA_VALIDATION: Bool = "confluent.value.schema.validation", (false), Any, Medium, Honoured, OnlyWhileRunning;
+    /// How `confluent.value.schema.validation` derives the subject of a value schema. Not in Apache Kafka.
+    VALUE_SUBJECT_NAME_STRATEGY: Text = "confluent.value.subject.name.strategy", (TOPIC_NAME_STRATEGY),
+        OneOf(SUBJECT_NAME_STRATEGIES), Medium, Honoured, OnlyWhileRunning;
     /// How long a tombstone is retained after compaction.
     DELETE_RETENTION_MS: Ms = "delete.retention.ms", (DAY), AtLeast(0), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_CLEANER_DELETE_RETENTION_MS.name())];

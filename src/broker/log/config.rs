@@ -59,6 +59,9 @@ pub struct LogConfig {
     pub mirror_of: Option<String>,
     /// Whether `mirror.state` is `stopping`, in which case mirrored appends are rejected too.
     pub is_mirror_stopping: bool,
+    /// Whether `confluent.key.schema.validation` or `confluent.value.schema.validation` is on. The Produce handler
+    /// enforces them.
+    pub validates_schemas: bool,
     /// `producer.id.expiration.ms` (a broker key): how long the state of an inactive producer is kept.
     pub producer_id_expiration_ms: i64,
 }
@@ -111,6 +114,7 @@ impl Default for LogConfig {
             tiered: None,
             mirror_of: None,
             is_mirror_stopping: false,
+            validates_schemas: false,
             producer_id_expiration_ms: DAY_MS,
         }
     }

@@ -13,6 +13,7 @@
 //! | `image` | the registry's in-memory state, built from those records |
 //! | `routes` | mapping HTTP requests to operations |
 //! | `read`, `write` | the responses to operations, and the records that they produce |
+//! | `validation` | whether a schema ID is registered for a topic |
 //! | `problem` | errors and their codes |
 //! | `client` | a client for any compatible registry |
 //!
@@ -36,6 +37,7 @@ mod records;
 pub mod routes;
 mod sizes;
 mod subject;
+pub mod validation;
 mod write;
 
 pub use definition::{Definition, ParsedSchema, Reference, SchemaType};

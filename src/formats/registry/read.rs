@@ -167,7 +167,7 @@ impl RegistryImage {
     }
 
     /// Resolves a subject alias. A subject that has versions of its own is returned unchanged.
-    fn aliased(&self, subject: &Subject) -> Subject {
+    pub(super) fn aliased(&self, subject: &Subject) -> Subject {
         let alias = self.own_config(subject).and_then(|config| config.get("alias")).and_then(Value::as_str);
         match alias.filter(|_| !self.subjects.contains_key(subject)) {
             Some(alias) => Subject::parse(alias, &subject.context),

@@ -25,9 +25,18 @@ use super::{CALL_TIMEOUT, MirrorError};
 const TOPIC: i8 = 2;
 /// Kafka's config source code for a topic-level override.
 const TOPIC_CONFIG_SOURCE: i8 = 1;
-/// Prefixes of configs that depend on the target's brokers or object store, and are therefore not copied.
-const TARGET_SPECIFIC_PREFIXES: [&str; 6] =
-    ["min.insync.replicas", "leader.replication.", "follower.replication.", "remote.", "local.retention.", "iceberg."];
+/// Prefixes of configs that depend on the target's brokers, object store or schema registry, and are therefore not
+/// copied.
+const TARGET_SPECIFIC_PREFIXES: [&str; 8] = [
+    "min.insync.replicas",
+    "leader.replication.",
+    "follower.replication.",
+    "remote.",
+    "local.retention.",
+    "iceberg.",
+    "confluent.key.",
+    "confluent.value.",
+];
 
 /// New config values by name. `None` deletes the config.
 pub(super) type Edits = BTreeMap<String, Option<String>>;

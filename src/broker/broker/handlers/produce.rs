@@ -23,6 +23,8 @@
 //!             (INVALID_PRODUCER_ID_MAPPING)
 //!   mirrors   a mirror topic rejects producers with POLICY_VIOLATION. A mirror's append carries tag 10000, and always
 //!             waits for the replicas: `replica/mirroring.rs`
+//!   schemas   a topic with schema validation rejects a batch with INVALID_RECORD unless all its schema IDs are
+//!             registered for the topic: `schemas/validation.rs`
 //!   leaders   NOT_LEADER_OR_FOLLOWER if another broker leads, with the leader's id and address since version 10
 //!   replaced  the same error, for any acks, if another broker may have become the leader: `stale_leader.rs`
 
@@ -52,6 +54,7 @@ use crate::coordinators::txn_verification::{TxnVerificationMode, TxnVerification
 use crate::metadata::{ClusterMetadata, TopicRef};
 use crate::partitions::LocalPartitions;
 use crate::rejected_batches::{ProducePartitionKey, ProducerSequenceRange, RejectedProduceBatches};
+use crate::schemas::{SchemaRegistry, SchemaValidationError};
 
 /// The client id with which Kafka's own tools may write to internal topics.
 const ADMIN_CLIENT_ID: &str = "__admin_client";
@@ -457,12 +460,48 @@ async fn append_single(
         Err((code, message)) => return (error_response(data.index, code, Some(message.to_owned())), None),
     };
 
+    if validates_schemas(&partition)
+        && let Err(response) = validate_schemas(context, &partition, &batch).await
+    {
+        return (*response, None);
+    }
+
     let now = partitions.node.clock.now();
     let options = AppendOptions { origin: AppendOrigin::Client, guard, transaction_version: 0 };
     match partition.append_as_leader(batch, options, now, acks == -1) {
         Ok(appended) => success_response(partition, acks, appended),
         Err(error) => (append_error_response(&partition, &error), None),
     }
+}
+
+fn validates_schemas(partition: &Partition) -> bool {
+    partition.with_log(|log| log.config().validates_schemas)
+}
+
+/// Validates the schema IDs of a batch. The error is the response for the partition.
+async fn validate_schemas(
+    context: &RequestContext,
+    partition: &Partition,
+    batch: &[u8],
+) -> Result<(), Box<PartitionProduceResponse>> {
+    let index = partition.id().partition;
+    if !partition.is_leader() {
+        return Err(Box::new(error_response(index, ErrorCode::NOT_LEADER_OR_FOLLOWER, None)));
+    }
+    let Err(error) = context.part::<SchemaRegistry>().validate(&partition.id().topic, batch).await else {
+        return Ok(());
+    };
+
+    if let Some(traffic) = partition.traffic() {
+        traffic.add(TopicCounterKind::FailedProduces, 1);
+    }
+    let mut response = error_response(index, error.code(), Some(error.to_string()));
+    if let SchemaValidationError::InvalidRecord { index: batch_index, .. } = error {
+        let batch_index_error_message = response.error_message.clone();
+        response.record_errors = vec![BatchIndexAndErrorMessage { batch_index, batch_index_error_message }];
+        response.log_start_offset = partition.log_start_offset();
+    }
+    Err(Box::new(response))
 }
 
 /// Appends the batches of several requests in one write. Returns no results if they must be appended separately.
@@ -474,9 +513,10 @@ async fn append_coalesced(
     batches: &[Bytes],
 ) -> Vec<AppendOutcome> {
     let partition = find_partition(partitions, topic, index).await.ok();
-    let Some(partition) = partition.filter(|partition| !topic_name::is_internal(&partition.id().topic)) else {
+    let Some(partition) = partition else { return Vec::new() };
+    if topic_name::is_internal(&partition.id().topic) || validates_schemas(&partition) {
         return Vec::new();
-    };
+    }
 
     let appended: Vec<AppendOutcome> =
         match partition.append_coalesced(batches, partitions.node.clock.now(), acks == -1) {

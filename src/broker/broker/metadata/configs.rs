@@ -322,6 +322,7 @@ pub(crate) fn log_config(values: &ConfigValues, broker: &ConfigValues) -> LogCon
         tiered: values.get(topic::REMOTE_STORAGE_ENABLE).then(|| tiering(values)),
         mirror_of: strandline_config::mirror::mirrored_cluster(values),
         is_mirror_stopping: strandline_config::mirror::is_stopping(values),
+        validates_schemas: strandline_config::schema_validation::is_enabled(values),
         producer_id_expiration_ms: broker.get(broker::PRODUCER_ID_EXPIRATION_MS),
     }
 }

@@ -33,7 +33,7 @@ pub(crate) const SCHEMAS: InternalTopic = InternalTopic {
     write_timeout: |values| Duration::from_millis(u64::try_from(values.get(key::REQUEST_TIMEOUT_MS)).unwrap_or(0)),
 };
 
-fn has_registry(values: &ConfigValues) -> bool {
+pub(super) fn has_registry(values: &ConfigValues) -> bool {
     values.get(key::SCHEMA_REGISTRY_LISTENER).is_some()
 }
 
@@ -97,6 +97,27 @@ impl SchemaRegistry {
             self.catch_up(&partition).await?;
             return Ok(Ok(decision.answer));
         }
+    }
+
+    /// Applies every write that this leader or an earlier one has acknowledged.
+    ///
+    /// # Errors
+    /// NOT_LEADER_OR_FOLLOWER if another broker leads the topic, or any error from committing the log.
+    pub(super) async fn catch_up_as_leader(&self) -> Result<(), ErrorCode> {
+        let partition = self.partitions.find(SCHEMAS.name, 0).await?;
+        if !partition.is_leader() {
+            return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        }
+
+        // A new leader's high watermark may trail the records that its predecessor acknowledged.
+        let has_uncommitted = || partition.high_watermark() < partition.log_end_offset();
+        if has_uncommitted() && partition.mirror_refusal().is_none() {
+            let _turn = self.turn.lock().await;
+            if has_uncommitted() {
+                self.append(&partition, vec![(NOOP_KEY.to_vec(), None)]).await?;
+            }
+        }
+        self.catch_up(&partition).await
     }
 
     /// Appends records as one batch, and waits until all in-sync replicas have replicated it.

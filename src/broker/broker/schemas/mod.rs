@@ -5,6 +5,8 @@
 //! | `content` | the in-memory state, replayed from this broker's replica of the topic |
 //! | `leader` | writes, on the topic's leader |
 //! | `permissions` | authorization by subject |
+//! | `validation` | rejecting produced records without a registered schema ID |
+//! | `schema_uses` | looking up whether a schema ID is registered for a topic |
 //!
 //! A broker with a replica serves reads from it, up to the high watermark. All other requests go to the partition's
 //! leader, which serializes writes. The registry therefore needs no election of its own. The topic can be taken over
@@ -13,6 +15,8 @@
 mod content;
 mod leader;
 mod permissions;
+mod schema_uses;
+mod validation;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -31,8 +35,10 @@ use super::partitions::LocalPartitions;
 use super::peers::broker_channel::InterBrokerChannel;
 use super::peers::controller_channel::ControllerChannel;
 use content::SchemaRegistryState;
+use schema_uses::ConfirmedUses;
 
 pub(super) use leader::SCHEMAS;
+pub(super) use validation::SchemaValidationError;
 
 /// An HTTP request to the registry.
 #[derive(Debug, Clone)]
@@ -79,6 +85,7 @@ pub struct SchemaRegistry {
     content: Arc<SchemaRegistryState>,
     /// Serializes writes.
     turn: tokio::sync::Mutex<()>,
+    confirmed_uses: ConfirmedUses,
 }
 
 impl SchemaRegistry {
@@ -96,6 +103,7 @@ impl SchemaRegistry {
             access: access.clone(),
             content: Arc::default(),
             turn: tokio::sync::Mutex::default(),
+            confirmed_uses: ConfirmedUses::default(),
         }
     }
 
@@ -122,6 +130,9 @@ impl SchemaRegistry {
     /// Handles a request forwarded by another broker. Returns `None` if it needs the topic's leader and this broker is
     /// not the leader.
     pub(super) async fn answer_here(&self, request: &SchemaRegistryHttpRequest) -> Option<SchemaRegistryHttpResponse> {
+        if request.method == schema_uses::CHECK_METHOD {
+            return self.answer_check(&request.body).await;
+        }
         let operation = match routes::operation(&request.method, &request.path, &request.query, &request.body) {
             Ok(operation) => operation,
             Err(problem) => return Some(Err(problem).into()),

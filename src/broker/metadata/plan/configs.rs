@@ -132,6 +132,7 @@ pub fn replace_configs(
         strandline_config::tiered::check_change(&before, &after)
             .and_then(|()| strandline_config::mirror::check_change(&before, &after))
             .map_err(|message| ApiError::new(ErrorCode::INVALID_CONFIG, message))?;
+        check_schema_validation(image, Some(&before), &after)?;
         if strandline_config::mirror::is_stopping(&after) && !supported_by_all(image, MIRROR_FEATURE.0, KNOWS_STOPPING)
         {
             let message = "mirror.state=stopping needs a newer release on some brokers, which would accept writes";
@@ -156,6 +157,19 @@ pub fn replace_configs(
         records.extend(forget_eligible(image, kind, name));
     }
     Ok(records)
+}
+
+/// Rejects a change that enables schema validation on a cluster without a registry. `before` is `None` for a new topic.
+pub(super) fn check_schema_validation(
+    image: &MetadataImage,
+    before: Option<&ConfigValues>,
+    after: &ConfigValues,
+) -> Result<(), ApiError> {
+    let has_schemas_topic = image.topic("_schemas").is_some();
+    match strandline_config::schema_validation::missing_registry(before, after, has_schemas_topic) {
+        Some(message) => Err(ApiError::new(ErrorCode::INVALID_CONFIG, message)),
+        None => Ok(()),
+    }
 }
 
 /// Clears the eligible leader replicas when `min.insync.replicas` changes, because they may be missing records that are

@@ -84,6 +84,8 @@ pub fn create_topic(image: &MetadataImage, request: &CreateTopic, broker: &Arc<C
     if let Some(origin) = &origin {
         tiered::check_new_origin(&request.name, origin)
             .map_err(|message| ApiError::new(ErrorCode::INVALID_CONFIG, message))?;
+    } else {
+        configs::check_schema_validation(image, None, &values)?;
     }
 
     let id = Uuid::random();

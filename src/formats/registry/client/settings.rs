@@ -82,7 +82,7 @@ pub struct RetryPolicy {
 }
 
 /// A subject name strategy.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum SubjectNames {
     /// `topic-value`
     #[default]
@@ -95,7 +95,10 @@ pub enum SubjectNames {
 
 impl SubjectNames {
     /// Parses a strategy name, which may be a fully qualified Java class name.
-    fn parse(key: &str, text: &str) -> Result<SubjectNames, SecurityConfigError> {
+    ///
+    /// # Errors
+    /// Fails for an unknown strategy. `key` names the setting in the message.
+    pub fn parse(key: &str, text: &str) -> Result<SubjectNames, SecurityConfigError> {
         match text.rsplit('.').next().unwrap_or_default() {
             "TopicNameStrategy" => Ok(SubjectNames::Topic),
             "RecordNameStrategy" => Ok(SubjectNames::Record),
