@@ -8,6 +8,7 @@ import warnings
 from typing import TYPE_CHECKING, Any
 
 from strandline._base.optional import needs
+from strandline._schemas.plain import PlainFormat
 from strandline._sql.query import sql
 from strandline._strandline import DataDir, connect, open_log
 
@@ -24,6 +25,10 @@ def of_command(
     given = json.loads(keywords)
     start = given.pop("start")
     end = given.pop("end")
+    for part in ("key", "value"):
+        if (declared := given.pop(f"{part}_declaration")) is not None:
+            text, form, message, imports, defaults, model = declared
+            given[f"{part}_format"] = PlainFormat.of((text, form, message, [*map(tuple, imports)], defaults, model))
     if given.pop("watch"):
         needs("duckdb", "sql", refuses_older=True)
         needs("pyarrow", "sql")

@@ -432,6 +432,7 @@ class _Connected:
         key_format: KeyReading = "auto",
         value_format: ValueReading = "auto",
         schema: ReadSchema | None = None,
+        key_schema: ReadSchema | None = None,
         parse_dates: bool | Sequence[str] = False,
         errors: Literal["raise", "null", "column"] = "raise",
         **tables: Any,
@@ -778,6 +779,7 @@ class _Connected:
         columns: Sequence[str] | dict[str, str] | None = None,
         key_format: KeyReading = "auto",
         schema: ReadSchema | None = None,
+        key_schema: ReadSchema | None = None,
         parse_dates: bool | Sequence[str] = False,
         errors: Literal["raise", "null", "column"] = "raise",
         value_format: ValueFormat = "json",
@@ -857,6 +859,7 @@ class _Connected:
         *,
         format: Literal["parquet", "delta"] = "parquet",
         schema: ReadSchema | None = None,
+        key_schema: ReadSchema | None = None,
         partition_by: str | TimePart | Sequence[str | TimePart] | None = None,
         key: str | Sequence[str] | None = None,
         every: Duration = "1m",
@@ -3754,7 +3757,13 @@ class Message:
     @property
     def error(self) -> NoReturn:
         """Not available: the consumer raises errors as exceptions."""
-    def decode(self, part: Literal["value", "key"] = "value") -> Any:
+    def decode(
+        self,
+        part: Literal["value", "key"] = "value",
+        *,
+        schema: ReadSchema | None = None,
+        format: Literal["plain-avro", "plain-protobuf"] | None = None,
+    ) -> Any:
         """Decode an Avro, Protobuf or JSON Schema value or key using the schema registry.
 
         Parameters
@@ -5176,6 +5185,7 @@ class _Scannable:
         key_format: KeyReading = "binary",
         value_format: ValueReading = "binary",
         schema: ReadSchema | None = None,
+        key_schema: ReadSchema | None = None,
         parse_dates: bool | Sequence[str] = False,
         binary: Literal["auto", "view", "large", "small"] = "auto",
         errors: Literal["raise", "null", "column"] = "raise",
@@ -5389,6 +5399,7 @@ class Topic(_Scannable):
         key_format: KeyReading = "binary",
         value_format: ValueReading = "binary",
         schema: ReadSchema | None = None,
+        key_schema: ReadSchema | None = None,
         parse_dates: bool | Sequence[str] = False,
         binary: Literal["auto", "view", "large", "small"] = "auto",
         errors: Literal["raise", "null", "column"] = "raise",
@@ -5642,6 +5653,7 @@ class DataDir:
         key_format: KeyReading = "auto",
         value_format: ValueReading = "auto",
         schema: ReadSchema | None = None,
+        key_schema: ReadSchema | None = None,
         parse_dates: bool | Sequence[str] = False,
         errors: Literal["raise", "null", "column"] = "raise",
         **tables: Any,
@@ -7361,6 +7373,12 @@ class NativeScan:
         """Return the same scan with the fields of its `schema` as if they were inferred, so that records can outgrow them."""
     def keeping(self, offsets: dict[int, bytes]) -> NativeScan:
         """Return the same scan with only these of its rows: for each partition their offsets, as int64 in little-endian."""
+    def with_headers(self, names: Sequence[str]) -> NativeScan:
+        """x"""
+    def renamed(self, names: dict[str, str]) -> NativeScan:
+        """x"""
+    def has_json_lists(self) -> bool:
+        """x"""
     def over(self, records: NativeScan, more: Sequence[tuple[str, str]]) -> NativeScan:
         """Return the rows of another scan of its topic, with the columns and formats of this one. `more` adds columns of
         the record that this scan lacks: the name and the content of each.

@@ -185,21 +185,25 @@ generated Protobuf class, or an Avro, Protobuf or JSON Schema definition. Avro a
 definitions can be strings or parsed dicts.
 """
 
-ValueFormat: TypeAlias = Literal["json", "json-schema", "avro", "protobuf"]
-"""A format for writing keys or values. All except `"json"` prefix the data with a registry schema ID."""
+ValueFormat: TypeAlias = Literal["json", "json-schema", "avro", "protobuf", "plain-avro", "plain-protobuf"]
+"""A format for writing keys or values. All except `"json"` and the plain formats add a registry schema ID."""
 
 
-KeyReading: TypeAlias = Format | Literal["auto", "json", "schema", "avro", "protobuf", "json-schema"]
+KeyReading: TypeAlias = Format | ValueFormat | Literal["auto", "schema", "connect"]
 """A format for decoding keys."""
 
-ValueReading: TypeAlias = KeyReading | Literal["debezium"]
+ValueReading: TypeAlias = KeyReading | Literal["debezium", "json-list"]
 """A format for decoding values."""
 
 MappingFormat: TypeAlias = Format | Literal["json", "schema", "avro", "protobuf", "json-schema"]
 """A format for decoding the keys or values of a topic mapping."""
 
-ReadSchema: TypeAlias = ArrowSchema | type[Any] | Mapping[str, Any]
-"""A schema for reading values: an Arrow schema, a dict of field names to Arrow types, or a model class."""
+ReadSchema: TypeAlias = ArrowSchema | type[Any] | str | Mapping[str, Any]
+"""A schema for reading records.
+
+An Arrow schema, a dict of field names to Arrow types, or a model class declares the columns to read.
+A generated Protobuf class, `.proto` source or an Avro schema decodes records that have no schema ID.
+"""
 
 
 class ReadOptions(TypedDict, total=False):
@@ -210,6 +214,7 @@ class ReadOptions(TypedDict, total=False):
     key_format: KeyReading
     value_format: ValueReading
     schema: ReadSchema | None
+    key_schema: ReadSchema | None
     parse_dates: bool | Sequence[str]
     errors: Literal["raise", "null", "column"]
 
@@ -312,7 +317,9 @@ class SinkOptions(_Target, total=False):
     key: str | Sequence[str] | None
     columns: Sequence[str] | Mapping[str, str] | None
     key_format: KeyReading
-    value_format: Literal["auto", "json", "schema", "avro", "protobuf", "json-schema", "debezium"]
+    value_format: ValueFormat | Literal["auto", "schema", "connect", "debezium"]
+    schema: ReadSchema | None
+    key_schema: ReadSchema | None
     errors: Literal["raise", "reject"]
     start: Position
     batch_rows: int
@@ -323,6 +330,7 @@ class ExportOptions(TypedDict, total=False):
 
     format: Literal["parquet", "delta"]
     schema: ReadSchema | None
+    key_schema: ReadSchema | None
     partition_by: str | TimePart | Sequence[str | TimePart] | None
     key: str | Sequence[str] | None
     every: Duration

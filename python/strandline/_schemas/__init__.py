@@ -2,6 +2,7 @@
 
 `models` lists a model's fields, and `kinds` converts model or Arrow types to a common representation. `texts` renders
 that representation as Avro, Protobuf or JSON Schema, and `columns` converts it to Arrow types for a scan.
+`plain` interprets the schema of records that have no schema ID.
 """
 
 from __future__ import annotations
@@ -28,6 +29,21 @@ def is_parsed_text(schema: object) -> bool:
     if not isinstance(schema, dict):
         return False
     return "$schema" in schema or (isinstance(schema.get("type"), str) and schema["type"] in ("record", "object"))
+
+
+def language_of(schema: object) -> str | None:
+    """Return "avro" or "protobuf" if a schema is a definition in that language, and otherwise `None`."""
+    if isinstance(schema, str):
+        return "avro" if schema.lstrip().startswith(("{", "[", '"')) else "protobuf"
+    if isinstance(schema, dict):
+        return "avro" if is_parsed_text(schema) and schema.get("type") == "record" else None
+    return "protobuf" if _message_descriptor(schema) is not None else None
+
+
+def _message_descriptor(schema: object) -> Any:
+    """Return the descriptor of a generated Protobuf class, or `None` for any other schema."""
+    descriptor = getattr(schema, "DESCRIPTOR", None) if isinstance(schema, type) else None
+    return descriptor if hasattr(descriptor, "full_name") else None
 
 
 def is_by_topic(schema: object) -> bool:
@@ -75,10 +91,12 @@ def declaration(schema: Any, form: str | None, topic: str, is_key: bool) -> Decl
     """Render a schema in the given format. With no format, a model or Arrow schema is declared as plain JSON."""
     if isinstance(schema, str) or is_parsed_text(schema):
         return schema if isinstance(schema, str) else json.dumps(schema), form, None, [], None, None
-    if isinstance(schema, type) and hasattr(message := getattr(schema, "DESCRIPTOR", None), "full_name"):
+    if (message := _message_descriptor(schema)) is not None:
         return _protobuf_declaration(message, form)
+
+    language = form and form.removeprefix("plain-")
     if isinstance(schema, type):
-        kind = texts.as_written(kinds.of_annotation(schema, ""), form)
+        kind = texts.as_written(kinds.of_annotation(schema, ""), language)
     elif has_columns(schema):
         name = re.sub(r"^(?=\d)|\W", "_", topic, flags=re.ASCII) + "_key" * is_key
         is_type = isinstance(schema, needs("pyarrow", "an Arrow schema").DataType)
@@ -88,11 +106,13 @@ def declaration(schema: Any, form: str | None, topic: str, is_key: bool) -> Decl
         raise TypeError(
             f"{'key_' * is_key}schema is {type(schema).__name__}: it must be {expected}{_list_hint(schema)}"
         )
-    model = json.dumps(texts.model(kind)) if isinstance(schema, type) or form == "protobuf" else None
-    if form == "protobuf":
+
+    needs_model = isinstance(schema, type) or language == "protobuf" or kind.has_fixed_size
+    model = json.dumps(texts.model(kind)) if needs_model else None
+    if language == "protobuf":
         text, defaults = texts.protobuf(kind)
         return text, form, None, [], json.dumps(defaults), model
-    described = texts.avro(kind, set()) if form == "avro" else texts.json_schema(kind)
+    described = texts.avro(kind, set()) if language == "avro" else texts.json_schema(kind)
     return json.dumps(described, separators=(",", ":")), form or "json", None, [], "{}", model
 
 

@@ -37,10 +37,17 @@ class Kind:
     is_nullable: bool = False
     # The values that an enum or literal allows. Empty if any value of the type is allowed.
     choices: tuple[Any, ...] = ()
+    # The length of a fixed-size list or binary. It is not in the repr, by which `texts` identifies a record's fields.
+    length: int | None = dataclasses.field(default=None, repr=False)
     # The remaining attributes apply only to fields. `default` is set only if a schema can express the value.
     name: str = ""
     default: object = REQUIRED
     of_model: ModelField | None = None
+
+    @property
+    def has_fixed_size(self) -> bool:
+        """Whether this type or a nested type has a fixed length."""
+        return self.length is not None or any(part.has_fixed_size for part in self.parts)
 
 
 _PLAIN = {
@@ -169,10 +176,12 @@ def of_arrow(kind: Any, title: str) -> Kind:
     if pa.types.is_map(kind):
         return Kind("map_", parts=(part(kind.key_field), part(kind.item_field)))
     if hasattr(kind, "value_field"):
-        return Kind("list_", parts=(part(kind.value_field),))
+        return Kind("list_", parts=(part(kind.value_field),), length=getattr(kind, "list_size", None))
     if pa.types.is_decimal(kind) and 0 <= kind.scale <= kind.precision <= _DIGITS:
         return Kind("decimal128", (kind.precision, kind.scale))
-    word = str(kind).removeprefix("large_").removeprefix("fixed_size_").partition("[")[0].removesuffix("_view")
+    if pa.types.is_fixed_size_binary(kind) and not pa.types.is_decimal(kind):
+        return Kind("binary", length=kind.byte_width)
+    word = str(kind).removeprefix("large_").partition("[")[0].removesuffix("_view")
     if word in ("timestamp", "time32", "time64", "duration"):
         unit = "ms" if kind.unit == "s" else kind.unit
         return Kind(word, (unit, kind.tz) if word == "timestamp" else (unit,))

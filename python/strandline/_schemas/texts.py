@@ -247,5 +247,7 @@ def _described(kind: Kind, has_notes: bool = False) -> dict[str, Any]:
     else:
         schema |= {"binary": {_EXACT: "bytes"}, "date32": {"format": "date", _EXACT: "date"}}.get(word, {})
         schema |= {"format": "uuid"} if word == "uuid" else {}
+    if has_notes and kind.length is not None:
+        schema["strandline.length"] = kind.length
     schema |= {"enum": [*kind.choices, *[None] * kind.is_nullable]} if kind.choices else {}
     return schema | {"type": [schema["type"], "null"]} if kind.is_nullable else schema

@@ -20,10 +20,12 @@ MOVED_COLUMNS = (
 )
 _WITHOUT_FIELDS = {
     "binary": "is read as bytes: it is empty, mixes several formats, contains a value that its schema cannot decode, "
-    'or needs a schema registry URL. Set value_format, and pass errors="null" to read other values as nulls',
+    'or needs a schema registry URL. Set value_format, and pass errors="null" to read other values as nulls. '
+    "For Avro or Protobuf that was written without a registry, pass its definition as schema",
     "text": "is read as text, because some of its values are not JSON objects: "
     'pass value_format="json" and errors="null" to read those values as nulls',
 }
+_JSON_LISTS = "has records with several JSON objects, as lines or an array"
 _COMPARING = ("=", "==", "!=", "<>", "<", "<=", ">", ">=")
 _SELECTING = ("select", "from", "with")
 # A lowercase column name, optionally preceded by its table or followed by nested fields.
@@ -143,16 +145,28 @@ def for_binding(
     """
     names = [term for term, _ in _terms(duckdb, query, False) if isinstance(term, tuple)]
     for scan in of_auto:
-        if reason := _WITHOUT_FIELDS.get(scan.formats[1]):
+        if scan.formats[1] == "text" and scan.has_json_lists():
+            yield f'Topic {scan.topic} {_JSON_LISTS}: pass value_format="json-list", and {_unnest_advice(scan)}'
+        elif reason := _WITHOUT_FIELDS.get(scan.formats[1]):
             yield f"Topic {scan.topic} {reason}"
     for scan in scans:
+        fields = {name for name, content in scan.columns if content == "field"}
+        if scan.formats[1] == "json-list" and _has_unknown_column(read, scans):
+            yield f"Topic {scan.topic} has a list of objects in its value column: {_unnest_advice(scan)}"
+        if scan.formats[1] == "json" and fields == {"schema", "payload"}:
+            yield f'Topic {scan.topic} has Kafka Connect envelopes: pass value_format="connect" to decode their payloads'
         for column in unparsed_dates(scan, names):
             yield f"{column} of topic {scan.topic} stores times as text: pass parse_dates=True to convert them"
-    has_fields = any(content == "field" for scan in scans for _, content in scan.columns)
+    flat_scans = [scan for scan in scans if scan.formats[1] != "json-list"]
+    has_fields = any(content == "field" for scan in flat_scans for _, content in scan.columns)
     if has_fields and _has_unknown_column(read, scans):
         if "schema" in options:
             yield "schema= applies to every topic in the query, so it must list the fields of all of them"
         yield MOVED_COLUMNS
+
+
+def _unnest_advice(scan: NativeScan) -> str:
+    return f'read FROM (SELECT unnest(value, max_depth := 2) FROM "{scan.topic}") to get one row per object'
 
 
 def _has_unknown_column(read: syntax.Reads, scans: list[NativeScan]) -> bool:

@@ -10,7 +10,7 @@ from itertools import pairwise
 from typing import TYPE_CHECKING, Any, SupportsIndex
 
 from strandline._base.optional import needs
-from strandline._sql import changelogs, hints, job_tables, names, stale, syntax
+from strandline._sql import changelogs, hints, job_tables, names, query_columns, stale, syntax
 from strandline._sql.pushdown import Pushdown
 from strandline._strandline import DataDirTopic, Topic
 from strandline.scan import Scan, _latest as latest, _reading as reading
@@ -25,7 +25,17 @@ if TYPE_CHECKING:
 # One shared database per process ID for simple queries, because opening a database takes as long as a small query.
 _SHARED: dict[int, Any] = {}
 # The `sql` keywords that are options rather than tables: `params` and the keys of `strandline.typing.ReadOptions`.
-_OPTIONS = ("params", "partitions", "columns", "key_format", "value_format", "schema", "parse_dates", "errors")
+_OPTIONS = (
+    "params",
+    "partitions",
+    "columns",
+    "key_format",
+    "value_format",
+    "schema",
+    "key_schema",
+    "parse_dates",
+    "errors",
+)
 # The table that replaces SHOW TABLES.
 _LISTING = "__strandline_tables"
 
@@ -66,6 +76,12 @@ def sql(
     with Display():
         topics = found.topics
         tables = found.given | _scans(topics, start, end, options)
+        words = syntax.words(duckdb, query)
+        for name, table in tables.items():
+            if isinstance(table, Scan):
+                scan = query_columns.with_headers(table._native, words) if name in topics else table._native
+                query_columns.warn_of_shadowed_fields(scan, words)
+                tables[name] = Scan(_renamed(scan, query_columns.prefixes(scan, words)))
         for key, of_job in found.of_jobs.items():
             tables[key] = job_tables.relation(connection, client, of_job, read.columns)
         scans = {name: table._native for name, table in tables.items() if isinstance(table, Scan)}
@@ -75,11 +91,11 @@ def sql(
         if read.columns is not None or narrowed != scans:
             with suppress(duckdb.BinderException):
                 needed = {name: Scan(scan) for name, scan in narrowed.items()}
-                return _relation(connection, query, tables | needed, read.columns, params)
+                return _relation(connection, query, tables | needed, read.columns, words, params)
         try:
             # A rare field may be missing from the sample. Retry with all columns, so that the error for a misspelled
             # name suggests a match.
-            return _relation(connection, query, tables, None, params)
+            return _relation(connection, query, tables, None, words, params)
         except duckdb.BinderException as error:
             chosen = [scans[name] for name in topics if options.get("value_format", "auto") == "auto"]
             if advice := [*dict.fromkeys(hints.for_binding(duckdb, query, read, [*scans.values()], chosen, options))]:
@@ -162,24 +178,36 @@ def _scans(
 
 
 def _relation(
-    connection: Any, query: str, tables: dict[Name, Any], columns: frozenset[str] | None, params: Any = None
+    connection: Any,
+    query: str,
+    tables: dict[Name, Any],
+    columns: frozenset[str] | None,
+    words: Collection[str] = (),
+    params: Any = None,
 ) -> Any:
     for name, table in tables.items():
-        rows = _for_duckdb(table._native, columns) if isinstance(table, Scan) else table
+        rows = _for_duckdb(table._native, columns, words) if isinstance(table, Scan) else table
         connection.register(names.own_name(name), rows)
         names.publish(connection, name, tables)
     return connection.sql(query) if params is None else connection.sql(query, params=params)
 
 
-def _for_duckdb(scan: NativeScan, columns: frozenset[str] | None) -> Any:
+def _renamed(scan: NativeScan, new_names: dict[str, str]) -> NativeScan:
+    return scan.renamed(new_names) if new_names else scan
+
+
+def _for_duckdb(scan: NativeScan, columns: frozenset[str] | None, words: Collection[str]) -> Any:
     """Return these columns of a scan as an in-memory table if they are small, or else as a streaming dataset."""
     from strandline.scan._arrays import alike_names
     from strandline.scan._dataset import DuckDataset
 
     needed = scan.select([]) if columns == frozenset() else reading.for_names(scan, columns)
     scan, table = reading.held_for_queries(needed)
-    if alike := next(alike_names(reading.schema(scan)), None):
-        warnings.warn(
-            f"DuckDB ignores case, so {alike[1]} of {scan.topic} refers to the column {alike[0]}", stacklevel=4
-        )
+    # Reading all records may have revealed more fields.
+    if (new_names := query_columns.prefixes(scan, words)) and not scan.is_tracked:
+        query_columns.warn_of_shadowed_fields(scan, words)
+        scan = scan.renamed(new_names)
+        table = None if table is None else table.rename_columns([name for name, _ in scan.columns])
+    for first, other in alike_names(reading.schema(scan)):
+        warnings.warn(f"DuckDB ignores case, so {other} of {scan.topic} refers to the column {first}", stacklevel=4)
     return DuckDataset(scan) if table is None else table

@@ -61,6 +61,11 @@ def tokens(duckdb: Any, query: str) -> Iterator[Token]:
             yield Token(start, False, sign[0])
 
 
+def words(duckdb: Any, query: str) -> list[str]:
+    """Return the distinct identifiers and keywords of a query, unquoted and in their original case."""
+    return [*dict.fromkeys(token.text for token in tokens(duckdb, query) if token.is_word)]
+
+
 def without_semicolons(duckdb: Any, statement: str) -> str:
     """Return a single statement in a form that can be a subquery. It may still end with a line comment."""
     data = bytearray(statement.encode())

@@ -12,7 +12,7 @@ from strandline._base.arguments import convert
 from strandline._base.optional import needs
 from strandline._jobs.job import BaseJob
 from strandline._jobs.status import JobStatus
-from strandline._schemas import for_scan
+from strandline._schemas import for_scan, plain
 from strandline.export._specs import ExportSpec, TimePart
 from strandline.scan._formats import canonical
 
@@ -111,6 +111,9 @@ class Export(BaseJob[JobStatus]):
     schema : pyarrow.Schema, dict of str to pyarrow.DataType, pydantic model or dataclass, optional
         The fields of a topic's values. Exports never infer types, so this is required unless the values use a schema
         registry.
+        A Protobuf or Avro definition decodes values that have no schema ID.
+    key_schema : generated Protobuf class, str or dict, optional
+        The Protobuf or Avro definition of keys that have no schema ID.
     partition_by : str, day, hour or a list of those, optional
         The columns for Hive-style partition directories, such as `day=2026-03-01`.
     key : str or list of str, optional
@@ -169,6 +172,7 @@ class Export(BaseJob[JobStatus]):
         columns: Sequence[str] | Mapping[str, str] | None = None,
         partitions: Numbers | None = None,
         key_format: KeyReading = "text",
+        key_schema: ReadSchema | None = None,
         value_format: ValueReading = "auto",
         storage_options: Mapping[str, object] | None = None,
     ) -> None:
@@ -185,6 +189,8 @@ class Export(BaseJob[JobStatus]):
         for option, value in (storage_options or {}).items():
             text = str(value).lower() if isinstance(value, bool) else str(value)
             options[option] = convert.store_option(option, text)
+        key_format, _ = plain.resolve(key_format, key_schema, is_key=True)
+        value_format, schema = plain.resolve(value_format, schema)
         self._spec = ExportSpec(
             name=name,
             topic=convert.topic("topic", topic),

@@ -273,7 +273,7 @@ class Reader:
         missing -= self._missing_fields
         if not missing or self._schema is None:
             return
-        value_format = scan.formats[1]
+        value_format = self._spec.value_format if self._spec.value_format != "auto" else scan.formats[1]
         present = [field.name for field in sampled_fields(self._topic, records, value_format)]
         missing -= {*present}
         if missing and value_format != "debezium" and {*present} <= {*self._schema.names}:

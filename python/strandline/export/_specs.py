@@ -57,6 +57,10 @@ class ExportSpec:
             (self.format not in ("parquet", "delta"), f'format is {self.format!r}: it must be "parquet" or "delta"'),
             (self.errors not in ("raise", "reject"), f'errors is {self.errors!r}: it must be "raise" or "reject"'),
             (bool(self.key) and self.format != "delta", 'key requires format="delta": Parquet exports are append-only'),
+            (
+                self.value_format in ("json-list", "connect") and self.schema is None,
+                f'value_format="{self.value_format}" requires schema=, because exports do not infer schemas',
+            ),
             (self.every <= 0, f"every is {self.every:g} s: expected a positive interval"),
             (self.columns is not None and not self.columns, "columns must name at least one column"),
             (len({*self.partition_columns}) < len(self.partition_columns), "partition_by names a column twice"),

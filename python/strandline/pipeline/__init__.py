@@ -62,6 +62,7 @@ if TYPE_CHECKING:
         Schema,
         Size,
         TopicName,
+        ValueFormat,
         ValueReading,
     )
 
@@ -84,6 +85,7 @@ def rows(
     key_format: KeyReading = "binary",
     value_format: ValueReading | None = None,
     schema: ReadSchema | None = None,
+    key_schema: ReadSchema | None = None,
     parse_dates: bool | Sequence[str] = False,
     errors: Literal["raise", "null", "reject"] = "raise",
 ) -> Rows:
@@ -115,6 +117,9 @@ def rows(
         detected from the first records and saved in the checkpoint.
     schema : pyarrow.Schema, dict of str to pyarrow.DataType, pydantic model or dataclass, optional
         The types of the value's fields. By default they are inferred.
+        A Protobuf or Avro definition decodes values that have no schema ID.
+    key_schema : generated Protobuf class, str or dict, optional
+        The Protobuf or Avro definition of keys that have no schema ID.
     parse_dates : bool or list of str, default False
         Whether to parse ISO 8601 strings as dates and timestamps. Pass a list to parse only those fields.
     errors : {"raise", "null", "reject"}, default "raise"
@@ -136,6 +141,7 @@ def rows(
         key_format=key_format,
         value_format=value_format,
         schema=schema,
+        key_schema=key_schema,
         parse_dates=parse_dates,
         errors=errors,
     )
@@ -152,6 +158,7 @@ def table(
     key_format: KeyReading = "binary",
     value_format: ValueReading | None = None,
     schema: ReadSchema | None = None,
+    key_schema: ReadSchema | None = None,
     parse_dates: bool | Sequence[str] = False,
     errors: Literal["raise", "null"] = "raise",
 ) -> Table:
@@ -175,6 +182,9 @@ def table(
         detected from the first records and saved in the checkpoint.
     schema : pyarrow.Schema, dict of str to pyarrow.DataType, pydantic model or dataclass, optional
         The types of the value's fields. Required for an empty topic, such as the pipeline's own output.
+        A Protobuf or Avro definition decodes values that have no schema ID.
+    key_schema : generated Protobuf class, str or dict, optional
+        The Protobuf or Avro definition of keys that have no schema ID.
     parse_dates : bool or list of str, default False
         Whether to parse ISO 8601 strings as dates and timestamps. Pass a list to parse only those fields.
     errors : {"raise", "null"}, default "raise"
@@ -196,6 +206,7 @@ def table(
         key_format=key_format,
         value_format=value_format,
         schema=schema,
+        key_schema=key_schema,
         parse_dates=parse_dates,
         errors=errors,
     )
@@ -345,7 +356,7 @@ class Pipeline(BaseJob[PipelineStatus]):
     tombstones : str or dict of str to str, optional
         A boolean column that marks deletions: a row with `True` deletes its key. Use a dict to set the column per
         result.
-    value_format : {"json", "json-schema", "avro", "protobuf"}, optional
+    value_format : {"json", "json-schema", "avro", "protobuf", "plain-avro", "plain-protobuf"}, optional
         The output encoding. Without `output_schema`, the default is "json".
     output_schema : Schema or dict of str to Schema, optional
         The schema of the output values, or a dict of schemas by topic. By default, types are inferred.
@@ -384,7 +395,7 @@ class Pipeline(BaseJob[PipelineStatus]):
         key: str | list[str] | Mapping[str, str | list[str]] | None = None,
         keep_key: bool = True,
         tombstones: str | Mapping[str, str] | None = None,
-        value_format: Literal["json", "json-schema", "avro", "protobuf"] | None = None,
+        value_format: ValueFormat | None = None,
         output_schema: Schema | Mapping[str, Schema] | None = None,
         window: Duration | Sessions | None = None,
         every: Duration | None = None,

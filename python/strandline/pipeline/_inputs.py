@@ -233,7 +233,7 @@ class Reader:
 
     @property
     def _has_fields(self) -> bool:
-        return self.options["value_format"] in ("json", "schema", "debezium")
+        return self.options["value_format"] in formats.STRUCTURED
 
     @property
     def _infers(self) -> bool:

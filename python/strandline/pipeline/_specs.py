@@ -12,7 +12,7 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 from strandline._base.arguments import convert
 from strandline._jobs.identity import JobId
 from strandline._jobs.topics import RECORD_COLUMNS as RECORD_COLUMNS
-from strandline._schemas import for_scan, is_by_topic
+from strandline._schemas import for_scan, is_by_topic, plain
 from strandline.errors import PipelineError as PipelineError
 from strandline.pipeline._grid import DAY, Grid
 from strandline.pipeline._sql import Sql, parse_all
@@ -82,6 +82,7 @@ def scan_options(**options: Any) -> dict[str, Any]:
         message = f'errors is {errors!r}: it must be "raise", "null" or "reject"'
         raise ValueError(message)
 
+    options = plain.resolve_options(options)
     checked = {**options, "errors": "column" if errors == "reject" else errors}
     for name in ("key_format", "value_format"):
         checked[name] = options[name] and canonical(options[name])
@@ -223,8 +224,12 @@ class Spec:
                 f"the output_schema dict has no entry for the output topic {self.output}",
             ),
             (
-                self.value_format not in (None, "json", "json-schema", "avro", "protobuf"),
-                'value_format must be "json", "json-schema", "avro" or "protobuf"',
+                self.value_format not in (None, "json", "json-schema", "avro", "protobuf", *plain.FORMATS),
+                'value_format must be "json", "json-schema", "avro" or "protobuf", or "plain-avro" or "plain-protobuf"',
+            ),
+            (
+                self.value_format in plain.FORMATS and self.output_schema is None,
+                f'value_format="{self.value_format}" requires output_schema',
             ),
             (
                 is_by_topic(self.output_schema)

@@ -18,6 +18,7 @@ from strandline._base.arguments import convert
 from strandline._base.optional import needs
 from strandline._jobs.job import BaseJob
 from strandline._jobs.status import PipelineStatus
+from strandline._schemas import plain
 from strandline.postgres._specs import CaptureSpec, SinkSpec
 from strandline.scan._formats import canonical
 
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
     from strandline._strandline import Client, Cluster
     from strandline.postgres._capture import CaptureRunner
     from strandline.postgres._sink import SinkRunner
-    from strandline.typing import CapturedTables, KeyReading, Position, TopicName
+    from strandline.typing import CapturedTables, KeyReading, Position, ReadSchema, TopicName, ValueFormat
 
 __all__ = ["Capture", "Sink"]
 
@@ -144,8 +145,12 @@ class Sink(BaseJob[PipelineStatus]):
     key_format : str, default "auto"
         The format of a topic's record keys. "auto" uses the registered key schema if there is one, and otherwise reads
         keys as text.
-    value_format : {"auto", "json", "schema", "debezium"}, default "auto"
-        The format of a topic's values. "auto" reads JSON, Avro and Protobuf.
+    value_format : str, default "auto"
+        The format of a topic's values, such as "connect" or "debezium". "auto" reads JSON, Avro and Protobuf.
+    schema : generated Protobuf class, str or dict, optional
+        The Protobuf or Avro definition of values that have no schema ID.
+    key_schema : generated Protobuf class, str or dict, optional
+        The Protobuf or Avro definition of keys that have no schema ID.
     errors : {"raise", "reject"}, default "raise"
         Whether an invalid record in a topic stops the sink, or is written to the table
         `strandline_rejected`.
@@ -169,7 +174,9 @@ class Sink(BaseJob[PipelineStatus]):
         key: str | Sequence[str] | None = None,
         columns: Sequence[str] | Mapping[str, str] | None = None,
         key_format: KeyReading = "auto",
-        value_format: Literal["auto", "json", "schema", "avro", "protobuf", "json-schema", "debezium"] = "auto",
+        value_format: ValueFormat | Literal["auto", "schema", "connect", "debezium"] = "auto",
+        schema: ReadSchema | None = None,
+        key_schema: ReadSchema | None = None,
         errors: Literal["raise", "reject"] = "raise",
         start: Position = "earliest",
         batch_rows: int = 250_000,
@@ -183,6 +190,12 @@ class Sink(BaseJob[PipelineStatus]):
         _check_libraries("a sink")
         if columns is not None and not isinstance(columns, Mapping):
             columns = {column: column for column in _as_list(columns)}
+        key_format, _ = plain.resolve(key_format, key_schema, is_key=True)
+        value_format, _ = plain.resolve(value_format, schema)
+        if schema is not None and value_format not in plain.FORMATS:
+            raise TypeError(
+                f"sink {name!r}: schema must be an Avro or Protobuf definition: the table defines the types"
+            )
         self._spec = SinkSpec(
             name=name,
             topic=convert.topic("topic", topic),

@@ -7,6 +7,8 @@ from dataclasses import dataclass, field
 from typing import Any
 
 _KEY_FORMATS = ("auto", "text", "binary", "json", "schema", "int16", "int32", "int64", "float32", "float64")
+# These formats decode both keys and values.
+_OTHER_FORMATS = ("connect", "plain-avro", "plain-protobuf")
 
 
 def _raise_first_problem(job: str, problems: list[tuple[bool, str]]) -> None:
@@ -36,12 +38,13 @@ class SinkSpec:
         problems = [
             (not re.fullmatch(r"[\w.-]{1,240}", self.name, re.ASCII), "its name must be a valid topic name"),
             (
-                self.value_format not in ("auto", "json", "schema", "debezium"),
-                f'value_format is {self.value_format!r}: it must be "auto", "json", "schema" or "debezium"',
+                self.value_format not in ("auto", "json", "schema", "debezium", *_OTHER_FORMATS),
+                f'value_format is {self.value_format!r}: it must be "auto", "json", "schema" or "debezium", '
+                f"or one of {', '.join(_OTHER_FORMATS)}",
             ),
             (
-                self.key_format not in _KEY_FORMATS,
-                f"key_format is {self.key_format!r}: it must be one of {', '.join(_KEY_FORMATS)}",
+                self.key_format not in _KEY_FORMATS + _OTHER_FORMATS,
+                f"key_format is {self.key_format!r}: it must be one of {', '.join(_KEY_FORMATS + _OTHER_FORMATS)}",
             ),
             (self.errors not in ("raise", "reject"), f'errors is {self.errors!r}: it must be "raise" or "reject"'),
             (self.batch_rows < 1, "batch_rows must be at least 1"),

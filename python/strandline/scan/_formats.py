@@ -13,6 +13,8 @@ from strandline.scan import Scan
 
 # A function that accepts `Topic.scan` options, and returns a scan of the records to detect the format from.
 Scanning = Callable[..., Scan]
+# The canonical names of the formats that decode a value into fields.
+STRUCTURED = ("json", "json-list", "connect", "schema", "debezium", "plain-avro", "plain-protobuf")
 
 
 def canonical(name: str) -> str:

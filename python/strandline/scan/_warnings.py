@@ -27,10 +27,8 @@ def warn_case_collision(schema: pyarrow.Schema) -> None:
     """Warn the caller of `Scan.to_duckdb` about column names that differ only in case."""
     from strandline.scan._arrays import alike_names
 
-    if alike := next(alike_names(schema), None):
-        warnings.warn(
-            f"DuckDB ignores case, so {alike[1]} refers to the column {alike[0]}: rename or drop one", stacklevel=3
-        )
+    for first, other in alike_names(schema):
+        warnings.warn(f"DuckDB ignores case, so {other} refers to the column {first}: rename or drop one", stacklevel=3)
 
 
 def warn_incomplete_ranges(scan: NativeScan) -> None:

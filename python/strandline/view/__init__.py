@@ -24,7 +24,10 @@ if TYPE_CHECKING:
 
 __all__ = ["View", "ViewRun", "ViewStatus"]
 
-_OPTIONS = "key, by, every, start, params, partitions, columns, key_format, schema, parse_dates, errors, value_format"
+_OPTIONS = (
+    "key, by, every, start, params, partitions, columns, key_format, schema, key_schema, parse_dates, errors, "
+    "value_format"
+)
 
 
 class ViewRun(Run[ViewStatus]):
@@ -122,6 +125,9 @@ class View(BaseJob[ViewStatus]):
         How to decode the keys of the input topics.
     schema : pyarrow.Schema, dict or type, optional
         The fields and types of the input values. By default they are inferred or read from the schema registry.
+        A Protobuf or Avro definition decodes values that have no schema ID.
+    key_schema : generated Protobuf class, str or dict, optional
+        The Protobuf or Avro definition of keys that have no schema ID.
     parse_dates : bool or list of str, default False
         Parse JSON strings in ISO 8601 format as dates and timestamps, in all fields or in the listed ones.
     errors : {"raise", "null", "column"}, default "raise"
@@ -167,6 +173,7 @@ class View(BaseJob[ViewStatus]):
         columns: Sequence[str] | dict[str, str] | None = None,
         key_format: KeyReading = "auto",
         schema: ReadSchema | None = None,
+        key_schema: ReadSchema | None = None,
         parse_dates: bool | Sequence[str] = False,
         errors: Literal["raise", "null", "column"] = "raise",
         value_format: ValueFormat = "json",
@@ -188,6 +195,7 @@ class View(BaseJob[ViewStatus]):
                 "columns": columns,
                 "key_format": key_format,
                 "schema": schema,
+                "key_schema": key_schema,
                 "parse_dates": parse_dates,
                 "errors": errors,
             }

@@ -11,7 +11,8 @@ import pyarrow as pa
 from strandline._base.arrow import empty_table
 from strandline._jobs.origins import topic_id
 from strandline._jobs.topic_configs import warn_of_skipped_check
-from strandline._schemas import for_scan
+from strandline._schemas import for_scan, plain
+from strandline._sql import query_columns
 from strandline.errors import TopicAuthorizationFailedError
 from strandline.scan import Scan, _formats as formats, _latest as latest, _reading as reading
 
@@ -93,11 +94,15 @@ class Source(ABC):
 class TopicSource(Source):
     """A topic input, with the same columns as in `sql`."""
 
-    def __init__(self, topic: Topic, start: Any, options: dict[str, Any], *, is_keyed: bool) -> None:
-        """Create a source with the query's `ReadOptions`."""
+    def __init__(
+        self, topic: Topic, start: Any, options: dict[str, Any], words: Collection[str], *, is_keyed: bool
+    ) -> None:
+        """Create a source with the query's `ReadOptions`. `words` are the identifiers in the query."""
         super().__init__(topic, is_keyed=is_keyed)
         self._start = None if is_keyed else start
-        self._options = {"key_format": "auto", "value_format": "auto", **options}
+        self._words = words
+        options = plain.resolve_options({"key_format": "auto", "value_format": "auto", **options})
+        self._options = options
         if isinstance(options.get("schema"), dict):
             # A dict's field names would be checked against every micro-batch, which may lack optional fields.
             self._options["schema"] = for_scan(options["schema"])
@@ -140,7 +145,8 @@ class TopicSource(Source):
 
     def choose_columns(self, records: NativeScan, wanted: Collection[str] | None) -> None:
         """Choose the formats and the columns as `sql` does."""
-        scan = self._all_columns(records)
+        scan = query_columns.with_headers(self._all_columns(records), self._words)
+        scan = scan.renamed(query_columns.requested_prefixes(scan, self._words))
         self.shape = reading.for_names(scan, wanted)
         self.is_inferred = scan.is_inferred
         key_format, value_format = scan.formats

@@ -82,6 +82,7 @@ names! {
     retention = "strandline._directory.retention": warn_of_expired;
     scan_ends = "strandline.scan._ends": UncheckedEnds;
     schemas = "strandline._schemas": declaration, for_scan;
+    plain = "strandline._schemas.plain": for_reader;
     scan = "strandline.scan": Committed, Scan, _left_out;
     scan_html = "strandline.scan._html": cluster, topic;
     scan_progress = "strandline.scan._progress": Display, report, report_sampling;

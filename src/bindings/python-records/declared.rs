@@ -9,6 +9,7 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList, PyString};
 use strandline_codecs::declared::{Declaration, DeclaredSchema, FieldWarnings, TypeCoercion, language, latest_format};
+use strandline_codecs::plain;
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_source::{self as source, ClusterSource};
@@ -46,7 +47,14 @@ impl<'a, 'py> Encoding<'a, 'py> {
     /// Returns the schema type that the format implies, or `None` if it implies none.
     pub(crate) fn language(&self) -> PyResult<Option<SchemaType>> {
         let what = if self.is_key { "key_format" } else { "value_format" };
-        self.format.map_or(Ok(None), |format| language(what, format).map_err(PyValueError::new_err))
+        let Some(format) = self.format else { return Ok(None) };
+        if self.schema.is_none() && plain::language(format).is_some() {
+            let argument = if self.is_key { "key_schema" } else { "schema" };
+            return Err(PyValueError::new_err(format!(
+                "{what} is {format:?}, which uses no registry: pass {argument}="
+            )));
+        }
+        language(what, format).map_err(PyValueError::new_err)
     }
 
     /// Rejects an object that would not match its schema in any of the formats that the topic's subject could use.

@@ -10,6 +10,7 @@ pub mod delivery;
 pub mod message;
 mod metrics;
 mod objects;
+mod plain_schemas;
 pub mod producer;
 mod producer_state;
 pub mod queue;

@@ -11,6 +11,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyString, PyTuple};
 use strandline_client::consumer::FetchedBatch;
 use strandline_codecs::alone::{json_type, single};
+use strandline_codecs::plain::PLAIN_ADVICE;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition, Uuid};
 use strandline_network::offsets::CommittedOffset;
 use strandline_python_names as names;
@@ -21,6 +22,8 @@ use strandline_python_source as source;
 use strandline_record::{Header, OwnedHeaders, RecordView};
 use strandline_registry::client::RegistryClient;
 use strandline_registry::framing::{self, KEY_HEADER, VALUE_HEADER};
+
+use crate::plain_schemas;
 
 /// The metadata that the messages of one batch share.
 pub struct MessageOrigin {
@@ -282,12 +285,17 @@ impl Message {
         })
     }
 
-    /// Decode an Avro, Protobuf or JSON Schema value or key using the schema registry.
+    /// Decode an Avro, Protobuf or JSON Schema value or key.
     ///
     /// Parameters
     /// ----------
     /// part : {"value", "key"}, default "value"
     ///     Part of the message to decode.
+    /// schema : generated Protobuf class, str or dict, optional
+    ///     The Protobuf or Avro definition of data that has no schema ID. By default, the data's schema ID is
+    ///     looked up in the schema registry.
+    /// format : {"plain-avro", "plain-protobuf"}, optional
+    ///     The format of the data. Required only if `schema` is a model or an Arrow schema.
     ///
     /// Returns
     /// -------
@@ -298,11 +306,11 @@ impl Message {
     /// Raises
     /// ------
     /// ValueError
-    ///     If the data has no schema ID or cannot be decoded. JSON Schema data is parsed but not validated.
+    ///     If the data cannot be decoded. JSON Schema data is parsed but not validated.
     /// SchemaRegistryError
     ///     If the schema is not in the registry.
     /// InvalidRequestError
-    ///     If the client has no schema registry configured.
+    ///     If `schema` is omitted and the client has no schema registry configured.
     ///
     /// Examples
     /// --------
@@ -313,23 +321,41 @@ impl Message {
     /// ...     (message,) = cluster.consumer("flights", start="earliest", stop_at_end=True)
     /// ...     print(message.decode())
     /// {'carrier': 'UA', 'delay': 11}
-    #[pyo3(signature = (part="value"))]
-    fn decode<'py>(&self, py: Python<'py>, part: &str) -> PyResult<Bound<'py, PyAny>> {
+    #[pyo3(signature = (part="value", *, schema=None, format=None))]
+    fn decode<'py>(
+        &self,
+        py: Python<'py>,
+        part: &str,
+        schema: Option<&Bound<'py, PyAny>>,
+        format: Option<&Bound<'py, PyString>>,
+    ) -> PyResult<Bound<'py, PyAny>> {
         let (data, name) = match part {
             "value" => (self.value_bytes(py), VALUE_HEADER),
             "key" => (self.key_bytes(py), KEY_HEADER),
             other => return Err(PyValueError::new_err(format!("part is {other:?}: it must be 'value' or 'key'"))),
         };
-        let unpickled = || source::registries::find(self.origin.registry_urls.get()?);
-        let registry = self.origin.registry.clone().or_else(unpickled).ok_or_else(source::no_registry)?;
-        let Some(value) = data else { return Ok(py.None().into_bound(py)) };
-        let header = self.headers.iter().find(|header| header.key == name);
         let (topic, partition, offset) = self.parts();
         let decode_error = |reason: &str| {
             let message = format!("the {part} at offset {offset} of {topic}-{partition} cannot be decoded: {reason}");
             PyValueError::new_err(message)
         };
-        let (key, framed) = framing::split(value, header.and_then(|header| header.value)).map_err(decode_error)?;
+
+        if let Some(schema) = schema {
+            let schema = plain_schemas::parsed(schema, format)?;
+            let row = data.map(|data| schema.decode(data, part == "key")).transpose();
+            let row = row.map_err(|error| decode_error(&error.to_string()))?.flatten();
+            return row.map_or_else(|| Ok(py.None().into_bound(py)), |row| objects::object(py, &row, 0));
+        }
+        if format.is_some() {
+            return Err(PyValueError::new_err("format works only with schema: omit it to use the schema registry"));
+        }
+
+        let unpickled = || source::registries::find(self.origin.registry_urls.get()?);
+        let registry = self.origin.registry.clone().or_else(unpickled).ok_or_else(source::no_registry)?;
+        let Some(value) = data else { return Ok(py.None().into_bound(py)) };
+        let header = self.headers.iter().find(|header| header.key == name);
+        let (key, framed) = framing::split(value, header.and_then(|header| header.value))
+            .map_err(|reason| decode_error(&format!("{reason}. {PLAIN_ADVICE}")))?;
         let subject = format!("{topic}-{part}");
         let schema =
             runtime::wait(py, async move { registry.schema_of(&key, &subject).await })?.map_err(errors::registry)?;

@@ -173,7 +173,9 @@ impl Table {
         let data = array_table.as_ref().unwrap_or(data);
 
         let has_default_key_format = key.format.is_none() && key.schema.is_none();
-        let is_framed = matches!(key.format, Some("json-schema" | "avro" | "protobuf")) || key.schema.is_some();
+        let is_framed =
+            matches!(key.format, Some("json-schema" | "avro" | "protobuf" | "plain-avro" | "plain-protobuf"))
+                || key.schema.is_some();
         if is_framed && options.key == KeyOrValueColumnMapping::Null {
             return Err(PyValueError::new_err("key_format and key_schema need a key: name its columns with key="));
         }

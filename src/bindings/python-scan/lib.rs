@@ -18,6 +18,7 @@ pub mod origin;
 mod parse_dates;
 pub(crate) mod pickling;
 mod pins;
+pub mod plain;
 pub mod position;
 pub mod queryable;
 mod receipts;

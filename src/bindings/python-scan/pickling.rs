@@ -23,13 +23,13 @@ use strandline_python_source::ClusterSource;
 use strandline_scan::schema::{DecodeErrorPolicy, SchemaOrigin};
 use strandline_scan::source::SharedScanSource;
 use strandline_scan::{
-    ColumnForm, FieldPath, GapPolicy, KafkaFetchSource, PartitionOffsetRange, PrimitiveSerdeFormat, ScanColumn,
-    ScanError, ScanSchema, SelectedOffsetsByPartition, TimeRange, TopicScan, TopicScanSpec, ValueSchemas,
+    ColumnForm, FieldPath, GapPolicy, HeaderColumn, KafkaFetchSource, PartitionOffsetRange, PrimitiveSerdeFormat,
+    ScanColumn, ScanError, ScanSchema, SelectedOffsetsByPartition, TimeRange, TopicScan, TopicScanSpec, ValueSchemas,
 };
 
 use crate::origin::TopicLocation;
 use crate::store_logs::StoreLocation;
-use crate::{origin, store_logs};
+use crate::{origin, plain, store_logs};
 
 /// The version of the pickled dict's format. Unpickling rejects any other version.
 const FORMAT: u32 = 1;
@@ -73,11 +73,17 @@ pub(crate) fn write<'py>(
         match column {
             ScanColumn::Field(index) => columns.append((name, index))?,
             ScanColumn::Path(index) => columns.append((name, (index,)))?,
+            ScanColumn::Header(index) => columns.append((name, ("header", index)))?,
             column => columns.append((name, column.name()))?,
         }
     }
     dict.set_item("columns", columns)?;
     dict.set_item("paths", scan_schema.paths.iter().map(|path| (path.field, path.names.clone())).collect::<Vec<_>>())?;
+    dict.set_item("header_columns", scan_schema.header_columns.iter().map(HeaderColumn::source).collect::<Vec<_>>())?;
+    dict.set_item("is_json_list", scan_schema.is_json_list)?;
+    dict.set_item("value_schema", scan_schema.schemas.as_deref().and_then(UnregisteredSchemas::of))?;
+    let key_schemas = scan_schema.key_schemas.as_ref().map(|(schemas, _)| schemas.as_ref());
+    dict.set_item("key_schema", key_schemas.and_then(UnregisteredSchemas::of))?;
     dict.set_item("key", scan_schema.key.name())?;
     dict.set_item("value", scan_schema.value.name())?;
     let json = scan_schema.json.as_deref().map(schema_bytes).transpose().map_err(arrow)?;
@@ -125,7 +131,10 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<Restore
     let key_json: Option<Vec<u8>> = optional(dict, "key_json")?;
     let paths: Vec<(usize, Vec<String>)> =
         dict.get_item("paths")?.map(|paths| paths.extract()).transpose()?.unwrap_or_default();
+    let header_columns: Vec<String> = optional(dict, "header_columns")?.unwrap_or_default();
     let scan_schema = ScanSchema {
+        header_columns: header_columns.iter().filter_map(|source| HeaderColumn::parse(source)).collect(),
+        is_json_list: optional(dict, "is_json_list")?.unwrap_or(false),
         paths: paths.into_iter().map(|(field, names)| FieldPath { field, names }).collect(),
         columns: columns(dict)?,
         key: decoding(dict, "key")?,
@@ -164,15 +173,43 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<Restore
     let OpenedTopic { place, source, schemas, cluster } = open(py, dict, &parts)?;
     let check_crcs = optional::<bool>(dict, "check_crcs")?.unwrap_or(true);
     let source = if check_crcs { source } else { source.without_crc_checks().unwrap_or(source) };
-    parts.scan_schema.schemas = form.map(&schemas).transpose()?;
+    let restore_schemas = |name, form| match optional::<UnregisteredSchemas>(dict, name)? {
+        Some(unregistered) => unregistered.restore(form),
+        None => schemas(form),
+    };
+    parts.scan_schema.schemas = form.map(|form| restore_schemas("value_schema", form)).transpose()?;
     if let Some(bytes) = key {
         let kind = schema(&bytes).map_err(arrow)?.field(0).data_type().clone();
-        parts.scan_schema.key_schemas = Some((schemas(ColumnForm::Key)?, kind));
+        parts.scan_schema.key_schemas = Some((restore_schemas("key_schema", ColumnForm::Key)?, kind));
     }
     let fails_at_gaps = optional(dict, "fails_at_gaps")?.unwrap_or(dict.contains("strict")?);
     let gap_policy = if fails_at_gaps { GapPolicy::Fail } else { GapPolicy::Skip };
     let scan = TopicScan::from_parts(source, parts).map_err(errors::scan)?.with_gap_policy(gap_policy);
     Ok(RestoredScan { scan, place, auto: binary == "auto", cluster })
+}
+
+/// The pickled form of schemas that do not come from a registry.
+#[derive(FromPyObject, IntoPyObject)]
+enum UnregisteredSchemas {
+    /// The name of a format whose records contain their schema.
+    Embedded(String),
+    Plain(plain::DeclarationTuple),
+}
+
+impl UnregisteredSchemas {
+    fn of(schemas: &ValueSchemas) -> Option<UnregisteredSchemas> {
+        match schemas.plain() {
+            Some(schema) => Some(UnregisteredSchemas::Plain(plain::to_tuple(schema))),
+            None => schemas.is_connect().then(|| UnregisteredSchemas::Embedded(schemas.format().to_owned())),
+        }
+    }
+
+    fn restore(self, form: ColumnForm) -> PyResult<Arc<ValueSchemas>> {
+        Ok(match self {
+            UnregisteredSchemas::Embedded(_) => ValueSchemas::of_connect(form),
+            UnregisteredSchemas::Plain(declaration) => ValueSchemas::of_plain(plain::from_tuple(declaration)?, form),
+        })
+    }
 }
 
 /// A topic that was opened in this process.
@@ -256,6 +293,7 @@ fn columns(dict: &Bound<'_, PyDict>) -> PyResult<Vec<(String, ScanColumn)>> {
     let read = |(name, source): (String, ColumnSource)| match source {
         ColumnSource::Field(index) => Ok((name, ScanColumn::Field(index))),
         ColumnSource::Path((index,)) => Ok((name, ScanColumn::Path(index))),
+        ColumnSource::Header((_, index)) => Ok((name, ScanColumn::Header(index))),
         ColumnSource::Name(source) => {
             let found = ScanColumn::ALL
                 .into_iter()
@@ -268,11 +306,12 @@ fn columns(dict: &Bound<'_, PyDict>) -> PyResult<Vec<(String, ScanColumn)>> {
     item::<Vec<(String, ColumnSource)>>(dict, "columns")?.into_iter().map(read).collect()
 }
 
-/// The source of a pickled column: a value field or nested path (by index), or a built-in column (by name).
+/// The source of a pickled column: a value field, nested path or header (by index), or a built-in column (by name).
 #[derive(FromPyObject)]
 enum ColumnSource {
     Field(usize),
     Path((usize,)),
+    Header((String, usize)),
     Name(String),
 }
 

@@ -38,8 +38,11 @@ macro_rules! queryable {
             /// value_format : str, default "auto"
             ///     How to decode values: any key format, or `"debezium"`. Structured formats produce one column per
             ///     field.
-            /// schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
-            ///     Names and types of the value fields. Inferred from the records by default.
+            /// schema : pyarrow.Schema, dict, model, generated Protobuf class or str, optional
+            ///     Names and types of the value fields. Inferred from the records by default. A Protobuf or Avro
+            ///     definition decodes values that have no schema ID.
+            /// key_schema : generated Protobuf class, str or dict, optional
+            ///     The Protobuf or Avro definition of keys that have no schema ID.
             /// parse_dates : bool or list of str, default False
             ///     Parse JSON fields that contain only ISO 8601 strings as dates or timestamps. Unparsed dates are
             ///     compared with strings lexicographically, which emits a warning.
@@ -75,7 +78,7 @@ macro_rules! queryable {
             #[pyo3(
                 signature = (query, *, start=None, end=None, **tables),
                 text_signature = "($self, query, *, params=None, start=None, end=None, partitions=None, columns=None, \
-                    key_format='auto', value_format='auto', schema=None, parse_dates=False, errors='raise', **tables)"
+                    key_format='auto', value_format='auto', schema=None, key_schema=None, parse_dates=False, errors='raise', **tables)"
             )]
             fn sql<'py>(
                 slf: &Bound<'py, Self>,

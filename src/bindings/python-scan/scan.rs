@@ -249,6 +249,35 @@ impl NativeScan {
         self.reshaped(scan_schema)
     }
 
+    /// Return the same scan with a column for each of these names that selects a header, such as `header:trace-id`.
+    fn with_headers(&self, names: Vec<String>) -> PyResult<NativeScan> {
+        let mut scan_schema = self.scan.get()?.scan_schema().clone();
+        for name in names {
+            let Some(header) = scan_schema.add_header(&name) else { continue };
+            if scan_schema.columns.iter().all(|(known, column)| *known != name && *column != header) {
+                scan_schema.columns.push((name, header));
+            }
+        }
+        self.reshaped(scan_schema)
+    }
+
+    /// Return the same scan with some columns renamed. `names` maps old names to new names.
+    fn renamed(&self, mut names: BTreeMap<String, String>) -> PyResult<NativeScan> {
+        let mut scan_schema = self.scan.get()?.scan_schema().clone();
+        for (name, _) in &mut scan_schema.columns {
+            if let Some(new_name) = names.remove(name) {
+                *name = new_name;
+            }
+        }
+        self.reshaped(scan_schema)
+    }
+
+    /// Return whether any sampled value contains several JSON objects, as lines or as an array.
+    fn has_json_lists(&self, py: Python<'_>) -> PyResult<bool> {
+        let scan = self.readable()?.clone();
+        work::run(py, move || scan.has_json_lists())
+    }
+
     /// Return the same scan with the fields of its `schema` as if they were inferred, so that records can outgrow them.
     fn continued(&self) -> PyResult<NativeScan> {
         self.reshaped(ScanSchema { inferred: SchemaOrigin::Fields, ..self.scan.get()?.scan_schema().clone() })

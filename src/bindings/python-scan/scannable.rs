@@ -23,8 +23,11 @@ key_format : str, default "binary"
 value_format : str, default "binary"
     How to decode values: any key format, or `"debezium"`. Structured formats produce one column per
     field.
-schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
-    Names and types of the value fields. Inferred from the records by default.
+schema : pyarrow.Schema, dict, model, generated Protobuf class or str, optional
+    Names and types of the value fields. Inferred from the records by default. A Protobuf or Avro
+    definition decodes values that have no schema ID.
+key_schema : generated Protobuf class, str or dict, optional
+    The Protobuf or Avro definition of keys that have no schema ID.
 parse_dates : bool or list of str, default False
     Parse JSON fields that contain only ISO 8601 strings as dates or timestamps.
     A list, such as `["at", "meta.seen"]`, selects the fields to parse.
@@ -86,13 +89,14 @@ macro_rules! scannable {
             ///     Columns or value fields to read. Defaults to all. Use `{"new_name": "column"}` to rename. A
             ///     dotted path such as `"meta.at"` selects a nested field, unless a field has that exact name.
             ///     If a requested field is not in the records sampled for schema inference, all records are
-            ///     searched for it.
+            ///     searched for it. `"header:NAME"` selects the last header with that name as text, and
+            ///     `"header_bytes:NAME"` selects it as bytes.
             /// headers : bool, default True
             ///     Include the `headers` column. Disable this for operations that do not support list columns, such
             ///     as CSV export or `drop_duplicates` in pandas.
             /// key_format : str, default "binary"
-            ///     How to decode keys. Accepts every `value_format` except `"debezium"`, but always produces a
-            ///     single column.
+            ///     How to decode keys. Accepts every `value_format` except `"debezium"` and `"json-list"`, but
+            ///     always produces a single column.
             /// value_format : str, default "binary"
             ///     How to decode values:
             ///
@@ -104,13 +108,21 @@ macro_rules! scannable {
             ///       strings.
             ///     - `"schema"` (aliases `"avro"` and `"protobuf"`): Avro, Protobuf or JSON Schema, decoded using
             ///       the schema registry. Produces one column per field, across all schema versions.
+            ///     - `"plain-avro"` or `"plain-protobuf"`: records without a schema ID, decoded using `schema`.
+            ///       `"avro"` and `"protobuf"` mean the same if `schema` is an Avro or Protobuf definition.
+            ///     - `"json-list"`: several JSON objects per record, as lines or an array. Produces a `value`
+            ///       column with a list of structs. `schema` describes one object.
+            ///     - `"connect"`: Kafka Connect's JSON envelope. Produces one column per payload field.
             ///     - `"debezium"`: change data capture events. Produces the row after each change, plus `op` and
             ///       `source_time` columns.
             ///     - `"auto"`: the first of `"schema"`, `"json"`, `"text"` and `"binary"` that decodes every
             ///       sampled value. `Scan.value_format` reports the choice.
-            /// schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
+            /// schema : pyarrow.Schema, dict, model, generated Protobuf class or str, optional
             ///     Names and types of the value fields. By default, they are inferred from about 1,000 records
-            ///     sampled across the range.
+            ///     sampled across the range. A generated Protobuf class, `.proto` source or Avro schema
+            ///     decodes plain Protobuf or Avro, which has no schema ID.
+            /// key_schema : generated Protobuf class, str or dict, optional
+            ///     The Protobuf or Avro definition of keys that have no schema ID.
             /// parse_dates : bool or list of str, default False
             ///     Parse inferred JSON fields that contain only ISO 8601 strings as dates or timestamps. If any
             ///     string has a time zone, the column is in UTC.
@@ -172,14 +184,14 @@ macro_rules! scannable {
             #[pyo3(
                 signature = (
                     start=None, end=None, *, partitions=None, columns=None, headers=true, key_format=None, value_format=None,
-                    schema=None, parse_dates=None, binary="auto", errors="raise", batch_rows=None, limit=None,
+                    schema=None, key_schema=None, parse_dates=None, binary="auto", errors="raise", batch_rows=None, limit=None,
                     isolation_level=None, read_to_end=false, tombstones=None, strict=false, check_crcs=true,
                     key=None, value=None, isolation=None, _for_job=false, **unknown
                 ),
                 text_signature = "($self, start='earliest', end='latest', *, partitions=None, columns=None, headers=True, \
-                    key_format='binary', value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', \
-                    batch_rows=None, limit=None, isolation_level='read_committed', read_to_end=False, tombstones=None, \
-                    strict=False, check_crcs=True)"
+                    key_format='binary', value_format='binary', schema=None, key_schema=None, parse_dates=False, \
+                    binary='auto', errors='raise', batch_rows=None, limit=None, isolation_level='read_committed', \
+                    read_to_end=False, tombstones=None, strict=False, check_crcs=True)"
             )]
             #[allow(clippy::too_many_arguments)]
             fn scan<'py>(
@@ -190,9 +202,10 @@ macro_rules! scannable {
                 #[pyo3(from_py_with = arg::partitions)] partitions: Option<Vec<i32>>,
                 columns: Option<&Bound<'py, PyAny>>,
                 headers: bool,
-                key_format: Option<&str>,
-                value_format: Option<&str>,
+                key_format: Option<&Bound<'py, pyo3::types::PyString>>,
+                value_format: Option<&Bound<'py, pyo3::types::PyString>>,
                 schema: Option<&Bound<'py, PyAny>>,
+                key_schema: Option<&Bound<'py, PyAny>>,
                 parse_dates: Option<&Bound<'py, PyAny>>,
                 binary: &str,
                 errors: &str,
@@ -203,8 +216,8 @@ macro_rules! scannable {
                 tombstones: Option<String>,
                 strict: bool,
                 check_crcs: bool,
-                key: Option<&str>,
-                value: Option<&str>,
+                key: Option<&Bound<'py, pyo3::types::PyString>>,
+                value: Option<&Bound<'py, pyo3::types::PyString>>,
                 isolation: Option<&str>,
                 _for_job: bool,
                 unknown: Option<&Bound<'py, pyo3::types::PyDict>>,
@@ -220,6 +233,7 @@ macro_rules! scannable {
                     key: strandline_python_runtime::either!(key_format, key)?,
                     value: strandline_python_runtime::either!(value_format, value)?,
                     schema,
+                    key_schema,
                     parse_dates,
                     binary,
                     errors,
@@ -285,9 +299,9 @@ macro_rules! scannable {
             #[pyo3(
                 signature = (as_of=None, **options),
                 text_signature = "($self, as_of=None, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
-                    key_format='binary', value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', \
-                    batch_rows=None, limit=None, isolation_level='read_committed', read_to_end=False, tombstones=None, \
-                    strict=False, check_crcs=True)"
+                    key_format='binary', value_format='binary', schema=None, key_schema=None, parse_dates=False, \
+                    binary='auto', errors='raise', batch_rows=None, limit=None, isolation_level='read_committed', \
+                    read_to_end=False, tombstones=None, strict=False, check_crcs=True)"
             )]
             fn latest<'py>(
                 slf: &Bound<'py, Self>,
@@ -328,9 +342,9 @@ macro_rules! scannable {
             #[pyo3(
                 signature = (rows=5, **options),
                 text_signature = "($self, rows=5, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
-                    key_format='binary', value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', \
-                    batch_rows=None, limit=None, isolation_level='read_committed', read_to_end=False, tombstones=None, \
-                    strict=False, check_crcs=True)"
+                    key_format='binary', value_format='binary', schema=None, key_schema=None, parse_dates=False, \
+                    binary='auto', errors='raise', batch_rows=None, limit=None, isolation_level='read_committed', \
+                    read_to_end=False, tombstones=None, strict=False, check_crcs=True)"
             )]
             fn head<'py>(
                 slf: &Bound<'py, Self>,
@@ -357,9 +371,9 @@ macro_rules! scannable {
             #[pyo3(
                 signature = (rows=5, **options),
                 text_signature = "($self, rows=5, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
-                    key_format='binary', value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', \
-                    batch_rows=None, limit=None, isolation_level='read_committed', read_to_end=False, tombstones=None, \
-                    strict=False, check_crcs=True)"
+                    key_format='binary', value_format='binary', schema=None, key_schema=None, parse_dates=False, \
+                    binary='auto', errors='raise', batch_rows=None, limit=None, isolation_level='read_committed', \
+                    read_to_end=False, tombstones=None, strict=False, check_crcs=True)"
             )]
             fn tail<'py>(
                 slf: &Bound<'py, Self>,
@@ -402,9 +416,9 @@ macro_rules! scannable {
                 name = "to_pandas",
                 signature = (**options),
                 text_signature = "($self, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
-                    key_format='binary', value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', \
-                    batch_rows=None, limit=None, isolation_level='read_committed', read_to_end=False, tombstones=None, \
-                    strict=False, check_crcs=True, progress=None)"
+                    key_format='binary', value_format='binary', schema=None, key_schema=None, parse_dates=False, \
+                    binary='auto', errors='raise', batch_rows=None, limit=None, isolation_level='read_committed', \
+                    read_to_end=False, tombstones=None, strict=False, check_crcs=True, progress=None)"
             )]
             fn read_pandas<'py>(
                 slf: &Bound<'py, Self>,
@@ -444,9 +458,9 @@ macro_rules! scannable {
                 name = "to_polars",
                 signature = (**options),
                 text_signature = "($self, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
-                    key_format='binary', value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', \
-                    batch_rows=None, limit=None, isolation_level='read_committed', read_to_end=False, tombstones=None, \
-                    strict=False, check_crcs=True, progress=None)"
+                    key_format='binary', value_format='binary', schema=None, key_schema=None, parse_dates=False, \
+                    binary='auto', errors='raise', batch_rows=None, limit=None, isolation_level='read_committed', \
+                    read_to_end=False, tombstones=None, strict=False, check_crcs=True, progress=None)"
             )]
             fn read_polars<'py>(
                 slf: &Bound<'py, Self>,
@@ -475,9 +489,9 @@ macro_rules! scannable {
                 name = "to_pyarrow",
                 signature = (**options),
                 text_signature = "($self, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
-                    key_format='binary', value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', \
-                    batch_rows=None, limit=None, isolation_level='read_committed', read_to_end=False, tombstones=None, \
-                    strict=False, check_crcs=True, progress=None)"
+                    key_format='binary', value_format='binary', schema=None, key_schema=None, parse_dates=False, \
+                    binary='auto', errors='raise', batch_rows=None, limit=None, isolation_level='read_committed', \
+                    read_to_end=False, tombstones=None, strict=False, check_crcs=True, progress=None)"
             )]
             fn read_pyarrow<'py>(
                 slf: &Bound<'py, Self>,
@@ -504,9 +518,9 @@ macro_rules! scannable {
                 name = "to_duckdb",
                 signature = (connection=None, **options),
                 text_signature = "($self, connection=None, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
-                    key_format='binary', value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', \
-                    batch_rows=None, limit=None, isolation_level='read_committed', read_to_end=False, tombstones=None, \
-                    strict=False, check_crcs=True)"
+                    key_format='binary', value_format='binary', schema=None, key_schema=None, parse_dates=False, \
+                    binary='auto', errors='raise', batch_rows=None, limit=None, isolation_level='read_committed', \
+                    read_to_end=False, tombstones=None, strict=False, check_crcs=True)"
             )]
             fn read_duckdb<'py>(
                 slf: &Bound<'py, Self>,
@@ -537,9 +551,9 @@ macro_rules! scannable {
             #[pyo3(
                 signature = (path, **options),
                 text_signature = "($self, path, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
-                    key_format='binary', value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', \
-                    batch_rows=None, limit=None, isolation_level='read_committed', read_to_end=False, tombstones=None, \
-                    strict=False, check_crcs=True, progress=None)"
+                    key_format='binary', value_format='binary', schema=None, key_schema=None, parse_dates=False, \
+                    binary='auto', errors='raise', batch_rows=None, limit=None, isolation_level='read_committed', \
+                    read_to_end=False, tombstones=None, strict=False, check_crcs=True, progress=None)"
             )]
             fn write_parquet<'py>(
                 slf: &Bound<'py, Self>,

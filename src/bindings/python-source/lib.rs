@@ -383,7 +383,8 @@ impl Drop for ClusterSource {
 /// Returns the exception for a client without a schema registry.
 pub fn no_registry() -> PyErr {
     let message = "this operation needs a schema registry: use connect(..., schema_registry=\"http://host:8081\"), or \
-         Cluster(schema_registry=True)";
+         Cluster(schema_registry=True). For Avro or Protobuf without a registry, pass a schema and the format \
+         \"plain-avro\" or \"plain-protobuf\"";
     errors::invalid(message)
 }
 

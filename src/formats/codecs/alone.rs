@@ -35,6 +35,11 @@ pub fn single(schema: &ParsedSchema, framed: FramedPayload<'_>) -> Result<Option
         ParsedSchema::Avro(_) => (&[][..], framed.data),
         ParsedSchema::Json(_) => return Ok(None),
     };
+    single_message(schema, indexes, data)
+}
+
+/// Like [`single`], for data without framing. `indexes` select the Protobuf message.
+pub(crate) fn single_message(schema: &ParsedSchema, indexes: &[u8], data: &[u8]) -> Result<Option<ArrayRef>, String> {
     // The key form puts the whole value in a single column.
     let mut fields = columns::columns(schema, indexes, ColumnForm::Key).ok_or(NO_MESSAGE)?;
     loop {

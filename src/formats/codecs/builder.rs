@@ -12,7 +12,7 @@ use arrow_select::concat::concat;
 
 use strandline_record::Headers;
 use strandline_registry::ParsedSchema;
-use strandline_registry::client::RegisteredSchema;
+use strandline_registry::client::{RegisteredSchema, RegistryError};
 use strandline_registry::framing::{self, FramedPayload, SchemaKey};
 
 use crate::catalog::{ColumnForm, ValueSchemas};
@@ -20,6 +20,7 @@ use crate::cells::Cells;
 use crate::debezium::MetadataColumns;
 use crate::debezium::connect::Changes;
 use crate::json_schema::bytes::ByteColumns;
+use crate::plain::{self, PLAIN_ADVICE};
 use crate::plan::{AsJson, Read};
 use crate::{Error, columns, json_schema};
 use strandline_columns::types::{self, Path};
@@ -29,6 +30,9 @@ use strandline_json::number::{NumberParts, is_number};
 
 /// Maximum memory for the cells of one record batch, excluding the values' own bytes.
 const MAX_GROWN: usize = 1 << 30;
+
+/// Stands for the schema of plain payloads. No record can have this ID.
+pub(crate) const PLAIN_KEY: SchemaKey = SchemaKey::Id(0);
 
 /// The result of decoding a record batch.
 pub struct DecodedColumns {
@@ -40,6 +44,8 @@ pub struct DecodedColumns {
     pub left_out: BTreeMap<String, u64>,
     /// Whether a schema's type is incompatible with its column, or a value needs a wider column type.
     pub outgrown: bool,
+    /// Whether all values were Protobuf, which cannot distinguish a null list from an empty one.
+    pub is_protobuf: bool,
     /// The paths of the columns in which a value overflowed the column's type.
     pub(crate) overflows: HashSet<Path>,
 }
@@ -165,6 +171,21 @@ impl SchemaBuilder {
 
     fn read(&mut self, value: &[u8], header: Option<&[u8]>) -> Result<(), String> {
         let form = self.schemas.form();
+        if let Some(schema) = self.schemas.plain() {
+            let data = schema.data(value).map_err(str::to_owned);
+            if self.plans.is_empty() {
+                let indexes = schema.indexes.clone();
+                let parsed = schema.parsed.clone();
+                self.plan(PLAIN_KEY, &indexes, RegisteredSchema { id: 0, parsed });
+            }
+            let read = data.and_then(|data| self.read_cells(0, data));
+            return read.map_err(|reason| plain::explained(value, reason, form == ColumnForm::Key));
+        }
+        if self.schemas.is_connect() {
+            let object = self.changes.unwrapped(value, form == ColumnForm::Key)?;
+            return self.read_json(object.as_deref(), None);
+        }
+
         let (key, framed) = match framing::split(value, header) {
             Ok(split) => split,
             // Debezium's default JSON format does not use a schema registry.
@@ -172,7 +193,7 @@ impl SchemaBuilder {
                 let change = self.changes.flattened(value, None)?;
                 return self.read_json(change.as_deref(), None);
             }
-            Err(reason) => return Err(reason.to_owned()),
+            Err(reason) => return Err(format!("{reason}. {PLAIN_ADVICE}")),
         };
         let (index, data) = match self.last_plan(key, framed)? {
             Some(known) => known,
@@ -200,6 +221,12 @@ impl SchemaBuilder {
             let object = how.object(&plan.schema, framed, &mut self.changes)?;
             return self.read_json(object.as_deref(), Some(index));
         }
+        self.read_cells(index, data)
+    }
+
+    /// Decodes Avro or Protobuf data with the plan at `index`.
+    #[inline]
+    fn read_cells(&mut self, index: usize, data: &[u8]) -> Result<(), String> {
         if matches!(self.part, Part::Json(_)) {
             self.switch_part(false).map_err(|error| error.to_string())?;
         }
@@ -262,8 +289,11 @@ impl SchemaBuilder {
             let message = error.to_string();
             if !error.is_schema_error() {
                 self.failed = Some(error.into());
+                return message;
             }
-            message
+            // Plain Avro can start with a zero byte, and then looks like an unknown schema ID.
+            let is_unknown = matches!(error, RegistryError::Refused { .. });
+            if is_unknown { format!("{message}. {PLAIN_ADVICE}") } else { message }
         })
     }
 
@@ -293,6 +323,7 @@ impl SchemaBuilder {
         left_out.sort_unstable();
         left_out.dedup();
         let needs_fields = matches!(read, Ok(Read::Json(_))) && !self.byte_columns.is_empty();
+        let schema_name = if key == PLAIN_KEY { "the schema".to_owned() } else { key.to_string() };
         self.plans.push(Plan {
             declared: needs_fields
                 .then(|| columns::columns(&schema.parsed, indexes, form))
@@ -301,7 +332,7 @@ impl SchemaBuilder {
             key,
             indexes: indexes.to_vec(),
             schema: schema.parsed.clone(),
-            read: read.map_err(|reason| format!("{key} cannot be read into these columns: {reason}")),
+            read: read.map_err(|reason| format!("{schema_name} cannot be read into these columns: {reason}")),
             left_out,
             rows: 0,
         });
@@ -375,7 +406,7 @@ impl SchemaBuilder {
         let (path, kind) = types::find(self.wanted.fields(), &misfit.field).filter(|_| !misfit.is_unreadable)?;
         let value = misfit.value.trim_end_matches("...");
         let is_valid = match kind {
-            _ if self.schemas.form() == ColumnForm::Debezium => true,
+            _ if self.schemas.form() == ColumnForm::Debezium || self.schemas.is_connect() => true,
             DataType::Int64 => NumberParts::parse(value.as_bytes()).is_some_and(|number| number.is_integer()),
             DataType::Struct(_) => self.plans.iter().any(|plan| {
                 matches!(&plan.read, Ok(Read::Json(AsJson::Value(preparer))) if preparer.is_untyped(&misfit.field))
@@ -412,7 +443,8 @@ impl SchemaBuilder {
         }
         self.bad.sort_by_key(|bad| bad.row);
         let outgrown = self.outgrown || !self.overflows.is_empty();
-        Ok(DecodedColumns { columns, bad: self.bad, left_out, outgrown, overflows: self.overflows })
+        let is_protobuf = self.plans.iter().all(|plan| matches!(*plan.schema, ParsedSchema::Protobuf(_)));
+        Ok(DecodedColumns { columns, bad: self.bad, left_out, outgrown, is_protobuf, overflows: self.overflows })
     }
 }
 

@@ -13,6 +13,8 @@ use strandline_registry::framing::{self, SchemaKey};
 use strandline_registry::{RegistryApiError, RegistryImage};
 use tokio::runtime::Handle;
 
+use crate::plain::PlainSchema;
+
 /// The topic in which a schema registry stores its schemas.
 pub const SCHEMAS_TOPIC: &str = "_schemas";
 
@@ -55,6 +57,10 @@ enum Catalog {
     Topic(Box<RegistryImage>),
     /// No registry: the values are JSON without registered schemas.
     Nowhere,
+    /// One schema for all payloads, which have no schema ID.
+    Plain(PlainSchema),
+    /// Each payload is a Kafka Connect JSON envelope, which contains its schema.
+    Connect,
 }
 
 /// Resolves and caches the schemas of a topic's keys or values.
@@ -92,6 +98,38 @@ impl ValueSchemas {
     /// Creates a resolver backed by an in-memory copy of a registry.
     pub fn of_image(image: RegistryImage, form: ColumnForm) -> Arc<ValueSchemas> {
         ValueSchemas::with_catalog(Catalog::Topic(Box::new(image)), form)
+    }
+
+    /// Creates a resolver for payloads without a schema ID that were all written with `schema`.
+    pub fn of_plain(schema: PlainSchema, form: ColumnForm) -> Arc<ValueSchemas> {
+        ValueSchemas::with_catalog(Catalog::Plain(schema), form)
+    }
+
+    /// Creates a resolver for Kafka Connect's JSON envelopes.
+    pub fn of_connect(form: ColumnForm) -> Arc<ValueSchemas> {
+        ValueSchemas::with_catalog(Catalog::Connect, form)
+    }
+
+    /// Returns the schema of all payloads, if they have no schema ID.
+    #[inline]
+    pub fn plain(&self) -> Option<&PlainSchema> {
+        if let Catalog::Plain(schema) = &self.catalog { Some(schema) } else { None }
+    }
+
+    /// Returns whether the payloads are Kafka Connect's JSON envelopes.
+    #[inline]
+    pub fn is_connect(&self) -> bool {
+        matches!(self.catalog, Catalog::Connect)
+    }
+
+    /// Returns the user-facing name of the format.
+    pub fn format(&self) -> &'static str {
+        match &self.catalog {
+            Catalog::Plain(schema) => schema.format(),
+            Catalog::Connect => "connect",
+            _ if self.form == ColumnForm::Debezium => "debezium",
+            _ => "schema",
+        }
     }
 
     fn with_catalog(catalog: Catalog, form: ColumnForm) -> Arc<ValueSchemas> {
@@ -154,7 +192,7 @@ impl ValueSchemas {
                 .schema_of(key, self.subject())
                 .map(|(id, parsed)| RegisteredSchema { id, parsed })
                 .map_err(refused),
-            Catalog::Nowhere => Err(RegistryError::Schema(format!(
+            Catalog::Nowhere | Catalog::Plain(_) | Catalog::Connect => Err(RegistryError::Schema(format!(
                 "the values reference registered schemas, such as {key}: specify their registry with connect(..., \
                  schema_registry=...)"
             ))),
@@ -180,7 +218,7 @@ impl ValueSchemas {
                 let latest = image.latest(subject).and_then(Result::ok);
                 Ok(latest.map(|(id, parsed)| RegisteredSchema { id, parsed }))
             }
-            Catalog::Nowhere => Ok(None),
+            Catalog::Nowhere | Catalog::Plain(_) | Catalog::Connect => Ok(None),
         }
     }
 

@@ -16,11 +16,13 @@ use strandline_registry::avro::AvroSchema;
 use strandline_registry::framing::{self, SchemaKey};
 
 use crate::Error;
+use crate::builder::PLAIN_KEY;
 use crate::catalog::{ColumnForm, ValueSchemas};
 use crate::columns::{avro_columns, joinable_columns, resolved_fields};
 use crate::debezium::connect::Changes;
 use crate::decoded::{KEY, VALUE};
 use crate::json_schema::annotations::Marks;
+use crate::plain::PLAIN_ADVICE;
 use crate::plan::AsJson;
 use crate::{SchemaBuilder, debezium, json_schema};
 use strandline_columns::join::{joined_fields, joined_messages};
@@ -57,7 +59,12 @@ pub struct Sample<'a> {
 impl<'a> Sample<'a> {
     /// Creates an empty sample.
     pub fn new(schemas: &'a Arc<ValueSchemas>) -> Sample<'a> {
-        let (found, objects, changes, marks) = Default::default();
+        let mut found = BTreeMap::new();
+        if let Some(plain) = schemas.plain() {
+            let message = BTreeMap::from([(plain.indexes.clone(), (plain.parsed.clone(), None))]);
+            found.insert(PLAIN_KEY, (Some(plain.parsed.clone()), message));
+        }
+        let (objects, changes, marks) = Default::default();
         Sample { schemas, latest: None, found, objects, changes, marks, declared: None, other: None }
     }
 
@@ -69,10 +76,15 @@ impl<'a> Sample<'a> {
         let form = self.schemas.form();
         let before = Arc::as_ptr(&self.changes.row);
         let object = match framing::split(data, header) {
+            _ if self.schemas.plain().is_some() => return Ok(()),
+            _ if self.schemas.is_connect() => {
+                let object = self.changes.unwrapped(data, form == ColumnForm::Key);
+                object.map(|object| object.map(Into::into)).map_err(str::to_owned)
+            }
             Err(_) if form == ColumnForm::Debezium => {
                 self.changes.flattened(data, None).map(|flattened| flattened.map(Into::into)).map_err(str::to_owned)
             }
-            Err(reason) => Err(reason.to_owned()),
+            Err(reason) => Err(format!("{reason}. {PLAIN_ADVICE}")),
             Ok((key, framed)) => {
                 if !self.found.contains_key(&key) {
                     let schema = match self.schemas.get(&key) {
@@ -277,7 +289,7 @@ impl Sample<'_> {
                 },
             )
             .collect();
-        let of_json = of_json.filter(|_| form == ColumnForm::Value);
+        let of_json = of_json.filter(|_| form == ColumnForm::Value && !schemas.is_connect());
         let has_text_times = |fields: &Fields| {
             let row = DataType::Struct(fields.clone());
             let mut each = of_json.iter().flatten().map(|schema| DataType::Struct(json_schema::columns(schema)));

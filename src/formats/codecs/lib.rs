@@ -1,4 +1,4 @@
-//! Converts between Arrow columns and keys or values that use a registered Avro, Protobuf or JSON schema.
+//! Converts between Arrow columns and keys or values that use an Avro, Protobuf or JSON schema.
 //!
 //! | module | contents |
 //! |---|---|
@@ -6,6 +6,7 @@
 //! | `debezium` | database change events: the row, the operation and the source time |
 //! | [`declared`] | the encoder for Avro, Protobuf, and JSON with a declared schema |
 //! | [`catalog`] | schema lookup, fetching each schema on first use |
+//! | [`plain`] | Avro and Protobuf without a schema ID |
 //! | `columns`, [`infer`] | the columns for one schema, and for all schemas in a topic |
 //! | `builder`, `plan`, `cells` | decoding a record batch's values into columns: [`SchemaBuilder`] |
 //! | `decoded`, `budget` | definitions shared by the decoders, and per-value resource limits |
@@ -30,6 +31,7 @@ pub mod infer;
 pub mod json_schema;
 mod json_text;
 mod logical;
+pub mod plain;
 mod plan;
 mod presets;
 mod protobuf;

@@ -13,6 +13,7 @@ use arrow_schema::{ArrowError, Schema, SchemaRef};
 use strandline_json::Reader;
 
 use crate::cells::{Notes, Object};
+use crate::lists;
 use crate::modes::SchemaOrigin;
 use crate::scalars::Rules;
 use crate::values::{data, explained};
@@ -125,6 +126,23 @@ impl JsonBuilder {
             self.report(value, read);
         }
         (self.rows, self.size) = (self.rows + 1, self.size + value.len());
+    }
+
+    /// Adds the value of a record as a [list of objects](lists).
+    pub fn push_list(&mut self, value: Option<&[u8]>) {
+        let Some(value) = value.filter(|value| value.trim_ascii() != b"null") else { return self.push(None) };
+        let first_error = self.bad.len();
+
+        match lists::objects(value) {
+            Ok(objects) => self.push(Some(&lists::wrapped(&objects))),
+            Err(reason) => {
+                self.bad.push(BadValue { row: self.rows, bytes: Vec::new(), reason: MismatchReason::Value(reason) });
+                self.push(None);
+            }
+        }
+        if let Some(error) = self.bad.get_mut(first_error) {
+            error.bytes = value.to_vec();
+        }
     }
 
     /// Adds a value only if all its fields have a column of the matching type. Returns whether the value was added.

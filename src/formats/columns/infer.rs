@@ -25,6 +25,7 @@ use strandline_json::{Type, number};
 use crate::cells::is_unreadable;
 use crate::dates::{DateFields, Dates};
 use crate::join::join_json;
+use crate::lists;
 use crate::types::with_children;
 use crate::values::{column_name, data};
 
@@ -113,6 +114,13 @@ impl Inference {
         (self.rows, self.bytes) = (self.rows + 1, self.bytes + value.len() as u64);
         if let Some(members) = raw::members(data(value)) {
             self.root.see_object(&members, 0, self.date_fields != DateFields::None);
+        }
+    }
+
+    /// Adds the value of a record as a [list of objects](lists).
+    pub fn push_list(&mut self, value: &[u8]) {
+        if let Ok(objects) = lists::objects(value) {
+            self.push(&lists::wrapped(&objects));
         }
     }
 

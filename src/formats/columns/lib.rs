@@ -6,6 +6,7 @@
 //! | [`join`] | type promotion for a column with values of two types |
 //! | [`types`] | helpers for building and transforming column types |
 //! | `decoder`, `cells` | decoding JSON values into columns: [`JsonBuilder`] |
+//! | [`lists`] | values with several objects, as lines or as an array |
 //! | `scalars`, `moment` | lossless parsing of numbers, dates and times |
 //! | `values` | stripping serializer prefixes, and explaining invalid values |
 //! | [`encoder`] | encoding columns as JSON |
@@ -20,6 +21,7 @@ mod decoder;
 pub mod encoder;
 mod infer;
 pub mod join;
+pub mod lists;
 pub mod model;
 mod modes;
 mod moment;

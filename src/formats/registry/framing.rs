@@ -120,14 +120,18 @@ pub fn path(indexes: &[u8]) -> Vec<usize> {
 pub fn put_prefix(out: &mut Vec<u8>, id: i32, message: Option<&[usize]>) {
     out.push(0);
     out.extend_from_slice(&id.to_be_bytes());
-    match message {
-        None => {}
-        Some([0]) => out.push(0),
-        Some(path) => {
-            put_varint(out, zigzag(path.len() as i64));
-            path.iter().for_each(|index| put_varint(out, zigzag(*index as i64)));
-        }
+    if let Some(path) = message {
+        put_indexes(out, path);
     }
+}
+
+/// Writes the message indexes for a Protobuf message's path in its file.
+pub fn put_indexes(out: &mut Vec<u8>, path: &[usize]) {
+    if path == [0] {
+        return out.push(0);
+    }
+    put_varint(out, zigzag(path.len() as i64));
+    path.iter().for_each(|index| put_varint(out, zigzag(*index as i64)));
 }
 
 #[cfg(test)]

@@ -44,7 +44,7 @@ impl DecodeWarnings {
 
 /// A cell that could not be decoded.
 pub(super) struct DecodeFailure {
-    /// `key` or `value`.
+    /// `key`, `value` or `header`.
     pub(super) column: &'static str,
     /// The expected format.
     pub(super) wanted: &'static str,

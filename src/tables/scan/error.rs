@@ -78,7 +78,7 @@ pub enum ScanError {
         partition: TopicPartition,
         /// The offset of the record.
         offset: Offset,
-        /// `key` or `value`.
+        /// `key`, `value` or `header`.
         column: &'static str,
         /// The expected format.
         wanted: &'static str,

@@ -13,7 +13,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use strandline_codecs::catalog::{ColumnForm, ValueSchemas};
-use strandline_columns::data;
+use strandline_columns::{data, lists};
 use strandline_json::raw;
 use strandline_registry::framing::{self, SchemaKey};
 
@@ -285,9 +285,23 @@ impl TopicScan {
         if !parts[1] {
             return self.with_shape(scan_schema);
         }
-        let own = self.scan_schema.columns.iter().filter(|(_, column)| ScanColumn::ALL.contains(column));
-        let own: Vec<_> = own.map(|(name, column)| (name.clone(), column.name().to_owned())).collect();
+        let with_source =
+            |(name, column): &(String, ScanColumn)| Some((name.clone(), scan_schema.record_source(*column)?));
+        let own: Vec<_> = self.scan_schema.columns.iter().filter_map(with_source).collect();
         self.with_shape(scan_schema.choose(Some(&own))?)
+    }
+
+    /// Returns whether any sampled value contains several JSON objects, as lines or as an array.
+    ///
+    /// # Errors
+    /// The errors of [`ScanReader::next_batch`](super::ScanReader::next_batch).
+    pub fn has_json_lists(&self) -> Result<bool, ScanError> {
+        let mut has_list = false;
+        self.sample(INFERRED_FROM as u64).for_each_payload(ColumnForm::Value, &mut |value, _| {
+            has_list = has_list || lists::is_list(value);
+            Ok(())
+        })?;
+        Ok(has_list)
     }
 
     fn has_keys(&self) -> Result<bool, ScanError> {
@@ -312,13 +326,13 @@ impl ScanSchema {
     /// Returns the names of the key format and the value format.
     pub fn formats(&self) -> (&'static str, &'static str) {
         let key = match (&self.key_schemas, &self.key_json) {
-            (Some(_), _) => "schema",
+            (Some((schemas, _)), _) => schemas.format(),
             (None, Some(_)) => "json",
             (None, None) => self.key.name(),
         };
         let value = match (&self.schemas, &self.json) {
-            (Some(schemas), _) if schemas.form() == ColumnForm::Debezium => "debezium",
-            (Some(_), _) => "schema",
+            (Some(schemas), _) => schemas.format(),
+            (None, Some(_)) if self.is_json_list => "json-list",
             (None, Some(_)) => "json",
             (None, None) => self.value.name(),
         };

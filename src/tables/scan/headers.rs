@@ -1,4 +1,7 @@
-//! The headers column, of type `list<struct<key: utf8, value: binary>>`. Header order and duplicates are preserved.
+//! Headers as columns.
+//!
+//! The `headers` column has the type `list<struct<key: utf8, value: binary>>`, and preserves order and duplicates. A
+//! [`HeaderColumn`] contains the value of a single header.
 
 use std::sync::Arc;
 
@@ -6,9 +9,73 @@ use arrow_array::builder::{BinaryBuilder, StringBuilder};
 use arrow_array::{ArrayRef, ListArray, StructArray};
 use arrow_buffer::OffsetBuffer;
 use arrow_schema::ArrowError;
+use strandline_columns::{BadValue, MismatchReason};
 use strandline_record::Headers;
 
-use super::schema::{header_fields, header_item};
+use super::column::ColumnBuilder;
+use super::decode_failures::DecodeFailures;
+use super::schema::{Binary, PrimitiveSerdeFormat, header_fields, header_item};
+
+const TEXT_PREFIX: &str = "header:";
+const BYTES_PREFIX: &str = "header_bytes:";
+
+/// A column with the value of the last header that has a given name, like Java's `Headers.lastHeader`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HeaderColumn {
+    name: String,
+    /// Text or binary.
+    pub(super) format: PrimitiveSerdeFormat,
+}
+
+impl HeaderColumn {
+    /// Parses `header:NAME` or `header_bytes:NAME`. Returns `None` for any other column name.
+    pub fn parse(source: &str) -> Option<HeaderColumn> {
+        let (name, format) = match source.strip_prefix(TEXT_PREFIX) {
+            Some(name) => (name, PrimitiveSerdeFormat::Utf8),
+            None => (source.strip_prefix(BYTES_PREFIX)?, PrimitiveSerdeFormat::Binary),
+        };
+        Some(HeaderColumn { name: name.to_owned(), format })
+    }
+
+    /// Returns the column name that [`HeaderColumn::parse`] accepts.
+    pub fn source(&self) -> String {
+        let prefix = if self.format == PrimitiveSerdeFormat::Utf8 { TEXT_PREFIX } else { BYTES_PREFIX };
+        format!("{prefix}{}", self.name)
+    }
+}
+
+/// Collects the values of a [`HeaderColumn`].
+pub(super) struct HeaderValueBuilder<'a> {
+    header: &'a HeaderColumn,
+    values: ColumnBuilder,
+}
+
+impl<'a> HeaderValueBuilder<'a> {
+    pub(super) fn new(header: &'a HeaderColumn, binary: Binary) -> HeaderValueBuilder<'a> {
+        HeaderValueBuilder { header, values: ColumnBuilder::new(header.format, binary) }
+    }
+
+    pub(super) fn push(&mut self, headers: Headers<'_>) {
+        let last = headers.into_iter().filter(|header| header.key == self.header.name.as_bytes()).last();
+        self.values.push(last.and_then(|header| header.value));
+    }
+
+    pub(super) fn copied(&self) -> usize {
+        self.values.copied()
+    }
+
+    /// Returns the column. Text that is not UTF-8 becomes null, and is added to `failures`.
+    pub(super) fn finish(self, failures: &mut DecodeFailures) -> Result<ArrayRef, ArrowError> {
+        let name = &self.header.name;
+        let column = self.values.finish()?;
+
+        let reason = || format!("header {name:?} is not UTF-8: select \"{BYTES_PREFIX}{name}\" to read it as bytes");
+        let invalid = column.bad.into_iter();
+        let invalid = invalid.map(|(row, bytes)| BadValue { row, bytes, reason: MismatchReason::Value(reason()) });
+        failures.note("header", "text", invalid);
+        Ok(column.array)
+    }
+}
 
 /// Collects the headers of each record.
 pub(super) struct HeadersBuilder {

@@ -8,7 +8,7 @@ use strandline_codecs::catalog::{ColumnForm, ValueSchemas};
 use strandline_codecs::infer::{PIECE, Sample};
 use strandline_codecs::json_schema::annotations::with_untyped;
 use strandline_codecs::json_schema::settles;
-use strandline_columns::{DateFields, Inference, settled};
+use strandline_columns::{DateFields, Inference, lists, settled};
 use strandline_registry::framing;
 
 use super::sample::Payloads;
@@ -29,7 +29,7 @@ impl TopicScan {
     pub fn infer_json(&self, rows: usize) -> Result<Schema, ScanError> {
         let own = self.sample(rows as u64);
         let schema = self.infer(&own, Inference::default(), if rows == usize::MAX { 0 } else { self.offsets() })?;
-        if !schema.fields().is_empty() {
+        if !self.scan_schema.lacks_json_fields(&schema) {
             return Ok(schema);
         }
         let all = self.whole_topic()?.sample(rows.min(INFERRED_FROM) as u64);
@@ -183,10 +183,13 @@ impl TopicScan {
     fn infer_from(&self, payloads: Payloads<'_>, inference: Inference, rows: u64) -> Result<Schema, ScanError> {
         let mut inference = inference.parsing_dates(self.scan_schema.date_fields.clone());
         payloads(ColumnForm::Value, &mut |value, _| {
-            inference.push(value);
+            self.scan_schema.infer_from_value(&mut inference, value);
             Ok(())
         })?;
         let (schema, untyped) = inference.finish(rows, &Fields::empty()).map_err(ScanError::Invalid)?;
+        if self.scan_schema.is_json_list && lists::is_untyped(&schema) {
+            return Ok(lists::schema_of(DataType::Null));
+        }
         Ok(Schema::new(with_untyped(schema.fields(), &untyped)))
     }
 
@@ -240,6 +243,13 @@ impl TopicScan {
     pub fn infer_key(&self, schemas: &Arc<ValueSchemas>, rows: Option<usize>) -> Result<DataType, ScanError> {
         let schema = self.infer_schemas(schemas, rows)?;
         Ok(schema.fields().first().map_or(DataType::Null, key_type))
+    }
+}
+
+impl ScanSchema {
+    /// Returns whether no record has contributed a field to the `inferred` schema.
+    pub(super) fn lacks_json_fields(&self, inferred: &Schema) -> bool {
+        if self.is_json_list { lists::is_untyped(inferred) } else { inferred.fields().is_empty() }
     }
 }
 

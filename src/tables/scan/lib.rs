@@ -102,6 +102,7 @@ pub use decode_failures::DecodeWarnings;
 pub use error::{ArrowProduceError, ScanError};
 pub use fetch::KafkaFetchSource;
 pub use follow::TopicTailReader;
+pub use headers::HeaderColumn;
 pub use last_records::LatestByKeySearch;
 pub use missing::{ExpiredTimeRange, GapPolicy, LostRange, without_old_expiries};
 pub use monitor::{ScanMonitor, cancelled};

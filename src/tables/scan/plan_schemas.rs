@@ -65,8 +65,9 @@ impl ArrowProducePlan {
                 *encoding = KeyOrValueEncodingPlan::Schema(Box::new(rows));
             }
         }
-        [plan.has_key_id, plan.has_schema_id] = [key, value]
-            .map(|declared| declared.is_some_and(|declared| declared.needs_id() || !declared.prefix().is_empty()));
+        [plan.has_key_id, plan.has_schema_id] = [key, value].map(|declared| {
+            declared.is_some_and(|declared| declared.needs_id() || declared.is_plain() || !declared.prefix().is_empty())
+        });
         Ok(plan)
     }
 

@@ -3,6 +3,7 @@
 use arrow_schema::{DataType, Fields, Schema};
 use strandline_columns::types::item_of;
 
+use super::headers::HeaderColumn;
 use super::paths::FieldPath;
 use super::schema::ScanColumn;
 
@@ -34,7 +35,7 @@ pub(super) fn with_field_value(mut columns: Vec<(String, String)>) -> Vec<(Strin
 
 /// Returns whether `source` selects a part of the record, and not a field of its value.
 pub(super) fn is_record_column(source: &str) -> bool {
-    ScanColumn::ALL.iter().any(|column| column.name() == source)
+    ScanColumn::ALL.iter().any(|column| column.name() == source) || HeaderColumn::parse(source).is_some()
 }
 
 /// Returns a warning for each declared field that is missing from the records, provided that the records also contain

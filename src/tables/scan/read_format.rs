@@ -1,6 +1,9 @@
 //! The formats that `key_format` and `value_format` accept when reading.
 
-use strandline_codecs::catalog::ColumnForm;
+use std::sync::Arc;
+
+use strandline_codecs::catalog::{ColumnForm, ValueSchemas};
+use strandline_codecs::plain::{PLAIN_AVRO, PLAIN_PROTOBUF, PlainSchema};
 
 use super::ScanError;
 use super::schema::PrimitiveSerdeFormat;
@@ -12,6 +15,12 @@ pub enum ReadFormat {
     Primitive(PrimitiveSerdeFormat),
     /// A JSON object.
     Json,
+    /// Several JSON objects, as lines or as an array. Only for values.
+    JsonList,
+    /// Kafka Connect's JSON envelope, which contains a schema and a payload.
+    Connect,
+    /// Avro or Protobuf without a schema ID.
+    Plain,
     /// Avro, Protobuf or JSON Schema with the ID of a registered schema.
     Registered,
     /// A Debezium change event. Only for values.
@@ -29,7 +38,7 @@ impl ReadFormat {
     /// # Errors
     /// [`ScanError::Invalid`], with the valid names.
     pub fn parse_key(option: &str, name: &str) -> Result<ReadFormat, ScanError> {
-        ReadFormat::parse(option, name, "json, schema, auto")
+        ReadFormat::parse(option, name, "json, schema, auto, connect, plain-avro, plain-protobuf")
     }
 
     /// Parses the name of a value format. `option` names the option in the error message.
@@ -38,8 +47,13 @@ impl ReadFormat {
     /// [`ScanError::Invalid`], with the valid names.
     pub fn parse_value(option: &str, name: &str) -> Result<ReadFormat, ScanError> {
         match name {
+            "json-list" => Ok(ReadFormat::JsonList),
             "debezium" => Ok(ReadFormat::Debezium),
-            _ => ReadFormat::parse(option, name, "json, schema, debezium, auto"),
+            _ => ReadFormat::parse(
+                option,
+                name,
+                "json, schema, debezium, auto, json-list, connect, plain-avro, plain-protobuf",
+            ),
         }
     }
 
@@ -48,6 +62,8 @@ impl ReadFormat {
             "json" => Ok(ReadFormat::Json),
             // Each record identifies its own schema, so a reader does not need the schema language.
             "schema" | "avro" | "protobuf" | "json-schema" => Ok(ReadFormat::Registered),
+            "connect" => Ok(ReadFormat::Connect),
+            PLAIN_AVRO | PLAIN_PROTOBUF => Ok(ReadFormat::Plain),
             "auto" => Ok(ReadFormat::Auto),
             _ => PrimitiveSerdeFormat::parse(option, name)
                 .map(ReadFormat::Primitive)
@@ -68,12 +84,24 @@ impl ReadFormat {
         matches!(self, ReadFormat::Primitive(_))
     }
 
-    /// Returns the form in which to look up registered schemas for `part`, or `None` if the format uses none.
-    pub fn registry_form(self, part: ColumnForm) -> Option<ColumnForm> {
+    /// Returns the schemas that `part` was written with, or `None` if the format uses none. `plain` is the schema for
+    /// [`ReadFormat::Plain`], and `open_registry` is called only for a format that needs a registry.
+    ///
+    /// # Errors
+    /// The error of `open_registry`.
+    pub fn schemas<E>(
+        self,
+        part: ColumnForm,
+        plain: Option<PlainSchema>,
+        open_registry: impl FnOnce(ColumnForm) -> Result<Arc<ValueSchemas>, E>,
+    ) -> Result<Option<Arc<ValueSchemas>>, E> {
+        debug_assert_eq!(plain.is_some(), self == ReadFormat::Plain, "exactly the plain formats have a schema");
         match self {
-            ReadFormat::Registered => Some(part),
-            ReadFormat::Debezium => Some(ColumnForm::Debezium),
-            _ => None,
+            ReadFormat::Registered => open_registry(part).map(Some),
+            ReadFormat::Debezium => open_registry(ColumnForm::Debezium).map(Some),
+            ReadFormat::Connect => Ok(Some(ValueSchemas::of_connect(part))),
+            ReadFormat::Plain => Ok(plain.map(|schema| ValueSchemas::of_plain(schema, part))),
+            ReadFormat::Primitive(_) | ReadFormat::Json | ReadFormat::JsonList | ReadFormat::Auto => Ok(None),
         }
     }
 }

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use arrow_schema::Schema;
+use arrow_schema::{DataType, Schema};
 use strandline_codecs::catalog::{ColumnForm, ValueSchemas};
+use strandline_columns::lists;
 
 use super::ScanError;
 use super::formats::{DetectedPayloadFormat, SchemaLookup};
@@ -78,13 +79,19 @@ impl ColumnRequest {
         let fields =
             if is_inferred { Some(self.infer_fields(scan, field_columns.as_deref())?) } else { self.declared_fields() };
 
-        let lacks_fields = is_inferred && fields.as_ref().is_some_and(|fields| fields.fields().is_empty());
+        let lacks_fields = is_inferred && fields.as_ref().is_some_and(|fields| scan_schema.lacks_json_fields(fields));
         let awaits_fields = self.is_stream && lacks_fields;
         // A stream that decodes with registry schemas cannot add columns after it starts.
-        if awaits_fields && self.value.schemas.is_some() {
-            let message = "the topic is empty, and its subject has no schema: register one first";
+        if let Some(schemas) = self.value.schemas.as_ref().filter(|schemas| awaits_fields && schemas.plain().is_none())
+        {
+            let message = if schemas.is_connect() {
+                "the topic is empty, so its fields are unknown: pass a schema"
+            } else {
+                "the topic is empty, and its subject has no schema: register one first"
+            };
             return Err(ScanError::Invalid(message.to_owned()));
         }
+        let lacks_fields = lacks_fields && self.value.format != ReadFormat::Plain;
 
         let has_value_field = fields.as_ref().is_some_and(|fields| fields.column_with_name("value").is_some());
         let columns = if has_value_field || awaits_fields { field_columns } else { self.columns };
@@ -144,6 +151,7 @@ impl ColumnRequest {
         let declared = self.declared.clone()?;
         Some(match &self.value.schemas {
             Some(schemas) => schemas.declared(declared),
+            None if self.value.format == ReadFormat::JsonList => lists::schema_of(DataType::Struct(declared.fields)),
             None => declared,
         })
     }
@@ -175,7 +183,10 @@ impl ColumnRequest {
     }
 
     fn spelling_warnings(&self, scan: &TopicScan) -> Result<Vec<String>, ScanError> {
-        let Some(declared) = self.declared.as_ref().filter(|_| self.checks_spelling) else { return Ok(Vec::new()) };
+        let Some(declared) = self.declared_fields().filter(|_| self.checks_spelling) else { return Ok(Vec::new()) };
+        // Change events have metadata columns that the user did not declare.
+        let declared =
+            self.declared.as_ref().filter(|_| self.value.format == ReadFormat::Debezium).unwrap_or(&declared);
         // Records that cannot be decoded are reported when they are read.
         let check = |scan: &TopicScan, rows| {
             self.fields_in(scan, rows).map(|found| misspelled(declared.fields(), found.fields())).unwrap_or_default()

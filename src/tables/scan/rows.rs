@@ -21,20 +21,24 @@ use super::cell_bytes::CellBuffers;
 use super::column::ColumnBuilder;
 use super::declared_types;
 use super::decode_failures::{DecodeFailures, DecodeWarnings};
-use super::headers::HeadersBuilder;
+use super::headers::{HeaderValueBuilder, HeadersBuilder};
 use super::json_keys::JsonKeyColumnBuilder;
 use super::row_positions::RowPositions;
 use super::schema::{DecodeErrorPolicy, ScanColumn, ScanSchema, SchemaOrigin};
 use super::selection::SelectedOffsetsByPartition;
 use super::time_range::TimeRange;
 use strandline_codecs::{KEY, SchemaBuilder};
-use strandline_columns::{BadValue, JsonBuilder, MismatchReason, TypeMismatch};
+use strandline_columns::{BadValue, JsonBuilder, MismatchReason, TypeMismatch, lists};
 
 /// The maximum decompressed size of a batch, and the size at which a block is flushed. Arrow views use 32-bit offsets.
 const MAX_DECOMPRESSED_BYTES: usize = 1 << 30;
 
 /// The advice given when a valid value does not match an inferred type.
 const INFERRED_TYPE_HINT: &str = "its type was inferred from other records, so pass a schema that covers all values";
+
+/// The advice given when a value that should be one JSON object contains several.
+const JSON_LIST_HINT: &str = "to read JSON lines or an array of objects, pass value_format=\"json-list\", and expand \
+                              the value column with explode or unnest";
 
 /// Decodes records into Arrow column builders.
 pub(super) struct ArrowRowsBuilder<'a> {
@@ -48,6 +52,8 @@ pub(super) struct ArrowRowsBuilder<'a> {
     key: Option<ColumnBuilder>,
     value: Option<ColumnBuilder>,
     headers: Option<HeadersBuilder>,
+    /// The builders of the projected header columns, by their index in [`ScanSchema::header_columns`].
+    header_values: Vec<(usize, HeaderValueBuilder<'a>)>,
     tombstones: Option<BooleanBufferBuilder>,
     /// The indices of the projected fields of JSON values, and their builder.
     json: Option<(Vec<usize>, JsonBuilder)>,
@@ -125,6 +131,12 @@ impl<'a> ArrowRowsBuilder<'a> {
         let json_keys =
             scan_schema.key_json.as_ref().filter(|_| is_projected(ScanColumn::Key)).map(JsonKeyColumnBuilder::new);
 
+        let header_values = scan_schema.header_columns.iter().enumerate();
+        let header_values = header_values
+            .filter(|(index, _)| is_projected(ScanColumn::Header(*index)))
+            .map(|(index, header)| (index, HeaderValueBuilder::new(header, scan_schema.binary)))
+            .collect();
+
         ArrowRowsBuilder {
             scan_schema,
             schema,
@@ -136,6 +148,7 @@ impl<'a> ArrowRowsBuilder<'a> {
                 .then(|| ColumnBuilder::new(scan_schema.key, scan_schema.binary)),
             value: is_projected(ScanColumn::Value).then(|| ColumnBuilder::new(scan_schema.value, scan_schema.binary)),
             headers: is_projected(ScanColumn::Headers).then(HeadersBuilder::new),
+            header_values,
             tombstones: is_projected(ScanColumn::Tombstone).then(|| BooleanBufferBuilder::new(0)),
             json,
             schema_values,
@@ -173,8 +186,9 @@ impl<'a> ArrowRowsBuilder<'a> {
         let schema_builders = self.schema_values.iter().map(|(_, values)| values).chain(&self.schema_keys);
         let schema_bytes = schema_builders.map(SchemaBuilder::size).sum::<usize>();
         let header_bytes = self.headers.as_ref().map_or(0, HeadersBuilder::copied);
+        let header_value_bytes = self.header_values.iter().map(|(_, values)| values.copied()).sum::<usize>();
 
-        self.block_bytes + column_bytes + json_bytes + schema_bytes + header_bytes
+        self.block_bytes + column_bytes + json_bytes + schema_bytes + header_bytes + header_value_bytes
     }
 
     /// Adds the records whose offsets are in `range`. `bytes` must contain whole batches.
@@ -319,11 +333,14 @@ impl<'a> ArrowRowsBuilder<'a> {
         if let Some(headers) = &mut self.headers {
             headers.push(record.headers);
         }
+        for (_, values) in &mut self.header_values {
+            values.push(record.headers);
+        }
         if let Some(tombstones) = &mut self.tombstones {
             tombstones.append(record.value.is_none());
         }
         if let Some((_, json)) = &mut self.json {
-            json.push(record.value);
+            if self.scan_schema.is_json_list { json.push_list(record.value) } else { json.push(record.value) }
         }
         if let Some((_, values)) = &mut self.schema_values {
             values.push(record.value, record.headers);
@@ -394,6 +411,7 @@ impl<'a> ArrowRowsBuilder<'a> {
                     }
                 }
             }
+            notices.warnings.extend(explain_json_lists(self.scan_schema, &mut decoded.bad));
             problems.note("value", "json", decoded.bad);
             fields = projected.into_iter().zip(decoded.columns).collect();
             notices.left_out = decoded.left_out;
@@ -407,6 +425,9 @@ impl<'a> ArrowRowsBuilder<'a> {
                 for (column, field) in decoded.columns.iter_mut().zip(declared.fields()) {
                     if declared_types::needs_cast(field) {
                         let raw = self.uncast_values.as_deref().unwrap_or_default();
+                        if decoded.is_protobuf {
+                            *column = declared_types::with_null_vectors(column, field)?;
+                        }
                         *column = declared_types::narrow(column, field, raw, &mut decoded.bad)?;
                     }
                 }
@@ -439,6 +460,11 @@ impl<'a> ArrowRowsBuilder<'a> {
             misfits |= has_misfits;
         }
 
+        let mut header_values = BTreeMap::new();
+        for (index, values) in std::mem::take(&mut self.header_values) {
+            header_values.insert(index, values.finish(&mut problems)?);
+        }
+
         let failed = match self.scan_schema.on_error {
             DecodeErrorPolicy::Raise => self.first_failure(&problems),
             DecodeErrorPolicy::Null | DecodeErrorPolicy::Column => None,
@@ -465,6 +491,7 @@ impl<'a> ArrowRowsBuilder<'a> {
                 },
                 ScanColumn::Value => value.take().ok_or_else(missing)?.array,
                 ScanColumn::Headers => headers.take().ok_or_else(missing)?,
+                ScanColumn::Header(index) => header_values.remove(index).ok_or_else(missing)?,
                 ScanColumn::Field(index) => match fields.get(index).cloned().ok_or_else(missing)? {
                     array if array.data_type() == field.data_type() => array,
                     nulls => cast(&nulls, field.data_type())?,
@@ -525,4 +552,20 @@ impl<'a> ArrowRowsBuilder<'a> {
         };
         Some((row, error))
     }
+}
+
+/// Adds advice to the errors for values with several JSON objects. Returns a warning if those values become null.
+fn explain_json_lists(scan_schema: &ScanSchema, errors: &mut [BadValue]) -> Option<String> {
+    let mut has_list = false;
+    for error in errors {
+        if let MismatchReason::Value(reason) = &mut error.reason
+            && !scan_schema.is_json_list
+            && lists::is_list(&error.bytes)
+        {
+            *reason = format!("{reason}: {JSON_LIST_HINT}");
+            has_list = true;
+        }
+    }
+    let drops_lists = has_list && scan_schema.on_error == DecodeErrorPolicy::Null;
+    drops_lists.then(|| format!("records with several JSON objects are read as null: {JSON_LIST_HINT}"))
 }

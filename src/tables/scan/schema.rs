@@ -7,6 +7,7 @@
 //! | `timestamp` | timestamp[ms, UTC] | if the record has none |
 //! | `key`, `value` | bytes, unless a [`PrimitiveSerdeFormat`] specifies another type | if the key or value is null |
 //! | `headers` | list<struct<key: utf8, value: binary>> | never: an empty list |
+//! | `header:NAME`, `header_bytes:NAME`, optional | utf8, binary | if the header is missing or null |
 //! | the fields of a JSON or schema-encoded value, in place of `value` | the type in the schema | if the field is missing |
 //! | `error`, optional | struct<column: utf8, bytes: binary, reason: utf8> | if everything could be decoded |
 //!
@@ -18,12 +19,14 @@ use std::sync::Arc;
 use arrow_schema::{DataType, Field, Fields, Schema, SchemaRef, TimeUnit};
 
 use super::ScanError;
+use super::headers::HeaderColumn;
 use super::paths::FieldPath;
+use super::projection::is_record_column;
 use strandline_codecs::catalog::ValueSchemas;
 use strandline_codecs::json_schema::{annotations, settles};
-use strandline_columns::settled;
 use strandline_columns::types::laid_out;
 pub use strandline_columns::{Binary, DateFields, SchemaOrigin};
+use strandline_columns::{Inference, settled};
 
 /// A hint that explains why a sent column may be missing from the value. Duplicated in
 /// `python/strandline/_sql/hints.py`.
@@ -45,6 +48,8 @@ pub enum ScanColumn {
     Value,
     /// The record's headers.
     Headers,
+    /// A single header, identified by its index in [`ScanSchema::header_columns`].
+    Header(usize),
     /// A top-level field of the value, identified by its index in [`ScanSchema::json`].
     Field(usize),
     /// A nested field of the value, identified by its index in [`ScanSchema::paths`].
@@ -75,6 +80,7 @@ impl ScanColumn {
             ScanColumn::Key => "key",
             ScanColumn::Value => "value",
             ScanColumn::Headers => "headers",
+            ScanColumn::Header(_) => "header",
             ScanColumn::Field(_) => "field",
             ScanColumn::Path(_) => "path",
             ScanColumn::Tombstone => "tombstone",
@@ -207,6 +213,10 @@ pub struct ScanSchema {
     pub value: PrimitiveSerdeFormat,
     /// The fields of JSON or schema-encoded values, or `None` if values are not decoded into fields.
     pub json: Option<SchemaRef>,
+    /// Whether each value is a [list of JSON objects](strandline_columns::lists), which is the only field in `json`.
+    pub is_json_list: bool,
+    /// The headers that are selected by name.
+    pub header_columns: Vec<HeaderColumn>,
     /// The paths of the columns that select nested fields.
     pub paths: Vec<FieldPath>,
     /// The value schemas, if values are schema-encoded. The fields in `json` then come from these schemas.
@@ -233,6 +243,8 @@ impl Default for ScanSchema {
             key: PrimitiveSerdeFormat::Binary,
             value: PrimitiveSerdeFormat::Binary,
             json: None,
+            is_json_list: false,
+            header_columns: Vec::new(),
             paths: Vec::new(),
             schemas: None,
             key_schemas: None,
@@ -255,8 +267,9 @@ impl ScanSchema {
     }
 
     /// Selects columns, or all columns if `wanted` is `None`. Each entry in `wanted` pairs an output name with a
-    /// source: a record column, `value` for all fields of a JSON value, a single field, a [path](FieldPath), or
-    /// `value.field` for a field whose name collides with a record column. An existing tombstone column is kept.
+    /// source: a record column, `value` for all fields of a JSON value, a single field, a [path](FieldPath), a
+    /// [header](HeaderColumn), or `value.field` for a field whose name collides with a record column. An existing
+    /// tombstone column is kept.
     ///
     /// When `value` expands to all fields, each field keeps its own name. A field whose name is already taken, such as
     /// `timestamp`, becomes `value.timestamp`.
@@ -269,7 +282,7 @@ impl ScanSchema {
         if let (Some(json), Some(wanted), true) = (&mut self.json, wanted, self.inferred != SchemaOrigin::No)
             && json.fields().is_empty()
         {
-            let is_other = |name: &&str| ScanColumn::ALL.iter().all(|column| column.name() != *name);
+            let is_other = |name: &&str| !is_record_column(name);
             let names = wanted.iter().map(|(_, source)| source.as_str());
             let names = names.filter_map(|source| source.strip_prefix("value.").or(Some(source).filter(is_other)));
             *json = Arc::new(Schema::new(names.map(|name| Field::new(name, DataType::Null, true)).collect::<Fields>()));
@@ -292,11 +305,8 @@ impl ScanSchema {
             None => columns.extend(ScanColumn::ALL.map(|column| (column.name().to_owned(), column))),
             Some(wanted) => {
                 for (name, source) in wanted {
-                    let by_path = || {
-                        self.paths.push(FieldPath::find(self.json.as_ref()?.fields(), source)?);
-                        Some(ScanColumn::Path(self.paths.len() - 1))
-                    };
-                    let column = find(source).or_else(by_path).ok_or_else(|| {
+                    let column = find(source).or_else(|| self.add_path(source)).or_else(|| self.add_header(source));
+                    let column = column.ok_or_else(|| {
                         let records = ScanColumn::ALL.iter().map(|column| column.name());
                         let names: Vec<&str> = records.chain(fields.iter().map(String::as_str)).collect();
                         let names = names.join(", ");
@@ -328,9 +338,39 @@ impl ScanSchema {
         Ok(scan_schema)
     }
 
+    fn add_path(&mut self, source: &str) -> Option<ScanColumn> {
+        self.paths.push(FieldPath::find(self.json.as_ref()?.fields(), source)?);
+        Some(ScanColumn::Path(self.paths.len() - 1))
+    }
+
+    /// Returns the content of a column that selects a [header](HeaderColumn), or `None` for any other `source`.
+    pub fn add_header(&mut self, source: &str) -> Option<ScanColumn> {
+        let header = HeaderColumn::parse(source)?;
+        let known = self.header_columns.iter().position(|known| *known == header);
+        let index = known.unwrap_or_else(|| {
+            self.header_columns.push(header);
+            self.header_columns.len() - 1
+        });
+        Some(ScanColumn::Header(index))
+    }
+
+    /// Returns the name that selects `column`, or `None` if it is not a part of the record.
+    pub fn record_source(&self, column: ScanColumn) -> Option<String> {
+        match column {
+            ScanColumn::Header(index) => self.header_columns.get(index).map(HeaderColumn::source),
+            _ => ScanColumn::ALL.contains(&column).then(|| column.name().to_owned()),
+        }
+    }
+
+    /// Adds a record's value to the inference of JSON fields.
+    pub(super) fn infer_from_value(&self, inference: &mut Inference, value: &[u8]) {
+        if self.is_json_list { inference.push_list(value) } else { inference.push(value) }
+    }
+
     /// Returns the advice for a column name that does not exist.
     pub fn missing_column_advice(&self) -> &'static str {
         match self.json {
+            Some(_) if self.is_json_list => "Select value, and expand its list of objects with explode or unnest",
             Some(_) => MOVED_COLUMNS,
             None => "To select fields, decode the values: scan with value_format=\"json\" or \"schema\"",
         }
@@ -402,6 +442,10 @@ impl ScanSchema {
                 ScanColumn::Key => (self.key_type(), true),
                 ScanColumn::Value => (self.value.data_type(self.binary), true),
                 ScanColumn::Headers => (DataType::List(header_item()), false),
+                ScanColumn::Header(index) => {
+                    let format = self.header_columns.get(*index).map(|header| header.format);
+                    (format.unwrap_or_default().data_type(self.binary), true)
+                }
                 ScanColumn::Field(index) => (self.json_field(*index), true),
                 ScanColumn::Path(index) => (self.path_type(*index).unwrap_or(DataType::Null), true),
                 ScanColumn::Tombstone => (DataType::Boolean, false),

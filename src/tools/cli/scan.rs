@@ -39,6 +39,7 @@ use super::connect::{self, Connect};
 use super::output::Output;
 use super::restore_topics::StoreArgs;
 use super::rows::RowWriter;
+use super::schema_file::PlainSchemaFiles;
 
 /// The default row limit for table output, which is meant for humans and must be buffered to compute column widths.
 pub(super) const TABLE_ROWS: u64 = 100;
@@ -69,18 +70,21 @@ pub(super) struct ScanTopic {
     /// Read only these partitions
     #[arg(short = 'p', long, value_name = "N,..", value_delimiter = ',')]
     partitions: Option<Vec<i32>>,
-    /// Columns to output: partition, offset, timestamp, key, value, headers, or value fields. Use NAME=COLUMN to rename
-    /// a column
+    /// Columns to output: partition, offset, timestamp, key, value, headers, header:NAME, header_bytes:NAME, or value
+    /// fields. Use NAME=COLUMN to rename a column
     #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
     columns: Option<Vec<String>>,
-    /// How to decode keys: binary, text, int16, int32, int64, float32, float64, json, schema, or auto (tries schema,
-    /// json, text, then binary) [default: auto for table output, otherwise binary]
+    /// How to decode keys: binary, text, int16, int32, int64, float32, float64, json, connect, schema, plain-avro,
+    /// plain-protobuf, or auto (tries schema, json, text, then binary) [default: auto for table output, otherwise binary]
     #[arg(long, alias = "key", value_name = "KIND")]
     key_format: Option<String>,
-    /// How to decode values: any key format, or debezium for change data capture events. json and schema (aliases:
-    /// avro, protobuf) produce one column per field
+    /// How to decode values: any key format, json-list for JSON lines or arrays, or debezium for change data capture
+    /// events. Structured formats produce one column per field. avro and protobuf use the registry, unless you pass
+    /// --schema
     #[arg(long, alias = "value", value_name = "KIND")]
     value_format: Option<String>,
+    #[command(flatten)]
+    schema_files: PlainSchemaFiles,
     /// Parse JSON fields that contain only ISO 8601 strings as dates or timestamps
     #[arg(long)]
     parse_dates: bool,
@@ -227,8 +231,14 @@ impl ScanTopic {
     /// Returns the key and value schemas for the formats that need them, loading each with `lookup`.
     fn schemas(&self, lookup: impl Fn(ColumnForm) -> Result<Arc<ValueSchemas>, Failure>) -> Result<Schemas, Failure> {
         let [key, value] = self.formats()?;
-        let value = value.registry_form(ColumnForm::Value).map(&lookup).transpose()?;
-        let key = key.registry_form(ColumnForm::Key).map(&lookup).transpose()?;
+        let plain_value = self.schema_files.for_values(self.value_format.as_deref())?;
+        let value = if plain_value.is_some() { ReadFormat::Plain } else { value };
+        let value = value.schemas(ColumnForm::Value, plain_value, &lookup)?;
+
+        let plain_key = self.schema_files.for_keys(self.key_format.as_deref())?;
+        let key = if plain_key.is_some() { ReadFormat::Plain } else { key };
+        let key = key.schemas(ColumnForm::Key, plain_key, &lookup)?;
+
         Ok(Schemas { key, value })
     }
 
@@ -242,7 +252,7 @@ impl ScanTopic {
             None if form == ColumnForm::Debezium => Ok(ValueSchemas::of_plain_changes()),
             None => {
                 let message = "the schema format requires a registry: pass --schema-registry http://HOST:8081, or set \
-                     schema.registry.url in the --command-config file";
+                     schema.registry.url in the --command-config file. For records without a schema ID, pass --schema FILE";
                 Err(Failure::Message(message.to_owned()))
             }
         }
@@ -264,6 +274,7 @@ impl ScanTopic {
         let scan_schema = ScanSchema {
             key: key.primitive(),
             value: value.primitive(),
+            is_json_list: value == ReadFormat::JsonList,
             // Most readers of Arrow files support large binary arrays, but not binary views.
             binary: if matches!(self.format, Format::Arrow | Format::Parquet) { Binary::Large } else { Binary::View },
             on_error: self.errors,
@@ -315,9 +326,11 @@ impl ScanTopic {
         let scan = max_rows.map_or(scan.clone(), |max_rows| scan.with_limit(max_rows + 1));
         // The schema cannot change once output has started, so infer the columns from all records.
         let [key, value] = self.formats()?;
+        let key = if schemas.key.is_some() { ReadFormat::Registered } else { key };
+        let value = if schemas.value.is_some() { ReadFormat::Registered } else { value };
         let json = match (value, &schemas.value) {
             (_, Some(schemas)) => Some(Arc::new(scan.infer_schemas(schemas, None)?)),
-            (ReadFormat::Json, None) => Some(Arc::new(scan.infer_json(usize::MAX)?)),
+            (ReadFormat::Json | ReadFormat::JsonList, None) => Some(Arc::new(scan.infer_json(usize::MAX)?)),
             _ => None,
         };
         let key_schemas = match schemas.key {
@@ -333,7 +346,10 @@ impl ScanTopic {
         if self.format == Format::Table {
             match scan.auto_shape(
                 scan_schema.clone(),
-                [self.key_format.is_none(), self.value_format.is_none() && value == ReadFormat::BINARY],
+                [
+                    self.key_format.is_none() && key == ReadFormat::BINARY,
+                    self.value_format.is_none() && value == ReadFormat::BINARY,
+                ],
                 catalog,
                 None,
             ) {

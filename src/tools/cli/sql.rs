@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use arrow_array::RecordBatchReader;
 use clap::Args;
 use serde_json::{Map, Value};
+use strandline_codecs::plain::PlainSchema;
 use strandline_common::clock::SystemClock;
 use strandline_scan::scan::ScanBound;
 use strandline_scan::schema::DecodeErrorPolicy;
@@ -17,6 +18,7 @@ use super::connect::Connect;
 use super::output::Output;
 use super::restore_topics::StoreArgs;
 use super::scan::{self, Format, TABLE_ROWS};
+use super::schema_file::PlainSchemaFiles;
 
 /// The result of a query.
 pub type Rows = Box<dyn RecordBatchReader + Send>;
@@ -65,12 +67,16 @@ pub(super) struct Sql {
     /// Read only these partitions of each topic
     #[arg(short = 'p', long, value_name = "N,..", value_delimiter = ',')]
     partitions: Option<Vec<i32>>,
-    /// How to decode keys: auto, binary, text, int16, int32, int64, float32, float64, json or schema
+    /// How to decode keys: auto, binary, text, int16, int32, int64, float32, float64, json, connect, schema, plain-avro
+    /// or plain-protobuf
     #[arg(long, value_name = "KIND", default_value = "auto")]
     key_format: String,
-    /// How to decode values: any key format, or debezium for change data capture events
+    /// How to decode values: any key format, json-list for JSON lines or arrays, or debezium for change data capture
+    /// events
     #[arg(long, value_name = "KIND", default_value = "auto")]
     value_format: String,
+    #[command(flatten)]
+    schema_files: PlainSchemaFiles,
     /// Parse JSON fields that contain only ISO 8601 strings as dates or timestamps
     #[arg(long)]
     parse_dates: bool,
@@ -149,11 +155,19 @@ impl Sql {
             "partitions": self.partitions,
             "key_format": self.key_format,
             "value_format": self.value_format,
+            "key_declaration": self.schema_files.for_keys(Some(&self.key_format))?.as_ref().map(declaration),
+            "value_declaration": self.schema_files.for_values(Some(&self.value_format))?.as_ref().map(declaration),
             "parse_dates": self.parse_dates,
             "errors": self.errors.name(),
             "params": (!params.is_empty()).then_some(params),
         }))
     }
+}
+
+/// Converts a schema to the JSON form of `Declaration` in `python/strandline/_schemas/__init__.py`.
+fn declaration(schema: &PlainSchema) -> Value {
+    let declaration = schema.declaration();
+    serde_json::json!([declaration.text, schema.format(), declaration.message, declaration.imports, null, null])
 }
 
 /// Parses the value of `--param`.

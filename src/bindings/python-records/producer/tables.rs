@@ -50,11 +50,12 @@ impl Producer {
     /// value : str or list of str, optional
     ///     Column to use as the record value, or a list of columns to encode as an object. By default, the
     ///     value is an object containing every column not named in another argument.
-    /// value_format : {"json", "json-schema", "avro", "protobuf"}, optional
+    /// value_format : {"json", "json-schema", "avro", "protobuf", "plain-avro", "plain-protobuf"}, optional
     ///     Serialization format for the value. Defaults to the format that `schema` implies, or `"json"`.
     ///     Formats other than `"json"` require a schema registry. If you omit `schema`, they use the
     ///     topic's registered schema. If no registered schema matches the columns, a new one is inferred
     ///     and registered.
+    ///     The plain formats require `schema` instead of a registry, and write no schema ID.
     /// schema : Schema, optional
     ///     Value schema: an Arrow schema, pydantic model, dataclass, generated Protobuf class, or an Avro,
     ///     Protobuf or JSON Schema definition. Rows that do not match the schema are reported as failed.
@@ -187,11 +188,12 @@ impl AsyncProducer {
     /// value : str or list of str, optional
     ///     Column to use as the record value, or a list of columns to encode as an object. By default, the
     ///     value is an object containing every column not named in another argument.
-    /// value_format : {"json", "json-schema", "avro", "protobuf"}, optional
+    /// value_format : {"json", "json-schema", "avro", "protobuf", "plain-avro", "plain-protobuf"}, optional
     ///     Serialization format for the value. Defaults to the format that `schema` implies, or `"json"`.
     ///     Formats other than `"json"` require a schema registry. If you omit `schema`, they use the
     ///     topic's registered schema. If no registered schema matches the columns, a new one is inferred
     ///     and registered.
+    ///     The plain formats require `schema` instead of a registry, and write no schema ID.
     /// schema : Schema, optional
     ///     Value schema: an Arrow schema, pydantic model, dataclass, generated Protobuf class, or an Avro,
     ///     Protobuf or JSON Schema definition. Rows that do not match the schema are reported as failed.

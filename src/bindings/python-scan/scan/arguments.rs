@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
+use pyo3::types::PyString;
 use strandline_common::ids::Offset;
 use strandline_python_names as names;
 use strandline_python_runtime::errors;
@@ -29,8 +30,9 @@ pub struct ScanArguments<'a, 'py> {
     pub end: Option<&'a Bound<'py, PyAny>>,
     pub partitions: Option<Vec<i32>>,
     pub columns: Option<&'a Bound<'py, PyAny>>,
-    pub key: Option<&'a str>,
-    pub value: Option<&'a str>,
+    pub key: Option<&'a Bound<'py, PyString>>,
+    pub key_schema: Option<&'a Bound<'py, PyAny>>,
+    pub value: Option<&'a Bound<'py, PyString>>,
     pub schema: Option<&'a Bound<'py, PyAny>>,
     pub parse_dates: Option<&'a Bound<'py, PyAny>>,
     pub binary: &'a str,
@@ -78,7 +80,7 @@ pub(crate) fn resolve_scan<'py>(
     given: ScanArguments<'_, 'py>,
 ) -> PyResult<ResolvedScan> {
     let auto = given.binary == "auto";
-    let decoding = DecodingArguments::parse(&given)?;
+    let decoding = DecodingArguments::parse(py, &given)?;
     let scan_schema = decoding.base_schema(&given)?;
 
     let open_start = if given.follows { ScanBound::Latest } else { ScanBound::Earliest };

@@ -3,7 +3,8 @@
 use arrow_schema::Schema;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use pyo3::types::PyDict;
+use pyo3::types::{PyDict, PyString};
+use strandline_codecs::plain::PlainSchema;
 use strandline_python_runtime::errors;
 use strandline_scan::projection::selects_field;
 use strandline_scan::schema::DecodeErrorPolicy;
@@ -13,23 +14,32 @@ use super::ScanArguments;
 use crate::columns::{columns, parse_schema};
 use crate::origin::{TopicOrigin, layout};
 use crate::parse_dates;
+use crate::plain::SchemaArgument;
 
-/// The formats and the column names of a scan.
-pub(super) struct DecodingArguments {
+/// The formats, schemas and column names of a scan.
+pub(super) struct DecodingArguments<'py> {
     key: ReadFormat,
+    key_schema: SchemaArgument<'py>,
     value: ReadFormat,
+    value_schema: SchemaArgument<'py>,
     columns: Option<Vec<(String, String)>>,
 }
 
-impl DecodingArguments {
-    pub(super) fn parse(given: &ScanArguments<'_, '_>) -> PyResult<DecodingArguments> {
+impl<'py> DecodingArguments<'py> {
+    pub(super) fn parse(py: Python<'py>, given: &ScanArguments<'_, 'py>) -> PyResult<DecodingArguments<'py>> {
         let columns = given.columns.map(columns).transpose()?;
         let default_value_format = if selects_field(columns.as_deref()) { "auto" } else { "binary" };
 
-        let key = ReadFormat::parse_key("key_format", given.key.unwrap_or("binary")).map_err(errors::scan)?;
-        let value = ReadFormat::parse_value("value_format", given.value.unwrap_or(default_value_format))
+        let key = ReadFormat::parse_key("key_format", name_or(given.key, "binary")?).map_err(errors::scan)?;
+        let key_schema = SchemaArgument::parse(py, given.key, given.key_schema, true)?;
+        let key = if key_schema.plain.is_some() { ReadFormat::Plain } else { key };
+
+        let value = ReadFormat::parse_value("value_format", name_or(given.value, default_value_format)?)
             .map_err(errors::scan)?;
-        Ok(DecodingArguments { key, value, columns })
+        let value_schema = SchemaArgument::parse(py, given.value, given.schema, false)?;
+        let value = if value_schema.plain.is_some() { ReadFormat::Plain } else { value };
+
+        Ok(DecodingArguments { key, key_schema, value, value_schema, columns })
     }
 
     /// Returns the scan's schema before any field is known.
@@ -37,6 +47,7 @@ impl DecodingArguments {
         let mut scan_schema = ScanSchema {
             key: self.key.primitive(),
             value: self.value.primitive(),
+            is_json_list: self.value == ReadFormat::JsonList,
             date_fields: parse_dates::from_python(given.parse_dates)?,
             binary: layout(given.binary)?,
             on_error: DecodeErrorPolicy::parse(given.errors).map_err(errors::scan)?,
@@ -54,11 +65,11 @@ impl DecodingArguments {
         given: &ScanArguments<'_, '_>,
     ) -> PyResult<ColumnRequest> {
         Ok(ColumnRequest {
-            declared: given.schema.map(|schema| self.declared_fields(schema)).transpose()?,
-            value: payload_decoding(py, origin, self.value, ColumnForm::Value)?,
-            key: payload_decoding(py, origin, self.key, ColumnForm::Key)?,
+            declared: self.value_schema.columns.as_ref().map(|schema| self.declared_fields(schema)).transpose()?,
+            value: payload_decoding(py, origin, self.value, self.value_schema.plain, ColumnForm::Value)?,
+            key: payload_decoding(py, origin, self.key, self.key_schema.plain, ColumnForm::Key)?,
             catalog: origin.catalog()?,
-            checks_spelling: given.schema.is_some_and(|schema| schema.is_instance_of::<PyDict>()),
+            checks_spelling: self.value_schema.columns.is_some_and(|schema| schema.is_instance_of::<PyDict>()),
             columns: self.columns,
             includes_headers: given.headers,
             is_stream: given.follows,
@@ -77,12 +88,17 @@ impl DecodingArguments {
     }
 }
 
+fn name_or<'a>(format: Option<&'a Bound<'_, PyString>>, default: &'a str) -> PyResult<&'a str> {
+    format.map_or(Ok(default), |format| format.to_str())
+}
+
 fn payload_decoding(
     py: Python<'_>,
     origin: &TopicOrigin<'_>,
     format: ReadFormat,
+    plain: Option<PlainSchema>,
     part: ColumnForm,
 ) -> PyResult<PayloadDecoding> {
-    let schemas = format.registry_form(part).map(|form| origin.schemas(py, form)).transpose()?;
+    let schemas = format.schemas(part, plain, |form| origin.schemas(py, form))?;
     Ok(PayloadDecoding { format, schemas })
 }

@@ -130,7 +130,7 @@ macro_rules! creates_jobs {
             /// tombstones : str or dict of str to str, optional
             ///     A boolean column that marks deletions: a row with `True` deletes its key. Use a dict to set the
             ///     column per result.
-            /// value_format : {"json", "json-schema", "avro", "protobuf"}, optional
+            /// value_format : {"json", "json-schema", "avro", "protobuf", "plain-avro", "plain-protobuf"}, optional
             ///     The output encoding. Without `output_schema`, the default is "json".
             /// output_schema : Schema or dict of str to Schema, optional
             ///     The schema of the output values, or a dict of schemas by topic. By default, types are inferred.
@@ -215,6 +215,9 @@ macro_rules! creates_jobs {
             ///     How to decode the keys of the input topics.
             /// schema : pyarrow.Schema, dict or type, optional
             ///     The fields and types of the input values. By default they are inferred or read from the schema registry.
+            ///     A Protobuf or Avro definition decodes values that have no schema ID.
+            /// key_schema : generated Protobuf class, str or dict, optional
+            ///     The Protobuf or Avro definition of keys that have no schema ID.
             /// parse_dates : bool or list of str, default False
             ///     Parse JSON strings in ISO 8601 format as dates and timestamps, in all fields or in the listed ones.
             /// errors : {"raise", "null", "column"}, default "raise"
@@ -252,7 +255,7 @@ macro_rules! creates_jobs {
             #[pyo3(
                 signature = (name, query, **options),
                 text_signature = "($self, name, query, *, key=None, by=None, every=None, start=None, params=None, \
-                                  partitions=None, columns=None, key_format='auto', schema=None, parse_dates=False, \
+                                  partitions=None, columns=None, key_format='auto', schema=None, key_schema=None, parse_dates=False, \
                                   errors='raise', value_format='json', **tables)"
             )]
             fn view<'py>(
@@ -282,6 +285,9 @@ macro_rules! creates_jobs {
             /// schema : pyarrow.Schema, dict of str to pyarrow.DataType, pydantic model or dataclass, optional
             ///     The fields of a topic's values. Exports never infer types, so this is required unless the values use
             ///     a schema registry.
+            ///     A Protobuf or Avro definition decodes values that have no schema ID.
+            /// key_schema : generated Protobuf class, str or dict, optional
+            ///     The Protobuf or Avro definition of keys that have no schema ID.
             /// partition_by : str, day, hour or a list of those, optional
             ///     The columns for Hive-style partition directories, such as `day=2026-03-01`.
             /// key : str or list of str, optional
@@ -329,7 +335,8 @@ macro_rules! creates_jobs {
                 signature = (name, topic, target, **options),
                 text_signature = "($self, name, topic, target, *, format='parquet', schema=None, partition_by=None, \
                                   key=None, every='1m', start='earliest', errors='raise', columns=None, \
-                                  partitions=None, key_format='text', value_format='auto', storage_options=None)"
+                                  partitions=None, key_format='text', key_schema=None, value_format='auto', \
+                                  storage_options=None)"
             )]
             fn export<'py>(
                 slf: &Bound<'py, Self>,
@@ -407,8 +414,12 @@ macro_rules! creates_jobs {
             /// key_format : str, default "auto"
             ///     The format of a topic's record keys. "auto" uses the registered key schema if there is one, and
             ///     otherwise reads keys as text.
-            /// value_format : {"auto", "json", "schema", "debezium"}, default "auto"
-            ///     The format of a topic's values. "auto" reads JSON, Avro and Protobuf.
+            /// value_format : str, default "auto"
+            ///     The format of a topic's values, such as "connect" or "debezium". "auto" reads JSON, Avro and Protobuf.
+            /// schema : generated Protobuf class, str or dict, optional
+            ///     The Protobuf or Avro definition of values that have no schema ID.
+            /// key_schema : generated Protobuf class, str or dict, optional
+            ///     The Protobuf or Avro definition of keys that have no schema ID.
             /// errors : {"raise", "reject"}, default "raise"
             ///     Whether an invalid record in a topic stops the sink, or is written to the table
             ///     `strandline_rejected`.
@@ -437,7 +448,8 @@ macro_rules! creates_jobs {
             #[pyo3(
                 signature = (name, topic, url, **options),
                 text_signature = "($self, name, topic, url, *, table, key=None, columns=None, key_format='auto', \
-                                  value_format='auto', errors='raise', start='earliest', batch_rows=250000)"
+                                  value_format='auto', schema=None, key_schema=None, errors='raise', start='earliest', \
+                                  batch_rows=250000)"
             )]
             fn sink<'py>(
                 slf: &Bound<'py, Self>,

@@ -349,9 +349,11 @@ impl Topic {
     /// value_format : str, default "binary"
     ///     How to decode values: any key format, or `"debezium"`. Structured formats produce one column per
     ///     field.
-    /// schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
-    ///     Names and types of the value fields. By default, they are inferred from existing records, or
-    ///     from the first batch if the topic is empty.
+    /// schema : pyarrow.Schema, dict, model, generated Protobuf class or str, optional
+    ///     Names and types of the value fields. Inferred from the records by default. A Protobuf or Avro
+    ///     definition decodes values that have no schema ID.
+    /// key_schema : generated Protobuf class, str or dict, optional
+    ///     The Protobuf or Avro definition of keys that have no schema ID.
     /// parse_dates : bool or list of str, default False
     ///     Parse JSON fields that contain only ISO 8601 strings as dates or timestamps.
     ///     A list, such as `["at", "meta.seen"]`, selects the fields to parse.
@@ -420,13 +422,13 @@ impl Topic {
     #[pyo3(
         signature = (
             start=None, *, partitions=None, columns=None, headers=true, key_format=None, value_format=None, schema=None,
-            parse_dates=None, binary="auto", errors="raise", batch_rows=None, max_wait=None, group_id=None, commit=true,
+            key_schema=None, parse_dates=None, binary="auto", errors="raise", batch_rows=None, max_wait=None, group_id=None, commit=true,
             stop_at_end=false,
             isolation_level=None, tombstones=None, strict=false, on_assign=None, on_revoke=None, on_lost=None,
             key=None, value=None, isolation=None, **unknown
         ),
         text_signature = "($self, start='latest', *, partitions=None, columns=None, headers=True, key_format='binary', \
-            value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', batch_rows=None, \
+            value_format='binary', schema=None, key_schema=None, parse_dates=False, binary='auto', errors='raise', batch_rows=None, \
             max_wait=None, group_id=None, commit=True, stop_at_end=False, isolation_level='read_committed', \
             tombstones=None, strict=False, on_assign=None, on_revoke=None, on_lost=None)"
     )]
@@ -438,9 +440,10 @@ impl Topic {
         #[pyo3(from_py_with = arg::partitions)] partitions: Option<Vec<i32>>,
         columns: Option<&Bound<'py, PyAny>>,
         headers: bool,
-        key_format: Option<&str>,
-        value_format: Option<&str>,
+        key_format: Option<&Bound<'py, pyo3::types::PyString>>,
+        value_format: Option<&Bound<'py, pyo3::types::PyString>>,
         schema: Option<&Bound<'py, PyAny>>,
+        key_schema: Option<&Bound<'py, PyAny>>,
         parse_dates: Option<&Bound<'py, PyAny>>,
         binary: &str,
         errors: &str,
@@ -455,8 +458,8 @@ impl Topic {
         on_assign: Option<Bound<'py, PyAny>>,
         on_revoke: Option<Bound<'py, PyAny>>,
         on_lost: Option<Bound<'py, PyAny>>,
-        key: Option<&str>,
-        value: Option<&str>,
+        key: Option<&Bound<'py, pyo3::types::PyString>>,
+        value: Option<&Bound<'py, pyo3::types::PyString>>,
         isolation: Option<&str>,
         unknown: Option<&Bound<'py, PyDict>>,
     ) -> PyResult<Bound<'py, PyAny>> {
@@ -473,6 +476,7 @@ impl Topic {
             key: either!(key_format, key)?,
             value: either!(value_format, value)?,
             schema,
+            key_schema,
             parse_dates,
             binary,
             errors,

@@ -1,4 +1,5 @@
-//! Flattens Debezium change events, as written by Kafka Connect's JSON converters, into objects for the JSON decoder.
+//! Converts the output of Kafka Connect's JSON converters into objects for the JSON decoder: Debezium change events are
+//! flattened, and other envelopes are unwrapped.
 //!
 //! The schema, which is either embedded next to the payload or stored in a registry, identifies the numbers that are
 //! dates or times and the strings that are base64 decimals or bytes. These values are converted to the representation
@@ -15,7 +16,7 @@ use strandline_registry::document::Document;
 use strandline_registry::json::{JsonSchema, Node};
 
 use crate::debezium::{NO_CHANGE, OPERATION, UPDATE};
-use crate::decoded::Decoded;
+use crate::decoded::{Decoded, KEY, VALUE};
 use crate::logical::Logical;
 use crate::texts::{decimal, hex, text};
 use strandline_columns::types::{MAX_DIGITS, field, list, map};
@@ -228,7 +229,10 @@ impl Connect {
 
 const NO_JSON: &str = "it is not JSON";
 
-/// Flattens Debezium change events.
+const NO_ENVELOPE: &str = "it is not a Kafka Connect envelope with the fields schema and payload: if the converter has \
+                           schemas.enable=false, use the format \"json\"";
+
+/// Flattens Debezium change events, or unwraps other envelopes.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     /// The names of the operation and source time columns, if they are selected.
@@ -239,6 +243,8 @@ pub(crate) struct Changes {
     /// The columns of `row`. `had_schema` is whether the most recent event had an embedded schema.
     columns: Fields,
     had_schema: bool,
+    /// Whether `row` has a single field that contains the whole payload.
+    is_single_column: bool,
 }
 
 impl Changes {
@@ -249,6 +255,47 @@ impl Changes {
     /// Returns the columns declared by the most recent event's embedded schema, if it had one.
     pub(crate) fn declared(&self) -> Option<&Fields> {
         self.had_schema.then_some(&self.columns)
+    }
+
+    /// Converts the payload of a `JsonConverter` envelope into one JSON object. A key, or a payload that is not a
+    /// struct, becomes a single field. Returns `None` for a null payload.
+    ///
+    /// # Errors
+    /// Fails if the value is not an envelope.
+    pub(crate) fn unwrapped(&mut self, json: &[u8], is_key: bool) -> Decoded<Option<Vec<u8>>> {
+        let json = strandline_columns::data(json).trim_ascii();
+        if json == b"null" {
+            return Ok(None);
+        }
+        let envelope = raw::members(json).ok_or("it is not a JSON object")?;
+        let has = |wanted: &str| envelope.iter().any(|(name, _)| name == wanted);
+        if envelope.len() != 2 || !has("schema") || !has("payload") {
+            return Err(NO_ENVELOPE);
+        }
+        let Some(payload) = raw::get(&envelope, "payload") else { return Ok(None) };
+
+        let column = if is_key { KEY } else { VALUE };
+        let schema = raw::get(&envelope, "schema").unwrap_or(b"null");
+        if schema != self.schema {
+            let kind = Connect::from_schema(Document::parse(schema).map_err(|_| "its schema is not JSON")?.root(), 0);
+            self.is_single_column = is_key || !(schema == b"null" || matches!(kind, Connect::Struct(_)));
+            let row = if self.is_single_column { Connect::Struct(vec![(column.to_owned(), kind)]) } else { kind };
+            self.columns = row.columns();
+            self.row = Arc::new(row);
+            self.schema = schema.to_vec();
+        }
+        self.had_schema = true;
+
+        let mut out = Vec::with_capacity(payload.len() + 16);
+        if self.is_single_column || !payload.starts_with(b"{") {
+            out.push(b'{');
+            raw::put_name(&mut out, column);
+            self.row.field(column, 0).write(payload, &mut out)?;
+            out.push(b'}');
+        } else {
+            self.row.write(payload, &mut out)?;
+        }
+        Ok(Some(out))
     }
 
     /// Flattens a change event into one JSON object: the row plus the metadata columns. Returns `None` for a tombstone.

@@ -37,7 +37,7 @@ pub use self::rows::{DeclaredRows, RowWriter};
 use self::types::{CompiledTypes, Node, Type};
 pub use self::write::TypeCoercion;
 use crate::avro::schema_proposal::record_name;
-use crate::{EncodeResult, Error};
+use crate::{EncodeResult, Error, plain};
 pub use vectors::Vector;
 
 /// Maps a field to a warning that one of its values was encoded but probably misinterpreted.
@@ -68,7 +68,7 @@ pub struct DeclaredSchema {
     parsed: Arc<ParsedSchema>,
     kind: SchemaType,
     declaration: Declaration,
-    /// The prefix of each encoded value, set once the schema has an ID. Empty for plain JSON.
+    /// The prefix of each encoded value, set once the schema has an ID. Empty for a format without IDs.
     prefix: OnceLock<Vec<u8>>,
 }
 
@@ -80,15 +80,18 @@ pub fn language(what: &str, format: &str) -> Result<Option<SchemaType>, String> 
     match format {
         "json" => Ok(None),
         "json-schema" => Ok(Some(SchemaType::Json)),
-        "avro" => Ok(Some(SchemaType::Avro)),
-        "protobuf" => Ok(Some(SchemaType::Protobuf)),
-        other => Err(format!("{what} is {other:?}: it must be 'json', 'json-schema', 'avro' or 'protobuf'")),
+        "avro" | plain::PLAIN_AVRO => Ok(Some(SchemaType::Avro)),
+        "protobuf" | plain::PLAIN_PROTOBUF => Ok(Some(SchemaType::Protobuf)),
+        other => Err(format!(
+            "{what} is {other:?}: it must be 'json', 'json-schema', 'avro' or 'protobuf', or without a registry \
+             'plain-avro' or 'plain-protobuf'"
+        )),
     }
 }
 
 /// Detects the language of a schema text. JSON with `$schema`, `properties` or `"type": "object"` is JSON Schema, any
 /// other JSON is Avro, and anything else is Protobuf.
-fn language_of(text: &str) -> SchemaType {
+pub fn language_of(text: &str) -> SchemaType {
     let json: Value = serde_json::from_str(text).unwrap_or_default();
     if json["type"] == "object" || json["$schema"].is_string() || json["properties"].is_object() {
         return SchemaType::Json;
@@ -144,7 +147,7 @@ impl DeclaredSchema {
         let parsed = ParsedSchema::read(kind, &declaration.text, &imports.collect::<Vec<_>>())
             .map_err(|problem| format!("the schema is not valid {kind}: {problem}"))?;
         let declared = DeclaredSchema::compiled(Arc::new(parsed), kind, declaration)?;
-        if named == Some(None) {
+        if named == Some(None) || declared.is_plain() {
             declared.prefix.get_or_init(Vec::new);
         }
         Ok(declared)
@@ -198,6 +201,20 @@ impl DeclaredSchema {
             declared.set_id(latest.id);
             Ok(Some(declared))
         })
+    }
+
+    /// Returns whether values are encoded as Avro or Protobuf without a schema ID.
+    pub fn is_plain(&self) -> bool {
+        self.declaration.format.as_deref().and_then(plain::language).is_some()
+    }
+
+    pub(crate) fn parsed(&self) -> &Arc<ParsedSchema> {
+        &self.parsed
+    }
+
+    /// Returns the path of the Protobuf message in its file.
+    pub(crate) fn message_path(&self) -> Option<&[usize]> {
+        self.types.path.as_deref()
     }
 
     /// Returns whether [`DeclaredSchema::register`] must be called before a value is written.

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `enum` | the allowed values. Avro and Protobuf enums only allow identifiers, so the schema uses a plain string or number |
 //! | `strandline.type` with a decimal | a decimal that Protobuf stores as a string |
+//! | `strandline.length` | the length of a fixed-size list or binary |
 //! | `strandline.name` | the name of a field in Python, which a value may use in place of its alias |
 //! | `strandline.default` | a default that the schema cannot express, as JSON text |
 //! | `strandline.excluded` | the names of a record's fields that are never written |
@@ -20,6 +21,7 @@ use crate::json_schema::{EXACT, exact_type};
 /// Applies the constraints in `model`, the JSON Schema for type `id`, and returns the index of the resulting type. A
 /// record is modified in place. Any other type is copied, because several fields may share it.
 pub(super) fn restricted(nodes: &mut Vec<Node>, id: usize, model: &Value) -> usize {
+    let length = model["strandline.length"].as_u64().and_then(|length| usize::try_from(length).ok());
     let kind = match (&mut nodes[id].kind, model["enum"].as_array()) {
         (Type::Record(record), _) => {
             let mut fields = std::mem::take(&mut record.fields);
@@ -43,6 +45,7 @@ pub(super) fn restricted(nodes: &mut Vec<Node>, id: usize, model: &Value) -> usi
             return id;
         }
         (&mut Type::List(item), _) => Type::List(restricted(nodes, item, &model["items"])),
+        (&mut Type::Bytes(size), _) if length.is_some() => Type::Bytes(size),
         (&mut Type::Map(keys, values), _) => Type::Map(
             restricted(nodes, keys, &model["propertyNames"]),
             restricted(nodes, values, &model["additionalProperties"]),
@@ -65,7 +68,7 @@ pub(super) fn restricted(nodes: &mut Vec<Node>, id: usize, model: &Value) -> usi
         (Type::Choice(..), _) | (_, None) => return id,
         (_, Some(values)) => Type::Choice(id, values.iter().filter(|value| !value.is_null()).cloned().collect()),
     };
-    nodes.push(Node { kind, name: nodes[id].name.clone(), scalar: nodes[id].scalar });
+    nodes.push(Node { kind, name: nodes[id].name.clone(), scalar: nodes[id].scalar, length });
     nodes.len() - 1
 }
 

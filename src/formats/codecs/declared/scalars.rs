@@ -39,12 +39,9 @@ impl Writer<'_> {
             }
             (Type::Double, _) if self.form == Json => Datum::Float(self.double(datum)?).put_json(self.out)?,
             (Type::Double, _) => self.out.extend_from_slice(&self.double(datum)?.to_le_bytes()),
-            // The `f32` must either equal the number or print with the same digits, as 9.99 does.
             (Type::Float, _) if self.fit != TypeCoercion::Own => {
-                let number = self.double(datum)?;
-                let float = number as f32;
-                let is_same = f64::from(float) == number || number.is_nan() || float.to_string().parse() == Ok(number);
-                is_same.then(|| self.out.extend_from_slice(&float.to_le_bytes()))?;
+                let float = self.float(datum)?;
+                self.out.extend_from_slice(&float.to_le_bytes());
             }
             (Type::Null, Datum::Null) => {}
             (Type::Bool, Datum::Bool(is_true)) => self.out.push(is_true.into()),
@@ -130,6 +127,22 @@ impl Writer<'_> {
             Some(Scalar::Fixed64 | Scalar::Sfixed64) => self.out.extend_from_slice(&(number as u64).to_le_bytes()),
             Some(_) => put_varint(self.out, number as u64),
         }
+    }
+
+    /// Converts a number to 32 bits. A floating-point number is rounded, unless it overflows. An integer or a decimal
+    /// must keep its digits, as 9.99 does.
+    fn float(&self, datum: Datum<'_>) -> Option<f32> {
+        let number = self.double(datum)?;
+        let float = number as f32;
+
+        let is_floating_point = match datum {
+            Datum::Float(_) => true,
+            Datum::Digits(digits) => self.is_from_json && digits.contains(['.', 'e', 'E']),
+            _ => false,
+        };
+        let may_round = is_floating_point && self.fit == TypeCoercion::Exact && float.is_finite();
+        let is_exact = f64::from(float) == number || number.is_nan();
+        (may_round || is_exact || float.to_string().parse() == Ok(number)).then_some(float)
     }
 
     /// Converts a number to a double. A decimal is accepted only if its digits round-trip, as 9.99 does.

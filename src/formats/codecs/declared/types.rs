@@ -66,6 +66,8 @@ pub(super) struct Node {
     pub(super) name: String,
     /// The Protobuf scalar type, which determines the wire encoding.
     pub(super) scalar: Option<Scalar>,
+    /// The declared length of a fixed-size list or binary, which the schema itself does not express.
+    pub(super) length: Option<usize>,
 }
 
 #[derive(Debug)]
@@ -244,7 +246,7 @@ type Compile<'a> = &'a mut dyn FnMut(&mut Compiler) -> Result<(Type, String), St
 
 impl Compiler {
     fn add(&mut self, kind: Type, name: &str) -> usize {
-        self.nodes.push(Node { kind, name: name.to_owned(), scalar: None });
+        self.nodes.push(Node { kind, name: name.to_owned(), scalar: None, length: None });
         self.nodes.len() - 1
     }
 
@@ -261,7 +263,7 @@ impl Compiler {
         self.depth += 1;
         let (kind, name) = compile(self)?;
         self.depth -= 1;
-        self.nodes[id] = Node { kind, name, scalar: None };
+        self.nodes[id] = Node { kind, name, scalar: None, length: None };
         Ok(id)
     }
 

@@ -13,6 +13,13 @@ pub enum Vector<'a> {
 }
 
 impl Vector<'_> {
+    pub(super) fn len(self) -> usize {
+        match self {
+            Vector::Float32(items) => items.len(),
+            Vector::Float64(items) => items.len(),
+        }
+    }
+
     pub(super) fn has_nan(self) -> bool {
         // Without an early exit, the compiler vectorizes these loops.
         match self {

@@ -36,7 +36,7 @@ pub enum TypeCoercion {
     /// Accept only values that schema inference would write with this schema unchanged. This allows a list of dicts to
     /// be encoded without first converting it to columns.
     SchemaOrigin,
-    /// Accept any value that converts losslessly.
+    /// Accept any value that converts losslessly, and round a float for a 32-bit field.
     Exact,
 }
 
@@ -68,7 +68,10 @@ pub(super) fn write(
     let mut writer = Writer::new(declared, fit, out, warnings);
     writer.written.reserve(32);
     // Confluent's serializers write top-level Avro bytes without a length prefix, like a Protobuf field's payload.
-    if writer.form == Avro && matches!(writer.nodes[declared.types.root].kind, Type::Bytes(None)) {
+    if writer.form == Avro
+        && matches!(writer.nodes[declared.types.root].kind, Type::Bytes(None))
+        && !declared.is_plain()
+    {
         writer.form = Protobuf;
     }
     let written = writer.value(declared.types.root, datum);
@@ -107,6 +110,18 @@ pub(super) fn write_row<'c>(
 fn in_unit(nanos: i128, unit: i64) -> Option<i64> {
     let nanos = i64::try_from(nanos).ok()?;
     (nanos % unit == 0).then_some(nanos / unit)
+}
+
+fn count_items(list: &dyn CompositeDatum) -> Result<usize, String> {
+    if let Some(vector) = list.vector() {
+        return Ok(vector.len());
+    }
+    let mut count = 0;
+    list.each(&mut |_, _| {
+        count += 1;
+        Ok(())
+    })?;
+    Ok(count)
 }
 
 /// Returns the wire type of a Protobuf field that is not a group.
@@ -157,6 +172,9 @@ impl<'a> Writer<'a> {
     /// Writes a value. For Protobuf, this excludes the tag and the length.
     fn value(&mut self, id: usize, datum: Datum<'_>) -> EncodeResult {
         let node = &self.nodes[id];
+        if let Some(length) = node.length {
+            self.check_length(length, datum)?;
+        }
         match (&node.kind, datum) {
             (_, Datum::Json(json)) => self.json(json, &mut |this, datum| this.value(id, datum)),
             (_, Datum::Decimal(unscaled, scale)) => self.value(id, Datum::Digits(&decimal_digits(unscaled, scale))),
@@ -175,6 +193,21 @@ impl<'a> Writer<'a> {
             }
             _ => self.scalar(node, datum).ok_or_else(|| self.misfit(id, datum)),
         }
+    }
+
+    /// Checks a list or a byte string against the length of its fixed-size type.
+    fn check_length(&self, expected: usize, datum: Datum<'_>) -> EncodeResult {
+        let (length, unit) = match datum {
+            Datum::List(items) => (count_items(items)?, "items"),
+            Datum::Bytes(bytes) | Datum::Uuid(bytes) => (bytes.len(), "bytes"),
+            Datum::Text(hex) if self.is_from_json => (hex.len() / 2, "bytes"),
+            Datum::Text(text) => (text.len(), "bytes"),
+            _ => return Ok(()),
+        };
+        if length == expected {
+            return Ok(());
+        }
+        Err(format!(" has {length} {unit}, but its declared length is {expected}"))
     }
 
     fn json(&mut self, json: &str, write: &mut dyn FnMut(&mut Self, Datum<'_>) -> EncodeResult) -> EncodeResult {
@@ -301,6 +334,9 @@ impl<'a> Writer<'a> {
         let before = self.out.len();
         match (&node.kind, datum) {
             (Type::List(item), Datum::List(parts)) if wire_type(&self.nodes[*item]) == BYTES => {
+                if let Some(length) = node.length {
+                    self.check_length(length, datum)?;
+                }
                 return self.collection([0; 2], parts, &mut |this, _, part| this.tagged(number, is_group, *item, part));
             }
             (Type::Map(keys, values), Datum::Map(parts, _) | Datum::List(parts)) => {
@@ -598,8 +634,13 @@ impl<'a> Writer<'a> {
 
     #[cold]
     fn misfit(&self, id: usize, datum: Datum<'_>) -> String {
-        let is_time = matches!((self.declared.types.without_null(id), datum), (Type::Temporal(_), Datum::Int(_)));
-        let advice = if is_time { ", and the unit of this number is ambiguous: pass a time value" } else { "" };
+        let advice = match (self.declared.types.without_null(id), datum) {
+            (Type::Temporal(_), Datum::Int(_)) => ", and the unit of this number is ambiguous: pass a time value",
+            (Type::Float, Datum::Int(_) | Datum::Float(_) | Datum::Digits(_) | Datum::Decimal(..)) => {
+                ", and this number does not fit in 32 bits: declare the field as double"
+            }
+            _ => "",
+        };
         format!(" is {datum}: it must be {}{advice}", self.expected(id))
     }
 

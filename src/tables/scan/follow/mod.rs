@@ -454,9 +454,13 @@ impl TopicTailReader {
         let named = self.scan_schema.json.iter().flat_map(|json| json.fields()).map(|field| field.name().as_str());
         let mut inference = Inference::new(named).parsing_dates(self.scan_schema.date_fields.clone());
         for batch in &self.buffer.batches {
-            batch.records().filter_map(|record| record.value).for_each(|value| inference.push(value));
+            let values = batch.records().filter_map(|record| record.value);
+            values.for_each(|value| self.scan_schema.infer_from_value(&mut inference, value));
         }
         let json = inference.finish(0, &Fields::empty()).map_err(ScanError::Invalid)?.0;
+        if self.scan_schema.is_json_list && self.scan_schema.lacks_json_fields(&json) {
+            return Ok(());
+        }
         // Drop null placeholder fields whose names turned out to be paths into nested objects.
         let typed: Fields = json.fields().iter().filter(|field| !field.data_type().is_null()).cloned().collect();
         let is_path = |field: &Field| field.data_type().is_null() && FieldPath::find(&typed, field.name()).is_some();

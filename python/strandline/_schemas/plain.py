@@ -1,0 +1,77 @@
+"""Plain Avro and Protobuf: records without a schema ID, whose schema the reader supplies.
+
+The arguments alone determine the framing. An Avro or Protobuf definition selects plain records. A schema that only
+declares columns, such as a model, leaves "avro" and "protobuf" reading from the registry.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from strandline._schemas import Declaration, declaration, has_columns, language_of
+
+FORMATS = ("plain-avro", "plain-protobuf")
+
+
+class PlainFormat(str):
+    """The name of a plain format, with its schema. Jobs pass it to their scans like any other format name."""
+
+    __slots__ = ("declaration",)
+
+    declaration: Declaration
+
+    @classmethod
+    def of(cls, declared: Declaration) -> PlainFormat:
+        """Return the format that a declaration names."""
+        form = cls(declared[1])
+        form.declaration = declared
+        return form
+
+
+def resolve(form: Any, schema: Any, *, is_key: bool = False) -> tuple[Any, Any]:
+    """Return a reader's format, which is a `PlainFormat` for plain records, and the schema of the columns to read."""
+    if isinstance(form, PlainFormat):
+        return form, schema
+
+    format_name = "key_format" if is_key else "value_format"
+    schema_name = "key_schema" if is_key else "schema"
+    language = language_of(schema)
+    if language is not None and form in (None, "auto", language):
+        form = f"plain-{language}"
+    elif language is not None and form != f"plain-{language}":
+        # These formats accept a schema of columns, so the schema's type is at fault.
+        error = TypeError if form in ("json", "schema", "debezium") else ValueError
+        raise error(
+            f"{schema_name} is {type(schema).__name__}, which is read as a definition in {language.title()}, but "
+            f'{format_name} is "{form}": pass {format_name}="{language}" for records without a schema ID, or omit '
+            f"{schema_name}"
+        )
+
+    if form not in FORMATS:
+        if is_key and schema is not None:
+            raise TypeError(
+                f"key_schema is {type(schema).__name__}: it must be an Avro or Protobuf definition, unless key_format "
+                'is "plain-avro" or "plain-protobuf"'
+            )
+        return form, schema
+    if schema is None:
+        raise ValueError(f'{format_name} is "{form}", whose records do not identify their schema: pass {schema_name}=')
+
+    declares_columns = has_columns(schema) and not is_key
+    return PlainFormat.of(declaration(schema, form, "record", is_key)), schema if declares_columns else None
+
+
+def resolve_options(options: dict[str, Any]) -> dict[str, Any]:
+    """Return `ReadOptions` in which plain formats carry their schemas, and `schema` only declares columns."""
+    resolved = dict(options)
+    if (key_schema := resolved.pop("key_schema", None)) is not None or resolved.get("key_format") in FORMATS:
+        resolved["key_format"], _ = resolve(resolved.get("key_format"), key_schema, is_key=True)
+    if resolved.get("schema") is not None or resolved.get("value_format") in FORMATS:
+        resolved["value_format"], resolved["schema"] = resolve(resolved.get("value_format"), resolved.get("schema"))
+    return resolved
+
+
+def for_reader(form: str | None, schema: object, is_key: bool) -> tuple[Declaration | None, object]:
+    """Return the declaration of plain records, if they are plain, and the schema of the columns to read."""
+    form, columns = resolve(form, schema, is_key=is_key)
+    return form.declaration if isinstance(form, PlainFormat) else None, columns

@@ -1,0 +1,62 @@
+"""The columns of a topic that depend on the query: headers, and fields that DuckDB confuses with record columns."""
+
+from __future__ import annotations
+
+import warnings
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+    from strandline._strandline import NativeScan
+
+_HEADER_PREFIXES = ("header:", "header_bytes:")
+
+
+def with_headers(scan: NativeScan, words: Collection[str]) -> NativeScan:
+    """Add a column for each identifier that selects a header, such as "header:trace-id"."""
+    names = [word for word in words if word.startswith(_HEADER_PREFIXES)]
+    return scan.with_headers(names) if names else scan
+
+
+def shadowed_fields(scan: NativeScan) -> dict[str, str]:
+    """Map each field whose name differs only in case from a record column to the name `value.FIELD`."""
+    taken = {name for name, _ in scan.columns}
+    record_columns = {name.lower() for name, content in scan.columns if content not in ("field", "path")}
+
+    prefixed = {}
+    for name, content in scan.columns:
+        if content == "field" and name.lower() in record_columns and f"value.{name}" not in taken:
+            prefixed[name] = f"value.{name}"
+    return prefixed
+
+
+def requested_prefixes(scan: NativeScan, words: Collection[str]) -> dict[str, str]:
+    """Return the `shadowed_fields` that the query refers to by their prefixed name."""
+    lowered = {word.lower() for word in words}
+    return {name: prefixed for name, prefixed in shadowed_fields(scan).items() if prefixed.lower() in lowered}
+
+
+def prefixes(scan: NativeScan, words: Collection[str]) -> dict[str, str]:
+    """Return the `shadowed_fields`, except those that the query refers to by DuckDB's own name, `FIELD_1`."""
+    lowered = {word.lower() for word in words}
+    return {name: prefixed for name, prefixed in shadowed_fields(scan).items() if f"{name.lower()}_1" not in lowered}
+
+
+def warn_of_shadowed_fields(scan: NativeScan, words: Collection[str]) -> None:
+    """Warn about each name in the query that may mean a field, but selects the record column of that name."""
+    lowered = {word.lower() for word in words}
+    record_columns = {name.lower(): name for name, content in scan.columns if content not in ("field", "path")}
+
+    for name, content in scan.columns:
+        field = name.removeprefix("value.")
+        column = record_columns.get(field.lower())
+        if content != "field" or column is None:
+            continue
+        if field.lower() in lowered and f"value.{field.lower()}" not in lowered:
+            cause = "DuckDB ignores case" if field != column else "Record columns take precedence"
+            warnings.warn(
+                f"{cause}, so {field} of {scan.topic} refers to the column {column}: "
+                f'write "value.{field}" to select the field',
+                stacklevel=3,
+            )
