@@ -4,6 +4,7 @@
 //! pandas, polars and DuckDB.
 
 mod arguments;
+mod bounds;
 mod decoding;
 
 use std::collections::BTreeMap;

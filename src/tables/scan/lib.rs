@@ -11,7 +11,7 @@
 //! | `paths` | columns that select nested fields: [`FieldPath`] |
 //! | `rows`, `row_positions`, `column`, `cell_bytes`, `headers`, `decode_failures` | decoding chunks of batches into `RecordBatch` columns |
 //! | [`scan`] | a bounded snapshot ([`TopicScan`]) |
-//! | `reader`, `parallel` | the scan's reader ([`ScanReader`]), which decodes values in parallel |
+//! | `reader`, `chunks`, `chunk_decoder`, `parallel` | the scan's reader ([`ScanReader`]): reading record batches, and decoding them in parallel |
 //! | `time_range` | filtering by time in a log with out-of-order timestamps ([`TimeRange`]) |
 //! | `ends` | the offsets of the first and last rows |
 //! | `cap` | a row cap divided fairly among partitions ([`CappedScan`]) |
@@ -52,6 +52,8 @@
 
 mod cap;
 mod cell_bytes;
+mod chunk_decoder;
+mod chunks;
 mod column;
 mod declared_types;
 mod decode_failures;
@@ -98,6 +100,7 @@ mod time_range;
 mod untyped;
 
 pub use cap::CappedScan;
+pub use chunks::ScanProgress;
 pub use decode_failures::DecodeWarnings;
 pub use error::{ArrowProduceError, ScanError};
 pub use fetch::KafkaFetchSource;
@@ -112,7 +115,7 @@ pub use parts::TopicScanSpec;
 pub use paths::FieldPath;
 pub use plan::{ArrowProduceOptions, ArrowProducePlan};
 pub use read_format::ReadFormat;
-pub use reader::{ScanProgress, ScanReader};
+pub use reader::ScanReader;
 pub use resolve::{ColumnRequest, PayloadDecoding, ResolvedColumns};
 pub use scan::{ScanOptions, TopicScan};
 pub use schema::{Binary, DateFields, PrimitiveSerdeFormat, ScanColumn, ScanSchema};

@@ -1,48 +1,28 @@
 //! Reads a scan, batch by batch.
-//!
-//! JSON and schema-encoded values are decoded in parallel, unless the scan has a limit. The reader collects a few parts
-//! of the log per thread, waits until all of them are decoded, and returns them in order. As a result, no decoding
-//! thread outlives a call, and memory usage is bounded.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arrow_array::{RecordBatch, RecordBatchReader};
 use arrow_cast::can_cast_types;
 use arrow_schema::{ArrowError, DataType, Schema, SchemaRef};
-use strandline_client::consumer::batch::AbortedProducers;
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_network::scheduler::FetchDemand;
 use strandline_record::batches;
 
-use super::cell_bytes::CellBuffers;
+use super::ScanError;
+use super::chunk_decoder::ChunkDecoder;
+use super::chunks::{ChunkReader, ScanProgress};
 use super::column::compacted;
 use super::decode_failures::DecodeWarnings;
 use super::exact_cast::exact_cast;
-use super::missing::{GapPolicy, LostRange};
+use super::missing::LostRange;
 use super::outgrown::{OutgrownParts, Widening};
-use super::parallel::{self, BatchSizeEstimator, ParallelDecodeCapacity, PartitionBatchRange};
-use super::ranges::open_ranges;
+use super::parallel::PartitionBatchRange;
 use super::row_positions::RowPositions;
-use super::rows::{ArrowRowsBuilder, DecodedArrowRows};
-use super::scan::{BATCH_ROWS, TopicScan};
+use super::rows::DecodedArrowRows;
+use super::scan::TopicScan;
 use super::schema::{Binary, DecodeErrorPolicy, ScanSchema};
-use super::schema_prefetch::prefetch_schemas;
-use super::selection::SelectedOffsetsByPartition;
-use super::source::{PartitionCursor, PartitionOffsetRange, RangeReadOptions, SharedScanSource};
-use super::time_range::TimeRange;
-use super::{ScanError, monitor};
 
-/// The approximate maximum number of bytes collected for one record batch.
-const BATCH_BYTES: usize = 32 << 20;
-/// The approximate decompressed size of a part, which one thread decodes into one record batch.
-const PART_BYTES: usize = 2 << 20;
-/// The number of parts collected per thread. More parts reduce the time that threads spend waiting for each other.
-const PARTS_PER_THREAD: usize = 4;
-/// The approximate maximum number of fetched bytes collected for decoding. Together with one more chunk (8 MiB), the
-/// read-ahead (16 MiB) and the sample cache (16 MiB), a remote scan buffers up to about 64 MiB.
-const REMOTE_BYTES: usize = 24 << 20;
 /// The number of bytes sampled to estimate the size of a scan.
 const ESTIMATE_BYTES: u64 = 4 << 20;
 
@@ -55,15 +35,18 @@ impl TopicScan {
     /// Returns a reader for callers that materialize the whole table. If the schema was inferred and a value does not
     /// match it, the reader fails with [`ScanError::Outgrown`]. The caller can then retry with [`TopicScan::widened`].
     pub fn reader_of_all(&self) -> ScanReader {
-        ScanReader { may_outgrow: self.scan_schema.is_inferred(), ..self.reader() }
+        let mut reader = self.reader();
+        reader.decoder.may_outgrow = self.scan_schema.is_inferred();
+        reader
     }
 
     /// Like [`TopicScan::reader_of_all`], for callers that keep every batch. The reader may skip rows that do not match the
     /// schema and fail only at the end, after which [`ScanReader::widen`] completes the table.
     pub fn widening_reader(&self) -> ScanReader {
-        let reader = self.reader_of_all();
-        let can_skip_rows = reader.may_outgrow && reader.is_parallel && self.selection.is_none();
-        ScanReader { outgrown: can_skip_rows.then(OutgrownParts::default), ..reader }
+        let mut reader = self.reader_of_all();
+        let can_skip_rows = reader.decoder.may_outgrow && reader.decoder.is_parallel && self.selection.is_none();
+        reader.decoder.outgrown = can_skip_rows.then(OutgrownParts::default);
+        reader
     }
 
     /// Returns a reader that casts rows to the types in `wanted`, which must have the scan's column names in the same
@@ -112,41 +95,18 @@ impl TopicScan {
     fn read_as(&self, schema: SchemaRef, scan_schema: ScanSchema) -> ScanReader {
         let key_schemas = scan_schema.key_schemas.as_ref().map(|(schemas, _)| schemas);
         scan_schema.schemas.iter().chain(key_schemas).for_each(|schemas| schemas.set_topic(self.topic()));
+
         ScanReader {
-            is_parallel: scan_schema.json.is_some() && self.limit.is_none(),
-            own: scan_schema.schema(),
+            chunks: ChunkReader::new(self),
+            decoder: ChunkDecoder::new(self, scan_schema),
             schema,
-            scan_schema,
-            source: self.source.clone(),
-            waiting: self.ranges.iter().copied().filter(|range| range.start < range.end).collect(),
-            cursor: None,
-            demand: self.limit.map_or(FetchDemand::All, FetchDemand::Offsets),
-            is_sample: false,
-            current: None,
-            part_bytes: PART_BYTES,
-            rest: None,
-            decoded: VecDeque::new(),
             ready: None,
-            buffers: CellBuffers::default(),
             last_row: None,
-            gap_policy: self.gap_policy,
-            lost: Vec::new(),
-            batch_rows: self.batch_rows,
             left: self.limit.unwrap_or(u64::MAX),
-            read_committed: self.read_committed,
-            times: self.times,
-            selection: self.selection.clone(),
-            missing: self.selected_rows().unwrap_or(0),
-            may_outgrow: false,
-            outgrown: None,
+            unreturned_selected_rows: self.selected_rows().unwrap_or(0),
             failed: None,
             notices: DecodeWarnings::default(),
             has_misfits: false,
-            progress: Arc::new(ScanProgress {
-                offsets: self.offsets(),
-                done: AtomicU64::new(0),
-                has_gaps: AtomicBool::new(false),
-            }),
         }
     }
 
@@ -164,13 +124,14 @@ impl TopicScan {
         let mut size = 0;
         let mut offsets = 0;
         for scan in self.each_range() {
-            let mut reader = scan.reader().sampling();
+            let mut chunks = ChunkReader::new(&scan);
+            chunks.options.is_sample = true;
             if self.limit.is_none() {
-                reader.demand = FetchDemand::Bytes(ESTIMATE_BYTES as usize);
+                chunks.options.demand = FetchDemand::Bytes(ESTIMATE_BYTES as usize);
             }
             while size < ESTIMATE_BYTES
                 && offsets < self.offsets()
-                && let Some(chunk) = reader.next_chunk()?
+                && let Some(chunk) = chunks.next_chunk()?
             {
                 for batch in batches(&chunk.bytes).flatten() {
                     size += batch.size_in_bytes() as u64;
@@ -207,11 +168,13 @@ impl TopicScan {
             while let Some(batch) = reader.next_batch()? {
                 count += batch.num_rows() as u64;
             }
-            return Ok((count, reader.lost));
+            return Ok((count, reader.take_lost()));
         }
-        let mut reader = self.reader();
-        while count < reader.left
-            && let Some(PartitionBatchRange { partition, range, bytes, mut aborted }) = reader.next_chunk()?
+
+        let limit = self.limit.unwrap_or(u64::MAX);
+        let mut chunks = ChunkReader::new(self);
+        while count < limit
+            && let Some(PartitionBatchRange { partition, range, bytes, mut aborted }) = chunks.next_chunk()?
         {
             let corrupt = |source| ScanError::Batch { partition: TopicPartition::clone(&partition), source };
             for batch in batches(&bytes) {
@@ -232,41 +195,8 @@ impl TopicScan {
                 count += self.times.find(&batch, &range).map_err(corrupt)?.0;
             }
         }
-        Ok((count.min(self.limit.unwrap_or(u64::MAX)), reader.lost))
+        Ok((count.min(limit), chunks.lost))
     }
-}
-
-/// The progress of a reader.
-#[derive(Debug)]
-pub struct ScanProgress {
-    offsets: u64,
-    done: AtomicU64,
-    has_gaps: AtomicBool,
-}
-
-impl ScanProgress {
-    /// Returns the number of offsets in the scan, capped at its limit.
-    pub fn total(&self) -> u64 {
-        self.offsets
-    }
-
-    /// Returns whether the reader has passed any offsets that compaction removed.
-    pub fn has_gaps(&self) -> bool {
-        self.has_gaps.load(Ordering::Relaxed)
-    }
-
-    /// Returns the number of offsets that were read.
-    pub fn done(&self) -> u64 {
-        self.done.load(Ordering::Relaxed).min(self.offsets)
-    }
-}
-
-/// The partition that is being read.
-struct ActivePartitionScan {
-    partition: Arc<TopicPartition>,
-    range: PartitionOffsetRange,
-    /// The next offset to read.
-    at: Offset,
 }
 
 /// A decoded record batch, and the number of its rows that have been returned.
@@ -278,57 +208,33 @@ struct ReadyRows {
 
 /// Reads a scan, batch by batch.
 pub struct ScanReader {
-    /// The schema in which rows are decoded. They are cast to `schema` before they are returned.
-    own: SchemaRef,
+    chunks: ChunkReader,
+    decoder: ChunkDecoder,
+    /// The schema to which the decoded rows are cast.
     schema: SchemaRef,
-    scan_schema: ScanSchema,
-    source: SharedScanSource,
-    waiting: VecDeque<PartitionOffsetRange>,
-    /// The cursor over all ranges, opened on the first read.
-    cursor: Option<Box<dyn PartitionCursor>>,
-    demand: FetchDemand,
-    is_sample: bool,
-    current: Option<ActivePartitionScan>,
-    /// Whether values are decoded on multiple threads.
-    is_parallel: bool,
-    part_bytes: usize,
-    /// The remainder of a chunk that did not fit in one part.
-    rest: Option<PartitionBatchRange>,
-    /// The parts that were decoded in parallel, in scan order. A widening reader also keeps the input of outgrown parts.
-    decoded: VecDeque<Result<(Vec<PartitionBatchRange>, DecodedArrowRows), ScanError>>,
     /// Decoded rows that have not been returned yet.
     ready: Option<ReadyRows>,
-    buffers: CellBuffers,
     last_row: Option<(i32, Offset)>,
-    gap_policy: GapPolicy,
-    /// The skipped offset ranges that the caller has not retrieved yet.
-    lost: Vec<LostRange>,
-    batch_rows: usize,
+    /// The number of rows until the scan's limit.
     left: u64,
-    read_committed: bool,
-    times: TimeRange,
-    selection: Option<SelectedOffsetsByPartition>,
-    /// The number of selected rows that were not returned yet.
-    missing: u64,
-    may_outgrow: bool,
-    /// The parts that a [widening reader](TopicScan::widening_reader) has skipped.
-    outgrown: Option<OutgrownParts>,
+    unreturned_selected_rows: u64,
     /// An error that is deferred until the preceding rows have been returned.
     failed: Option<ScanError>,
     notices: DecodeWarnings,
     has_misfits: bool,
-    progress: Arc<ScanProgress>,
 }
 
 impl ScanReader {
-    /// Marks this read as a [sample](RangeReadOptions::is_sample).
-    pub(super) fn sampling(self) -> ScanReader {
-        ScanReader { is_sample: true, ..self }
+    /// Marks this read as a [sample](super::source::RangeReadOptions::is_sample).
+    pub(super) fn sampling(mut self) -> ScanReader {
+        self.chunks.options.is_sample = true;
+        self
     }
 
     #[cfg(test)]
-    pub(super) fn with_part_bytes(self, part_bytes: usize) -> ScanReader {
-        ScanReader { part_bytes, ..self }
+    pub(super) fn with_part_bytes(mut self, part_bytes: usize) -> ScanReader {
+        self.decoder.part_bytes = part_bytes;
+        self
     }
 
     /// Returns the schema of the record batches.
@@ -338,7 +244,7 @@ impl ScanReader {
 
     /// Returns the reader's progress, which can be read from another thread.
     pub fn progress(&self) -> Arc<ScanProgress> {
-        self.progress.clone()
+        self.chunks.progress.clone()
     }
 
     /// Returns the decode warnings collected so far.
@@ -358,30 +264,33 @@ impl ScanReader {
 
     /// Takes the deleted offsets that the reader has skipped since the last call.
     pub fn take_lost(&mut self) -> Vec<LostRange> {
-        std::mem::take(&mut self.lost)
+        std::mem::take(&mut self.chunks.lost)
     }
 
     /// Returns whether any valid JSON value was replaced with null because it did not match its column's inferred type.
     pub fn has_lost_values(&self) -> bool {
-        self.has_misfits && self.scan_schema.schemas.is_none() && self.scan_schema.on_error == DecodeErrorPolicy::Null
+        self.has_misfits
+            && self.decoder.scan_schema.schemas.is_none()
+            && self.decoder.scan_schema.on_error == DecodeErrorPolicy::Null
     }
 
     /// Returns the next record batch, or `None` at the end. After an error, all later calls return `None`.
     ///
     /// # Errors
-    /// [`ScanError::Gone`] for deleted rows under [`GapPolicy::Fail`], and errors of reading, decompressing and decoding. The rows
+    /// [`ScanError::Gone`] for deleted rows under [`GapPolicy::Fail`](super::GapPolicy::Fail), and errors of reading, decompressing and decoding. The rows
     /// before a record that cannot be decoded are returned first.
     pub fn next_batch(&mut self) -> Result<Option<RecordBatch>, ScanError> {
         let next = self.try_next();
         if next.is_err() {
-            (self.left, self.ready, self.failed) = (0, None, None);
-            self.decoded.clear();
+            self.left = 0;
+            self.ready = None;
+            self.failed = None;
         }
         if self.left == 0 {
-            self.cursor = None;
+            self.chunks.close();
         }
         if !matches!(next, Ok(Some(_))) {
-            self.buffers = CellBuffers::default();
+            self.decoder.release_memory();
         }
         next
     }
@@ -392,8 +301,8 @@ impl ScanReader {
     /// # Errors
     /// The errors of [`TopicScan::widened`], and of decoding the skipped rows.
     pub fn widen(&mut self, scan: &TopicScan, batches: Vec<RecordBatch>) -> Result<Widening, ScanError> {
-        let Some(outgrown) = self.outgrown.take() else { return Ok(Widening::Inconclusive) };
-        let widening = outgrown.widen(scan, &self.scan_schema, batches, &mut self.notices)?;
+        let Some(outgrown) = self.decoder.outgrown.take() else { return Ok(Widening::Inconclusive) };
+        let widening = outgrown.widen(scan, &self.decoder.scan_schema, batches, &mut self.notices)?;
         if matches!(widening, Widening::Complete(..)) {
             self.left = u64::MAX;
         }
@@ -408,13 +317,14 @@ impl ScanReader {
             self.ready = self.build()?;
         }
         let Some(mut ready) = self.ready.take() else {
-            return match self.missing {
-                0 if self.outgrown.as_ref().is_some_and(|parts| !parts.is_empty()) => Err(ScanError::Outgrown),
+            return match self.unreturned_selected_rows.saturating_sub(self.chunks.lost_selected_rows) {
+                0 if self.decoder.outgrown.as_ref().is_some_and(|parts| !parts.is_empty()) => Err(ScanError::Outgrown),
                 0 => Ok(None),
-                records => Err(ScanError::Compacted { topic: self.source.topic().to_owned(), records }),
+                records => Err(ScanError::Compacted { topic: self.chunks.source.topic().to_owned(), records }),
             };
         };
-        let max_rows = self.batch_rows.min(usize::try_from(self.left).unwrap_or(usize::MAX));
+
+        let max_rows = self.decoder.batch_rows.min(usize::try_from(self.left).unwrap_or(usize::MAX));
         let rows = max_rows.min(ready.batch.num_rows() - ready.returned);
         let batch = ready.batch.slice(ready.returned, rows);
         ready.returned += rows;
@@ -423,8 +333,9 @@ impl ScanReader {
             self.ready = Some(ready);
         }
         self.left -= rows as u64;
-        self.missing = self.missing.saturating_sub(rows as u64);
-        if Arc::ptr_eq(&self.own, &self.schema) || self.own == self.schema {
+        self.unreturned_selected_rows = self.unreturned_selected_rows.saturating_sub(rows as u64);
+
+        if Arc::ptr_eq(&self.decoder.schema, &self.schema) || self.decoder.schema == self.schema {
             return Ok(Some(batch));
         }
         let columns = batch.columns().iter().zip(self.schema.fields());
@@ -437,206 +348,21 @@ impl ScanReader {
         if let Some(error) = self.failed.take() {
             return Err(error);
         }
-        let next = if self.is_parallel { self.next_part() } else { self.collect() };
-        let Some(rows) = next? else { return Ok(None) };
-        if self.may_outgrow && rows.is_outgrown() {
-            return Err(ScanError::Outgrown);
-        }
+        let Some(rows) = self.decoder.next_rows(&mut self.chunks, self.left)? else { return Ok(None) };
 
         let DecodedArrowRows { batch, failed, misfits, notices, positions, .. } = rows;
         self.notices.add(notices);
         self.has_misfits |= misfits;
-        self.notices.untyped.extend(self.scan_schema.untyped(&batch).cloned());
+        self.notices.untyped.extend(self.decoder.scan_schema.untyped(&batch).cloned());
         match failed {
             Some(error) if batch.num_rows() == 0 => Err(error),
             failed => {
                 self.failed = failed;
                 // Compact remote batches: views keep whole fetch responses on the heap, whereas mapped segments cost no
                 // heap memory.
-                let batch = if self.source.is_local() { batch } else { compacted(batch)? };
+                let batch = if self.chunks.source.is_local() { batch } else { compacted(batch)? };
                 Ok(Some(ReadyRows { batch, positions, returned: 0 }))
             }
-        }
-    }
-
-    /// Decodes the next chunks on the calling thread. Returns `None` if no rows remain.
-    fn collect(&mut self) -> Result<Option<DecodedArrowRows>, ScanError> {
-        let scan_schema = self.scan_schema.clone();
-        let selection = self.selection.clone();
-        let max_rows = usize::try_from(self.left).unwrap_or(usize::MAX);
-        let mut rows = ArrowRowsBuilder::new(&scan_schema, self.own.clone(), max_rows, self.may_outgrow);
-        (rows.times, rows.selection) = (self.times, selection.as_ref());
-        rows.use_buffers(&self.buffers);
-        let max_bytes = if self.source.is_local() { BATCH_BYTES } else { REMOTE_BYTES };
-        let mut sizes = BatchSizeEstimator::default();
-        while rows.len() < self.batch_rows
-            && (rows.len() as u64) < self.left
-            && rows.buffered_bytes() < max_bytes
-            && let Some(mut slice) = self.next_chunk()?
-        {
-            // A chunk may expand to many times `max_bytes`, even though a sample needs only its first rows.
-            if slice.is_compressed() {
-                let mut room = ParallelDecodeCapacity { bytes: PART_BYTES, rows: usize::MAX };
-                self.rest = slice.split_off(&mut room, &mut sizes);
-            }
-            slice.add_to(&mut rows)?;
-        }
-        self.buffers.expected_bytes = rows.value_bytes();
-        (rows.len() > 0).then(|| rows.finish()).transpose()
-    }
-
-    /// Returns the next decoded part that has rows or an error.
-    fn next_part(&mut self) -> Result<Option<DecodedArrowRows>, ScanError> {
-        loop {
-            if self.decoded.is_empty() {
-                self.decode_parts();
-            }
-            let Some((slices, rows)) = self.decoded.pop_front().transpose()? else { return Ok(None) };
-            let rows = match &mut self.outgrown {
-                Some(outgrown) => outgrown.accept(slices, rows)?,
-                None => Some(rows),
-            };
-            if rows.as_ref().is_some_and(|rows| rows.batch.num_rows() > 0 || rows.failed.is_some()) {
-                return Ok(rows);
-            }
-        }
-    }
-
-    /// Collects parts for all threads and decodes them. A source error is queued after the parts that precede it.
-    fn decode_parts(&mut self) {
-        let mut parts = Vec::new();
-        let mut error = None;
-        let mut sizes = BatchSizeEstimator::default();
-        let mut bytes = 0;
-        let max_parts = PARTS_PER_THREAD * parallel::threads();
-        // A part holds at least one record batch, which can be many times `PART_BYTES`.
-        let max_bytes = if self.source.is_local() { 2 * max_parts * PART_BYTES } else { REMOTE_BYTES - PART_BYTES };
-        while error.is_none() && parts.len() < max_parts && bytes < max_bytes {
-            let mut part = Vec::new();
-            error = self.fill(&mut part, &mut sizes).err();
-            if part.is_empty() {
-                break;
-            }
-            bytes += part.iter().map(|slice| slice.bytes.len()).sum::<usize>();
-            parts.push(part);
-        }
-        if let Some(schemas) = &self.scan_schema.schemas {
-            prefetch_schemas(schemas, parts.iter().flatten());
-        }
-        let scan_schema = &self.scan_schema;
-        let schema = &self.own;
-        let times = self.times;
-        let may_outgrow = self.may_outgrow;
-        let is_widening = self.outgrown.is_some();
-        let selection = self.selection.as_ref();
-        self.decoded.extend(parallel::map(parts, |part| {
-            let mut rows = ArrowRowsBuilder::new(scan_schema, schema.clone(), usize::MAX, may_outgrow);
-            (rows.times, rows.selection) = (times, selection);
-            part.iter().try_for_each(|slice| slice.clone().add_to(&mut rows))?;
-            let rows = rows.finish()?;
-            Ok((if is_widening && rows.is_outgrown() { part } else { Vec::new() }, rows))
-        }));
-        self.decoded.extend(error.map(Err));
-    }
-
-    /// Adds the next record batches to a part, until it is full.
-    fn fill(&mut self, part: &mut Vec<PartitionBatchRange>, sizes: &mut BatchSizeEstimator) -> Result<(), ScanError> {
-        let mut room = ParallelDecodeCapacity { bytes: self.part_bytes, rows: self.batch_rows.max(BATCH_ROWS) };
-        while !room.is_exhausted()
-            && let Some(mut slice) = self.next_chunk()?
-        {
-            self.rest = slice.split_off(&mut room, sizes);
-            part.push(slice);
-        }
-        Ok(())
-    }
-
-    /// Returns the next chunk from the source, applying the gap policy.
-    fn next_chunk(&mut self) -> Result<Option<PartitionBatchRange>, ScanError> {
-        loop {
-            let next = self.read_chunk();
-            match next {
-                Err(ScanError::Gone { log_start, .. }) if self.skip_gap(log_start) => {}
-                next => return next,
-            }
-        }
-    }
-
-    /// Resumes the current partition at `log_start`. Returns `false` if the read must fail instead.
-    fn skip_gap(&mut self, log_start: Offset) -> bool {
-        let Some(open) = self.current.take() else { return false };
-        let offsets = open.at..log_start.min(open.range.end);
-        let selected = self.selection.as_ref().map(|selection| selection.within(open.range.partition, &offsets).len());
-        let loses_rows = selected != Some(0);
-        if offsets.is_empty() || (loses_rows && self.gap_policy == GapPolicy::Fail) {
-            return false;
-        }
-
-        self.missing = self.missing.saturating_sub(selected.unwrap_or(0) as u64);
-        self.progress.done.fetch_add(offsets.end.abs_diff(offsets.start), Ordering::Relaxed);
-        // A cursor cannot resume a range after an error, so the next read opens a new cursor for the remaining ranges.
-        self.cursor = None;
-        if offsets.end < open.range.end {
-            self.waiting.push_front(PartitionOffsetRange { start: offsets.end, ..open.range });
-        }
-        if loses_rows {
-            self.lost.push(LostRange { partition: TopicPartition::clone(&open.partition), offsets });
-        }
-        true
-    }
-
-    fn read_chunk(&mut self) -> Result<Option<PartitionBatchRange>, ScanError> {
-        if let Some(rest) = self.rest.take() {
-            return Ok(Some(rest));
-        }
-        let cursor = match &mut self.cursor {
-            Some(cursor) => cursor,
-            None if self.waiting.is_empty() => return Ok(None),
-            None => {
-                let options = RangeReadOptions {
-                    read_committed: self.read_committed,
-                    demand: self.demand,
-                    is_sample: self.is_sample,
-                };
-                self.cursor.insert(open_ranges(&self.source, self.waiting.make_contiguous(), options)?)
-            }
-        };
-        loop {
-            monitor::report(self.progress.done(), self.progress.total());
-            let open = match &mut self.current {
-                Some(open) => open,
-                None => {
-                    let Some(range) = self.waiting.pop_front() else { return Ok(None) };
-                    let partition = Arc::new(TopicPartition::new(self.source.topic(), range.partition));
-                    self.current.insert(ActivePartitionScan { partition, range, at: range.start })
-                }
-            };
-            let Some(chunk) = cursor.next()? else {
-                self.progress.done.fetch_add((open.range.end - open.at) as u64, Ordering::Relaxed);
-                self.progress.has_gaps.fetch_or(open.at < open.range.end, Ordering::Relaxed);
-                self.current = None;
-                continue;
-            };
-            let mut end = open.at;
-            let mut has_gaps = false;
-            // A cached chunk may begin with batches that have already been read.
-            let unread = open.at..open.range.end;
-            for batch in
-                batches(&chunk.batches).map_while(Result::ok).filter(|batch| batch.next_offset() > unread.start)
-            {
-                let is_thinned = batch.record_count() <= batch.last_offset_delta();
-                has_gaps |= end < open.range.end && (end < batch.base_offset() || is_thinned);
-                end = batch.next_offset().clamp(open.at, open.range.end);
-            }
-            self.progress.has_gaps.fetch_or(has_gaps, Ordering::Relaxed);
-            self.progress.done.fetch_add((end - open.at) as u64, Ordering::Relaxed);
-            open.at = end;
-            return Ok(Some(PartitionBatchRange {
-                partition: open.partition.clone(),
-                range: unread,
-                bytes: chunk.batches,
-                aborted: (!chunk.aborted.is_empty()).then(|| AbortedProducers::new(chunk.aborted)),
-            }));
         }
     }
 }

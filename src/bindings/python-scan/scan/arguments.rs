@@ -10,17 +10,15 @@ use strandline_common::ids::Offset;
 use strandline_python_names as names;
 use strandline_python_runtime::errors;
 use strandline_python_source as source;
-use strandline_scan::scan::{BATCH_ROWS, ScanBound};
+use strandline_scan::scan::BATCH_ROWS;
 use strandline_scan::source::SharedScanSource;
 use strandline_scan::{ColumnRequest, GapPolicy, KafkaFetchSource, ResolvedColumns, ScanOptions, TopicScan};
 
-use super::NativeScan;
+use super::bounds::Bounds;
 use super::decoding::DecodingArguments;
 use crate::group::GroupOffsets;
 use crate::origin::TopicOrigin;
-use crate::pins::RangeCheck;
 use crate::position::Resumed;
-use crate::start_check::StartCheck;
 use crate::{parse_dates, position, store_logs, work};
 
 /// The unvalidated arguments of `Topic.scan`.
@@ -79,32 +77,12 @@ pub(crate) fn resolve_scan<'py>(
     topic: &str,
     given: ScanArguments<'_, 'py>,
 ) -> PyResult<ResolvedScan> {
-    let auto = given.binary == "auto";
     let decoding = DecodingArguments::parse(py, &given)?;
     let scan_schema = decoding.base_schema(&given)?;
-
-    let open_start = if given.follows { ScanBound::Latest } else { ScanBound::Earliest };
-    let read = (topic, given.partitions.as_deref());
-    // `latest` and `sql` select their records first, and pass the resulting scan as `start`.
-    let base = given.start.and_then(|start| start.cast::<NativeScan>().ok());
-    let base = base.map(|base| base.get().scan.get().cloned()).transpose()?;
-    let is_derived = base.is_some();
-    let start = given.start.filter(|_| base.is_none());
-    let fetch_offsets = |group_id: Option<&str>| match (origin, group_id) {
-        (TopicOrigin::Cluster(source), Some(group_id)) => GroupOffsets::fetch(py, source, group_id, read).map(Some),
-        _ => Ok(None),
-    };
-    let mut start_group = fetch_offsets(start.map(position::group).transpose()?.flatten().as_deref())?;
-    let member_offsets = fetch_offsets(given.group_id)?.map(|group| group.offsets).unwrap_or_default();
-    let start = match (&start_group, start) {
-        (Some(group), _) => ScanBound::Offsets(group.offsets.clone()),
-        (None, Some(start)) => position::parse(origin, read, start, "start")?,
-        (None, None) => open_start,
-    };
-    let end = given.end.map_or(Ok(ScanBound::Latest), |end| position::parse(origin, read, end, "end"))?;
+    let mut bounds = Bounds::parse(py, origin, topic, &given)?;
     let options = ScanOptions {
-        start: start.clone(),
-        end: end.clone(),
+        start: bounds.start.clone(),
+        end: bounds.end.clone(),
         partitions: given.partitions.clone(),
         scan_schema,
         batch_rows: given.batch_rows.unwrap_or(BATCH_ROWS),
@@ -113,55 +91,18 @@ pub(crate) fn resolve_scan<'py>(
     };
     let request = decoding.into_request(py, origin, &given)?;
 
-    let read_to_end = given.read_to_end || given.strict || origin.shares_directory();
-    let source = base.as_ref().map_or_else(|| open(py, origin, topic), |base| Ok(base.source().clone()))?;
-    let source = if given.check_crcs { source } else { source.without_crc_checks().unwrap_or(source) };
-    let Resumed { mut scan, ahead: mut warnings, least } = match base {
+    let Resumed { scan, ahead, least } = match &bounds.base {
         Some(base) => {
             Resumed { scan: base.read_with(options).map_err(errors::scan)?, ahead: Vec::new(), least: BTreeMap::new() }
         }
-        None => {
-            let source = source.clone();
-            work::run(py, move || position::resumed(&source, options, read_to_end))?
-        }
+        None => resolve_offsets(py, origin, topic, options, &given)?,
     };
-    if !is_derived && !given.strict && !given.for_job {
-        scan = scan.with_gap_policy(GapPolicy::Skip);
-    }
-    // A scan that ends at a time cannot be committed, so its limit stays an ordinary one.
-    if let (Some(group), Some(rows)) = (&mut start_group, given.limit)
-        && !matches!(end, ScanBound::Time(_))
-    {
-        let first_partition = group.next_partition;
-        let capped = work::run(py, move || scan.capped(rows, first_partition))?;
-        scan = capped.scan;
-        group.next_partition = capped.next_partition;
-    }
+    let scan = bounds.share_limit(py, scan, given.limit)?;
+    let ResolvedColumns { scan, lacks_fields, columns, warnings } = resolve_columns(py, request, scan)?;
 
-    let ResolvedColumns { scan, lacks_fields, columns, warnings: schema_warnings } =
-        resolve_columns(py, request, scan)?;
-    warnings.extend(schema_warnings);
-
-    position::check_offset(&scan, &end, "end")?;
-    if end == ScanBound::Latest {
-        position::check_offset(&scan, &start, "start")?;
-    }
-    let range_check = RangeCheck::new(origin, given.strict);
-    if !given.for_job || matches!(start, ScanBound::Offsets(_)) {
-        let group_id = start_group.as_ref().map(|group| group.group_id.as_str());
-        let group_id = given.group_id.filter(|_| !member_offsets.is_empty()).or(group_id);
-        StartCheck { start: &start, end: &end, group_id, member_offsets: &member_offsets, is_strict: given.strict }
-            .run(py, &scan)?;
-    }
-    if !given.for_job && matches!(start, ScanBound::Time(_)) {
-        let logs = scan.initial_logs().iter().filter(|log| !member_offsets.contains_key(&log.partition));
-        range_check.check_start_time(py, &scan, logs.copied().collect())?;
-    }
-    if let Some(given_end) = given.end {
-        range_check.check_end(&scan, given.start.map(|_| &start), &end, given_end)?;
-    }
-    source::warn(py, &warnings)?;
-    source::warn(py, &parse_dates::warnings(&scan, is_derived))?;
+    bounds.check(py, origin, &scan, &given)?;
+    source::warn(py, &[ahead, warnings].concat())?;
+    source::warn(py, &parse_dates::warnings(&scan, bounds.base.is_some()))?;
     if scan.may_lack_rows() {
         let message = format!(
             "rows of topic {topic} may be missing: if its timestamps are not sorted, records before the time `end` \
@@ -170,7 +111,28 @@ pub(crate) fn resolve_scan<'py>(
         );
         source::warn(py, &[message])?;
     }
-    Ok(ResolvedScan { scan, auto, lacks_fields, columns, least, start_group, member_offsets })
+
+    let Bounds { start_group, member_offsets, .. } = bounds;
+    Ok(ResolvedScan { scan, auto: given.binary == "auto", lacks_fields, columns, least, start_group, member_offsets })
+}
+
+/// Opens the topic, and converts the bounds in `options` to offsets.
+fn resolve_offsets(
+    py: Python<'_>,
+    origin: &TopicOrigin<'_>,
+    topic: &str,
+    options: ScanOptions,
+    given: &ScanArguments<'_, '_>,
+) -> PyResult<Resumed> {
+    let source = open(py, origin, topic)?;
+    let source = if given.check_crcs { source } else { source.without_crc_checks().unwrap_or(source) };
+
+    let read_to_end = given.read_to_end || given.strict || origin.shares_directory();
+    let mut resumed = work::run(py, move || position::resumed(&source, options, read_to_end))?;
+    if !given.strict && !given.for_job {
+        resumed.scan = resumed.scan.with_gap_policy(GapPolicy::Skip);
+    }
+    Ok(resumed)
 }
 
 fn is_read_committed(isolation_level: &str) -> PyResult<bool> {
