@@ -469,8 +469,11 @@ class _Connected:
         value_format : str, default "auto"
             How to decode values: any key format, or `"debezium"`. Structured formats produce one column per
             field.
-        schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
-            Names and types of the value fields. Inferred from the records by default.
+        schema : pyarrow.Schema, dict, model, generated Protobuf class or str, optional
+            Names and types of the value fields. Inferred from the records by default. A Protobuf or Avro
+            definition decodes values that have no schema ID.
+        key_schema : generated Protobuf class, str or dict, optional
+            The Protobuf or Avro definition of keys that have no schema ID.
         parse_dates : bool or list of str, default False
             Parse JSON fields that contain only ISO 8601 strings as dates or timestamps. Unparsed dates are
             compared with strings lexicographically, which emits a warning.
@@ -725,7 +728,7 @@ class _Connected:
         tombstones : str or dict of str to str, optional
             A boolean column that marks deletions: a row with `True` deletes its key. Use a dict to set the
             column per result.
-        value_format : {"json", "json-schema", "avro", "protobuf"}, optional
+        value_format : {"json", "json-schema", "avro", "protobuf", "plain-avro", "plain-protobuf"}, optional
             The output encoding. Without `output_schema`, the default is "json".
         output_schema : Schema or dict of str to Schema, optional
             The schema of the output values, or a dict of schemas by topic. By default, types are inferred.
@@ -816,6 +819,9 @@ class _Connected:
             How to decode the keys of the input topics.
         schema : pyarrow.Schema, dict or type, optional
             The fields and types of the input values. By default they are inferred or read from the schema registry.
+            A Protobuf or Avro definition decodes values that have no schema ID.
+        key_schema : generated Protobuf class, str or dict, optional
+            The Protobuf or Avro definition of keys that have no schema ID.
         parse_dates : bool or list of str, default False
             Parse JSON strings in ISO 8601 format as dates and timestamps, in all fields or in the listed ones.
         errors : {"raise", "null", "column"}, default "raise"
@@ -889,6 +895,9 @@ class _Connected:
         schema : pyarrow.Schema, dict of str to pyarrow.DataType, pydantic model or dataclass, optional
             The fields of a topic's values. Exports never infer types, so this is required unless the values use
             a schema registry.
+            A Protobuf or Avro definition decodes values that have no schema ID.
+        key_schema : generated Protobuf class, str or dict, optional
+            The Protobuf or Avro definition of keys that have no schema ID.
         partition_by : str, day, hour or a list of those, optional
             The columns for Hive-style partition directories, such as `day=2026-03-01`.
         key : str or list of str, optional
@@ -1003,8 +1012,12 @@ class _Connected:
         key_format : str, default "auto"
             The format of a topic's record keys. "auto" uses the registered key schema if there is one, and
             otherwise reads keys as text.
-        value_format : {"auto", "json", "schema", "debezium"}, default "auto"
-            The format of a topic's values. "auto" reads JSON, Avro and Protobuf.
+        value_format : str, default "auto"
+            The format of a topic's values, such as "connect" or "debezium". "auto" reads JSON, Avro and Protobuf.
+        schema : generated Protobuf class, str or dict, optional
+            The Protobuf or Avro definition of values that have no schema ID.
+        key_schema : generated Protobuf class, str or dict, optional
+            The Protobuf or Avro definition of keys that have no schema ID.
         errors : {"raise", "reject"}, default "raise"
             Whether an invalid record in a topic stops the sink, or is written to the table
             `strandline_rejected`.
@@ -2951,11 +2964,12 @@ class Producer(_Producers):
         value : str or list of str, optional
             Column to use as the record value, or a list of columns to encode as an object. By default, the
             value is an object containing every column not named in another argument.
-        value_format : {"json", "json-schema", "avro", "protobuf"}, optional
+        value_format : {"json", "json-schema", "avro", "protobuf", "plain-avro", "plain-protobuf"}, optional
             Serialization format for the value. Defaults to the format that `schema` implies, or `"json"`.
             Formats other than `"json"` require a schema registry. If you omit `schema`, they use the
             topic's registered schema. If no registered schema matches the columns, a new one is inferred
             and registered.
+            The plain formats require `schema` instead of a registry, and write no schema ID.
         schema : Schema, optional
             Value schema: an Arrow schema, pydantic model, dataclass, generated Protobuf class, or an Avro,
             Protobuf or JSON Schema definition. Rows that do not match the schema are reported as failed.
@@ -3254,11 +3268,12 @@ class AsyncProducer(_Producers):
         value : str or list of str, optional
             Column to use as the record value, or a list of columns to encode as an object. By default, the
             value is an object containing every column not named in another argument.
-        value_format : {"json", "json-schema", "avro", "protobuf"}, optional
+        value_format : {"json", "json-schema", "avro", "protobuf", "plain-avro", "plain-protobuf"}, optional
             Serialization format for the value. Defaults to the format that `schema` implies, or `"json"`.
             Formats other than `"json"` require a schema registry. If you omit `schema`, they use the
             topic's registered schema. If no registered schema matches the columns, a new one is inferred
             and registered.
+            The plain formats require `schema` instead of a registry, and write no schema ID.
         schema : Schema, optional
             Value schema: an Arrow schema, pydantic model, dataclass, generated Protobuf class, or an Avro,
             Protobuf or JSON Schema definition. Rows that do not match the schema are reported as failed.
@@ -3764,12 +3779,17 @@ class Message:
         schema: ReadSchema | None = None,
         format: Literal["plain-avro", "plain-protobuf"] | None = None,
     ) -> Any:
-        """Decode an Avro, Protobuf or JSON Schema value or key using the schema registry.
+        """Decode an Avro, Protobuf or JSON Schema value or key.
 
         Parameters
         ----------
         part : {"value", "key"}, default "value"
             Part of the message to decode.
+        schema : generated Protobuf class, str or dict, optional
+            The Protobuf or Avro definition of data that has no schema ID. By default, the data's schema ID is
+            looked up in the schema registry.
+        format : {"plain-avro", "plain-protobuf"}, optional
+            The format of the data. Required only if `schema` is a model or an Arrow schema.
 
         Returns
         -------
@@ -3780,11 +3800,11 @@ class Message:
         Raises
         ------
         ValueError
-            If the data has no schema ID or cannot be decoded. JSON Schema data is parsed but not validated.
+            If the data cannot be decoded. JSON Schema data is parsed but not validated.
         SchemaRegistryError
             If the schema is not in the registry.
         InvalidRequestError
-            If the client has no schema registry configured.
+            If `schema` is omitted and the client has no schema registry configured.
 
         Examples
         --------
@@ -4706,8 +4726,11 @@ class _Scannable:
         value_format : str, default "binary"
             How to decode values: any key format, or `"debezium"`. Structured formats produce one column per
             field.
-        schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
-            Names and types of the value fields. Inferred from the records by default.
+        schema : pyarrow.Schema, dict, model, generated Protobuf class or str, optional
+            Names and types of the value fields. Inferred from the records by default. A Protobuf or Avro
+            definition decodes values that have no schema ID.
+        key_schema : generated Protobuf class, str or dict, optional
+            The Protobuf or Avro definition of keys that have no schema ID.
         parse_dates : bool or list of str, default False
             Parse JSON fields that contain only ISO 8601 strings as dates or timestamps.
             A list, such as `["at", "meta.seen"]`, selects the fields to parse.
@@ -4772,8 +4795,11 @@ class _Scannable:
         value_format : str, default "binary"
             How to decode values: any key format, or `"debezium"`. Structured formats produce one column per
             field.
-        schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
-            Names and types of the value fields. Inferred from the records by default.
+        schema : pyarrow.Schema, dict, model, generated Protobuf class or str, optional
+            Names and types of the value fields. Inferred from the records by default. A Protobuf or Avro
+            definition decodes values that have no schema ID.
+        key_schema : generated Protobuf class, str or dict, optional
+            The Protobuf or Avro definition of keys that have no schema ID.
         parse_dates : bool or list of str, default False
             Parse JSON fields that contain only ISO 8601 strings as dates or timestamps.
             A list, such as `["at", "meta.seen"]`, selects the fields to parse.
@@ -4838,8 +4864,11 @@ class _Scannable:
         value_format : str, default "binary"
             How to decode values: any key format, or `"debezium"`. Structured formats produce one column per
             field.
-        schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
-            Names and types of the value fields. Inferred from the records by default.
+        schema : pyarrow.Schema, dict, model, generated Protobuf class or str, optional
+            Names and types of the value fields. Inferred from the records by default. A Protobuf or Avro
+            definition decodes values that have no schema ID.
+        key_schema : generated Protobuf class, str or dict, optional
+            The Protobuf or Avro definition of keys that have no schema ID.
         parse_dates : bool or list of str, default False
             Parse JSON fields that contain only ISO 8601 strings as dates or timestamps.
             A list, such as `["at", "meta.seen"]`, selects the fields to parse.
@@ -4890,8 +4919,11 @@ class _Scannable:
         value_format : str, default "binary"
             How to decode values: any key format, or `"debezium"`. Structured formats produce one column per
             field.
-        schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
-            Names and types of the value fields. Inferred from the records by default.
+        schema : pyarrow.Schema, dict, model, generated Protobuf class or str, optional
+            Names and types of the value fields. Inferred from the records by default. A Protobuf or Avro
+            definition decodes values that have no schema ID.
+        key_schema : generated Protobuf class, str or dict, optional
+            The Protobuf or Avro definition of keys that have no schema ID.
         parse_dates : bool or list of str, default False
             Parse JSON fields that contain only ISO 8601 strings as dates or timestamps.
             A list, such as `["at", "meta.seen"]`, selects the fields to parse.
@@ -4959,8 +4991,11 @@ class _Scannable:
         value_format : str, default "binary"
             How to decode values: any key format, or `"debezium"`. Structured formats produce one column per
             field.
-        schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
-            Names and types of the value fields. Inferred from the records by default.
+        schema : pyarrow.Schema, dict, model, generated Protobuf class or str, optional
+            Names and types of the value fields. Inferred from the records by default. A Protobuf or Avro
+            definition decodes values that have no schema ID.
+        key_schema : generated Protobuf class, str or dict, optional
+            The Protobuf or Avro definition of keys that have no schema ID.
         parse_dates : bool or list of str, default False
             Parse JSON fields that contain only ISO 8601 strings as dates or timestamps.
             A list, such as `["at", "meta.seen"]`, selects the fields to parse.
@@ -5026,8 +5061,11 @@ class _Scannable:
         value_format : str, default "binary"
             How to decode values: any key format, or `"debezium"`. Structured formats produce one column per
             field.
-        schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
-            Names and types of the value fields. Inferred from the records by default.
+        schema : pyarrow.Schema, dict, model, generated Protobuf class or str, optional
+            Names and types of the value fields. Inferred from the records by default. A Protobuf or Avro
+            definition decodes values that have no schema ID.
+        key_schema : generated Protobuf class, str or dict, optional
+            The Protobuf or Avro definition of keys that have no schema ID.
         parse_dates : bool or list of str, default False
             Parse JSON fields that contain only ISO 8601 strings as dates or timestamps.
             A list, such as `["at", "meta.seen"]`, selects the fields to parse.
@@ -5086,8 +5124,11 @@ class _Scannable:
         value_format : str, default "binary"
             How to decode values: any key format, or `"debezium"`. Structured formats produce one column per
             field.
-        schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
-            Names and types of the value fields. Inferred from the records by default.
+        schema : pyarrow.Schema, dict, model, generated Protobuf class or str, optional
+            Names and types of the value fields. Inferred from the records by default. A Protobuf or Avro
+            definition decodes values that have no schema ID.
+        key_schema : generated Protobuf class, str or dict, optional
+            The Protobuf or Avro definition of keys that have no schema ID.
         parse_dates : bool or list of str, default False
             Parse JSON fields that contain only ISO 8601 strings as dates or timestamps.
             A list, such as `["at", "meta.seen"]`, selects the fields to parse.
@@ -5140,8 +5181,11 @@ class _Scannable:
         value_format : str, default "binary"
             How to decode values: any key format, or `"debezium"`. Structured formats produce one column per
             field.
-        schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
-            Names and types of the value fields. Inferred from the records by default.
+        schema : pyarrow.Schema, dict, model, generated Protobuf class or str, optional
+            Names and types of the value fields. Inferred from the records by default. A Protobuf or Avro
+            definition decodes values that have no schema ID.
+        key_schema : generated Protobuf class, str or dict, optional
+            The Protobuf or Avro definition of keys that have no schema ID.
         parse_dates : bool or list of str, default False
             Parse JSON fields that contain only ISO 8601 strings as dates or timestamps.
             A list, such as `["at", "meta.seen"]`, selects the fields to parse.
@@ -5227,13 +5271,14 @@ class _Scannable:
             Columns or value fields to read. Defaults to all. Use `{"new_name": "column"}` to rename. A
             dotted path such as `"meta.at"` selects a nested field, unless a field has that exact name.
             If a requested field is not in the records sampled for schema inference, all records are
-            searched for it.
+            searched for it. `"header:NAME"` selects the last header with that name as text, and
+            `"header_bytes:NAME"` selects it as bytes.
         headers : bool, default True
             Include the `headers` column. Disable this for operations that do not support list columns, such
             as CSV export or `drop_duplicates` in pandas.
         key_format : str, default "binary"
-            How to decode keys. Accepts every `value_format` except `"debezium"`, but always produces a
-            single column.
+            How to decode keys. Accepts every `value_format` except `"debezium"` and `"json-list"`, but
+            always produces a single column.
         value_format : str, default "binary"
             How to decode values:
 
@@ -5245,13 +5290,21 @@ class _Scannable:
               strings.
             - `"schema"` (aliases `"avro"` and `"protobuf"`): Avro, Protobuf or JSON Schema, decoded using
               the schema registry. Produces one column per field, across all schema versions.
+            - `"plain-avro"` or `"plain-protobuf"`: records without a schema ID, decoded using `schema`.
+              `"avro"` and `"protobuf"` mean the same if `schema` is an Avro or Protobuf definition.
+            - `"json-list"`: several JSON objects per record, as lines or an array. Produces a `value`
+              column with a list of structs. `schema` describes one object.
+            - `"connect"`: Kafka Connect's JSON envelope. Produces one column per payload field.
             - `"debezium"`: change data capture events. Produces the row after each change, plus `op` and
               `source_time` columns.
             - `"auto"`: the first of `"schema"`, `"json"`, `"text"` and `"binary"` that decodes every
               sampled value. `Scan.value_format` reports the choice.
-        schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
+        schema : pyarrow.Schema, dict, model, generated Protobuf class or str, optional
             Names and types of the value fields. By default, they are inferred from about 1,000 records
-            sampled across the range.
+            sampled across the range. A generated Protobuf class, `.proto` source or Avro schema
+            decodes plain Protobuf or Avro, which has no schema ID.
+        key_schema : generated Protobuf class, str or dict, optional
+            The Protobuf or Avro definition of keys that have no schema ID.
         parse_dates : bool or list of str, default False
             Parse inferred JSON fields that contain only ISO 8601 strings as dates or timestamps. If any
             string has a time zone, the column is in UTC.
@@ -5438,9 +5491,11 @@ class Topic(_Scannable):
         value_format : str, default "binary"
             How to decode values: any key format, or `"debezium"`. Structured formats produce one column per
             field.
-        schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
-            Names and types of the value fields. By default, they are inferred from existing records, or
-            from the first batch if the topic is empty.
+        schema : pyarrow.Schema, dict, model, generated Protobuf class or str, optional
+            Names and types of the value fields. Inferred from the records by default. A Protobuf or Avro
+            definition decodes values that have no schema ID.
+        key_schema : generated Protobuf class, str or dict, optional
+            The Protobuf or Avro definition of keys that have no schema ID.
         parse_dates : bool or list of str, default False
             Parse JSON fields that contain only ISO 8601 strings as dates or timestamps.
             A list, such as `["at", "meta.seen"]`, selects the fields to parse.
@@ -5690,8 +5745,11 @@ class DataDir:
         value_format : str, default "auto"
             How to decode values: any key format, or `"debezium"`. Structured formats produce one column per
             field.
-        schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
-            Names and types of the value fields. Inferred from the records by default.
+        schema : pyarrow.Schema, dict, model, generated Protobuf class or str, optional
+            Names and types of the value fields. Inferred from the records by default. A Protobuf or Avro
+            definition decodes values that have no schema ID.
+        key_schema : generated Protobuf class, str or dict, optional
+            The Protobuf or Avro definition of keys that have no schema ID.
         parse_dates : bool or list of str, default False
             Parse JSON fields that contain only ISO 8601 strings as dates or timestamps. Unparsed dates are
             compared with strings lexicographically, which emits a warning.
@@ -7374,11 +7432,11 @@ class NativeScan:
     def keeping(self, offsets: dict[int, bytes]) -> NativeScan:
         """Return the same scan with only these of its rows: for each partition their offsets, as int64 in little-endian."""
     def with_headers(self, names: Sequence[str]) -> NativeScan:
-        """x"""
+        """Return the same scan with a column for each of these names that selects a header, such as `header:trace-id`."""
     def renamed(self, names: dict[str, str]) -> NativeScan:
-        """x"""
+        """Return the same scan with some columns renamed. `names` maps old names to new names."""
     def has_json_lists(self) -> bool:
-        """x"""
+        """Return whether any sampled value contains several JSON objects, as lines or as an array."""
     def over(self, records: NativeScan, more: Sequence[tuple[str, str]]) -> NativeScan:
         """Return the rows of another scan of its topic, with the columns and formats of this one. `more` adds columns of
         the record that this scan lacks: the name and the content of each.

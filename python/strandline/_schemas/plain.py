@@ -27,22 +27,36 @@ class PlainFormat(str):
         form.declaration = declared
         return form
 
+    def __eq__(self, other: object) -> bool:
+        """Compare with a format name, or with the name and schema of another `PlainFormat`."""
+        if isinstance(other, PlainFormat):
+            return self.declaration == other.declaration
+        return super().__eq__(other)
 
-def resolve(form: Any, schema: Any, *, is_key: bool = False) -> tuple[Any, Any]:
-    """Return a reader's format, which is a `PlainFormat` for plain records, and the schema of the columns to read."""
+    def __ne__(self, other: object) -> bool:
+        return not self == other
+
+    __hash__ = str.__hash__
+
+
+def resolve(form: Any, schema: Any, *, is_key: bool = False, default: str | None = None) -> tuple[Any, Any]:
+    """Return a reader's format, which is a `PlainFormat` for plain records, and the schema of the columns to read.
+
+    An Avro or Protobuf definition overrides the reader's `default` format.
+    """
     if isinstance(form, PlainFormat):
         return form, schema
 
     format_name = "key_format" if is_key else "value_format"
     schema_name = "key_schema" if is_key else "schema"
     language = language_of(schema)
-    if language is not None and form in (None, "auto", language):
+    if language is not None and form in (None, "auto", default, language):
         form = f"plain-{language}"
     elif language is not None and form != f"plain-{language}":
         # These formats accept a schema of columns, so the schema's type is at fault.
         error = TypeError if form in ("json", "schema", "debezium") else ValueError
         raise error(
-            f"{schema_name} is {type(schema).__name__}, which is read as a definition in {language.title()}, but "
+            f"{schema_name} is read as a definition in {language.title()}, but "
             f'{format_name} is "{form}": pass {format_name}="{language}" for records without a schema ID, or omit '
             f"{schema_name}"
         )
@@ -65,7 +79,7 @@ def resolve_options(options: dict[str, Any]) -> dict[str, Any]:
     """Return `ReadOptions` in which plain formats carry their schemas, and `schema` only declares columns."""
     resolved = dict(options)
     if (key_schema := resolved.pop("key_schema", None)) is not None or resolved.get("key_format") in FORMATS:
-        resolved["key_format"], _ = resolve(resolved.get("key_format"), key_schema, is_key=True)
+        resolved["key_format"], _ = resolve(resolved.get("key_format"), key_schema, is_key=True, default="binary")
     if resolved.get("schema") is not None or resolved.get("value_format") in FORMATS:
         resolved["value_format"], resolved["schema"] = resolve(resolved.get("value_format"), resolved.get("schema"))
     return resolved

@@ -154,7 +154,7 @@ def for_binding(
         if scan.formats[1] == "json-list" and _has_unknown_column(read, scans):
             yield f"Topic {scan.topic} has a list of objects in its value column: {_unnest_advice(scan)}"
         if scan.formats[1] == "json" and fields == {"schema", "payload"}:
-            yield f'Topic {scan.topic} has Kafka Connect envelopes: pass value_format="connect" to decode their payloads'
+            yield f'Topic {scan.topic} has Kafka Connect envelopes: pass value_format="connect" to decode them'
         for column in unparsed_dates(scan, names):
             yield f"{column} of topic {scan.topic} stores times as text: pass parse_dates=True to convert them"
     flat_scans = [scan for scan in scans if scan.formats[1] != "json-list"]

@@ -76,12 +76,10 @@ def sql(
     with Display():
         topics = found.topics
         tables = found.given | _scans(topics, start, end, options)
-        words = syntax.words(duckdb, query)
+        referenced = syntax.column_names(duckdb, query, read)
         for name, table in tables.items():
             if isinstance(table, Scan):
-                scan = query_columns.with_headers(table._native, words) if name in topics else table._native
-                query_columns.warn_of_shadowed_fields(scan, words)
-                tables[name] = Scan(_renamed(scan, query_columns.prefixes(scan, words)))
+                tables[name] = _with_query_columns(table, referenced, is_topic=name in topics)
         for key, of_job in found.of_jobs.items():
             tables[key] = job_tables.relation(connection, client, of_job, read.columns)
         scans = {name: table._native for name, table in tables.items() if isinstance(table, Scan)}
@@ -91,11 +89,11 @@ def sql(
         if read.columns is not None or narrowed != scans:
             with suppress(duckdb.BinderException):
                 needed = {name: Scan(scan) for name, scan in narrowed.items()}
-                return _relation(connection, query, tables | needed, read.columns, words, params)
+                return _relation(connection, query, tables | needed, read.columns, referenced, params)
         try:
             # A rare field may be missing from the sample. Retry with all columns, so that the error for a misspelled
             # name suggests a match.
-            return _relation(connection, query, tables, None, words, params)
+            return _relation(connection, query, tables, None, referenced, params)
         except duckdb.BinderException as error:
             chosen = [scans[name] for name in topics if options.get("value_format", "auto") == "auto"]
             if advice := [*dict.fromkeys(hints.for_binding(duckdb, query, read, [*scans.values()], chosen, options))]:
@@ -182,21 +180,26 @@ def _relation(
     query: str,
     tables: dict[Name, Any],
     columns: frozenset[str] | None,
-    words: Collection[str] = (),
+    referenced: Collection[str] = (),
     params: Any = None,
 ) -> Any:
     for name, table in tables.items():
-        rows = _for_duckdb(table._native, columns, words) if isinstance(table, Scan) else table
+        rows = _for_duckdb(table._native, columns, referenced) if isinstance(table, Scan) else table
         connection.register(names.own_name(name), rows)
         names.publish(connection, name, tables)
     return connection.sql(query) if params is None else connection.sql(query, params=params)
 
 
-def _renamed(scan: NativeScan, new_names: dict[str, str]) -> NativeScan:
-    return scan.renamed(new_names) if new_names else scan
+def _with_query_columns(table: Scan, referenced: Collection[str], *, is_topic: bool) -> Scan:
+    """Add the headers that a query selects, and prefix the fields that record columns would hide."""
+    scan = query_columns.with_headers(table._native, referenced) if is_topic else table._native
+    query_columns.warn_of_shadowed_fields(scan, referenced)
+
+    new_names = query_columns.prefixes(scan, referenced)
+    return Scan(scan.renamed(new_names) if new_names else scan)
 
 
-def _for_duckdb(scan: NativeScan, columns: frozenset[str] | None, words: Collection[str]) -> Any:
+def _for_duckdb(scan: NativeScan, columns: frozenset[str] | None, referenced: Collection[str]) -> Any:
     """Return these columns of a scan as an in-memory table if they are small, or else as a streaming dataset."""
     from strandline.scan._arrays import alike_names
     from strandline.scan._dataset import DuckDataset
@@ -204,8 +207,8 @@ def _for_duckdb(scan: NativeScan, columns: frozenset[str] | None, words: Collect
     needed = scan.select([]) if columns == frozenset() else reading.for_names(scan, columns)
     scan, table = reading.held_for_queries(needed)
     # Reading all records may have revealed more fields.
-    if (new_names := query_columns.prefixes(scan, words)) and not scan.is_tracked:
-        query_columns.warn_of_shadowed_fields(scan, words)
+    if (new_names := query_columns.prefixes(scan, referenced)) and not scan.is_tracked:
+        query_columns.warn_of_shadowed_fields(scan, referenced)
         scan = scan.renamed(new_names)
         table = None if table is None else table.rename_columns([name for name, _ in scan.columns])
     for first, other in alike_names(reading.schema(scan)):

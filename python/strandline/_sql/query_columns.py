@@ -13,9 +13,16 @@ if TYPE_CHECKING:
 _HEADER_PREFIXES = ("header:", "header_bytes:")
 
 
-def with_headers(scan: NativeScan, words: Collection[str]) -> NativeScan:
+def with_headers(scan: NativeScan, referenced: Collection[str]) -> NativeScan:
     """Add a column for each identifier that selects a header, such as "header:trace-id"."""
-    names = [word for word in words if word.startswith(_HEADER_PREFIXES)]
+    names = [name for name in referenced if name.startswith(_HEADER_PREFIXES)]
+    spellings: dict[str, str] = {}
+    for name in names:
+        if (first := spellings.setdefault(name.lower(), name)) != name:
+            raise ValueError(
+                f'DuckDB ignores case, so "{first}" and "{name}" would be the same column: use one spelling, or '
+                "rename the headers with columns="
+            )
     return scan.with_headers(names) if names else scan
 
 
@@ -31,21 +38,21 @@ def shadowed_fields(scan: NativeScan) -> dict[str, str]:
     return prefixed
 
 
-def requested_prefixes(scan: NativeScan, words: Collection[str]) -> dict[str, str]:
+def requested_prefixes(scan: NativeScan, referenced: Collection[str]) -> dict[str, str]:
     """Return the `shadowed_fields` that the query refers to by their prefixed name."""
-    lowered = {word.lower() for word in words}
+    lowered = {name.lower() for name in referenced}
     return {name: prefixed for name, prefixed in shadowed_fields(scan).items() if prefixed.lower() in lowered}
 
 
-def prefixes(scan: NativeScan, words: Collection[str]) -> dict[str, str]:
+def prefixes(scan: NativeScan, referenced: Collection[str]) -> dict[str, str]:
     """Return the `shadowed_fields`, except those that the query refers to by DuckDB's own name, `FIELD_1`."""
-    lowered = {word.lower() for word in words}
+    lowered = {name.lower() for name in referenced}
     return {name: prefixed for name, prefixed in shadowed_fields(scan).items() if f"{name.lower()}_1" not in lowered}
 
 
-def warn_of_shadowed_fields(scan: NativeScan, words: Collection[str]) -> None:
+def warn_of_shadowed_fields(scan: NativeScan, referenced: Collection[str]) -> None:
     """Warn about each name in the query that may mean a field, but selects the record column of that name."""
-    lowered = {word.lower() for word in words}
+    lowered = {name.lower() for name in referenced}
     record_columns = {name.lower(): name for name, content in scan.columns if content not in ("field", "path")}
 
     for name, content in scan.columns:
@@ -58,5 +65,5 @@ def warn_of_shadowed_fields(scan: NativeScan, words: Collection[str]) -> None:
             warnings.warn(
                 f"{cause}, so {field} of {scan.topic} refers to the column {column}: "
                 f'write "value.{field}" to select the field',
-                stacklevel=3,
+                stacklevel=4,
             )

@@ -61,9 +61,18 @@ def tokens(duckdb: Any, query: str) -> Iterator[Token]:
             yield Token(start, False, sign[0])
 
 
-def words(duckdb: Any, query: str) -> list[str]:
-    """Return the distinct identifiers and keywords of a query, unquoted and in their original case."""
-    return [*dict.fromkeys(token.text for token in tokens(duckdb, query) if token.is_word)]
+def column_names(duckdb: Any, query: str, read: Reads) -> list[str]:
+    """Return the distinct names that may refer to a column, unquoted and in their original case.
+
+    Without a syntax tree, these are all identifiers and keywords.
+    """
+    if not read.is_exact:
+        return [*dict.fromkeys(token.text for token in tokens(duckdb, query) if token.is_word)]
+
+    names: list[str] = []
+    for node in nodes(read.trees):
+        names += node.get("column_names", ()) if node.get("class") == "COLUMN_REF" else node.get("using_columns", ())
+    return [*dict.fromkeys(names)]
 
 
 def without_semicolons(duckdb: Any, statement: str) -> str:

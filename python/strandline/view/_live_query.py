@@ -76,14 +76,14 @@ class LiveQuery:
         self.known_topics = client.topics(internal=True)
         found = names.resolve(duckdb, connection, client, read, spec.tables, self.known_topics, job_tables.find)
         used = set(map(names.lowered, read.tables))
-        words = syntax.words(duckdb, spec.text)
+        column_names = syntax.column_names(duckdb, spec.text, read)
         sources: dict[Name, Source] = {}
         for name, (topic, is_latest) in found.topics.items():
             if not isinstance(topic, Topic):
                 raise TypeError(
                     f"table {name[0]} is a topic in a data directory, which never changes: pass a DataFrame"
                 )
-            sources[name] = TopicSource(topic, spec.start, spec.options, words, is_keyed=is_latest)
+            sources[name] = TopicSource(topic, spec.start, spec.options, column_names, is_keyed=is_latest)
         for name, job_table in found.of_jobs.items():
             sources[name] = JobSource(client.topic(job_table.table.topic), job_table)
             for job, _ in job_tables.jobs_of(name, self.known_topics):

@@ -95,12 +95,12 @@ class TopicSource(Source):
     """A topic input, with the same columns as in `sql`."""
 
     def __init__(
-        self, topic: Topic, start: Any, options: dict[str, Any], words: Collection[str], *, is_keyed: bool
+        self, topic: Topic, start: Any, options: dict[str, Any], referenced: Collection[str], *, is_keyed: bool
     ) -> None:
-        """Create a source with the query's `ReadOptions`. `words` are the identifiers in the query."""
+        """Create a source with the query's `ReadOptions`. `referenced` are the query's column names."""
         super().__init__(topic, is_keyed=is_keyed)
         self._start = None if is_keyed else start
-        self._words = words
+        self._referenced = referenced
         options = plain.resolve_options({"key_format": "auto", "value_format": "auto", **options})
         self._options = options
         if isinstance(options.get("schema"), dict):
@@ -145,8 +145,8 @@ class TopicSource(Source):
 
     def choose_columns(self, records: NativeScan, wanted: Collection[str] | None) -> None:
         """Choose the formats and the columns as `sql` does."""
-        scan = query_columns.with_headers(self._all_columns(records), self._words)
-        scan = scan.renamed(query_columns.requested_prefixes(scan, self._words))
+        scan = query_columns.with_headers(self._all_columns(records), self._referenced)
+        scan = scan.renamed(query_columns.requested_prefixes(scan, self._referenced))
         self.shape = reading.for_names(scan, wanted)
         self.is_inferred = scan.is_inferred
         key_format, value_format = scan.formats

@@ -535,7 +535,7 @@ pub(crate) fn _first_misfit(
     schema: &Bound<'_, PyAny>,
     format: Option<&str>,
 ) -> PyResult<Option<(u64, String)>> {
-    let declared = Encoding::value(format, None).compile(schema, "result")?;
+    let declared = Encoding::value(format, Some(schema)).compile(schema, "result")?;
     let mut batches = arrow_input::read(table)?;
     let options = ArrowProduceOptions { value: KeyOrValueColumnMapping::Rest, ..ArrowProduceOptions::default() };
     let plan = ArrowProducePlan::declared(&batches.schema(), &options, [None, Some(declared)]).map_err(error)?;

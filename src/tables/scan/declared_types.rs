@@ -1,7 +1,7 @@
 //! Supports declared column types that the Avro and Protobuf decoders do not produce.
 //!
-//! DataFrame schemas often contain such types: small integers and floats, categoricals, and large or fixed-size lists. Values are
-//! decoded as a wider type, and then cast to the declared type. Only a float may be rounded.
+//! DataFrame schemas often contain such types: small integers and floats, categoricals, and large or fixed-size lists.
+//! Values are decoded as a wider type, and then cast to the declared type. Only a float may be rounded.
 
 use std::sync::Arc;
 

@@ -79,11 +79,11 @@ impl ColumnRequest {
         let fields =
             if is_inferred { Some(self.infer_fields(scan, field_columns.as_deref())?) } else { self.declared_fields() };
 
-        let lacks_fields = is_inferred && fields.as_ref().is_some_and(|fields| scan_schema.lacks_json_fields(fields));
+        let is_sampled = is_inferred && self.value.format != ReadFormat::Plain;
+        let lacks_fields = is_sampled && fields.as_ref().is_some_and(|fields| scan_schema.lacks_json_fields(fields));
         let awaits_fields = self.is_stream && lacks_fields;
-        // A stream that decodes with registry schemas cannot add columns after it starts.
-        if let Some(schemas) = self.value.schemas.as_ref().filter(|schemas| awaits_fields && schemas.plain().is_none())
-        {
+        // A stream that decodes with schemas cannot add columns after it starts.
+        if let Some(schemas) = self.value.schemas.as_ref().filter(|_| awaits_fields) {
             let message = if schemas.is_connect() {
                 "the topic is empty, so its fields are unknown: pass a schema"
             } else {
@@ -91,7 +91,6 @@ impl ColumnRequest {
             };
             return Err(ScanError::Invalid(message.to_owned()));
         }
-        let lacks_fields = lacks_fields && self.value.format != ReadFormat::Plain;
 
         let has_value_field = fields.as_ref().is_some_and(|fields| fields.column_with_name("value").is_some());
         let columns = if has_value_field || awaits_fields { field_columns } else { self.columns };
