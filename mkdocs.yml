@@ -45,6 +45,7 @@ nav:
       - python-client/numpy.md
       - python-client/record-search.md
       - python-client/schema-registry.md
+      - python-client/formats.md
       - python-client/delivery-guarantees.md
       - python-client/transactions.md
       - python-client/work-queues.md

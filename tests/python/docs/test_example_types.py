@@ -12,9 +12,10 @@ import pytest
 from support import ROOT
 from support.manual import PAGES, blocks, name_of
 
-# These pages call Dask, pyiceberg, scikit-learn, other Kafka clients or parts of pandas, whose types are incomplete.
+# These pages call libraries whose types are incomplete, such as Dask, scikit-learn and other Kafka clients.
 WITH_UNTYPED_LIBRARIES = {
     "python-client/dask-ray-spark",
+    "python-client/formats",
     "python-client/scheduled-jobs",
     "python-client/serving-a-model",
     "testing/existing-test-suites",
