@@ -1,5 +1,6 @@
 //! Tests that compare scanned tables with the records they came from.
 
+mod column_requests;
 mod tables;
 mod widening;
 

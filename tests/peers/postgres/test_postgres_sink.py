@@ -18,6 +18,7 @@ from strandline.postgres import _rows as rows, _target as target
 from strandline.postgres._sink_state import Checkpoint, Claim
 from support.advice import failure, follow_reset, statement_in
 from support.postgres import PASSWORD, Database
+from support.schemas import avro, record
 from support.sinks import Case
 from support.waiting import until
 
@@ -25,6 +26,18 @@ from support.waiting import until
 @pytest.fixture
 def case(cluster: sl.Cluster, db: Database) -> Case:
     return Case(cluster, db)
+
+
+def test_plain_avro_is_written_and_its_tombstone_deletes(case: Case) -> None:
+    schema = record("Row", id="int", note="string")
+    key_schema = record("Key", id="int")
+    for number in (1, 2):
+        case.send(avro(schema, {"id": number, "note": "a"}), key=avro(key_schema, {"id": number}))
+    case.send(None, key=avro(key_schema, {"id": 1}))
+    case.db("CREATE TABLE t (id int PRIMARY KEY, note text)")
+
+    case.run(key="id", schema=schema, key_schema=key_schema)
+    assert case.rows() == [(2, "a")]
 
 
 def test_json_is_written_as_it_was_sent(case: Case) -> None:

@@ -164,3 +164,54 @@ def test_protobuf_encoding_parses_to_the_expected_messages(topic: Subject, seed:
     rows = [make() for _ in range(5)]
     values, kind = written(topic, schema, "protobuf", rows, column), topic.message(name)
     assert [kind.FromString(value[6:]) for value in values] == [filled(kind(), row) for row in rows]
+
+
+def plain_rows(topic: Subject, form: str, schema: Any, values: list[bytes]) -> list[dict[str, Any]]:
+    """Send values without a schema ID, and return the rows that a scan decodes with their schema."""
+    topic.send_json(*values)
+    return topic.rows(form, schema=schema)
+
+
+@pytest.mark.parametrize("seed", seeds(10))
+def test_plain_avro_matches_fastavro_and_registered_avro(new: Callable[[], Subject], seed: int) -> None:
+    schema, column, make = avro_type(random.Random(seed), 3, "record")
+    rows = [make() for _ in range(5)]
+    values = [avro(schema, row) for row in rows]
+    registered = new()
+    registered.send_avro(schema, *rows)
+
+    plain = new()
+    assert plain_rows(plain, "avro", schema, values) == pa.array(rows, column).to_pylist()
+    assert plain.scan("avro", schema=schema).schema == registered.scan().schema
+    decoded = [message.decode(schema=schema) for message in plain.messages()]
+    assert decoded == [message.decode() for message in registered.messages()]
+
+    sent = new()
+    assert sent.producer.send_table(sent.topic, rows, value_format="plain-avro", schema=schema).failed == []
+    assert [message.value for message in sent.messages()] == values
+
+
+@pytest.mark.parametrize("seed", seeds(10))
+def test_plain_protobuf_matches_protobuf_and_registered_protobuf(new: Callable[[], Subject], seed: int) -> None:
+    messages: list[str] = []
+    name, column, make = message_type(random.Random(seed), 2, messages)
+    schema = "\n".join(['syntax = "proto3";', 'import "google/protobuf/timestamp.proto";', *reversed(messages)])
+    rows = [make() for _ in range(5)]
+    registered = new()
+    registered.producer.send_table(registered.topic, rows, schema=schema)
+    generated = registered.message(name)
+    expected = [filled(generated(), row) for row in rows]
+
+    plain = new()
+    values = [message.SerializeToString() for message in expected]
+    assert len(plain_rows(plain, "protobuf", generated, values)) == len(rows)
+    assert plain.scan("protobuf", schema=generated).schema == registered.scan().schema
+    decoded = [message.decode(schema=generated) for message in plain.messages()]
+    assert decoded == [message.decode() for message in registered.messages()]
+
+    # A round trip through the scan's columns does not depend on the order of map entries.
+    sent = new()
+    table = plain.scan("protobuf", schema=schema, columns=["value"]).to_pyarrow()
+    assert table.column_names == [field.name for field in column]
+    assert sent.producer.send_table(sent.topic, table, value_format="plain-protobuf", schema=generated).failed == []
+    assert [generated.FromString(message.value) for message in sent.messages()] == expected

@@ -41,7 +41,7 @@ def by_fastavro(topic: Subject) -> list[Any]:
     [
         ("int", [1, 2**31], 1, "is 2147483648: it must be int"),
         ("long", [1.0, 1.5], 1, "is 1.5: it must be long"),
-        ("float", [9.5, 1 / 3], 9.5, "it must be float"),
+        ("float", [9.5, 1e39], 9.5, "it must be float, and this number does not fit in 32 bits"),
         ("double", [1, 2**53 + 1], 1.0, "it must be double"),
         (MILLIS, [MOMENT, MOMENT.replace(microsecond=1)], MOMENT, "it must be timestamp-millis"),
         (MILLIS, [MOMENT.replace(tzinfo=None), None], MOMENT, "is null"),
