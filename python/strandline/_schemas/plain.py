@@ -16,7 +16,7 @@ FORMATS = ("plain-avro", "plain-protobuf")
 class PlainFormat(str):
     """The name of a plain format, with its schema. Jobs pass it to their scans like any other format name."""
 
-    __slots__ = ("declaration",)
+    __slots__ = {"declaration": "The schema that the records were written with."}
 
     declaration: Declaration
 

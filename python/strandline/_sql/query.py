@@ -77,9 +77,9 @@ def sql(
         topics = found.topics
         tables = found.given | _scans(topics, start, end, options)
         referenced = syntax.column_names(duckdb, query, read)
-        for name, table in tables.items():
+        for key, table in tables.items():
             if isinstance(table, Scan):
-                tables[name] = _with_query_columns(table, referenced, is_topic=name in topics)
+                tables[key] = _with_query_columns(table, referenced, is_topic=key in topics)
         for key, of_job in found.of_jobs.items():
             tables[key] = job_tables.relation(connection, client, of_job, read.columns)
         scans = {name: table._native for name, table in tables.items() if isinstance(table, Scan)}
@@ -210,7 +210,8 @@ def _for_duckdb(scan: NativeScan, columns: frozenset[str] | None, referenced: Co
     if (new_names := query_columns.prefixes(scan, referenced)) and not scan.is_tracked:
         query_columns.warn_of_shadowed_fields(scan, referenced)
         scan = scan.renamed(new_names)
-        table = None if table is None else table.rename_columns([name for name, _ in scan.columns])
+        if isinstance(table, needs("pyarrow", "sql").Table):
+            table = table.rename_columns([name for name, _ in scan.columns])
     for first, other in alike_names(reading.schema(scan)):
         warnings.warn(f"DuckDB ignores case, so {other} of {scan.topic} refers to the column {first}", stacklevel=4)
     return DuckDataset(scan) if table is None else table

@@ -203,7 +203,7 @@ class ScanSource(TopicSource):
         state = scan._native.state()
         has_all_partitions = len(scan._ranges) == len(topic.scan(columns=["offset"])._ranges)
         options = {} if has_all_partitions else {"partitions": list(scan._ranges)}
-        super().__init__(topic, None, options, is_keyed=state["selection"] is not None)
+        super().__init__(topic, None, options, (), is_keyed=state["selection"] is not None)
         self._scan = scan
         self._since: int | None = state["times"][0]
         self._scan_offsets = state["topic_id"], {partition: first for partition, (first, _) in scan._ranges.items()}
