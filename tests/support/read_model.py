@@ -84,15 +84,17 @@ class Faults:
         self.random = random.Random(seed)
         self.models = {name: TopicModel(name) for name in CONFIGS}
         self.stopped: int | None = None
+        self.delayed_fetches: list[sl.RequestFault] = []
         self._sequence = 0
         for name, configs in CONFIGS.items():
             cluster.create_topic(name, PARTITIONS, 3, min_insync_replicas=2, segment_ms=60_000, **configs)
 
-    def write(self, keys: Iterable[int]) -> None:
-        """Write these keys to every topic."""
+    def write(self, keys: Iterable[int], topics: Iterable[str] = CONFIGS) -> None:
+        """Write these keys to every topic, or to the given ones."""
+        models = [self.models[name] for name in topics]
         sent = []
         for key in keys:
-            for model in self.models.values():
+            for model in models:
                 self._sequence += 1
                 record = {"key": b"%d" % key, "value": b"%d" % self._sequence, "partition": key % PARTITIONS}
                 timestamp = self.cluster.clock.timestamp + self._sequence
@@ -108,10 +110,21 @@ class Faults:
 
     def failover(self) -> None:
         """Kill a leader before its followers know that the last records are committed. The election may be running."""
-        self.stopped = self.cluster.wait_leader(self.random.choice(list(CONFIGS)))
-        self.cluster.network.delay(0.02)
+        name = self.random.choice(list(CONFIGS))
+        self.stopped = self.cluster.wait_leader(name)
+        # Readers visit the topics in this order, so the first read races this topic's election.
+        self.models = {name: self.models[name]} | self.models
+
+        self.cluster.network.delay(0.04)
         self.write_some()
+        self.write([0], topics=[name])
         self.cluster.broker(self.stopped).kill()
+
+        # The new leader learns the high watermark from its follower's first fetch.
+        survivors = [broker for broker in self.cluster.brokers if broker.id != self.stopped]
+        for leader, follower in itertools.permutations(survivors):
+            client_id = f"broker-{follower.id}-fetcher-{leader.id}"
+            self.delayed_fetches.append(leader.delay_requests("Fetch", 0.3, times=3, topic=name, client_id=client_id))
 
     def compaction(self) -> None:
         self.write_some()
@@ -161,6 +174,8 @@ class Faults:
     def recover(self) -> None:
         """Undo a failover."""
         if self.stopped is not None:
+            while self.delayed_fetches:
+                self.delayed_fetches.pop().end()
             self.cluster.network.heal()
             self.cluster.broker(self.stopped).start()
             for name in CONFIGS:
