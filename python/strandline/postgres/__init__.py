@@ -188,6 +188,7 @@ class Sink(BaseJob[PipelineStatus]):
         if not table:
             raise TypeError(f"sink {name!r} needs table=, the name of the target table")
         _check_libraries("a sink")
+
         if columns is not None and not isinstance(columns, Mapping):
             columns = {column: column for column in _as_list(columns)}
         key_format, _ = plain.resolve(key_format, key_schema, is_key=True)

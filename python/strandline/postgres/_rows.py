@@ -56,6 +56,7 @@ def with_formats(spec: SinkSpec, scan: Callable[..., Scan]) -> SinkSpec:
     """Return the spec with each "auto" format resolved from a micro-batch's records."""
     if spec.value_format == "auto" and (found := formats.of_fields(scan, reads_all=True)):
         spec = replace(spec, value_format=found)
+
     uses_keys = bool(spec.key) or "key" in (spec.columns or {}).values()
     if spec.key_format == "auto" and uses_keys and (found := formats.of_auto(scan, "key")):
         spec = replace(spec, key_format="schema" if found == "schema" else "text")
@@ -84,6 +85,7 @@ class Reader:
         value_format = "json" if spec.value_format == "auto" else spec.value_format
         self.spec = replace(spec, key_format=key_format, value_format=value_format)
         self.target, self.scan = target, scan
+
         # The source of each target column: a record column, or `value.` followed by a field name.
         given = spec.columns or {column.name: f"value.{column.name}" for column in target.written}
         self.sources = {
@@ -128,6 +130,7 @@ class Reader:
         ]
         if not batches:
             return pa.table({}), 0, ends
+
         rows = pa.Table.from_batches(batches)
         count = rows.num_rows
         chosen = chosen_fields(self.spec)
@@ -135,6 +138,7 @@ class Reader:
             field = self.sources[column.name].removeprefix("value.")
             if field in chosen and rows[f"c{index}"].null_count == count:
                 self.empty_fields.add(field)
+
         rows = rows if self.spec.key else rows.filter(pc.invert(rows["deleted"]))
         turns = pc.cumulative_sum(pa.repeat(integer(1), rows.num_rows))
         return rows.append_column("turn", turns), count, ends
@@ -152,6 +156,7 @@ class Reader:
             }
         operation = [added["op"]] if self.is_change else []
         selected = ["partition", "offset", *["key"] * bool(self.spec.key), *operation, *sources.values()]
+
         # Unless the key is written to a column, only tombstone keys need to be valid text.
         is_raw = self.spec.key_format == "text" and "key" not in sources.values()
         scan = self.scan(
@@ -164,6 +169,7 @@ class Reader:
             tombstones="deleted",
             batch_rows=_SCANNED_ROWS,
         )
+
         reader = scan._native.continued().batches(False)
         reader.keep_quiet()
         batches, size, ends = [], 0, {partition: end for partition, (_, end) in ranges.items()}
@@ -180,12 +186,14 @@ class Reader:
         reasons = pc.struct_field(batch["error"], "reason").cast(pa.string())
         reasons = pc.binary_join_element_wise(text(UNDECODABLE), reasons, text(": "))
         texts = {name: _texts(batch[source]) for name, source in sources.items()}
+
         deleted = is_tombstone = batch["deleted"]
         if operation:
             # Debezium's JSON converter may write a tombstone as `null`.
             deleted = is_tombstone = pc.and_(batch[operation[0]].is_null(), reasons.is_null())
             if self.spec.key:
                 deleted = pc.or_(deleted, pc.equal(batch[operation[0]], text("d")).fill_null(FALSE))
+
         if self.spec.key and pc.any(deleted).as_py():
             keys = [self._key_of(key) for key in batch["key"].filter(is_tombstone).to_pylist()]
             for name, column in texts.items():
@@ -194,9 +202,11 @@ class Reader:
                 elif sources[name] not in RECORD_COLUMNS:
                     parts = pa.array([key.get(name) for key in keys], pa.string())
                     texts[name] = pc.replace_with_mask(column, is_tombstone, parts)
+
         for name in self.spec.key:
             problem = pc.if_else(is_tombstone, text(f"{UNREADABLE_TOMBSTONE} {name}"), text(f"{NULL_KEY} {name}"))
             reasons = pc.coalesce(reasons, pc.if_else(texts[name].is_null(), problem, _NO_TEXT))
+
         columns = {}
         for index, column in enumerate(self.target.written):
             cells = texts[column.name]
@@ -210,6 +220,7 @@ class Reader:
                 problem = f"column {column.name} has a number, but a time must be ISO 8601"
                 reasons = pc.coalesce(reasons, pc.if_else(is_count, text(problem), _NO_TEXT))
             columns[f"c{index}"] = cells
+
         metadata = {"deleted": deleted, "partition": batch["partition"], "offset": batch["offset"], "reason": reasons}
         return pa.record_batch(columns | metadata)
 
@@ -224,9 +235,11 @@ class Reader:
             # PostgreSQL rejects NUL in text. Such a key is usually a binary integer.
             if "\0" in key:
                 return {}
+
         if isinstance(key, str) and key.lstrip().startswith("{"):
             with suppress(ValueError, RecursionError):
                 fields = json.loads(key, parse_float=str, parse_int=str)
+
         if isinstance(fields, dict):
             # Kafka Connect's JSON converter wraps the key in a schema envelope.
             fields = fields["payload"] if fields.keys() == {"schema", "payload"} else fields

@@ -75,6 +75,7 @@ def describe_target(runner: SinkRunner, db: Connection) -> Target:
     spec = runner.spec
     if (target := targets.describe(db, spec)) is not None:
         return target
+
     names = [*(spec.columns or ())]
     if not names and (upstream := _upstream(runner)) is not None:
         names = upstream.columns
@@ -83,6 +84,7 @@ def describe_target(runner: SinkRunner, db: Connection) -> Target:
             scanned = runner.client.topic(spec.topic).scan(value_format=cast("ValueReading", spec.value_format)).columns
             own = [*RECORD_COLUMNS, *(["op", "source_time"] if spec.value_format == "debezium" else [])]
             names = [name.removeprefix("value.") for name in scanned if name not in own]
+
     parts = [f"{quoted(name)} <type>" for name in names] or ["<column> <type>"]
     if spec.key:
         parts.append(f"PRIMARY KEY ({', '.join(map(quoted, spec.key))})")
@@ -111,14 +113,17 @@ class TopicMicroBatchLoop:
         checkpoint = runner.first_checkpoint() if saved is None else saved.checkpoint
         if checkpoint.topic != topic:
             raise self._needs_reset(f"its topic changed from {checkpoint.topic} to {topic}")
+
         if saved is not None:
             runner.claim.check_table(self._db, self._target, saved)
         elif not runner.spec.key:
             self._warn_of_existing_rows()
+
         cursor = self._cursor = runner.new_cursor(checkpoint.topic_id)
         cursor.lineage.check_failovers(runner.job, f"table {runner.spec.table}", failovers_in(checkpoint.topic_id))
         if cursor.has_failed_over:
             runner.warn_of_failover(topic)
+
         cursor.positions = cursor.rewound(checkpoint.offsets)
         replicas.forget(self._db, self._target.schema, runner.name)
         return checkpoint._replace(topic_id=cursor.id_to_save, offsets=cursor.positions)
@@ -138,6 +143,7 @@ class TopicMicroBatchLoop:
         for message in cautions(self._db, runner.spec, self._target):
             runner.log_once(message, message)
         runner.note_begun()
+
         pace = MicroBatchPace()
         while True:
             started_at = monotonic()
@@ -146,6 +152,7 @@ class TopicMicroBatchLoop:
             if not cursor.unread(milestone[1]):
                 self._checkpoint = self._checkpoint._replace(unread_since=milestone[0])
                 milestone = now, ends
+
             if runner.until is not None:
                 ends = runner.goal = runner.goal or ends
             if unread := cursor.unread(ends):
@@ -154,6 +161,7 @@ class TopicMicroBatchLoop:
             elif runner.until is None:
                 runner.check_claim(self._db, self._target)
             runner.note_success()
+
             if cursor.unread(ends):
                 runner.pause(0)
             elif runner.until is not None:
@@ -176,18 +184,22 @@ class TopicMicroBatchLoop:
             self._check_same_table(target.oid)
             self._target = target
             targets.create_stage(db, target)
+
         if runner.spec.key:
             self._cursor.check_tombstones(unread, self._checkpoint.unread_since)
         limit = runner.spec.batch_rows
         share = max(1, limit // len(unread))
         ranges = {partition: (first, min(end, first + share)) for partition, (first, end) in [*unread.items()][:limit]}
+
         runner.spec = with_formats(runner.spec, partial(self._cursor.scan, ranges))
         reader = Reader(runner.spec, target, self._cursor.scan)
         rows, count, ends = reader.read(ranges)
         self._check_fields(reader)
+
         checkpoint = self._checkpoint._replace(offsets=self._cursor.positions | ends)
         if all(checkpoint.offsets.get(partition, 0) >= end for partition, end in milestone[1].items()):
             checkpoint = checkpoint._replace(unread_since=milestone[0])
+
         with db.transaction():
             runner.claim.save(db, target, checkpoint)
             # A deferred constraint would fail at commit, where the offending row cannot be identified.
@@ -195,6 +207,7 @@ class TopicMicroBatchLoop:
             rejected = len(self._write(db, target, rows)) if rows.num_rows else 0
             self._check_same_table(targets.oid_of(db, runner.spec.table))
             runner.claim.count_on_commit(checkpoint, read=count, written=rows.num_rows - rejected, rejected=rejected)
+
         self._checkpoint = checkpoint
         self._cursor.positions = checkpoint.offsets
         if rows.num_rows:
@@ -241,12 +254,14 @@ class TopicMicroBatchLoop:
         bad = rows.select(["partition", "offset", "reason"]).filter(is_bad)
         if bad.num_rows:
             rows = rows[: pc.index(is_bad, True).as_py()] if stops else rows.filter(pc.invert(is_bad))
+
         rejected = []
         for found in (self._write_valid_rows(db, target, rows), zip(*bad.to_pydict().values(), strict=True)):
             for partition, offset, why in found:
                 if stops:
                     raise self._cannot_write(partition, offset, why)
                 rejected.append((partition, offset, why))
+
         if rejected:
             self._reject(db, target, rejected)
         return rejected
@@ -264,13 +279,16 @@ class TopicMicroBatchLoop:
         suspect_end = after_misfit = 0
         # The number of rows in the temporary table. Dead rows from failed chunks also slow down later writes.
         staged = 0
+
         while first < rows.num_rows:
             self._runner.pause(0)
             part = rows.slice(first, max(1, (suspect_end - first) // 2) if first < suspect_end else size)
+
             if staged > targets.STALE_ROWS:
                 targets.truncate_stage(db, target)
                 staged = 0
             staged += part.num_rows
+
             error = targets.try_to_write(db, target, part, is_last=first + part.num_rows == rows.num_rows)
             if error is None:
                 first += part.num_rows
