@@ -54,12 +54,12 @@ def _texts(column: pa.Array) -> pa.Array:
 
 def with_formats(spec: SinkSpec, scan: Callable[..., Scan]) -> SinkSpec:
     """Return the spec with each "auto" format resolved from a micro-batch's records."""
-    if spec.value_format == "auto" and (found := formats.of_fields(scan, reads_all=True)):
-        spec = replace(spec, value_format=found)
+    if spec.value_format == "auto" and (detected := formats.of_fields(scan, reads_all=True)):
+        spec = replace(spec, value_format=detected)
 
     uses_keys = bool(spec.key) or "key" in (spec.columns or {}).values()
-    if spec.key_format == "auto" and uses_keys and (found := formats.of_auto(scan, "key")):
-        spec = replace(spec, key_format="schema" if found == "schema" else "text")
+    if spec.key_format == "auto" and uses_keys and (detected := formats.of_auto(scan, "key")):
+        spec = replace(spec, key_format="schema" if detected == "schema" else "text")
     return spec
 
 

@@ -85,10 +85,10 @@ def describe_target(runner: SinkRunner, db: Connection) -> Target:
             own = [*RECORD_COLUMNS, *(["op", "source_time"] if spec.value_format == "debezium" else [])]
             names = [name.removeprefix("value.") for name in scanned if name not in own]
 
-    parts = [f"{quoted(name)} <type>" for name in names] or ["<column> <type>"]
+    definitions = [f"{quoted(name)} <type>" for name in names] or ["<column> <type>"]
     if spec.key:
-        parts.append(f"PRIMARY KEY ({', '.join(map(quoted, spec.key))})")
-    statement = targets.create_statement(db, spec.table, parts)
+        definitions.append(f"PRIMARY KEY ({', '.join(map(quoted, spec.key))})")
+    statement = targets.create_statement(db, spec.table, definitions)
     raise PipelineError(f"table {spec.table} of {runner.title} does not exist: complete and run {statement}")
 
 
@@ -250,57 +250,59 @@ class TopicMicroBatchLoop:
 
     def _write(self, db: Connection, target: Target, rows: pa.Table) -> list[Rejection]:
         """Write the valid rows and return the invalid ones. Without ``errors="reject"``, raise on the first."""
-        is_bad, stops = rows["reason"].is_valid(), self._runner.spec.errors == "raise"
-        bad = rows.select(["partition", "offset", "reason"]).filter(is_bad)
-        if bad.num_rows:
-            rows = rows[: pc.index(is_bad, True).as_py()] if stops else rows.filter(pc.invert(is_bad))
+        is_invalid, stops_on_error = rows["reason"].is_valid(), self._runner.spec.errors == "raise"
+        invalid = rows.select(["partition", "offset", "reason"]).filter(is_invalid)
+        if invalid.num_rows:
+            rows = rows[: pc.index(is_invalid, True).as_py()] if stops_on_error else rows.filter(pc.invert(is_invalid))
 
         rejected = []
-        for found in (self._write_valid_rows(db, target, rows), zip(*bad.to_pydict().values(), strict=True)):
-            for partition, offset, why in found:
-                if stops:
-                    raise self._cannot_write(partition, offset, why)
-                rejected.append((partition, offset, why))
+        for found in (self._write_valid_rows(db, target, rows), zip(*invalid.to_pydict().values(), strict=True)):
+            for partition, offset, problem in found:
+                if stops_on_error:
+                    raise self._cannot_write(partition, offset, problem)
+                rejected.append((partition, offset, problem))
 
         if rejected:
             self._reject(db, target, rejected)
         return rejected
 
-    def _cannot_write(self, partition: int, offset: int, why: str) -> PipelineError:
+    def _cannot_write(self, partition: int, offset: int, problem: str) -> PipelineError:
         spec = self._runner.spec
         record = f"the record at offset {offset} of {spec.topic}-{partition}"
-        return PipelineError(f"{self._runner.title} cannot write {record} to table {spec.table}: {why}. {_advice(why)}")
+        return PipelineError(
+            f"{self._runner.title} cannot write {record} to table {spec.table}: {problem}. {_advice(problem)}"
+        )
 
     def _write_valid_rows(self, db: Connection, target: Target, rows: pa.Table) -> Iterator[Rejection]:
         """Write rows in order, bisecting any failed chunk to isolate and yield each invalid row."""
         first = 0
         size = rows.num_rows
         # The end of the last failed chunk, and the index after the last invalid row.
-        suspect_end = after_misfit = 0
+        suspect_end = after_invalid = 0
         # The number of rows in the temporary table. Dead rows from failed chunks also slow down later writes.
         staged = 0
 
         while first < rows.num_rows:
             self._runner.pause(0)
-            part = rows.slice(first, max(1, (suspect_end - first) // 2) if first < suspect_end else size)
+            chunk = rows.slice(first, max(1, (suspect_end - first) // 2) if first < suspect_end else size)
 
             if staged > targets.STALE_ROWS:
                 targets.truncate_stage(db, target)
                 staged = 0
-            staged += part.num_rows
+            staged += chunk.num_rows
 
-            error = targets.try_to_write(db, target, part, is_last=first + part.num_rows == rows.num_rows)
+            error = targets.try_to_write(db, target, chunk, is_last=first + chunk.num_rows == rows.num_rows)
             if error is None:
-                first += part.num_rows
+                first += chunk.num_rows
                 size *= 2
-            elif part.num_rows > 1:
-                suspect_end = first + part.num_rows
+            elif chunk.num_rows > 1:
+                suspect_end = first + chunk.num_rows
             else:
-                yield part["partition"][0].as_py(), part["offset"][0].as_py(), _rejection_reason(error, target, part)
+                yield chunk["partition"][0].as_py(), chunk["offset"][0].as_py(), _rejection_reason(error, target, chunk)
                 first += 1
                 # Assume that the next invalid row is about as far away as this one was.
-                size = first - after_misfit
-                suspect_end = after_misfit = first
+                size = first - after_invalid
+                suspect_end = after_invalid = first
 
     def _reject(self, db: Connection, target: Target, rejected: list[Rejection]) -> None:
         table = quoted(target.schema, "strandline_rejected")
