@@ -75,8 +75,8 @@ class Capture(BaseJob[PipelineStatus]):
     ) -> None:
         """Validate the arguments without sending a request."""
         _check_libraries("a capture")
-        given = tables if isinstance(tables, Mapping) else dict.fromkeys(_as_list(tables))
-        columns = {table: None if names is None else _as_list(names) for table, names in given.items()}
+        selections = tables if isinstance(tables, Mapping) else dict.fromkeys(_as_list(tables))
+        columns = {table: None if names is None else _as_list(names) for table, names in selections.items()}
         self._spec = CaptureSpec(name, url, columns, publication)
         self._given_client = client
 
@@ -191,12 +191,14 @@ class Sink(BaseJob[PipelineStatus]):
 
         if columns is not None and not isinstance(columns, Mapping):
             columns = {column: column for column in _as_list(columns)}
+
         key_format, _ = plain.resolve(key_format, key_schema, is_key=True)
         value_format, _ = plain.resolve(value_format, schema)
         if schema is not None and value_format not in plain.FORMATS:
             raise TypeError(
                 f"sink {name!r}: schema must be an Avro or Protobuf definition: the table defines the types"
             )
+
         self._spec = SinkSpec(
             name=name,
             topic=convert.topic("topic", topic),

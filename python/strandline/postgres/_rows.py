@@ -41,7 +41,9 @@ def _text(value: object) -> str | None:
     """Convert a value from a record's key or headers to a string."""
     if isinstance(value, dict | list | bool):
         return json.dumps(value, default=_text)
-    return None if value is None else value.hex() if isinstance(value, bytes) else str(value)
+    if isinstance(value, bytes):
+        return value.hex()
+    return None if value is None else str(value)
 
 
 def _texts(column: pa.Array) -> pa.Array:
@@ -84,7 +86,8 @@ class Reader:
         key_format = "text" if spec.key_format in ("auto", "json") else spec.key_format
         value_format = "json" if spec.value_format == "auto" else spec.value_format
         self.spec = replace(spec, key_format=key_format, value_format=value_format)
-        self.target, self.scan = target, scan
+        self.target = target
+        self.scan = scan
 
         # The source of each target column: a record column, or `value.` followed by a field name.
         given = spec.columns or {column.name: f"value.{column.name}" for column in target.written}
@@ -99,35 +102,8 @@ class Reader:
 
     def read(self, ranges: Ranges) -> tuple[pa.Table, int, dict[int, int]]:
         """Return the rows in `ranges` up to the size limit, the number of records read, and the next offsets."""
-        fields = [
-            source_name.removeprefix("value.")
-            for source_name in self.sources.values()
-            if source_name not in RECORD_COLUMNS
-        ]
-        if self.spec.columns is None:
-            fields += [column.name for column in self.target.columns if column.is_generated]
-        metadata_columns = (
-            {*_CHANGE_COLUMNS, *(f"debezium.{source_name}" for source_name in _CHANGE_COLUMNS)}
-            if self.is_change
-            else set()
-        )
-        declared = [name for name in dict.fromkeys(fields) if name not in metadata_columns]
-        while True:
-            batches, left_out, ends = self._batches(ranges, declared)
-            # If the changed row has its own `op` field, a column with that name receives the field.
-            shadowed = [
-                source_name
-                for source_name in _CHANGE_COLUMNS
-                if source_name in metadata_columns
-                and source_name in fields
-                and {source_name, f"after.{source_name}"} & {*left_out}
-            ]
-            if not {*shadowed} - {*declared}:
-                break
-            declared += shadowed
-        self.left_out = [
-            source_name.removeprefix("after.") if self.is_change else source_name for source_name in left_out
-        ]
+        batches, left_out, ends = self._scan_fields(ranges)
+        self.left_out = [name.removeprefix("after.") if self.is_change else name for name in left_out]
         if not batches:
             return pa.table({}), 0, ends
 
@@ -139,29 +115,55 @@ class Reader:
             if field in chosen and rows[f"c{index}"].null_count == count:
                 self.empty_fields.add(field)
 
-        rows = rows if self.spec.key else rows.filter(pc.invert(rows["deleted"]))
+        if not self.spec.key:
+            rows = rows.filter(pc.invert(rows["deleted"]))
         turns = pc.cumulative_sum(pa.repeat(integer(1), rows.num_rows))
         return rows.append_column("turn", turns), count, ends
+
+    def _scan_fields(self, ranges: Ranges) -> tuple[list[pa.RecordBatch], list[str], dict[int, int]]:
+        """Call `_batches` with the fields that the target needs, and again if one shadows a metadata column."""
+        fields = [source.removeprefix("value.") for source in self.sources.values() if source not in RECORD_COLUMNS]
+        if self.spec.columns is None:
+            fields += [column.name for column in self.target.columns if column.is_generated]
+
+        change_columns = _CHANGE_COLUMNS if self.is_change else ()
+        metadata_columns = {*change_columns, *(f"debezium.{name}" for name in change_columns)}
+        declared = [name for name in dict.fromkeys(fields) if name not in metadata_columns]
+        wanted_metadata = [name for name in change_columns if name in fields]
+
+        while True:
+            batches, left_out, ends = self._batches(ranges, declared)
+            # If the changed row has its own `op` field, a column with that name receives the field.
+            shadowed = [name for name in wanted_metadata if name in left_out or f"after.{name}" in left_out]
+            if set(shadowed) <= set(declared):
+                return batches, left_out, ends
+            declared += shadowed
 
     def _batches(self, ranges: Ranges, declared: list[str]) -> tuple[list[pa.RecordBatch], list[str], dict[int, int]]:
         """Return the converted batches, the undeclared fields, and the next offsets."""
         sources = dict(self.sources)
+        operation = None
         if self.is_change:
-            added = {
-                source: f"value.debezium.{source}" if source in declared else f"value.{source}"
-                for source in _CHANGE_COLUMNS
+            metadata_sources = {
+                name: f"value.debezium.{name}" if name in declared else f"value.{name}" for name in _CHANGE_COLUMNS
             }
-            sources = {
-                name: added.get(source.removeprefix("value.debezium."), source) for name, source in sources.items()
-            }
-        operation = [added["op"]] if self.is_change else []
-        selected = ["partition", "offset", *["key"] * bool(self.spec.key), *operation, *sources.values()]
+            for name, source in self.sources.items():
+                sources[name] = metadata_sources.get(source.removeprefix("value.debezium."), source)
+            operation = metadata_sources["op"]
+
+        selected = ["partition", "offset"]
+        if self.spec.key:
+            selected.append("key")
+        if operation is not None:
+            selected.append(operation)
+        selected += sources.values()
+        selected += [f"value.{name}" for name in declared]
 
         # Unless the key is written to a column, only tombstone keys need to be valid text.
         is_raw = self.spec.key_format == "text" and "key" not in sources.values()
         scan = self.scan(
             ranges,
-            columns={source: source for source in [*selected, *(f"value.{name}" for name in declared)]},
+            columns={source: source for source in selected},
             schema=pa.schema([(name, pa.string()) for name in declared]),
             key_format="binary" if is_raw else self.spec.key_format,
             value_format=self.spec.value_format,
@@ -172,27 +174,32 @@ class Reader:
 
         reader = scan._native.continued().batches(False)
         reader.keep_quiet()
-        batches, size, ends = [], 0, {partition: end for partition, (_, end) in ranges.items()}
+        batches = []
+        size = 0
+        ends = {partition: end for partition, (_, end) in ranges.items()}
         for batch in map(pa.record_batch, reader):
             if batch.num_rows:
                 batches.append(self._converted(batch, sources, operation))
-            if (size := size + batch.nbytes) > MICRO_BATCH_BYTES:
-                last, offset = batch["partition"][-1].as_py(), batch["offset"][-1].as_py()
-                ends = {partition: end for partition, end in ends.items() if partition < last} | {last: offset + 1}
+            size += batch.nbytes
+            if size > MICRO_BATCH_BYTES:
+                last_partition = batch["partition"][-1].as_py()
+                ends = {partition: end for partition, end in ends.items() if partition < last_partition}
+                ends[last_partition] = batch["offset"][-1].as_py() + 1
                 break
         return batches, reader.left_out, ends
 
-    def _converted(self, batch: pa.RecordBatch, sources: dict[str, str], operation: list[str]) -> pa.RecordBatch:
+    def _converted(self, batch: pa.RecordBatch, sources: dict[str, str], operation: str | None) -> pa.RecordBatch:
         reasons = pc.struct_field(batch["error"], "reason").cast(pa.string())
         reasons = pc.binary_join_element_wise(text(UNDECODABLE), reasons, text(": "))
         texts = {name: _texts(batch[source]) for name, source in sources.items()}
 
         deleted = is_tombstone = batch["deleted"]
-        if operation:
+        if operation is not None:
             # Debezium's JSON converter may write a tombstone as `null`.
-            deleted = is_tombstone = pc.and_(batch[operation[0]].is_null(), reasons.is_null())
+            deleted = is_tombstone = pc.and_(batch[operation].is_null(), reasons.is_null())
             if self.spec.key:
-                deleted = pc.or_(deleted, pc.equal(batch[operation[0]], text("d")).fill_null(FALSE))
+                is_delete_event = pc.equal(batch[operation], text("d")).fill_null(FALSE)
+                deleted = pc.or_(deleted, is_delete_event)
 
         if self.spec.key and pc.any(deleted).as_py():
             keys = [self._key_of(key) for key in batch["key"].filter(is_tombstone).to_pylist()]
@@ -242,19 +249,22 @@ class Reader:
 
         if isinstance(fields, dict):
             # Kafka Connect's JSON converter wraps the key in a schema envelope.
-            fields = fields["payload"] if fields.keys() == {"schema", "payload"} else fields
+            if fields.keys() == {"schema", "payload"}:
+                fields = fields["payload"]
             names = {name: self.sources[name].removeprefix("value.") for name in self.spec.key}
             if isinstance(fields, dict) and {*names.values()} <= fields.keys():
                 return {name: _text(fields[field]) for name, field in names.items()}
+
         return {self.spec.key[0]: _text(key)} if len(self.spec.key) == 1 else {}
 
     def lacks_columns(self, fields: list[str]) -> PipelineError:
         """Return the error for fields that have no target column."""
-        spec, added = self.spec, ", ".join(f"ADD COLUMN {quoted(name)} <type>" for name in fields[:10])
-        advice = (
-            f"run ALTER TABLE {quoted(self.target.schema, self.target.name)} {added}, or choose fields with columns="
-        )
+        spec = self.spec
+        table = quoted(self.target.schema, self.target.name)
+        actions = ", ".join(f"ADD COLUMN {quoted(name)} <type>" for name in fields[:10])
+        advice = f"run ALTER TABLE {table} {actions}, or choose fields with columns="
         if not self.is_change and {"before", "after"} <= {*fields}:
             advice = 'the events of a capture need value_format="debezium". Otherwise ' + advice
+
         problem = f"records of {spec.topic} have fields that table {spec.table} lacks ({', '.join(fields[:10])})"
         return PipelineError(f"sink {spec.name!r} has stopped, because {problem}: {advice}")

@@ -5,7 +5,8 @@ from __future__ import annotations
 import time
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, cast
+from itertools import chain
+from typing import TYPE_CHECKING, NamedTuple, cast
 
 import psycopg
 import pyarrow as pa
@@ -42,12 +43,21 @@ _OUT_OF_ORDER = " (sinks do not write rows in foreign key dependency order)"
 Rejection = tuple[int, int, str]
 
 
+class _Milestone(NamedTuple):
+    """A time and the topic's end offsets at that time. Once they are reached, all unread records are newer."""
+
+    time: float
+    ends: dict[int, int]
+
+
 def _rejection_reason(error: psycopg.Error, target: Target, row: pa.Table) -> str:
     message = reason(error)
     for index, column in enumerate(target.written):
         if column.is_array and (row[f"c{index}"][0].as_py() or "").startswith("["):
             message += f" (an array column does not accept a JSON list: make column {column.name} jsonb)"
-    return message + _OUT_OF_ORDER if isinstance(error, psycopg.errors.ForeignKeyViolation) else message
+    if isinstance(error, psycopg.errors.ForeignKeyViolation):
+        message += _OUT_OF_ORDER
+    return message
 
 
 def _advice(problem: str) -> str:
@@ -70,22 +80,32 @@ def _upstream(runner: SinkRunner) -> Upstream | None:
     return upstream_of(runner.client, runner.spec.topic, runner.pause)
 
 
+def _source_columns(runner: SinkRunner) -> list[str]:
+    """Return the columns that the sink would write, or an empty list if they are unknown."""
+    spec = runner.spec
+    if spec.columns:
+        return list(spec.columns)
+
+    upstream = _upstream(runner)
+    if upstream is not None and upstream.columns:
+        return upstream.columns
+
+    metadata_columns = list(RECORD_COLUMNS)
+    if spec.value_format == "debezium":
+        metadata_columns += ["op", "source_time"]
+    with suppress(errors.KafkaError, ValueError):
+        scan = runner.client.topic(spec.topic).scan(value_format=cast("ValueReading", spec.value_format))
+        return [name.removeprefix("value.") for name in scan.columns if name not in metadata_columns]
+    return []
+
+
 def describe_target(runner: SinkRunner, db: Connection) -> Target:
     """Return the sink's table. If it is missing, the error outlines a `CREATE TABLE` statement."""
     spec = runner.spec
     if (target := targets.describe(db, spec)) is not None:
         return target
 
-    names = [*(spec.columns or ())]
-    if not names and (upstream := _upstream(runner)) is not None:
-        names = upstream.columns
-    if not names:
-        with suppress(errors.KafkaError, ValueError):
-            scanned = runner.client.topic(spec.topic).scan(value_format=cast("ValueReading", spec.value_format)).columns
-            own = [*RECORD_COLUMNS, *(["op", "source_time"] if spec.value_format == "debezium" else [])]
-            names = [name.removeprefix("value.") for name in scanned if name not in own]
-
-    definitions = [f"{quoted(name)} <type>" for name in names] or ["<column> <type>"]
+    definitions = [f"{quoted(name)} <type>" for name in _source_columns(runner)] or ["<column> <type>"]
     if spec.key:
         definitions.append(f"PRIMARY KEY ({', '.join(map(quoted, spec.key))})")
     statement = targets.create_statement(db, spec.table, definitions)
@@ -138,8 +158,7 @@ class TopicMicroBatchLoop:
         """Write micro-batches until the run is stopped, or has reached `until`."""
         runner = self._runner
         cursor = self._cursor
-        # A time and the topic's end offsets at that time. Once they are reached, all unread records are newer.
-        milestone = time.time(), cursor.checked_log().positions
+        milestone = _Milestone(time.time(), cursor.checked_log().positions)
         for message in cautions(self._db, runner.spec, self._target):
             runner.log_once(message, message)
         runner.note_begun()
@@ -149,9 +168,9 @@ class TopicMicroBatchLoop:
             started_at = monotonic()
             now = time.time()
             ends = cursor.checked_log().positions
-            if not cursor.unread(milestone[1]):
-                self._checkpoint = self._checkpoint._replace(unread_since=milestone[0])
-                milestone = now, ends
+            if not cursor.unread(milestone.ends):
+                self._checkpoint = self._checkpoint._replace(unread_since=milestone.time)
+                milestone = _Milestone(now, ends)
 
             if runner.until is not None:
                 ends = runner.goal = runner.goal or ends
@@ -176,7 +195,7 @@ class TopicMicroBatchLoop:
         if oid != self._target.oid:
             raise self._needs_reset(f"table {self._runner.spec.table} was recreated")
 
-    def _run_micro_batch(self, unread: Ranges, milestone: tuple[float, dict[int, int]]) -> None:
+    def _run_micro_batch(self, unread: Ranges, milestone: _Milestone) -> None:
         runner = self._runner
         db = self._db
         target = describe_target(runner, db)
@@ -189,7 +208,8 @@ class TopicMicroBatchLoop:
             self._cursor.check_tombstones(unread, self._checkpoint.unread_since)
         limit = runner.spec.batch_rows
         share = max(1, limit // len(unread))
-        ranges = {partition: (first, min(end, first + share)) for partition, (first, end) in [*unread.items()][:limit]}
+        partitions = list(unread.items())[:limit]
+        ranges = {partition: (first, min(end, first + share)) for partition, (first, end) in partitions}
 
         runner.spec = with_formats(runner.spec, partial(self._cursor.scan, ranges))
         reader = Reader(runner.spec, target, self._cursor.scan)
@@ -197,8 +217,8 @@ class TopicMicroBatchLoop:
         self._check_fields(reader)
 
         checkpoint = self._checkpoint._replace(offsets=self._cursor.positions | ends)
-        if all(checkpoint.offsets.get(partition, 0) >= end for partition, end in milestone[1].items()):
-            checkpoint = checkpoint._replace(unread_since=milestone[0])
+        if all(checkpoint.offsets.get(partition, 0) >= end for partition, end in milestone.ends.items()):
+            checkpoint = checkpoint._replace(unread_since=milestone.time)
 
         with db.transaction():
             runner.claim.save(db, target, checkpoint)
@@ -240,7 +260,8 @@ class TopicMicroBatchLoop:
     def _without_dropped(self, fields: list[str]) -> list[str]:
         """Exclude the fields that the captured table has dropped, because later events replace those rows."""
         while fields and self._runner.spec.key and (upstream := _upstream(self._runner)) is not None:
-            if (needed := [field for field in fields if field in upstream.columns]) or not upstream.reading:
+            needed = [field for field in fields if field in upstream.columns]
+            if needed or not upstream.reading:
                 self._runner.report(waits_for=None)
                 return needed
             if self._runner.until is not None:
@@ -250,17 +271,22 @@ class TopicMicroBatchLoop:
 
     def _write(self, db: Connection, target: Target, rows: pa.Table) -> list[Rejection]:
         """Write the valid rows and return the invalid ones. Without ``errors="reject"``, raise on the first."""
-        is_invalid, stops_on_error = rows["reason"].is_valid(), self._runner.spec.errors == "raise"
+        is_invalid = rows["reason"].is_valid()
+        stops_on_error = self._runner.spec.errors == "raise"
         invalid = rows.select(["partition", "offset", "reason"]).filter(is_invalid)
-        if invalid.num_rows:
-            rows = rows[: pc.index(is_invalid, True).as_py()] if stops_on_error else rows.filter(pc.invert(is_invalid))
+        if invalid.num_rows and stops_on_error:
+            first_invalid = pc.index(is_invalid, True).as_py()
+            rows = rows[:first_invalid]
+        elif invalid.num_rows:
+            rows = rows.filter(pc.invert(is_invalid))
 
+        rejected_by_database = self._write_valid_rows(db, target, rows)
+        rejected_by_reader = zip(*invalid.to_pydict().values(), strict=True)
         rejected = []
-        for found in (self._write_valid_rows(db, target, rows), zip(*invalid.to_pydict().values(), strict=True)):
-            for partition, offset, problem in found:
-                if stops_on_error:
-                    raise self._cannot_write(partition, offset, problem)
-                rejected.append((partition, offset, problem))
+        for partition, offset, problem in chain(rejected_by_database, rejected_by_reader):
+            if stops_on_error:
+                raise self._cannot_write(partition, offset, problem)
+            rejected.append((partition, offset, problem))
 
         if rejected:
             self._reject(db, target, rejected)
@@ -269,9 +295,8 @@ class TopicMicroBatchLoop:
     def _cannot_write(self, partition: int, offset: int, problem: str) -> PipelineError:
         spec = self._runner.spec
         record = f"the record at offset {offset} of {spec.topic}-{partition}"
-        return PipelineError(
-            f"{self._runner.title} cannot write {record} to table {spec.table}: {problem}. {_advice(problem)}"
-        )
+        action = f"{self._runner.title} cannot write {record} to table {spec.table}"
+        return PipelineError(f"{action}: {problem}. {_advice(problem)}")
 
     def _write_valid_rows(self, db: Connection, target: Target, rows: pa.Table) -> Iterator[Rejection]:
         """Write rows in order, bisecting any failed chunk to isolate and yield each invalid row."""
@@ -284,7 +309,8 @@ class TopicMicroBatchLoop:
 
         while first < rows.num_rows:
             self._runner.pause(0)
-            chunk = rows.slice(first, max(1, (suspect_end - first) // 2) if first < suspect_end else size)
+            chunk_rows = max(1, (suspect_end - first) // 2) if first < suspect_end else size
+            chunk = rows.slice(first, chunk_rows)
 
             if staged > targets.STALE_ROWS:
                 targets.truncate_stage(db, target)
@@ -298,26 +324,28 @@ class TopicMicroBatchLoop:
             elif chunk.num_rows > 1:
                 suspect_end = first + chunk.num_rows
             else:
-                yield chunk["partition"][0].as_py(), chunk["offset"][0].as_py(), _rejection_reason(error, target, chunk)
+                problem = _rejection_reason(error, target, chunk)
+                yield chunk["partition"][0].as_py(), chunk["offset"][0].as_py(), problem
                 first += 1
                 # Assume that the next invalid row is about as far away as this one was.
                 size = first - after_invalid
                 suspect_end = after_invalid = first
 
     def _reject(self, db: Connection, target: Target, rejected: list[Rejection]) -> None:
+        runner = self._runner
         table = quoted(target.schema, "strandline_rejected")
+
+        problems_by_partition: dict[int, dict[int, str]] = {}
+        for partition, offset, problem in rejected:
+            problems_by_partition.setdefault(partition, {})[offset] = problem.replace("\0", "\\u0000")
+
         with db.cursor().copy(f'COPY {table} (name, topic, partition, "offset", reason, value) FROM STDIN') as copy:
-            for partition in sorted({rejection[0] for rejection in rejected}):
-                reasons = {
-                    offset: why.replace("\0", "\\u0000")
-                    for rejected_partition, offset, why in rejected
-                    if rejected_partition == partition
-                }
-                for offset, value in self._values(partition, sorted(reasons)):
-                    copy.write_row(
-                        [self._runner.name, self._runner.spec.topic, partition, offset, reasons[offset], value]
-                    )
-        self._runner.log_once("rejected", f"wrote a rejected record to {table}: {rejected[0][2]}")
+            for partition, problems in sorted(problems_by_partition.items()):
+                for offset, value in self._values(partition, sorted(problems)):
+                    copy.write_row([runner.name, runner.spec.topic, partition, offset, problems[offset], value])
+
+        _, _, first_problem = rejected[0]
+        runner.log_once("rejected", f"wrote a rejected record to {table}: {first_problem}")
 
     def _values(self, partition: int, offsets: list[int]) -> Iterator[tuple[int, bytes | None]]:
         """Yield these sorted offsets with their values, or `None` if compaction has removed a record.
@@ -328,8 +356,8 @@ class TopicMicroBatchLoop:
         wanted = pa.array(offsets)
         missing = set(offsets)
         for batch in scan.to_batches():
-            found = batch.filter(pc.is_in(batch["offset"], wanted))
-            for offset, value in zip(found["offset"].to_pylist(), found["value"], strict=True):
+            records = batch.filter(pc.is_in(batch["offset"], wanted))
+            for offset, value in zip(records["offset"].to_pylist(), records["value"], strict=True):
                 missing.remove(offset)
                 yield offset, value.as_py()
 
