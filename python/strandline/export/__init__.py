@@ -180,11 +180,13 @@ class Export(BaseJob[JobStatus]):
         needs("pyarrow.parquet", "an export", refuses_older=True)
         if format == "delta":
             needs("deltalake", 'format="delta"')
+
         if isinstance(partition_by, str | TimePart):
             partition_by = [partition_by]
         selected_columns: list[str] | dict[str, str] | None = None
         if columns is not None:
             selected_columns = dict(columns) if isinstance(columns, Mapping) else convert.names("columns", columns)
+
         options = {}
         for option, value in (storage_options or {}).items():
             text = str(value).lower() if isinstance(value, bool) else str(value)

@@ -68,9 +68,11 @@ class Reader:
         self._spec = spec
         self._runner = runner
         self._topic = runner.client.topic(spec.topic)
+
         declared = None if spec.schema is None else pa.schema(spec.schema)
         self._required = set() if declared is None else required(declared)
         self._schema = None if declared is None else without_required(declared)
+
         # The declared type of each field that is scanned as a string, and the fields already reported as missing.
         self._captured_types: dict[str, pa.DataType] = {}
         self._missing_fields: set[str] = set()
@@ -96,6 +98,7 @@ class Reader:
         """Return the paths of the columns that the arguments select, without reading any record."""
         if self._schema is None:
             return [name for name in self._spec.columns or () if name != "value"]
+
         value_format = "json" if self._spec.value_format in ("auto", "schema") else self._spec.value_format
         scan = self._shaped(log.within([]), value_format)
         rows = visible(self._named(empty_table(reading.schema(scan)), scan))
@@ -106,6 +109,7 @@ class Reader:
         if (scan := self._scan(records)) is None:
             ends = {partition: end for partition, _, end in records.ranges}
             return MicroBatch(ends, records.count(), None, pa.table({}), False)
+
         batches, ends, has_gaps = self._batches(scan, is_whole)
         if batches is None:
             scan = scan.widened()
@@ -113,6 +117,7 @@ class Reader:
         scanned = pa.Table.from_batches(batches or [], reading.schema(scan))
         rows = self._decoded(scanned, scan)
         count = rows.num_rows
+
         rows = self._with_deletions(rows, records)
         for name in self._spec.key:
             if rows[name].null_count:
@@ -120,18 +125,21 @@ class Reader:
                 rows = _with_reason(rows, rows[name].is_null(), reason)
         for field, is_null in self._required_nulls(scanned, scan, records):
             rows = _with_reason(rows, is_null, f"it has no value for the field {field}, which the schema requires")
+
         if not self._spec.key and pc.any(rows[DELETED]).as_py():
             # Without a key, tombstones are skipped.
             rows = rows.filter(pc.invert(rows[DELETED]))
         rows = partitioning.with_time_parts(self._spec, rows)
         for mask, reason in partitioning.misfits(self._spec, rows, hive_paths=hive_paths):
             rows = _with_reason(rows, mask, reason)
+
         is_misfit = rows[_REASON].is_valid()
         misfits = rows.select([PARTITION, OFFSET, _REASON]).filter(is_misfit)
         rows = rows.drop_columns(_REASON)
         if misfits.num_rows:
             rows = rows.filter(pc.invert(is_misfit))
         misfits = misfits.rename_columns(["partition", "offset", "reason"])
+
         if rows.num_rows and not pc.all(rows[DELETED]).as_py():
             self._warn_of_missing_fields(scanned, scan, records)
             if self._spec.value_format == "debezium":
@@ -153,6 +161,7 @@ class Reader:
             scan = self._shaped(records, spec.value_format)
         if scan is None:
             return None
+
         contents = {content for _, content in scan.columns}
         missing = [(name, content) for content, name in _POSITIONS.items() if content not in contents]
         return scan.over(latest.shaped(self._topic, records, batch_rows=BATCH_ROWS)._native, missing)
@@ -172,6 +181,7 @@ class Reader:
         cause = None
         if self._spec.value_format == "json" or (is_change and self._detect_value_format(records) == "json"):
             raise self._missing_schema(records)
+
         for basis in (records, self._topic._job_scan(columns=["offset"])._native):
             try:
                 if self._has_values(basis):
@@ -180,6 +190,7 @@ class Reader:
                 if self._detect_value_format(basis) == "schema":
                     raise
                 cause = error
+
         if self._has_values(records):
             raise self._missing_schema(records) from cause
         return None
@@ -189,6 +200,7 @@ class Reader:
         topic = self._spec.topic
         problem = f"topic {topic} has no registered value schema, and exports do not infer schemas"
         advice = 'pass schema=, or pass a value_format such as "text"'
+
         value_format = "debezium" if self._spec.value_format == "debezium" else "json"
         if fields := sampled_fields(self._topic, records, value_format):
             advice = f"pass schema={declaration(fields)} (based on a sample; pa is pyarrow)"
@@ -208,6 +220,7 @@ class Reader:
         names = {content: name for name, content in scan.columns}
         ends = {partition: end for partition, _, end in scan.ranges}
         reader = scan.batches(False, whole=True)
+
         batches = []
         size = 0
         for batch in map(pa.record_batch, reader):
@@ -235,6 +248,7 @@ class Reader:
                 columns[name] = table[name]
                 if content in _POSITIONS:
                     internal[_POSITIONS[content]] = table[name]
+
         # Keep a field's "value." prefix only if another column has the same name.
         for name in (*RECORD_COLUMNS, "error"):
             if name not in columns and not isinstance(self._spec.columns, dict):
@@ -245,6 +259,7 @@ class Reader:
         """Map each scan column to the declared top-level field that it contains."""
         declared = [] if self._schema is None else self._schema.names
         sources = self._spec.columns if isinstance(self._spec.columns, dict) else {}
+
         fields = {}
         for name, content in scan.columns:
             source = sources.get(name, name)
@@ -261,6 +276,7 @@ class Reader:
                 values, is_invalid = captured.decode(scanned[name], kind)
                 scanned = scanned.set_column(scanned.column_names.index(name), name, values)
                 problems.append((is_invalid, f"its field {field} cannot be decoded as {kind}"))
+
         rows = self._named(scanned, scan)
         for is_invalid, reason in problems:
             rows = _with_reason(rows, is_invalid, reason)
@@ -280,6 +296,7 @@ class Reader:
             # Nothing suggests a rename, so the field may just be rare.
             log = self._topic.scan(columns=["offset"])._native
             missing -= {field.name for field in sampled_fields(self._topic, log, value_format)}
+
         for field in sorted(missing):
             found = f"the sampled records of {self._spec.topic} have only the fields {', '.join(present[:20])}"
             advice = "Check the name" if value_format == "debezium" else f"Check the name. {MOVED_KEY}"
@@ -293,9 +310,11 @@ class Reader:
         nullable = {field for name, field in self._declared_fields(scan).items() if scanned[name].null_count}
         if nullable <= self._missing_fields:
             return
+
         last = rows.select([PARTITION, OFFSET]).filter(pc.invert(rows[DELETED]))[-1:]
         if (present := fields_after_change(self._topic, selected(records, *last.columns))) is None:
             return
+
         for field in sorted(nullable - {*present}):
             found = f"the latest event in {self._spec.topic} has only the fields {', '.join(present[:20])}"
             advice = "If the column was renamed or dropped, update schema="
@@ -312,6 +331,7 @@ class Reader:
                 nulls[field] = scanned[name].is_null()
         if not nulls:
             return []
+
         if self._spec.value_format == "debezium":
             # A delete event may contain only the row's key.
             has_row = pc.is_in(self._operations(records, scanned.num_rows), pa.array(["c", "r", "u"]))
@@ -330,15 +350,18 @@ class Reader:
         is_deletion = None
         if spec.key and spec.value_format == "debezium":
             rows, is_deletion = self._change_event_rows(rows, records)
+
         for name in spec.key:
             if name not in rows.column_names:
                 names = [column for column in rows.column_names if not column.startswith(OWN)]
                 raise ValueError(f"key names {name!r}, but the columns are {', '.join(names)}")
+
         is_tombstone = rows[DELETED].combine_chunks()
         if is_deletion is not None:
             rows = rows.set_column(rows.column_names.index(DELETED), DELETED, is_deletion)
         if not spec.key or not is_tombstone.true_count:
             return rows
+
         positions = rows.select([PARTITION, OFFSET]).filter(is_tombstone)
         tombstones = selected(records, *positions.columns)
         scan = latest.shaped(self._topic, tombstones, **self._key_options())
@@ -349,16 +372,19 @@ class Reader:
         keys = [deletions.key_values(key, fields) for key in scan.to_pyarrow()["key"].to_pylist()]
         kinds = [rows[name].type for name in spec.key]
         columns, fits = _key_columns(keys, kinds)
+
         for name, source, cells in zip(spec.key, sources, columns, strict=True):
             if source != "key":
                 filled = pc.replace_with_mask(rows[name].combine_chunks(), is_tombstone, cells)
                 rows = rows.set_column(rows.column_names.index(name), name, filled)
         if not fits.false_count:
             return rows
+
         lacks_key = pc.replace_with_mask(is_tombstone, is_tombstone, pc.invert(fits))
         raw_keys = latest.shaped(self._topic, tombstones, columns=["key"]).to_pyarrow()["key"].to_pylist()
         # An Avro key can have the same length as a number, so consult the registry.
         has_schema = latest.shaped(self._topic, tombstones, columns=["key"], key_format="auto").key_format == "schema"
+
         reasons = []
         for key, has_fit in zip(raw_keys, fits.to_pylist(), strict=True):
             if not has_fit:
@@ -417,6 +443,7 @@ def _key_columns(keys: list[list[Any] | None], kinds: list[pa.DataType]) -> tupl
 
     with suppress(ValueError):
         return converted(keys), pa.array([key is not None for key in keys])
+
     parts = []
     is_valid = []
     for key in keys:

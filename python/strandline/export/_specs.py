@@ -145,6 +145,7 @@ def layout_of(state: ExportState) -> dict[str, Any] | None:
     """Return the target of a topic export's last run, and the settings that determine how rows are stored there."""
     if "layout" in state or "settings" not in state or state.get("is_table"):
         return state.get("layout")
+
     settings = {name: value for name, value in state["settings"].items() if name != "topic"}
     if settings["format"] == "delta":
         # A Delta table records its own partitioning, which `DeltaTarget.resume` verifies.

@@ -39,18 +39,22 @@ class TopicMicroBatchLoop:
         self._spec = runner.spec
         self._log = log
         self._superseded: Superseded | None = None
+
         saved = runner.ownership.load(log)
         self._check_settings(saved or {})
         self._state, startup = runner.state_to_resume(saved)
         self._cursor = runner.new_cursor(self._state["id"])
         if self._cursor.has_failed_over:
             runner.warn_of_failover(self._spec.topic)
+
         self._target = runner.new_target()
         self._target.resume(self._state, self._cursor, startup)
         self._adopt_state()
+
         self._reader = Reader(self._spec, runner, self._state["value_format"])
         if self._spec.key:
             self._plan_backfill()
+
         self._commit()
         log.settle_all()
         runner.note_id_saved()
@@ -60,9 +64,11 @@ class TopicMicroBatchLoop:
         settings = self._spec.settings()
         has_written = bool(saved.get("fields") or saved.get("is_table"))
         previous = saved["settings"] if has_written else layout_of(saved) or {}
+
         if saved.get("is_table"):
             problem = f"it replicated the table {previous['topic']}, but {self._spec.topic} is a topic"
             raise ValueError(f"{problem}: {self._relocation_advice(previous)}")
+
         for name, value in settings.items():
             if previous.get(name, value) != value and (has_written or self._target_has_rows(previous)):
                 problem = f"its {name} changed from {previous[name]!r} to {value!r}"
@@ -95,6 +101,7 @@ class TopicMicroBatchLoop:
         state["offsets"] = rewound(state["offsets"])
         state["unfinished"] = state["unfinished"] and rewound(state["unfinished"])
         state["backfill"] = rewound(state.get("backfill", {}))
+
         state.pop("is_reset", None)
         state.pop("layout", None)
         self._advance_offsets(self._cursor.positions)
@@ -110,6 +117,7 @@ class TopicMicroBatchLoop:
         state = self._state
         cursor = self._cursor
         log = cursor.checked_log()
+
         declared = self._reader.declared_paths(log._native)
         known = state.get("declared") or columns.paths(self._target.columns(state))
         added = [path for path in declared if path not in known]
@@ -125,6 +133,7 @@ class TopicMicroBatchLoop:
             # Crash: `declared` is saved only after the table's offsets have moved, so a restart plans this again.
             self._commit()
             self._target.write(None, state, cursor, restart)
+
         state["declared"] = declared
 
     def _commit(self) -> None:
@@ -139,8 +148,10 @@ class TopicMicroBatchLoop:
         runner = self._runner
         self._unread()
         runner.note_begun()
+
         if self._state["unfinished"] is not None:
             self._repeat()
+
         if runner.until is not None:
             records = self._unread(runner.goal or None)
             runner.goal = runner.goal or _ends(records)
@@ -149,6 +160,7 @@ class TopicMicroBatchLoop:
             runner.note_success()
             runner.report(lag=self._unread().count())
             return
+
         while True:
             self._await_records(arrivals)
             now = time.time()
@@ -173,6 +185,7 @@ class TopicMicroBatchLoop:
             self._state["unread_since"] = now
             self._runner.idle(self._log)
             arrivals.wait({(self._spec.topic, partition): end for partition, end in ends.items()})
+
         self._runner.await_interval(self._log, lambda: self._unread().estimated_size() >= MICRO_BATCH_BYTES)
 
     def _export_until(self, ends: dict[int, int], ends_at: float, records: NativeScan) -> None:
@@ -186,15 +199,18 @@ class TopicMicroBatchLoop:
             if self._spec.key:
                 self._check_tombstones(batch)
                 batch = self._without_superseded(batch, records)
+
             state["hive_paths"] = True
             rows = self._prepared(batch)
             rejected = self._send_rejected(records, batch)
+
             self._advance_offsets(batch.ends)
             state["unfinished"] = to_saved(dict.fromkeys(batch.ends, 0) | self._cursor.positions)
             earlier_micro_batches = len(self._cursor.lineage.failovers) * MICRO_BATCHES_PER_FAILOVER
             state["step"] = max(state["step"], earlier_micro_batches) + 1
             self._commit()
             self._runner.count(rejected=rejected)
+
             positions = self._cursor.positions | batch.ends
             if all(positions.get(partition, 0) >= end for partition, end in ends.items()):
                 state["unread_since"] = ends_at
@@ -215,6 +231,7 @@ class TopicMicroBatchLoop:
                 if (log_end := topics.ends(self._cursor.topic).get(partition, 0)) < end:
                     raise self._cursor.truncated(partition, end, log_end)
                 self._runner.pause(_POLL)
+
         hive_paths = self._state.get("hive_paths", False)
         batch = self._reader.read(self._unread(ends), is_whole=True, hive_paths=hive_paths)
         self._write(batch, self._prepared(batch))
@@ -223,12 +240,14 @@ class TopicMicroBatchLoop:
         """Fail if compaction may have removed a tombstone for a key that is in the table."""
         if not batch.has_gaps or self._state["fields"] is None:
             return
+
         applied = from_saved(self._state["backfill"])
         unseen = {}
         for partition, (position, end) in self._cursor.unread(batch.ends).items():
             first = max(position, applied.get(partition, 0))
             if first < end:
                 unseen[partition] = first, end
+
         self._cursor.check_tombstones(unseen, self._state["unread_since"])
 
     def _without_superseded(self, batch: MicroBatch, records: NativeScan) -> MicroBatch:
@@ -238,13 +257,16 @@ class TopicMicroBatchLoop:
         would_stop = batch.misfits.num_rows > 0 and self._spec.errors == "raise"
         if not is_backfill and not would_stop:
             return batch
+
         if self._superseded is None:
             self._superseded = Superseded(self._reader.for_keys(), self._spec.key, records)
+
         if (misfits := batch.misfits).num_rows:
             mask = self._superseded.mask(
                 misfits["partition"], misfits["offset"], batch.ends if would_stop else backfill
             )
             batch = batch._replace(misfits=misfits.filter(pc.invert(mask)))
+
         if is_backfill and (rows := batch.rows) is not None:
             rows = rows.filter(pc.invert(self._superseded.mask(rows[PARTITION], rows[OFFSET], backfill)))
             batch = batch._replace(rows=rows if rows.num_rows else None)
@@ -256,8 +278,10 @@ class TopicMicroBatchLoop:
             partition, offset, reason = (column[0].as_py() for column in batch.misfits.columns)
             record = f"the record at offset {offset} of {self._spec.topic}-{partition}"
             raise errors.JobError(f"{self._runner.title} cannot write {record}, because {self._with_advice(reason)}")
+
         if batch.rows is None:
             return None
+
         rows = self._target.prepared(batch.rows, self._state)
         earlier = [field for field in columns.from_text(self._state["fields"]) if field.name not in rows.column_names]
         self._state["fields"] = columns.to_text(pa.schema([*visible(rows).schema, *earlier]))
@@ -282,17 +306,20 @@ class TopicMicroBatchLoop:
         """Send the invalid records, except those that an earlier attempt already handled, and return the count."""
         if not batch.misfits.num_rows:
             return 0
+
         saved = from_saved(self._state["offsets"])
         positions = zip(batch.misfits["partition"].to_pylist(), batch.misfits["offset"].to_pylist(), strict=True)
         misfits = batch.misfits.filter([offset >= saved.get(partition, 0) for partition, offset in positions])
         if misfits.num_rows < batch.misfits.num_rows:
             self._runner.log_once("skipped", f"skipped a record on rereading it, because {batch.misfits['reason'][0]}")
+
         if misfits.num_rows:
             topic = self._spec.rejected_topic
             self._log.create(topic)
             for rejected in self._reader.rejections(records, misfits):
                 self._log.send(topic, rejected)
             self._runner.log_once("rejected", f"sent a record to {topic}, because {misfits['reason'][0]}")
+
         count: int = misfits.num_rows
         return count
 
@@ -301,12 +328,15 @@ class TopicMicroBatchLoop:
         positions = self._cursor.positions | batch.ends
         self._target.write(rows, self._state, self._cursor, positions)
         self._cursor.positions = positions
+
         if not self._target.columns(self._state).names:
             # The target has no rows yet, so it may not store any offsets.
             self._state["first"] = to_saved(positions)
+
         if rows is not None:
             self._runner.newest = newest_rows(visible(rows))
         self._runner.count(read=batch.record_count, written=0 if rows is None else rows.num_rows)
+
         self._state["unfinished"] = None
         self._commit()
         self._runner.note_written()
