@@ -92,9 +92,9 @@ class ExportSpec:
 
     def topic_options(self) -> list[str]:
         """Return the names of the options that were set but apply only to a topic source."""
-        given = [name for name in ("schema", "partitions") if getattr(self, name) is not None]
+        explicit = [name for name in ("schema", "partitions") if getattr(self, name) is not None]
         defaults = {"key_format": "text", "value_format": "auto", "errors": "raise", "start": "earliest"}
-        return given + [name for name, default in defaults.items() if getattr(self, name) != default]
+        return explicit + [name for name, default in defaults.items() if getattr(self, name) != default]
 
     def settings(self) -> dict[str, Any]:
         """Return the settings that determine the file layout. They must not change while a checkpoint exists."""

@@ -283,8 +283,10 @@ class TopicMicroBatchLoop:
             return None
 
         rows = self._target.prepared(batch.rows, self._state)
-        earlier = [field for field in columns.from_text(self._state["fields"]) if field.name not in rows.column_names]
-        self._state["fields"] = columns.to_text(pa.schema([*visible(rows).schema, *earlier]))
+        absent_fields = [
+            field for field in columns.from_text(self._state["fields"]) if field.name not in rows.column_names
+        ]
+        self._state["fields"] = columns.to_text(pa.schema([*visible(rows).schema, *absent_fields]))
         self._state["value_format"] = self._reader.decided_format
         return rows
 
