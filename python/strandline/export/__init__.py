@@ -191,8 +191,10 @@ class Export(BaseJob[JobStatus]):
         for option, value in (storage_options or {}).items():
             text = str(value).lower() if isinstance(value, bool) else str(value)
             options[option] = convert.store_option(option, text)
+
         key_format, _ = plain.resolve(key_format, key_schema, is_key=True, default="text")
         value_format, schema = plain.resolve(value_format, schema)
+
         self._spec = ExportSpec(
             name=name,
             topic=convert.topic("topic", topic),

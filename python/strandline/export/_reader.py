@@ -116,35 +116,35 @@ class Reader:
             batches, ends, has_gaps = self._batches(scan, is_whole)
         scanned = pa.Table.from_batches(batches or [], reading.schema(scan))
         rows = self._decoded(scanned, scan)
-        count = rows.num_rows
+        record_count = rows.num_rows
 
         rows = self._with_deletions(rows, records)
-        for name in self._spec.key:
-            if rows[name].null_count:
-                reason = f"{NULL_KEY} {name}. {MOVED_KEY}"
-                rows = _with_reason(rows, rows[name].is_null(), reason)
-        for field, is_null in self._required_nulls(scanned, scan, records):
-            rows = _with_reason(rows, is_null, f"it has no value for the field {field}, which the schema requires")
-
+        rows = self._flag_missing_values(rows, scanned, scan, records)
         if not self._spec.key and pc.any(rows[DELETED]).as_py():
             # Without a key, tombstones are skipped.
             rows = rows.filter(pc.invert(rows[DELETED]))
+
         rows = partitioning.with_time_parts(self._spec, rows)
         for mask, reason in partitioning.misfits(self._spec, rows, hive_paths=hive_paths):
             rows = _with_reason(rows, mask, reason)
-
-        is_misfit = rows[_REASON].is_valid()
-        misfits = rows.select([PARTITION, OFFSET, _REASON]).filter(is_misfit)
-        rows = rows.drop_columns(_REASON)
-        if misfits.num_rows:
-            rows = rows.filter(pc.invert(is_misfit))
-        misfits = misfits.rename_columns(["partition", "offset", "reason"])
+        rows, misfits = _split_invalid(rows)
 
         if rows.num_rows and not pc.all(rows[DELETED]).as_py():
             self._warn_of_missing_fields(scanned, scan, records)
             if self._spec.value_format == "debezium":
                 self._warn_of_dropped_columns(scanned, scan, records, rows)
-        return MicroBatch(ends, count, rows if rows.num_rows else None, misfits, has_gaps)
+        return MicroBatch(ends, record_count, rows if rows.num_rows else None, misfits, has_gaps)
+
+    def _flag_missing_values(
+        self, rows: pa.Table, scanned: pa.Table, scan: NativeScan, records: NativeScan
+    ) -> pa.Table:
+        """Set the rejection reason for each row that has a null in a key column or a required field."""
+        for name in self._spec.key:
+            if rows[name].null_count:
+                rows = _with_reason(rows, rows[name].is_null(), f"{NULL_KEY} {name}. {MOVED_KEY}")
+        for field, is_null in self._required_nulls(scanned, scan, records):
+            rows = _with_reason(rows, is_null, f"it has no value for the field {field}, which the schema requires")
+        return rows
 
     def _scan(self, records: NativeScan) -> NativeScan | None:
         """Return a scan that decodes the rows.
@@ -171,9 +171,17 @@ class Reader:
 
     def _shaped(self, records: NativeScan, value_format: str) -> NativeScan:
         spec = self._spec
-        options = {"key_format": spec.key_format, "value_format": value_format, "schema": self._schema}
-        options |= {"columns": spec.columns or ["value"], "errors": "column", "tombstones": DELETED}
-        return latest.shaped(self._topic, records, **options)._native
+        scan = latest.shaped(
+            self._topic,
+            records,
+            key_format=spec.key_format,
+            value_format=value_format,
+            schema=self._schema,
+            columns=spec.columns or ["value"],
+            errors="column",
+            tombstones=DELETED,
+        )
+        return scan._native
 
     def _with_registered_schema(self, records: NativeScan) -> NativeScan | None:
         """Return a scan typed by the registry schemas of these records, falling back to the topic's other records."""
@@ -182,12 +190,12 @@ class Reader:
         if self._spec.value_format == "json" or (is_change and self._detect_value_format(records) == "json"):
             raise self._missing_schema(records)
 
-        for basis in (records, self._topic._job_scan(columns=["offset"])._native):
+        for sample in (records, self._topic._job_scan(columns=["offset"])._native):
             try:
-                if self._has_values(basis):
-                    return self._shaped(basis, "debezium" if is_change else "schema")
+                if self._has_values(sample):
+                    return self._shaped(sample, "debezium" if is_change else "schema")
             except ValueError as error:
-                if self._detect_value_format(basis) == "schema":
+                if self._detect_value_format(sample) == "schema":
                     raise
                 cause = error
 
@@ -228,9 +236,9 @@ class Reader:
             batches.append(batch)
             size += batch.nbytes
             if size >= MICRO_BATCH_BYTES and batch.num_rows and not is_whole:
-                last = batch[names["partition"]][-1].as_py()
-                ends = {partition: end for partition, end in ends.items() if partition < last}
-                ends[last] = batch[names["offset"]][-1].as_py() + 1
+                last_partition = batch[names["partition"]][-1].as_py()
+                ends = {partition: end for partition, end in ends.items() if partition < last_partition}
+                ends[last_partition] = batch[names["offset"]][-1].as_py() + 1
                 break
         return None if reader.outgrown else batches, ends, reader.has_gaps
 
@@ -272,10 +280,10 @@ class Reader:
         """Return the `_named` rows, with a capture's bytes and floats in their declared types."""
         problems = []
         for name, field in self._declared_fields(scan).items():
-            if (kind := self._captured_types.get(field)) is not None:
-                values, is_invalid = captured.decode(scanned[name], kind)
+            if (data_type := self._captured_types.get(field)) is not None:
+                values, is_invalid = captured.decode(scanned[name], data_type)
                 scanned = scanned.set_column(scanned.column_names.index(name), name, values)
-                problems.append((is_invalid, f"its field {field} cannot be decoded as {kind}"))
+                problems.append((is_invalid, f"its field {field} cannot be decoded as {data_type}"))
 
         rows = self._named(scanned, scan)
         for is_invalid, reason in problems:
@@ -289,6 +297,7 @@ class Reader:
         missing -= self._missing_fields
         if not missing or self._schema is None:
             return
+
         value_format = self._spec.value_format if self._spec.value_format != "auto" else scan.formats[1]
         present = [field.name for field in sampled_fields(self._topic, records, value_format)]
         missing -= {*present}
@@ -311,8 +320,8 @@ class Reader:
         if nullable <= self._missing_fields:
             return
 
-        last = rows.select([PARTITION, OFFSET]).filter(pc.invert(rows[DELETED]))[-1:]
-        if (present := fields_after_change(self._topic, selected(records, *last.columns))) is None:
+        last_position = rows.select([PARTITION, OFFSET]).filter(pc.invert(rows[DELETED]))[-1:]
+        if (present := fields_after_change(self._topic, selected(records, *last_position.columns))) is None:
             return
 
         for field in sorted(nullable - {*present}):
@@ -362,35 +371,48 @@ class Reader:
         if not spec.key or not is_tombstone.true_count:
             return rows
 
+        return self._fill_tombstone_keys(rows, is_tombstone, records)
+
+    def _fill_tombstone_keys(self, rows: pa.Table, is_tombstone: pa.Array, records: NativeScan) -> pa.Table:
+        """Copy each tombstone's record key into the key columns, or set a rejection reason if it does not match."""
+        spec = self._spec
+        renames = spec.columns if isinstance(spec.columns, dict) else {}
+        sources = [renames.get(column, column) for column in spec.key]
+        fields = [source.removeprefix("value.") for source in sources]
+        key_types = [rows[name].type for name in spec.key]
+
         positions = rows.select([PARTITION, OFFSET]).filter(is_tombstone)
         tombstones = selected(records, *positions.columns)
-        scan = latest.shaped(self._topic, tombstones, **self._key_options())
-        sources = [
-            spec.columns.get(column, column) if isinstance(spec.columns, dict) else column for column in spec.key
-        ]
-        fields = [column.removeprefix("value.") for column in sources]
-        keys = [deletions.key_values(key, fields) for key in scan.to_pyarrow()["key"].to_pylist()]
-        kinds = [rows[name].type for name in spec.key]
-        columns, fits = _key_columns(keys, kinds)
+        record_keys = latest.shaped(self._topic, tombstones, **self._key_options()).to_pyarrow()["key"]
+        keys = [deletions.key_values(key, fields) for key in record_keys.to_pylist()]
 
+        columns, is_converted = _key_columns(keys, key_types)
         for name, source, cells in zip(spec.key, sources, columns, strict=True):
             if source != "key":
                 filled = pc.replace_with_mask(rows[name].combine_chunks(), is_tombstone, cells)
                 rows = rows.set_column(rows.column_names.index(name), name, filled)
-        if not fits.false_count:
+        if not is_converted.false_count:
             return rows
 
-        lacks_key = pc.replace_with_mask(is_tombstone, is_tombstone, pc.invert(fits))
+        lacks_key = pc.replace_with_mask(is_tombstone, is_tombstone, pc.invert(is_converted))
+        reasons = self._unusable_key_reasons(tombstones, is_converted, key_types)
+        all_reasons = pc.replace_with_mask(rows[_REASON].combine_chunks(), lacks_key, reasons)
+        return rows.set_column(rows.column_names.index(_REASON), _REASON, all_reasons)
+
+    def _unusable_key_reasons(
+        self, tombstones: NativeScan, is_converted: pa.Array, key_types: list[pa.DataType]
+    ) -> pa.Array:
+        """Return the rejection reason for each tombstone whose key could not be converted."""
+        spec = self._spec
         raw_keys = latest.shaped(self._topic, tombstones, columns=["key"]).to_pyarrow()["key"].to_pylist()
         # An Avro key can have the same length as a number, so consult the registry.
         has_schema = latest.shaped(self._topic, tombstones, columns=["key"], key_format="auto").key_format == "schema"
 
         reasons = []
-        for key, has_fit in zip(raw_keys, fits.to_pylist(), strict=True):
-            if not has_fit:
-                reasons.append(deletions.reason(key, spec.key, kinds, spec.key_format, has_schema))
-        all_reasons = pc.replace_with_mask(rows[_REASON].combine_chunks(), lacks_key, pa.array(reasons, pa.string()))
-        return rows.set_column(rows.column_names.index(_REASON), _REASON, all_reasons)
+        for key, was_converted in zip(raw_keys, is_converted.to_pylist(), strict=True):
+            if not was_converted:
+                reasons.append(deletions.reason(key, spec.key, key_types, spec.key_format, has_schema))
+        return pa.array(reasons, pa.string())
 
     def _change_event_rows(self, rows: pa.Table, records: NativeScan) -> tuple[pa.Table, pa.ChunkedArray]:
         """Return Debezium events as table rows, and a mask of the events that delete their key."""
@@ -435,11 +457,11 @@ def _as_text(data: bytes | None) -> str | None:
     return None if data is None or len(data) > _MAX_REJECTED_BYTES else data.decode(errors="backslashreplace")
 
 
-def _key_columns(keys: list[list[Any] | None], kinds: list[pa.DataType]) -> tuple[list[pa.Array], pa.Array]:
+def _key_columns(keys: list[list[Any] | None], key_types: list[pa.DataType]) -> tuple[list[pa.Array], pa.Array]:
     """Return the tombstones' key columns cast to `kinds`, and a mask of the keys that could be converted."""
 
     def converted(subset: list[list[Any] | None]) -> list[pa.Array]:
-        return [deletions.as_type([key and key[index] for key in subset], kind) for index, kind in enumerate(kinds)]
+        return [deletions.as_type([key and key[index] for key in subset], kind) for index, kind in enumerate(key_types)]
 
     with suppress(ValueError):
         return converted(keys), pa.array([key is not None for key in keys])
@@ -454,6 +476,17 @@ def _key_columns(keys: list[list[Any] | None], kinds: list[pa.DataType]) -> tupl
             parts.append(converted([None]))
             is_valid.append(False)
     return [pa.concat_arrays(cells) for cells in zip(*parts, strict=True)], pa.array(is_valid)
+
+
+def _split_invalid(rows: pa.Table) -> tuple[pa.Table, pa.Table]:
+    """Return the valid rows, and the `partition`, `offset` and `reason` of the others."""
+    is_invalid = rows[_REASON].is_valid()
+    invalid = rows.select([PARTITION, OFFSET, _REASON]).filter(is_invalid)
+
+    valid = rows.drop_columns(_REASON)
+    if invalid.num_rows:
+        valid = valid.filter(pc.invert(is_invalid))
+    return valid, invalid.rename_columns(["partition", "offset", "reason"])
 
 
 def _with_reason(rows: pa.Table, mask: Any, reason: str) -> pa.Table:

@@ -21,6 +21,7 @@ from strandline.export._target import RELOCATE, visible
 if TYPE_CHECKING:
     from strandline._jobs.arrivals import Arrivals
     from strandline._jobs.log import StateLog
+    from strandline._jobs.topics import Ranges
     from strandline._strandline import NativeScan
     from strandline.export._reader import MicroBatch
     from strandline.export._runner import ExportRunner
@@ -123,9 +124,7 @@ class TopicMicroBatchLoop:
         added = [path for path in declared if path not in known]
         first = from_saved(state["first"])
         if known and added and cursor.positions != first:
-            restart = {}
-            for partition, (log_start, _) in log._ranges.items():
-                restart[partition] = max(log_start, min(first.get(partition, 0), cursor.positions.get(partition, 0)))
+            restart = self._backfill_start(log._ranges, first)
             action = f"is rereading topic {self._spec.topic} to backfill the new columns {', '.join(added)}"
             self._runner.log_once("backfill", f"{action}. Rows whose records have expired keep nulls there")
             state["backfill"] = dict(state["offsets"])
@@ -135,6 +134,14 @@ class TopicMicroBatchLoop:
             self._target.write(None, state, cursor, restart)
 
         state["declared"] = declared
+
+    def _backfill_start(self, ranges: Ranges, first: dict[int, int]) -> dict[int, int]:
+        """Return the export's first offsets, limited to the records that the topic still retains."""
+        offsets = {}
+        for partition, (log_start, _) in ranges.items():
+            position = self._cursor.positions.get(partition, 0)
+            offsets[partition] = max(log_start, min(first.get(partition, 0), position))
+        return offsets
 
     def _commit(self) -> None:
         """Commit the checkpoint, including the offsets up to which the target is complete."""
@@ -173,7 +180,9 @@ class TopicMicroBatchLoop:
         log_ends = log.positions
         if ends is not None:
             log_ends = {partition: min(end, ends.get(partition, 0)) for partition, end in log_ends.items()}
-        return log._native.within([(index, *offsets) for index, offsets in self._cursor.unread(log_ends).items()])
+
+        unread = self._cursor.unread(log_ends)
+        return log._native.within([(partition, first, end) for partition, (first, end) in unread.items()])
 
     def _await_records(self, arrivals: Arrivals) -> None:
         """Wait until a record has waited for `every`, or the records fill a micro-batch."""
@@ -261,10 +270,10 @@ class TopicMicroBatchLoop:
         if self._superseded is None:
             self._superseded = Superseded(self._reader.for_keys(), self._spec.key, records)
 
-        if (misfits := batch.misfits).num_rows:
-            mask = self._superseded.mask(
-                misfits["partition"], misfits["offset"], batch.ends if would_stop else backfill
-            )
+        misfits = batch.misfits
+        if misfits.num_rows:
+            before = batch.ends if would_stop else backfill
+            mask = self._superseded.mask(misfits["partition"], misfits["offset"], before)
             batch = batch._replace(misfits=misfits.filter(pc.invert(mask)))
 
         if is_backfill and (rows := batch.rows) is not None:
@@ -283,9 +292,8 @@ class TopicMicroBatchLoop:
             return None
 
         rows = self._target.prepared(batch.rows, self._state)
-        absent_fields = [
-            field for field in columns.from_text(self._state["fields"]) if field.name not in rows.column_names
-        ]
+        known_fields = columns.from_text(self._state["fields"])
+        absent_fields = [field for field in known_fields if field.name not in rows.column_names]
         self._state["fields"] = columns.to_text(pa.schema([*visible(rows).schema, *absent_fields]))
         self._state["value_format"] = self._reader.decided_format
         return rows
