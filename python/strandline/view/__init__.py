@@ -184,9 +184,11 @@ class View(BaseJob[ViewStatus]):
 
         needs("duckdb", "a view", refuses_older=True)
         needs("pyarrow", "a view", refuses_older=True)
+
         for keyword, table in tables.items():
             if isinstance(table, str | int | float | list | tuple | dict | type | None):
                 raise TypeError(f"{keyword} is {table!r:.80}: a keyword must be a table, or one of {_OPTIONS}")
+
         # A table can be named after a read option, so the type of each value decides.
         options, named_like_options = options_and_tables(
             {
@@ -203,6 +205,7 @@ class View(BaseJob[ViewStatus]):
         if "partitions" in options:
             options["partitions"] = convert.numbers("partitions", options["partitions"])
         query_params = options.pop("params", None)
+
         self._spec = ViewSpec(
             name=name,
             query=QuerySpec(query, start, options, tables | named_like_options, query_params),

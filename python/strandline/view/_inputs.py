@@ -85,6 +85,7 @@ class Input(ABC):
             return True
         if isinstance(self.source, JobSource) and self.source.has_other_columns:
             return True
+
         ranges = log.ranges
         return any(ranges.get(partition, (0, 0))[1] < end for partition, (_, end) in self._log_ranges.items())
 
@@ -94,6 +95,7 @@ class Input(ABC):
         records, since = self.source.since_start(log)
         has_advanced = not must_load and not self._must_load(Scan(log)) and self._try_advance(records, since)
         self.was_loaded = not has_advanced or self._is_reinference_due()
+
         if self.was_loaded:
             started_at = monotonic()
             self._topic_id = None
@@ -101,6 +103,7 @@ class Input(ABC):
             self.has_changed = True
             self._has_lost_rows = False
             self._next_reinference = monotonic() + _REINFERENCE_REST * (monotonic() - started_at)
+
         self._topic_id = topic_id(Scan(log))
         self._log_ranges = Scan(log)._ranges
         self.ranges = Scan(records)._ranges
@@ -108,6 +111,7 @@ class Input(ABC):
     def _try_advance(self, records: NativeScan, since: int | None) -> bool:
         """Apply the new records. Return `False` if the input must be reloaded instead."""
         self.decoding_error = None
+
         new_ranges = []
         moved_starts = {}
         for partition, first, end in records.ranges:
@@ -118,8 +122,10 @@ class Input(ABC):
                 moved_starts[partition] = first
             if max(first, known_end) < end:
                 new_ranges.append((partition, known_end, end))
+
         if not new_ranges and not moved_starts and since is None:
             return True
+
         self.rows.compact(keep_tombstones=len(records.ranges) > 1)
         try:
             self._advance(records, records.within(new_ranges), moved_starts, since)
@@ -168,8 +174,10 @@ class Input(ABC):
                 self.rows.append(pa.Table.from_batches(pending))
                 pending = []
                 pending_bytes = 0
+
         if pending:
             self.rows.append(pa.Table.from_batches(pending))
+
         self.has_changed |= count > 0
         if not self.source.is_keyed:
             self.rows.index.append(count)
@@ -181,6 +189,7 @@ class Input(ABC):
         if not self.source.is_keyed:
             positions = ", ".join(map(quoted, (PARTITION, OFFSET, TIMESTAMP)))
             query = f"SELECT * EXCLUDE ({positions}) FROM ({query})"
+
         if condition is not None:
             query = f"FROM ({query}) WHERE {condition}"
         if order := self.source.order_by():
@@ -208,6 +217,7 @@ class AllRecords(Input):
             cases = " ".join(f"WHEN {partition} THEN {start}" for partition, start in starts.items())
             offset = quoted(OFFSET)
             conditions.append(f"{offset} < {max(starts.values())} AND {offset} < CASE {quoted(PARTITION)} {cases} END")
+
         for condition in conditions:
             self._note_removed(self.rows.remove_where(condition))
         self._append(new)
@@ -232,8 +242,10 @@ class LatestRecords(Input):
         if self._read_keys(new) and self.source.is_compacted():
             # Compaction has reached the new records, so it may have removed tombstones that were never read.
             raise Outgrown
+
         if starts:
             index.expire(starts)
+
         commit = index.commit()
         self.rows.note_removed(commit.removed_rows)
         self._note_removed(len(commit.removed_rows))

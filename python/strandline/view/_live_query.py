@@ -60,6 +60,7 @@ class LiveQuery:
         # The SQL by which each input's name is currently defined.
         self._definitions: dict[Name, str] = {}
         self._logs: dict[Name, NativeScan] = {}
+
         try:
             self._resolve(spec, pause)
         except BaseException:
@@ -73,6 +74,7 @@ class LiveQuery:
         # DuckDB wraps the text in a subquery to project it, which fails if a comment follows a semicolon.
         self.text = syntax.without_semicolons(duckdb, spec.text) if len(read.trees) == 1 else spec.text
         self._wanted = read.columns
+
         self.known_topics = client.topics(internal=True)
         found = names.resolve(duckdb, connection, client, read, spec.tables, self.known_topics, job_tables.find)
         used = set(map(names.lowered, read.tables))
@@ -88,11 +90,13 @@ class LiveQuery:
             sources[name] = JobSource(client.topic(job_table.table.topic), job_table)
             for job, _ in job_tables.jobs_of(name, self.known_topics):
                 self._state_ends[state_topic_of(job)] = None
+
         for name, table in found.given.items():
             if not isinstance(table, Scan):
                 connection.register(names.own_name(name), table)
             elif name in used:
                 sources[name] = ScanSource(self._topic_of(name, table), table)
+
         for name, source in sources.items():
             kind = LatestRecords if source.is_keyed else AllRecords
             self.inputs[name] = kind(self.database, source, pause)
@@ -103,6 +107,7 @@ class LiveQuery:
         topic = self._client.topic(scan.topic)
         if scan._native.most is not None:
             raise ValueError(f"table {name[0]} is a scan with a limit, which cannot follow a topic: pass a DataFrame")
+
         has_same_address = scan._native.records().state().get("bootstrap_servers") == self._client.bootstrap_servers
         if not has_same_address and topic_id(scan) != topic_id(topic.scan(columns=["offset"])):
             raise ValueError(f"table {name[0]} is a scan of another cluster: pass its Topic or a DataFrame")
@@ -128,6 +133,7 @@ class LiveQuery:
         ends = {topic: (topic_id(scan), scan._ranges) for topic, scan in scans.items()}
         if ends == self._state_ends:
             return
+
         sources = {name: table.source for name, table in self.inputs.items() if isinstance(table.source, JobSource)}
         found = job_tables.find(self._client, sources, self.known_topics)
         for name, source in sources.items():
@@ -143,6 +149,7 @@ class LiveQuery:
         for name, log in self._logs.items():
             if not isinstance(self.inputs[name].source, JobSource):
                 ends.update({(log.topic, partition): end for partition, _, end in log.ranges})
+
         for topic, found in self._state_ends.items():
             if found is not None:
                 ends.update({(topic, partition): end for partition, (_, end) in found[1].items()})
@@ -161,6 +168,7 @@ class LiveQuery:
             table.update(self._logs[name], self._wanted, must_load=must_load)
             if not table.was_loaded:
                 continue
+
             self.load_count += 1
             self._definitions.pop(name, None)
             self._define(name, table.query())
@@ -219,6 +227,7 @@ class LiveQuery:
         except duckdb.BinderException:
             self._wanted = None
             self.update(must_load=True)
+
         self._expose_inputs()
         try:
             with self.database.rolled_back():
@@ -252,8 +261,10 @@ class LiveQuery:
         relation = self.database.connection.sql(self.text, params=self.spec.params)
         if relation is None:
             raise ValueError("its query produces no result: the last statement must be a SELECT")
+
         columns: list[str] = relation.columns
         if len({name.lower() for name in columns}) < len(columns):
             raise ValueError(f"its result has duplicate column names ({', '.join(columns)}): rename one with AS")
+
         described = [[name, syntax.type_sql(kind)] for name, kind in zip(columns, relation.types, strict=True)]
         return Result(described, as_table(carried(relation)))

@@ -107,6 +107,7 @@ class TopicSource(Source):
             # A dict's field names would be checked against every micro-batch, which may lack optional fields.
             self._options["schema"] = for_scan(options["schema"])
         self.partitions = self._options.pop("partitions", None)
+
         # The topic ID and offsets of a start that is not a time. It is resolved once, because "latest" would keep
         # moving.
         self._first_offsets: tuple[str, dict[int, int]] | None = None
@@ -135,6 +136,7 @@ class TopicSource(Source):
         scan = partial(latest.shaped, self.topic, records)
         options = self._options
         detected = scan(**options)
+
         tolerates_errors = options.get("errors", "raise") != "raise"
         if tolerates_errors and options["value_format"] == "auto" and detected.value_format in ("text", "binary"):
             # One malformed value makes "auto" give up on fields, and a view has no argument for its input format.
@@ -149,6 +151,7 @@ class TopicSource(Source):
         scan = scan.renamed(query_columns.requested_prefixes(scan, self._referenced))
         self.shape = reading.for_names(scan, wanted)
         self.is_inferred = scan.is_inferred
+
         key_format, value_format = scan.formats
         has_key = any(content == "key" for _, content in self.shape.columns)
         unknown = ["key"] * (has_key and key_format == "binary") + ["value"] * (value_format == "binary")
@@ -188,6 +191,7 @@ class TopicSource(Source):
         """Yield a row for each record, adding `PARTITION`, `OFFSET` and `TIMESTAMP` unless the input is keyed."""
         if any(self._has_any(records, part) for part in self._blank_parts):
             raise Outgrown
+
         reader = self._with_positions(records).batches(False, whole=True)
         for batch in reader:
             yield self._named(pa.record_batch(batch))
