@@ -51,7 +51,9 @@ class ViewRun(Run[ViewStatus]):
     def _repr_html_(self) -> str:
         page = super()._repr_html_()
         checkpoint = self._runner.checkpoint
-        return page if checkpoint is None else page + self._runner.display.html(checkpoint, is_final=not self.running)
+        if checkpoint is None:
+            return page
+        return page + self._runner.display.html(checkpoint, is_final=not self.running)
 
     def _relation(self) -> Any:
         self.status()

@@ -93,7 +93,8 @@ class Input(ABC):
         """Catch up with the log, keeping the `wanted` columns."""
         self.has_changed = False
         records, since = self.source.since_start(log)
-        has_advanced = not must_load and not self._must_load(Scan(log)) and self._try_advance(records, since)
+        can_advance = not must_load and not self._must_load(Scan(log))
+        has_advanced = can_advance and self._try_advance(records, since)
         self.was_loaded = not has_advanced or self._is_reinference_due()
 
         if self.was_loaded:

@@ -76,31 +76,32 @@ class LiveQuery:
         self._wanted = read.columns
 
         self.known_topics = client.topics(internal=True)
-        found = names.resolve(duckdb, connection, client, read, spec.tables, self.known_topics, job_tables.find)
+        resolved = names.resolve(duckdb, connection, client, read, spec.tables, self.known_topics, job_tables.find)
         used = set(map(names.lowered, read.tables))
         column_names = syntax.column_names(duckdb, spec.text, read)
+
         sources: dict[Name, Source] = {}
-        for name, (topic, is_latest) in found.topics.items():
+        for name, (topic, is_latest) in resolved.topics.items():
             if not isinstance(topic, Topic):
                 raise TypeError(
                     f"table {name[0]} is a topic in a data directory, which never changes: pass a DataFrame"
                 )
             sources[name] = TopicSource(topic, spec.start, spec.options, column_names, is_keyed=is_latest)
-        for name, job_table in found.of_jobs.items():
+        for name, job_table in resolved.of_jobs.items():
             sources[name] = JobSource(client.topic(job_table.table.topic), job_table)
             for job, _ in job_tables.jobs_of(name, self.known_topics):
                 self._state_ends[state_topic_of(job)] = None
 
-        for name, table in found.given.items():
+        for name, table in resolved.given.items():
             if not isinstance(table, Scan):
                 connection.register(names.own_name(name), table)
             elif name in used:
                 sources[name] = ScanSource(self._topic_of(name, table), table)
 
         for name, source in sources.items():
-            kind = LatestRecords if source.is_keyed else AllRecords
-            self.inputs[name] = kind(self.database, source, pause)
-        self.table_names = {*sources, *found.given}
+            input_class = LatestRecords if source.is_keyed else AllRecords
+            self.inputs[name] = input_class(self.database, source, pause)
+        self.table_names = {*sources, *resolved.given}
 
     def _topic_of(self, name: Name, scan: Scan) -> Any:
         """Return the topic of a scan that was passed as a keyword argument."""
@@ -135,12 +136,12 @@ class LiveQuery:
             return
 
         sources = {name: table.source for name, table in self.inputs.items() if isinstance(table.source, JobSource)}
-        found = job_tables.find(self._client, sources, self.known_topics)
+        locations = job_tables.find(self._client, sources, self.known_topics)
         for name, source in sources.items():
-            if name not in found:
+            if name not in locations:
                 reason = job_tables.why_missing(self._client, name, self.known_topics)
                 raise NotReady(reason or f"table {'.'.join(name)} is not in the last checkpoint of its job")
-            source.found = found[name]
+            source.found = locations[name]
         self._state_ends.update(ends)
 
     def seen_ends(self) -> dict[tuple[str, int], int]:
@@ -150,15 +151,18 @@ class LiveQuery:
             if not isinstance(self.inputs[name].source, JobSource):
                 ends.update({(log.topic, partition): end for partition, _, end in log.ranges})
 
-        for topic, found in self._state_ends.items():
-            if found is not None:
-                ends.update({(topic, partition): end for partition, (_, end) in found[1].items()})
+        for topic, state_end in self._state_ends.items():
+            if state_end is not None:
+                _, ranges = state_end
+                ends.update({(topic, partition): end for partition, (_, end) in ranges.items()})
         return ends
 
     def lost_offsets(self) -> Iterator[tuple[str, int, int]]:
         """Yield the topic, partition and log start offset wherever an input's start has been deleted from the log."""
         for name, table in self.inputs.items():
-            for partition, first, _ in () if isinstance(table.source, JobSource) else self._logs[name].ranges:
+            if isinstance(table.source, JobSource):
+                continue
+            for partition, first, _ in self._logs[name].ranges:
                 if first > 0 and table.ranges[partition][0] == first:
                     yield table.source.topic.name, partition, first
 
@@ -233,12 +237,15 @@ class LiveQuery:
             with self.database.rolled_back():
                 return run()
         except duckdb.BinderException as error:
-            scans = [table.source.shape for table in self.inputs.values() if isinstance(table.source, TopicSource)]
-            advice = dict.fromkeys(
-                hints.for_binding(duckdb, self.spec.text, self.read, scans, scans, self.spec.options)
-            )
-            causes = [table.decoding_error for table in self.inputs.values() if table.decoding_error]
-            raise duckdb.BinderException("\n".join([str(error), *causes, *advice])) from None
+            raise self._with_hints(error) from None
+
+    def _with_hints(self, error: duckdb.BinderException) -> duckdb.BinderException:
+        """Return a binder error that also reports the inputs' decoding errors, and suggests fixes."""
+        scans = [table.source.shape for table in self.inputs.values() if isinstance(table.source, TopicSource)]
+        advice = hints.for_binding(duckdb, self.spec.text, self.read, scans, scans, self.spec.options)
+        unique_advice = dict.fromkeys(advice)
+        causes = [table.decoding_error for table in self.inputs.values() if table.decoding_error]
+        return duckdb.BinderException("\n".join([str(error), *causes, *unique_advice]))
 
     @contextmanager
     def _waiting_for_columns(self) -> Iterator[None]:
@@ -266,5 +273,5 @@ class LiveQuery:
         if len({name.lower() for name in columns}) < len(columns):
             raise ValueError(f"its result has duplicate column names ({', '.join(columns)}): rename one with AS")
 
-        described = [[name, syntax.type_sql(kind)] for name, kind in zip(columns, relation.types, strict=True)]
+        described = [[name, syntax.type_sql(sql_type)] for name, sql_type in zip(columns, relation.types, strict=True)]
         return Result(described, as_table(carried(relation)))

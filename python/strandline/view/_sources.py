@@ -154,8 +154,12 @@ class TopicSource(Source):
 
         key_format, value_format = scan.formats
         has_key = any(content == "key" for _, content in self.shape.columns)
-        unknown = ["key"] * (has_key and key_format == "binary") + ["value"] * (value_format == "binary")
-        self._blank_parts = [part for part in unknown if not self._has_any(records, part)]
+        binary_parts = []
+        if has_key and key_format == "binary":
+            binary_parts.append("key")
+        if value_format == "binary":
+            binary_parts.append("value")
+        self._blank_parts = [part for part in binary_parts if not self._has_any(records, part)]
         self.lacks_values = "value" in self._blank_parts
 
     def _has_any(self, records: NativeScan, part: str) -> bool:
@@ -171,9 +175,8 @@ class TopicSource(Source):
     def empty(self) -> pa.Table:
         """Return the chosen columns, without rows."""
         schema = reading.schema(self._with_positions(self.shape))
-        return pa.Table.from_batches(
-            [self._named(pa.record_batch([pa.nulls(0, field.type) for field in schema], schema=schema))]
-        )
+        batch = pa.record_batch([pa.nulls(0, field.type) for field in schema], schema=schema)
+        return pa.Table.from_batches([self._named(batch)])
 
     def _with_positions(self, records: NativeScan) -> NativeScan:
         contents = {content for _, content in self.shape.columns}
@@ -182,7 +185,9 @@ class TopicSource(Source):
 
     def _named(self, batch: pa.RecordBatch) -> pa.RecordBatch:
         """Copy any selected position columns to their internal names, unless the input is keyed."""
-        for name, content in () if self.is_keyed else self.shape.columns:
+        if self.is_keyed:
+            return batch
+        for name, content in self.shape.columns:
             if content in _POSITIONS:
                 batch = batch.append_column(_POSITIONS[content], batch[name])
         return batch
@@ -208,6 +213,7 @@ class ScanSource(TopicSource):
         has_all_partitions = len(scan._ranges) == len(topic.scan(columns=["offset"])._ranges)
         options = {} if has_all_partitions else {"partitions": list(scan._ranges)}
         super().__init__(topic, None, options, (), is_keyed=state["selection"] is not None)
+
         self._scan = scan
         self._since: int | None = state["times"][0]
         self._scan_offsets = state["topic_id"], {partition: first for partition, (first, _) in scan._ranges.items()}
@@ -216,7 +222,9 @@ class ScanSource(TopicSource):
         """Return the records at or after the scan's start."""
         if self._since is not None:
             return log.since(self._since), self._since
-        return log if self.is_keyed else _from_offsets(log, *self._scan_offsets), None
+        if self.is_keyed:
+            return log, None
+        return _from_offsets(log, *self._scan_offsets), None
 
     def _all_columns(self, records: NativeScan) -> NativeScan:
         return self._scan._native.over(records, [])
