@@ -40,6 +40,7 @@ def of_auto(scan: Scanning, part: str, errors: str = "raise") -> str | None:
     found = chosen.key_format if part == "key" else chosen.value_format
     if found != "binary":
         return found
+
     needs("pyarrow", "a job")
     has_data = any(batch[part].null_count < batch.num_rows for batch in scan(columns=[part]).to_batches())
     return found if has_data else None
