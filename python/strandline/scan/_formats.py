@@ -30,17 +30,17 @@ def of_fields(scan: Scanning, *, reads_all: bool) -> str | None:
     Only a sample is examined. If the sample is inconclusive and `reads_all` is true, all records are examined.
     """
     records = scan()._native
-    found = records.format_of_fields(False)
-    return records.format_of_fields(True) if found is None and reads_all else found
+    detected = records.format_of_fields(False)
+    return records.format_of_fields(True) if detected is None and reads_all else detected
 
 
 def of_auto(scan: Scanning, part: str, errors: str = "raise") -> str | None:
     """Return the format that "auto" detects for `part`, which is "key" or "value"."""
     chosen = scan(errors=errors, **{f"{part}_format": "auto"})
-    found = chosen.key_format if part == "key" else chosen.value_format
-    if found != "binary":
-        return found
+    detected = chosen.key_format if part == "key" else chosen.value_format
+    if detected != "binary":
+        return detected
 
     needs("pyarrow", "a job")
     has_data = any(batch[part].null_count < batch.num_rows for batch in scan(columns=[part]).to_batches())
-    return found if has_data else None
+    return detected if has_data else None
