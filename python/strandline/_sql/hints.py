@@ -51,6 +51,7 @@ def compared_with_text(duckdb: Any, query: str, has_text_params: bool = False) -
     terms = _terms(duckdb, query, has_text_params)
     compared: list[tuple[Name, _Scope]] = []
     aliases: list[tuple[str, Name | None, _Scope]] = []
+
     for index, (term, scope) in enumerate(terms):
         before = [neighbor for neighbor, _ in terms[max(0, index - 2) : index]][::-1]
         after = [neighbor for neighbor, _ in terms[index + 1 : index + 5] if neighbor != ("not",)]
@@ -86,6 +87,7 @@ def _terms(duckdb: Any, query: str, has_text_params: bool) -> list[tuple[Name | 
     """Return a query's names and symbols with their subquery scopes. `min(day)` and `max(day)` reduce to `day`."""
     terms: list[tuple[Name | str, _Scope]] = []
     tokens = [*syntax.tokens(duckdb, query)]
+
     # The position of each open parenthesis, or `None` if it does not start a subquery.
     opened: list[int | None] = []
     for index, token in enumerate(tokens):
@@ -103,6 +105,7 @@ def _terms(duckdb: Any, query: str, has_text_params: bool) -> list[tuple[Name | 
                 terms.append(((word,), scope))
             case _:
                 terms.append(("'" if has_text_params and word in ("?", "$") else word, scope))
+
         if word == "(" and not token.is_word:
             is_subquery = index + 1 < len(tokens) and tokens[index + 1].text.lower() in _SELECTING
             opened.append(index if is_subquery else None)

@@ -54,23 +54,28 @@ def sql(
     # In older DuckDB versions, a relation does not keep its connection open.
     duckdb = needs("duckdb", "sql", refuses_older=True)
     needs("pyarrow.dataset", "sql")
+
     if os.getpid() not in _SHARED:
         _SHARED[os.getpid()] = _database(duckdb)
     connection = _SHARED[os.getpid()].cursor()
+
     read = syntax.reads(duckdb, connection, query)
     if not read.is_exact or any(len(name) > 1 for name in read.tables):
         # Only temporary views are private to a connection. Use a new database so that other queries cannot see this
         # query's schemas and tables.
         connection = _database(duckdb)
     connection.execute("SET TimeZone = 'UTC'")
+
     if _shows_tables(read):
         query = _with_listing(duckdb, query)
         given = {**given, _LISTING: _listing({*client.topics(), *given})}
+
     known = client.topics(internal=True)
     found = names.resolve(duckdb, connection, client, read, given, known, job_tables.find_when_ready)
     if found.of_jobs and end is not None:
         name = ".".join(next(iter(found.of_jobs)))
         raise ValueError(f"end is {end!r}, but table {name} has only its current rows: omit end=, or read latest.TOPIC")
+
     stale.warn(client, found.of_jobs, known)
     changelogs.warn(client, found, given, known)
     with Display():
@@ -84,6 +89,7 @@ def sql(
             tables[key] = job_tables.relation(connection, client, of_job, read.columns)
         scans = {name: table._native for name, table in tables.items() if isinstance(table, Scan)}
         hints.warn_of_times_as_text(duckdb, query, params, scans.values())
+
         pushdown = Pushdown(duckdb, connection, read, params, limit)
         narrowed = {name: pushdown.applied(name, scan) for name, scan in scans.items()}
         if read.columns is not None or narrowed != scans:
@@ -159,6 +165,7 @@ def _scans(
     options = {"key_format": "auto", "value_format": "auto", **(options or {})}
     partitions = options.pop("partitions", None)
     wholes = {name: topic.scan(partitions=partitions)._native for name, (topic, _) in topics.items()}
+
     scans = {}
     for name, (topic, is_latest) in topics.items():
         records, as_of = wholes[name], None
@@ -168,6 +175,7 @@ def _scans(
             as_of = part.end_time
             # A point-in-time state also needs the later records, which show whether compaction affects the result.
             records = records if is_latest and as_of is not None else part.within(records.ranges)
+
         if is_latest:
             has_end = end not in (None, "latest") and as_of is None
             records = latest.select(topic, records, as_of, is_whole=True, has_end=has_end)

@@ -91,6 +91,7 @@ def reads(duckdb: Any, connection: Any, query: str) -> Reads:
         # This raises if the query has a syntax error.
         connection.extract_statements(query)
         return Reads([*dict.fromkeys(_names(duckdb, query))], None, False)
+
     statements = [statement["node"] for statement in tree["statements"]]
     names = dict.fromkeys(tables(statements, frozenset()))
     has_pivot = any(node.get("type") == "PIVOT" for node in nodes(statements))
@@ -126,6 +127,7 @@ def _names(duckdb: Any, query: str) -> Iterator[Name]:
         elif token.text != ".":
             names.append((token.text,))
         is_joined = token.text == "." and bool(names)
+
     pairs = [(first[-1].lower(), name) for first, name in pairwise(names)]
     created = {name[-1].lower() for first, name in pairs if first in ("table", "view", "exists")}
     before = ("from", "join", "pivot", "unpivot", "pivot_wider", "pivot_longer", "copy", ",")
@@ -180,6 +182,7 @@ def result_expressions(statement: Node, result_columns: list[str]) -> Iterator[t
     if len(explicit) == len(items) == len(result_columns):
         yield from zip(result_columns, items, strict=True)
         return
+
     # An item expands to several columns, so positions are unreliable.
     by_name = {column.lower(): column for column in result_columns}
     for item in explicit:
