@@ -160,9 +160,9 @@ def expression_sql(connection: Any, expression: Node) -> str:
     return select_sql(connection, select_list=[{**expression, "alias": ""}]).removeprefix("SELECT ")
 
 
-def type_sql(kind: Any) -> str:
+def type_sql(sql_type: Any) -> str:
     """Return a DuckDB type as the target of a cast. The type of a bare NULL is not a valid target."""
-    return _QUOTED.sub(lambda quoted: "INTEGER" if quoted[0] == '"NULL"' else quoted[0], str(kind))
+    return _QUOTED.sub(lambda quoted: "INTEGER" if quoted[0] == '"NULL"' else quoted[0], str(sql_type))
 
 
 def params_of(tree: Any, params: Any) -> dict[str, Any]:
