@@ -69,7 +69,11 @@ def compared_with_text(duckdb: Any, query: str, has_text_params: bool = False) -
                 compared.append(((*term,), scope))
             case tuple(), _, [("in",), "(", "'", *_]:
                 compared.append(((*term,), scope))
-    return {source for name, scope in compared for source in _sources(name, scope, aliases)}
+
+    columns: set[Name] = set()
+    for name, scope in compared:
+        columns.update(_sources(name, scope, aliases))
+    return columns
 
 
 def _sources(name: Name, scope: _Scope, aliases: list[tuple[str, Name | None, _Scope]]) -> Iterator[Name]:
@@ -89,9 +93,9 @@ def _terms(duckdb: Any, query: str, has_text_params: bool) -> list[tuple[Name | 
     tokens = [*syntax.tokens(duckdb, query)]
 
     # The position of each open parenthesis, or `None` if it does not start a subquery.
-    opened: list[int | None] = []
+    open_parentheses: list[int | None] = []
     for index, token in enumerate(tokens):
-        scope = tuple(position for position in opened if position is not None)
+        scope = tuple(position for position in open_parentheses if position is not None)
         word = token.text.lower()
         match [term for term, _ in terms[-3:]]:
             case [*_, tuple() as name, "."] if token.is_word:
@@ -108,9 +112,9 @@ def _terms(duckdb: Any, query: str, has_text_params: bool) -> list[tuple[Name | 
 
         if word == "(" and not token.is_word:
             is_subquery = index + 1 < len(tokens) and tokens[index + 1].text.lower() in _SELECTING
-            opened.append(index if is_subquery else None)
-        elif word == ")" and not token.is_word and opened:
-            opened.pop()
+            open_parentheses.append(index if is_subquery else None)
+        elif word == ")" and not token.is_word and open_parentheses:
+            open_parentheses.pop()
     return terms
 
 
@@ -118,12 +122,15 @@ def unparsed_dates(scan: NativeScan, names: Iterable[Name]) -> list[str]:
     """Return the scan's columns that match one of these names and contain unparsed ISO 8601 strings."""
     known = {column.lower() for column, content in scan.columns if content in ("field", "path")}
     candidates = [name for name in names if not known.isdisjoint(name)]
-    found = []
-    for path in scan.unparsed_dates() if candidates else ():
+    if not candidates:
+        return []
+
+    columns = []
+    for path in scan.unparsed_dates():
         lowered = tuple(part.lower() for part in path)
         if any(name[-len(path) :] == lowered for name in candidates):
-            found.append(".".join(path))
-    return found
+            columns.append(".".join(path))
+    return columns
 
 
 def compared_as_text(column: str, topic: str) -> str:
@@ -160,6 +167,7 @@ def for_binding(
             yield f'Topic {scan.topic} has Kafka Connect envelopes: pass value_format="connect" to decode them'
         for column in unparsed_dates(scan, names):
             yield f"{column} of topic {scan.topic} stores times as text: pass parse_dates=True to convert them"
+
     flat_scans = [scan for scan in scans if scan.formats[1] != "json-list"]
     has_fields = any(content == "field" for scan in flat_scans for _, content in scan.columns)
     if has_fields and _has_unknown_column(read, scans):

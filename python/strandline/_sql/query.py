@@ -55,6 +55,58 @@ def sql(
     duckdb = needs("duckdb", "sql", refuses_older=True)
     needs("pyarrow.dataset", "sql")
 
+    connection, read = _connect_and_parse(duckdb, query)
+
+    if _shows_tables(read):
+        query = _with_listing(duckdb, query)
+        given = {**given, _LISTING: _listing({*client.topics(), *given})}
+
+    known = client.topics(internal=True)
+    resolved = names.resolve(duckdb, connection, client, read, given, known, job_tables.find_when_ready)
+    if resolved.of_jobs and end is not None:
+        name = ".".join(next(iter(resolved.of_jobs)))
+        raise ValueError(f"end is {end!r}, but table {name} has only its current rows: omit end=, or read latest.TOPIC")
+
+    stale.warn(client, resolved.of_jobs, known)
+    changelogs.warn(client, resolved, given, known)
+    with Display():
+        topics = resolved.topics
+        tables = resolved.given | _scans(topics, start, end, options)
+        referenced = syntax.column_names(duckdb, query, read)
+        for key, table in tables.items():
+            if isinstance(table, Scan):
+                tables[key] = _with_query_columns(table, referenced, is_topic=key in topics)
+        for key, job_table in resolved.of_jobs.items():
+            tables[key] = job_tables.relation(connection, client, job_table, read.columns)
+
+        scans = {name: table._native for name, table in tables.items() if isinstance(table, Scan)}
+        hints.warn_of_times_as_text(duckdb, query, params, scans.values())
+
+        pushdown = Pushdown(duckdb, connection, read, params, limit)
+        narrowed = {name: pushdown.applied(name, scan) for name, scan in scans.items()}
+        if read.columns is not None or narrowed != scans:
+            with suppress(duckdb.BinderException):
+                needed = {name: Scan(scan) for name, scan in narrowed.items()}
+                return _relation(connection, query, tables | needed, read.columns, referenced, params)
+
+        try:
+            # A rare field may be missing from the sample. Retry with all columns, so that the error for a misspelled
+            # name suggests a match.
+            return _relation(connection, query, tables, None, referenced, params)
+        except duckdb.BinderException as error:
+            auto_scans = [scans[name] for name in topics if options.get("value_format", "auto") == "auto"]
+            advice = dict.fromkeys(hints.for_binding(duckdb, query, read, list(scans.values()), auto_scans, options))
+            if advice:
+                raise duckdb.BinderException("\n".join([str(error), *advice])) from None
+            raise
+        except duckdb.CatalogException as error:
+            if not read.is_exact:
+                names.check_reported_table(client, read.tables, known, error)
+            raise
+
+
+def _connect_and_parse(duckdb: Any, query: str) -> tuple[Any, syntax.Reads]:
+    """Return a connection on which the query can register its tables, and what the query reads."""
     if os.getpid() not in _SHARED:
         _SHARED[os.getpid()] = _database(duckdb)
     connection = _SHARED[os.getpid()].cursor()
@@ -65,55 +117,13 @@ def sql(
         # query's schemas and tables.
         connection = _database(duckdb)
     connection.execute("SET TimeZone = 'UTC'")
-
-    if _shows_tables(read):
-        query = _with_listing(duckdb, query)
-        given = {**given, _LISTING: _listing({*client.topics(), *given})}
-
-    known = client.topics(internal=True)
-    found = names.resolve(duckdb, connection, client, read, given, known, job_tables.find_when_ready)
-    if found.of_jobs and end is not None:
-        name = ".".join(next(iter(found.of_jobs)))
-        raise ValueError(f"end is {end!r}, but table {name} has only its current rows: omit end=, or read latest.TOPIC")
-
-    stale.warn(client, found.of_jobs, known)
-    changelogs.warn(client, found, given, known)
-    with Display():
-        topics = found.topics
-        tables = found.given | _scans(topics, start, end, options)
-        referenced = syntax.column_names(duckdb, query, read)
-        for key, table in tables.items():
-            if isinstance(table, Scan):
-                tables[key] = _with_query_columns(table, referenced, is_topic=key in topics)
-        for key, of_job in found.of_jobs.items():
-            tables[key] = job_tables.relation(connection, client, of_job, read.columns)
-        scans = {name: table._native for name, table in tables.items() if isinstance(table, Scan)}
-        hints.warn_of_times_as_text(duckdb, query, params, scans.values())
-
-        pushdown = Pushdown(duckdb, connection, read, params, limit)
-        narrowed = {name: pushdown.applied(name, scan) for name, scan in scans.items()}
-        if read.columns is not None or narrowed != scans:
-            with suppress(duckdb.BinderException):
-                needed = {name: Scan(scan) for name, scan in narrowed.items()}
-                return _relation(connection, query, tables | needed, read.columns, referenced, params)
-        try:
-            # A rare field may be missing from the sample. Retry with all columns, so that the error for a misspelled
-            # name suggests a match.
-            return _relation(connection, query, tables, None, referenced, params)
-        except duckdb.BinderException as error:
-            chosen = [scans[name] for name in topics if options.get("value_format", "auto") == "auto"]
-            if advice := [*dict.fromkeys(hints.for_binding(duckdb, query, read, [*scans.values()], chosen, options))]:
-                raise duckdb.BinderException("\n".join([str(error), *advice])) from None
-            raise
-        except duckdb.CatalogException as error:
-            if not read.is_exact:
-                names.check_reported_table(client, read.tables, known, error)
-            raise
+    return connection, read
 
 
 def options_and_tables(keywords: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
     """Split keywords into options and tables. A table may share an option's name, so the value's type decides."""
-    options, tables = {}, {}
+    options = {}
+    tables = {}
     for name, value in keywords.items():
         is_schema = hasattr(value, "__arrow_c_schema__") and not hasattr(value, "__arrow_c_stream__")
         is_option = is_schema or value is None or isinstance(value, SupportsIndex | type | Sequence | Mapping | set)
@@ -164,17 +174,20 @@ def _scans(
     """Return a scan for each name, with these `ReadOptions`. All end offsets are fixed before any record is read."""
     options = {"key_format": "auto", "value_format": "auto", **(options or {})}
     partitions = options.pop("partitions", None)
-    wholes = {name: topic.scan(partitions=partitions)._native for name, (topic, _) in topics.items()}
+    full_scans = {name: topic.scan(partitions=partitions)._native for name, (topic, _) in topics.items()}
 
     scans = {}
     for name, (topic, is_latest) in topics.items():
-        records, as_of = wholes[name], None
+        records = full_scans[name]
+        as_of = None
         if end is not None or (start is not None and not is_latest):
             first = "earliest" if is_latest or start is None else start
-            part = topic.scan(first, end, partitions=partitions, read_to_end=True)._native
-            as_of = part.end_time
+            selected = topic.scan(first, end, partitions=partitions, read_to_end=True)._native
+            as_of = selected.end_time
             # A point-in-time state also needs the later records, which show whether compaction affects the result.
-            records = records if is_latest and as_of is not None else part.within(records.ranges)
+            is_point_in_time = is_latest and as_of is not None
+            if not is_point_in_time:
+                records = selected.within(records.ranges)
 
         if is_latest:
             has_end = end not in (None, "latest") and as_of is None

@@ -22,6 +22,8 @@ _WORD = re.compile(r'"((?:[^"]|"")*)"|[\w$]+')
 _SIGN = re.compile(r"::|[<>=!]+|\S")
 # A quoted part of a type: an enum value, a type name, or a field name with the space that follows it.
 _QUOTED = re.compile(r"""'[^']*'|(?:"[^"]*")+ ?""")
+# The tokens that can introduce a table.
+_BEFORE_TABLE = ("from", "join", "pivot", "unpivot", "pivot_wider", "pivot_longer", "copy", ",")
 
 
 class Reads(NamedTuple):
@@ -128,10 +130,12 @@ def _names(duckdb: Any, query: str) -> Iterator[Name]:
             names.append((token.text,))
         is_joined = token.text == "." and bool(names)
 
-    pairs = [(first[-1].lower(), name) for first, name in pairwise(names)]
-    created = {name[-1].lower() for first, name in pairs if first in ("table", "view", "exists")}
-    before = ("from", "join", "pivot", "unpivot", "pivot_wider", "pivot_longer", "copy", ",")
-    yield from (name for first, name in pairs if first in before and (len(name) > 1 or name[0].lower() not in created))
+    pairs = [(previous[-1].lower(), name) for previous, name in pairwise(names)]
+    created = {name[-1].lower() for previous, name in pairs if previous in ("table", "view", "exists")}
+    for previous, name in pairs:
+        is_created = len(name) == 1 and name[0].lower() in created
+        if previous in _BEFORE_TABLE and not is_created:
+            yield name
 
 
 def nodes(node: Any) -> Iterator[dict[str, Any]]:
@@ -139,8 +143,9 @@ def nodes(node: Any) -> Iterator[dict[str, Any]]:
     if isinstance(node, dict):
         yield node
         node = [*node.values()]
-    for child in node if isinstance(node, list | tuple) else ():
-        yield from nodes(child)
+    if isinstance(node, list | tuple):
+        for child in node:
+            yield from nodes(child)
 
 
 def table_name(node: dict[str, Any]) -> Name:
@@ -193,21 +198,34 @@ def result_expressions(statement: Node, result_columns: list[str]) -> Iterator[t
 
 def columns(tree: dict[str, Any]) -> frozenset[str] | None:
     """Return the names used in column references, or `None` if the query can read a column without naming it."""
-    names, ends, tables = set[str](), set[str](), set[str]()
+    names: set[str] = set()
+    last_parts: set[str] = set()
+    table_names: set[str] = set()
     for node in nodes(tree):
-        is_table = "class" not in node and "alias" in node and "type" in node
-        if (
-            node.get("class") in ("STAR", "POSITIONAL_REFERENCE")
-            or node.get("ref_type") == "NATURAL"
-            or node.get("column_name_alias")
-            or (is_table and node["type"] not in ("BASE_TABLE", "JOIN", "SUBQUERY", "EMPTY"))
-        ):
+        if _reads_unnamed_columns(node):
             return None
-        names.update(part.lower() for part in (*node.get("column_names", ()), *node.get("using_columns", ())))
-        ends.update(part.lower() for part in node.get("column_names", ())[-1:])
-        tables.update([node["alias"].lower(), node.get("table_name", "").lower()] if is_table else ())
-    # A bare table name selects the whole row, and the qualifier in a call such as `x.f()` may be a column.
-    has_methods = any(
-        node.get("class") == "FUNCTION" and node.get("schema", "").lower() not in ("", "main") for node in nodes(tree)
-    )
-    return frozenset(names) if ends.isdisjoint(tables) and not has_methods else None
+
+        parts = [part.lower() for part in node.get("column_names", ())]
+        names.update(parts)
+        names.update(column.lower() for column in node.get("using_columns", ()))
+        last_parts.update(parts[-1:])
+        if _is_table(node):
+            table_names.update([node["alias"].lower(), node.get("table_name", "").lower()])
+
+    # A bare table name selects the whole row.
+    return frozenset(names) if last_parts.isdisjoint(table_names) else None
+
+
+def _is_table(node: Node) -> bool:
+    return "class" not in node and "alias" in node and "type" in node
+
+
+def _reads_unnamed_columns(node: Node) -> bool:
+    if node.get("class") in ("STAR", "POSITIONAL_REFERENCE"):
+        return True
+    if node.get("ref_type") == "NATURAL" or node.get("column_name_alias"):
+        return True
+    if node.get("class") == "FUNCTION":
+        # The qualifier in a call such as `x.f()` may be a column.
+        return node.get("schema", "").lower() not in ("", "main")
+    return _is_table(node) and node["type"] not in ("BASE_TABLE", "JOIN", "SUBQUERY", "EMPTY")
