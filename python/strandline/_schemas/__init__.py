@@ -72,6 +72,7 @@ def to_arrow(schema: Any, *, has_notes: bool = False) -> pyarrow.Schema:
             raise TypeError(
                 f"schema field {name} is {kind.__name__}: a dict schema requires Arrow types, such as pa.int64()"
             )
+
     if kinds.is_model(schema):
         return pa.schema(columns.to_arrow(kinds.of_annotation(schema, ""), has_notes=has_notes))
     return pa.schema(schema)

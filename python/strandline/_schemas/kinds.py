@@ -109,11 +109,13 @@ def of_annotation(hint: Any, path: str, notes: tuple[Any, ...] = (), around: tup
             character if character.isascii() and character.isalnum() else "_" for character in hint.__name__
         )
         return Kind("struct", parts=tuple(fields), title=title)
+
     if getattr(hint, "__module__", "").startswith("pydantic"):
         hint = _PYDANTIC_TYPES.get(getattr(hint, "__name__", ""), hint)
     for base, kind in _PLAIN.items():
         if origin is None and isinstance(hint, type) and issubclass(hint, base):
             return kind
+
     problem = "contains itself" if hint in around else "has no equivalent schema type"
     where = f"field {path} is" if path else "the schema is"
     raise TypeError(f"{where} {hint!r}, which {problem}: annotate it with another type, or declare the schema as text")
@@ -129,6 +131,7 @@ def _union(branches: list[Kind], is_nullable: bool) -> Kind:
     is_nullable = is_nullable or any(branch.is_nullable for branch in branches)
     if {branch.word for branch in flat} == {"int64", "float64"}:
         flat = [replace(branch, word="float64") for branch in flat]
+
     plain = [replace(branch, is_nullable=False, choices=()) for branch in flat]
     merged = []
     for kind in (branch for index, branch in enumerate(plain) if plain.index(branch) == index):
@@ -145,16 +148,19 @@ def _field(field: ModelField, path: str, around: tuple[type, ...]) -> Kind | Non
         if field.is_computed or field.is_excluded:
             return None
         raise
+
     kind = replace(kind, name=field.name, of_model=field)
     if field.is_computed:
         # Only an instance can compute it, so a dict may lack it.
         return replace(kind, is_nullable=True, default=None)
+
     default = field.default.value if isinstance(field.default, enum.Enum) else field.default
     is_number = isinstance(default, int | float) and type(default) in (int, float) and math.isfinite(default)
     is_empty = type(default) in (list, dict) and not default
     is_plain = type(default) in (bool, str) and kind.word in ("bool_", "string")
     if (is_number and kind.word != "decimal128") or is_empty or is_plain:
         return replace(kind, default=default)
+
     has_none = default is None or default is dataclasses.MISSING
     return replace(kind, default=None if kind.is_nullable and has_none else REQUIRED)
 

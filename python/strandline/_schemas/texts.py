@@ -91,6 +91,7 @@ def avro(kind: Kind, defined: set[tuple[str, str]], field: str = "") -> Any:
     """Convert a type to Avro. `defined` holds the name and fields of each record defined so far."""
     field = kind.name or field
     parts = kind.parts
+
     avro_type: Any
     if kind.word == "union":
         avro_type = [avro(branch, defined, field) for branch in parts]
@@ -111,6 +112,7 @@ def avro(kind: Kind, defined: set[tuple[str, str]], field: str = "") -> Any:
         }
     elif (avro_type := _AVRO.get(kind.word)) is None:
         raise _unsupported_error("Avro", field, "durations")
+
     if not kind.is_nullable:
         return avro_type
     # A union's default must match its first branch.
@@ -122,6 +124,7 @@ def _record(kind: Kind, defined: set[tuple[str, str]]) -> Any:
     name, is_new = _name(kind, defined, "Avro")
     if not is_new:
         return name
+
     fields = []
     for part in _written(kind):
         field = {"name": _checked(part.name, "Avro"), "type": avro(part, defined)}
@@ -148,6 +151,7 @@ def protobuf(root: Kind) -> tuple[str, dict[str, object]]:
     """Return a `.proto` file whose first message is `root`, and the field defaults. Fields are numbered in order."""
     if root.word != "struct":
         raise ValueError("a Protobuf schema must have fields: declare a model or an Arrow schema")
+
     defined: set[tuple[str, str]] = set()
     messages: dict[str, str] = {}
     defaults: dict[str, object] = {}
