@@ -140,7 +140,7 @@ def _record(kind: Kind, defined: set[tuple[str, str]]) -> Any:
 def _name(kind: Kind, defined: set[tuple[str, str]], language: str) -> tuple[str, bool]:
     """Return a unique name for a struct, and whether the struct still needs to be defined."""
     name, fields = kind.title, repr(kind.parts)
-    while any(known == name and theirs != fields for known, theirs in defined):
+    while any(known_name == name and known_fields != fields for known_name, known_fields in defined):
         name += "_"
     is_new = (name, fields) not in defined
     defined.add((_checked(name, language), fields))
