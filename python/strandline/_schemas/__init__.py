@@ -67,11 +67,12 @@ def to_arrow(schema: Any, *, has_notes: bool = False) -> pyarrow.Schema:
     pa = needs("pyarrow", "this kind of schema")
     if dtypes.is_dtypes(schema):
         return dtypes.to_arrow(schema)
-    for name, kind in schema.items() if isinstance(schema, dict) else ():
-        if isinstance(kind, type):
-            raise TypeError(
-                f"schema field {name} is {kind.__name__}: a dict schema requires Arrow types, such as pa.int64()"
-            )
+    if isinstance(schema, dict):
+        for name, value in schema.items():
+            if isinstance(value, type):
+                raise TypeError(
+                    f"schema field {name} is {value.__name__}: a dict schema requires Arrow types, such as pa.int64()"
+                )
 
     if kinds.is_model(schema):
         return pa.schema(columns.to_arrow(kinds.of_annotation(schema, ""), has_notes=has_notes))
@@ -90,31 +91,40 @@ def for_scan(schema: object) -> object:
 
 def declaration(schema: Any, form: str | None, topic: str, is_key: bool) -> Declaration:
     """Render a schema in the given format. With no format, a model or Arrow schema is declared as plain JSON."""
-    if isinstance(schema, str) or is_parsed_text(schema):
-        return schema if isinstance(schema, str) else json.dumps(schema), form, None, [], None, None
+    if isinstance(schema, str):
+        return schema, form, None, [], None, None
+    if is_parsed_text(schema):
+        return json.dumps(schema), form, None, [], None, None
     if (message := _message_descriptor(schema)) is not None:
         return _protobuf_declaration(message, form)
 
     language = form and form.removeprefix("plain-")
-    if isinstance(schema, type):
-        kind = texts.as_written(kinds.of_annotation(schema, ""), language)
-    elif has_columns(schema):
-        name = re.sub(r"^(?=\d)|\W", "_", topic, flags=re.ASCII) + "_key" * is_key
-        is_type = isinstance(schema, needs("pyarrow", "an Arrow schema").DataType)
-        kind = kinds.of_arrow(schema if is_type else needs("pyarrow", "").struct([*to_arrow(schema)]), name)
-    else:
-        expected = "an Arrow schema, a pydantic model, a dataclass, a schema string, or a generated Protobuf class"
-        raise TypeError(
-            f"{'key_' * is_key}schema is {type(schema).__name__}: it must be {expected}{_list_hint(schema)}"
-        )
-
+    kind = _kind_of(schema, language, topic, is_key)
     needs_model = isinstance(schema, type) or language == "protobuf" or kind.has_fixed_size
     model = json.dumps(texts.model(kind)) if needs_model else None
+
     if language == "protobuf":
         text, defaults = texts.protobuf(kind)
         return text, form, None, [], json.dumps(defaults), model
     described = texts.avro(kind, set()) if language == "avro" else texts.json_schema(kind)
     return json.dumps(described, separators=(",", ":")), form or "json", None, [], "{}", model
+
+
+def _kind_of(schema: Any, language: str | None, topic: str, is_key: bool) -> kinds.Kind:
+    """Convert a model, a Python type, or an Arrow schema or type. An Arrow struct is named after the topic."""
+    if isinstance(schema, type):
+        return texts.as_written(kinds.of_annotation(schema, ""), language)
+    if not has_columns(schema):
+        argument = "key_schema" if is_key else "schema"
+        expected = "an Arrow schema, a pydantic model, a dataclass, a schema string, or a generated Protobuf class"
+        raise TypeError(f"{argument} is {type(schema).__name__}: it must be {expected}{_list_hint(schema)}")
+
+    title = re.sub(r"^(?=\d)|\W", "_", topic, flags=re.ASCII)
+    if is_key:
+        title += "_key"
+    pa = needs("pyarrow", "an Arrow schema")
+    data_type = schema if isinstance(schema, pa.DataType) else pa.struct(list(to_arrow(schema)))
+    return kinds.of_arrow(data_type, title)
 
 
 def _list_hint(schema: object) -> str:
@@ -127,9 +137,8 @@ def _protobuf_declaration(message: Any, form: str | None) -> Declaration:
 
     def add(file: Any) -> None:
         for dependency in file.dependencies:
-            if dependency.name not in files and not dependency.name.startswith(
-                ("google/protobuf/", "google/type/", "confluent/")
-            ):
+            is_built_in = dependency.name.startswith(("google/protobuf/", "google/type/", "confluent/"))
+            if dependency.name not in files and not is_built_in:
                 add(dependency)
         files[file.name] = base64.b64encode(file.serialized_pb).decode()
 

@@ -6,6 +6,7 @@ import dataclasses
 import datetime as dt
 import enum
 import math
+import re
 import types
 from collections import abc
 from dataclasses import dataclass, replace
@@ -19,7 +20,8 @@ from strandline._schemas.models import ModelField, fields_of
 # Sentinel default for a required field.
 REQUIRED = object()
 # Default precision and scale for a `Decimal` whose annotation does not specify them.
-_DIGITS, _PLACES = 38, 9
+_DIGITS = 38
+_PLACES = 9
 _LISTS = (list, set, frozenset, abc.Sequence, abc.Set)
 
 
@@ -64,6 +66,8 @@ _PLAIN = {
 }
 # pydantic annotations that are not subclasses of their underlying types.
 _PYDANTIC_TYPES = {"EmailStr": str, "NaiveDatetime": dt.datetime, "AwareDatetime": dt.datetime, "PastDate": dt.date}
+# The `Kind.word` of each Arrow type whose name differs from it.
+_ARROW_WORDS = {"bool": "bool_", "halffloat": "float32", "float": "float32", "double": "float64", "date64": "date32"}
 
 
 def is_model(schema: object) -> bool:
@@ -73,25 +77,23 @@ def is_model(schema: object) -> bool:
 
 def of_annotation(hint: Any, path: str, notes: tuple[Any, ...] = (), around: tuple[type, ...] = ()) -> Kind:
     """Convert the annotation of the field at `path`. `notes` holds constraints, and `around` the enclosing models."""
-    origin, arguments = get_origin(hint), get_args(hint)
+    origin = get_origin(hint)
+    arguments = get_args(hint)
 
     def inner(part: Any) -> Kind:
         return of_annotation(part, path, notes, around)
 
     if origin is Annotated:
-        more = [part for note in arguments[1:] for part in getattr(note, "metadata", [note])]
-        return of_annotation(arguments[0], path, (*notes, *more), around)
+        constraints = [part for note in arguments[1:] for part in getattr(note, "metadata", [note])]
+        return of_annotation(arguments[0], path, (*notes, *constraints), around)
     if origin in (Union, types.UnionType):
-        return _union(
-            [inner(argument) for argument in arguments if argument is not type(None)], type(None) in arguments
-        )
-    if origin is Literal or (isinstance(hint, enum.EnumMeta)):
-        values = [getattr(member, "value", member) for member in (arguments if origin is Literal else hint)]
-        # Flags can be combined into values that are not listed.
-        is_listed = not (isinstance(hint, type) and issubclass(hint, enum.Flag))
-        is_listed &= all(value is None or _is_json_scalar(value) for value in values)
-        branches = [replace(inner(type(value)), choices=(value,) * is_listed) for value in values if value is not None]
-        return _union(branches, None in values)
+        branches = [inner(argument) for argument in arguments if argument is not type(None)]
+        return _union(branches, type(None) in arguments)
+    if origin is Literal or isinstance(hint, enum.EnumMeta):
+        members = arguments if origin is Literal else hint
+        is_flag = isinstance(hint, type) and issubclass(hint, enum.Flag)
+        return _of_choices([getattr(member, "value", member) for member in members], inner, is_flag=is_flag)
+
     if arguments and (origin in _LISTS or (origin is tuple and arguments[1:] == (...,))):
         return Kind("list_", parts=(inner(arguments[0]),))
     if arguments and origin in (dict, abc.Mapping):
@@ -99,16 +101,9 @@ def of_annotation(hint: Any, path: str, notes: tuple[Any, ...] = (), around: tup
     if hasattr(hint, "__supertype__"):
         return inner(hint.__supertype__)
     if hint is Decimal:
-        names = ("max_digits", "decimal_places")
-        found = {name: number for note in notes for name in names if (number := getattr(note, name, None)) is not None}
-        digits, places = found.get("max_digits") or _DIGITS, found.get("decimal_places")
-        return Kind("decimal128", (_DIGITS, _PLACES) if places is None else (digits, places))
+        return _of_decimal(notes)
     if is_model(hint) and hint not in around:
-        fields = [kind for field in fields_of(hint) if (kind := _field(field, path, (*around, hint))) is not None]
-        title = "".join(
-            character if character.isascii() and character.isalnum() else "_" for character in hint.__name__
-        )
-        return Kind("struct", parts=tuple(fields), title=title)
+        return _of_model(hint, path, around)
 
     if getattr(hint, "__module__", "").startswith("pydantic"):
         hint = _PYDANTIC_TYPES.get(getattr(hint, "__name__", ""), hint)
@@ -119,6 +114,43 @@ def of_annotation(hint: Any, path: str, notes: tuple[Any, ...] = (), around: tup
     problem = "contains itself" if hint in around else "has no equivalent schema type"
     where = f"field {path} is" if path else "the schema is"
     raise TypeError(f"{where} {hint!r}, which {problem}: annotate it with another type, or declare the schema as text")
+
+
+def _of_choices(values: list[Any], convert: abc.Callable[[type], Kind], *, is_flag: bool) -> Kind:
+    """Convert the values of an enum or literal. `convert` converts the type of a value."""
+    # Flags can be combined into values that are not listed.
+    is_listed = not is_flag and all(value is None or _is_json_scalar(value) for value in values)
+    branches = []
+    for value in values:
+        if value is not None:
+            branches.append(replace(convert(type(value)), choices=(value,) if is_listed else ()))
+    return _union(branches, None in values)
+
+
+def _of_decimal(notes: tuple[Any, ...]) -> Kind:
+    """Return the decimal type that these constraints specify. Later constraints override earlier ones."""
+    digits = None
+    places = None
+    for note in notes:
+        if getattr(note, "max_digits", None) is not None:
+            digits = note.max_digits
+        if getattr(note, "decimal_places", None) is not None:
+            places = note.decimal_places
+
+    if places is None:
+        return Kind("decimal128", (_DIGITS, _PLACES))
+    return Kind("decimal128", (digits or _DIGITS, places))
+
+
+def _of_model(model: type, path: str, around: tuple[type, ...]) -> Kind:
+    fields = []
+    for field in fields_of(model):
+        kind = _field(field, path, (*around, model))
+        if kind is not None:
+            fields.append(kind)
+
+    title = re.sub(r"[^A-Za-z0-9]", "_", model.__name__)
+    return Kind("struct", parts=tuple(fields), title=title)
 
 
 def _is_json_scalar(value: Any) -> bool:
@@ -132,12 +164,18 @@ def _union(branches: list[Kind], is_nullable: bool) -> Kind:
     if {branch.word for branch in flat} == {"int64", "float64"}:
         flat = [replace(branch, word="float64") for branch in flat]
 
+    # Merge the branches that differ only in their choices.
     plain = [replace(branch, is_nullable=False, choices=()) for branch in flat]
     merged = []
-    for kind in (branch for index, branch in enumerate(plain) if plain.index(branch) == index):
+    for index, kind in enumerate(plain):
+        if kind in plain[:index]:
+            continue
         choices = [branch.choices for branch, other in zip(flat, plain, strict=True) if other == kind]
-        merged.append(replace(kind, choices=(*dict.fromkeys(chain(*choices)),) if all(choices) else ()))
-    return replace(merged[0] if len(merged) == 1 else Kind("union", parts=tuple(merged)), is_nullable=is_nullable)
+        all_choices = tuple(dict.fromkeys(chain(*choices))) if all(choices) else ()
+        merged.append(replace(kind, choices=all_choices))
+
+    union = merged[0] if len(merged) == 1 else Kind("union", parts=tuple(merged))
+    return replace(union, is_nullable=is_nullable)
 
 
 def _field(field: ModelField, path: str, around: tuple[type, ...]) -> Kind | None:
@@ -165,38 +203,37 @@ def _field(field: ModelField, path: str, around: tuple[type, ...]) -> Kind | Non
     return replace(kind, default=None if kind.is_nullable and has_none else REQUIRED)
 
 
-def of_arrow(kind: Any, title: str) -> Kind:
+def of_arrow(data_type: Any, title: str) -> Kind:
     """Convert an Arrow type. `title` names the type if it is a struct."""
     import pyarrow as pa
 
     def part(field: Any, name: str = "") -> Kind:
-        own = of_arrow(field.type, f"{title}_{field.name}")
-        return replace(own, name=name, is_nullable=field.nullable, default=None if field.nullable else REQUIRED)
+        kind = of_arrow(field.type, f"{title}_{field.name}")
+        return replace(kind, name=name, is_nullable=field.nullable, default=None if field.nullable else REQUIRED)
 
-    if getattr(kind, "extension_name", None) == "arrow.uuid":
+    if getattr(data_type, "extension_name", None) == "arrow.uuid":
         return Kind("uuid")
-    if pa.types.is_dictionary(kind):
-        return of_arrow(kind.value_type, title)
-    if pa.types.is_struct(kind):
-        return Kind("struct", parts=tuple(part(child, child.name) for child in kind), title=title)
-    if pa.types.is_map(kind):
-        return Kind("map_", parts=(part(kind.key_field), part(kind.item_field)))
-    if hasattr(kind, "value_field"):
-        return Kind("list_", parts=(part(kind.value_field),), length=getattr(kind, "list_size", None))
-    if pa.types.is_decimal(kind) and 0 <= kind.scale <= kind.precision <= _DIGITS:
-        return Kind("decimal128", (kind.precision, kind.scale))
-    if pa.types.is_fixed_size_binary(kind) and not pa.types.is_decimal(kind):
-        return Kind("binary", length=kind.byte_width)
-    word = str(kind).removeprefix("large_").partition("[")[0].removesuffix("_view")
+    if pa.types.is_dictionary(data_type):
+        return of_arrow(data_type.value_type, title)
+    if pa.types.is_struct(data_type):
+        return Kind("struct", parts=tuple(part(child, child.name) for child in data_type), title=title)
+    if pa.types.is_map(data_type):
+        return Kind("map_", parts=(part(data_type.key_field), part(data_type.item_field)))
+    if hasattr(data_type, "value_field"):
+        return Kind("list_", parts=(part(data_type.value_field),), length=getattr(data_type, "list_size", None))
+    if pa.types.is_decimal(data_type) and 0 <= data_type.scale <= data_type.precision <= _DIGITS:
+        return Kind("decimal128", (data_type.precision, data_type.scale))
+    if pa.types.is_fixed_size_binary(data_type) and not pa.types.is_decimal(data_type):
+        return Kind("binary", length=data_type.byte_width)
+
+    word = str(data_type).removeprefix("large_").partition("[")[0].removesuffix("_view")
     if word in ("timestamp", "time32", "time64", "duration"):
-        unit = "ms" if kind.unit == "s" else kind.unit
-        return Kind(word, (unit, kind.tz) if word == "timestamp" else (unit,))
-    word = {"bool": "bool_", "halffloat": "float32", "float": "float32", "double": "float64", "date64": "date32"}.get(
-        word, word
-    )
-    if pa.types.is_integer(kind) or word in ("bool_", "float32", "float64", "date32", "string", "binary"):
+        unit = "ms" if data_type.unit == "s" else data_type.unit
+        return Kind(word, (unit, data_type.tz) if word == "timestamp" else (unit,))
+    word = _ARROW_WORDS.get(word, word)
+    if pa.types.is_integer(data_type) or word in ("bool_", "float32", "float64", "date32", "string", "binary"):
         return Kind(word)
-    raise TypeError(f"the type {kind} in {title} is not supported in a declared schema: use a different type")
+    raise TypeError(f"the type {data_type} in {title} is not supported in a declared schema: use a different type")
 
 
 def spelled(kind: Kind) -> str:
@@ -213,9 +250,8 @@ def spelled(kind: Kind) -> str:
 def of_value(value: object, depth: int = 0) -> Kind:
     """Infer a value's type for a suggestion in an error message, falling back to string."""
     if isinstance(value, abc.Mapping) and depth < 10:
-        return Kind(
-            "struct", parts=tuple(replace(of_value(item, depth + 1), name=str(name)) for name, item in value.items())
-        )
+        fields = [replace(of_value(item, depth + 1), name=str(name)) for name, item in value.items()]
+        return Kind("struct", parts=tuple(fields))
     if isinstance(value, list | tuple) and depth < 10:
         return Kind("list_", parts=(of_value(next(iter(value), ""), depth + 1),))
     if isinstance(value, Decimal):

@@ -28,6 +28,15 @@ _PROTOBUF |= {"decimal128": "string"}
 _PROTOBUF |= {"timestamp": "google.protobuf.Timestamp", "duration": "google.protobuf.Duration"}
 # The JSON Schema keyword for types that JSON cannot express. Read by `src/formats/codecs/json_schema/mod.rs`.
 _EXACT = "strandline.type"
+_JSON_SCALARS: dict[str, dict[str, Any]] = {
+    "bool_": {"type": "boolean"},
+    "float32": {"type": "number"},
+    "float64": {"type": "number"},
+    "uint64": {"type": "integer", _EXACT: "uint64"},
+    "binary": {"type": "string", _EXACT: "bytes"},
+    "date32": {"type": "string", "format": "date", _EXACT: "date"},
+    "uuid": {"type": "string", "format": "uuid"},
+}
 _NAME = re.compile(r"[A-Za-z_]\w*", re.ASCII)
 # The Protobuf field number of the first computed field. The gap leaves room to add fields to the model.
 _COMPUTED = 1000
@@ -84,7 +93,9 @@ def _checked(name: str, language: str) -> str:
 def _time(kind: Kind) -> str:
     """Return the Avro logical type name for a timestamp, or the analogous name for a time or duration."""
     is_local = kind.word == "timestamp" and kind.arguments[1] is None
-    return f"{'local-' * is_local}{kind.word.rstrip('2346')}-{_UNITS[kind.arguments[0]]}"
+    prefix = "local-" if is_local else ""
+    base_name = kind.word.rstrip("2346")
+    return f"{prefix}{base_name}-{_UNITS[kind.arguments[0]]}"
 
 
 def avro(kind: Kind, defined: set[tuple[str, str]], field: str = "") -> Any:
@@ -104,13 +115,11 @@ def avro(kind: Kind, defined: set[tuple[str, str]], field: str = "") -> Any:
     elif kind.word == "timestamp":
         avro_type = {"type": "long", "logicalType": _time(kind)}
     elif kind.word == "decimal128":
-        avro_type = {
-            "type": "bytes",
-            "logicalType": "decimal",
-            "precision": kind.arguments[0],
-            "scale": kind.arguments[1],
-        }
-    elif (avro_type := _AVRO.get(kind.word)) is None:
+        precision, scale = kind.arguments
+        avro_type = {"type": "bytes", "logicalType": "decimal", "precision": precision, "scale": scale}
+    elif kind.word in _AVRO:
+        avro_type = _AVRO[kind.word]
+    else:
         raise _unsupported_error("Avro", field, "durations")
 
     if not kind.is_nullable:
@@ -139,7 +148,8 @@ def _record(kind: Kind, defined: set[tuple[str, str]]) -> Any:
 
 def _name(kind: Kind, defined: set[tuple[str, str]], language: str) -> tuple[str, bool]:
     """Return a unique name for a struct, and whether the struct still needs to be defined."""
-    name, fields = kind.title, repr(kind.parts)
+    name = kind.title
+    fields = repr(kind.parts)
     while any(known_name == name and known_fields != fields for known_name, known_fields in defined):
         name += "_"
     is_new = (name, fields) not in defined
@@ -152,41 +162,63 @@ def protobuf(root: Kind) -> tuple[str, dict[str, object]]:
     if root.word != "struct":
         raise ValueError("a Protobuf schema must have fields: declare a model or an Arrow schema")
 
-    defined: set[tuple[str, str]] = set()
-    messages: dict[str, str] = {}
-    defaults: dict[str, object] = {}
+    file = _ProtobufFile()
+    file.add_message(root)
+    return file.text(), file.defaults
 
-    def single(kind: Kind, field: str) -> str:
-        if kind.word == "struct":
-            name, is_new = _name(kind, defined, "Protobuf")
-            if is_new:
-                messages[name] = ""
-                lines = [
-                    f"  {typed(part)} {_checked(part.name, 'Protobuf')} = {number};\n"
-                    for number, part in _numbered(kind)
-                ]
-                messages[name] = f"\nmessage {name} {{\n{''.join(lines)}}}\n"
-                defaults.update(
-                    {f"{name}.{part.name}": part.default for part in kind.parts if part.default is not REQUIRED}
-                )
+
+class _ProtobufFile:
+    """Collects the messages of a `.proto` file, and the defaults of their fields."""
+
+    def __init__(self) -> None:
+        self.defaults: dict[str, object] = {}
+        self._defined: set[tuple[str, str]] = set()
+        self._messages: dict[str, str] = {}
+
+    def text(self) -> str:
+        body = "".join(self._messages.values())
+        header = ['syntax = "proto3";']
+        for type_name in ("Duration", "Timestamp"):
+            if f"google.protobuf.{type_name}" in body:
+                header.append(f'import "google/protobuf/{type_name.lower()}.proto";')
+        return "\n".join([*header, body])
+
+    def add_message(self, struct: Kind) -> str:
+        """Define a message unless it is already defined, and return its name."""
+        name, is_new = _name(struct, self._defined, "Protobuf")
+        if not is_new:
             return name
+
+        # Reserve the message's position, so that it precedes the messages of its fields.
+        self._messages[name] = ""
+        lines = []
+        for number, field in _numbered(struct):
+            lines.append(f"  {self._field_type(field)} {_checked(field.name, 'Protobuf')} = {number};\n")
+        self._messages[name] = f"\nmessage {name} {{\n{''.join(lines)}}}\n"
+
+        for field in struct.parts:
+            if field.default is not REQUIRED:
+                self.defaults[f"{name}.{field.name}"] = field.default
+        return name
+
+    def _field_type(self, field: Kind) -> str:
+        if field.word == "list_":
+            return f"repeated {self._element_type(field.parts[0], field.name)}"
+        if field.word == "map_":
+            key_type = self._element_type(field.parts[0], field.name)
+            value_type = self._element_type(field.parts[1], field.name)
+            return f"map<{key_type}, {value_type}>"
+
+        type_name = self._element_type(field, field.name)
+        return f"optional {type_name}" if field.is_nullable else type_name
+
+    def _element_type(self, kind: Kind, field_name: str) -> str:
+        if kind.word == "struct":
+            return self.add_message(kind)
         if kind.word not in _PROTOBUF:
             names = {"list_": "a list in a list or map", "map_": "a map in a list or map", "union": "several types"}
-            raise _unsupported_error("Protobuf", field, names.get(kind.word, f"the type {kind.word}"))
+            raise _unsupported_error("Protobuf", field_name, names.get(kind.word, f"the type {kind.word}"))
         return _PROTOBUF[kind.word]
-
-    def typed(field: Kind) -> str:
-        if field.word == "list_":
-            return f"repeated {single(field.parts[0], field.name)}"
-        if field.word == "map_":
-            return f"map<{single(field.parts[0], field.name)}, {single(field.parts[1], field.name)}>"
-        return "optional " * field.is_nullable + single(field, field.name)
-
-    single(root, "")
-    body = "".join(messages.values())
-    imports = [type_name for type_name in ("Duration", "Timestamp") if f"google.protobuf.{type_name}" in body]
-    lines = ['syntax = "proto3";', *(f'import "google/protobuf/{type_name.lower()}.proto";' for type_name in imports)]
-    return "\n".join([*lines, body]), defaults
 
 
 def _numbered(message: Kind) -> list[tuple[int, Kind]]:
@@ -217,41 +249,68 @@ def json_schema(root: Kind) -> dict[str, Any]:
 
 
 def _described(kind: Kind, has_notes: bool = False) -> dict[str, Any]:
-    word, parts = kind.word, kind.parts
-    schema: dict[str, Any] = {
-        "type": {"bool_": "boolean", "float32": "number", "float64": "number"}.get(word, "string")
-    }
-    if word == "union":
-        return {"anyOf": [*(_described(part, has_notes) for part in parts), *[{"type": "null"}] * kind.is_nullable]}
-    if word == "struct":
-        written = _written(kind)
-        properties = {part.name: _property(part, has_notes) for part in written}
-        schema = {"title": kind.title, "type": "object", "properties": properties, "additionalProperties": False}
-        schema |= {"required": names} if (names := [part.name for part in written if part.default is REQUIRED]) else {}
-        if has_notes:
-            excluded = [part for part in parts if part.of_model and part.of_model.is_excluded]
-            schema["strandline.excluded"] = [name for part in excluded for name in (part.name, _python_name(part))]
-    elif word == "list_":
-        schema = {"type": "array", "items": _described(parts[0], has_notes)}
-    elif word == "map_":
-        schema = {"type": "object", "additionalProperties": _described(parts[1], has_notes), _EXACT: "map"}
-        schema |= {"propertyNames": _described(parts[0])} if parts[0].word == "string" and parts[0].choices else {}
-    elif word == "uint64":
-        schema = {"type": "integer", _EXACT: word}
-    elif found := re.fullmatch(r"(u?)int(\d+)", word):
-        count = 2 ** int(found[2])
-        minimum = 0 if found[1] else -count // 2
-        schema = {"type": "integer", "minimum": minimum, "maximum": minimum + count - 1}
-    elif word == "decimal128":
-        schema = {"type": "number", _EXACT: "decimal({},{})".format(*kind.arguments)}
-    elif kind.arguments:
-        # Scans do not support millisecond durations.
-        schema[_EXACT] = _time(kind).replace("duration-millis", "duration-micros")
-        schema |= {"format": "date-time"} if schema[_EXACT].startswith("timestamp") else {}
+    if kind.word == "union":
+        branches = [_described(part, has_notes) for part in kind.parts]
+        if kind.is_nullable:
+            branches.append({"type": "null"})
+        return {"anyOf": branches}
+
+    if kind.word == "struct":
+        schema = _object_schema(kind, has_notes)
+    elif kind.word == "list_":
+        schema = {"type": "array", "items": _described(kind.parts[0], has_notes)}
+    elif kind.word == "map_":
+        schema = _map_schema(kind, has_notes)
     else:
-        schema |= {"binary": {_EXACT: "bytes"}, "date32": {"format": "date", _EXACT: "date"}}.get(word, {})
-        schema |= {"format": "uuid"} if word == "uuid" else {}
+        schema = _scalar_schema(kind)
+
     if has_notes and kind.length is not None:
         schema["strandline.length"] = kind.length
-    schema |= {"enum": [*kind.choices, *[None] * kind.is_nullable]} if kind.choices else {}
-    return schema | {"type": [schema["type"], "null"]} if kind.is_nullable else schema
+    if kind.choices:
+        schema["enum"] = [*kind.choices, None] if kind.is_nullable else list(kind.choices)
+    if kind.is_nullable:
+        schema["type"] = [schema["type"], "null"]
+    return schema
+
+
+def _object_schema(struct: Kind, has_notes: bool) -> dict[str, Any]:
+    fields = _written(struct)
+    properties = {field.name: _property(field, has_notes) for field in fields}
+    schema = {"title": struct.title, "type": "object", "properties": properties, "additionalProperties": False}
+
+    required = [field.name for field in fields if field.default is REQUIRED]
+    if required:
+        schema["required"] = required
+    if has_notes:
+        excluded = [field for field in struct.parts if field.of_model and field.of_model.is_excluded]
+        schema["strandline.excluded"] = [name for field in excluded for name in (field.name, _python_name(field))]
+    return schema
+
+
+def _map_schema(kind: Kind, has_notes: bool) -> dict[str, Any]:
+    keys, values = kind.parts
+    schema = {"type": "object", "additionalProperties": _described(values, has_notes), _EXACT: "map"}
+    if keys.word == "string" and keys.choices:
+        schema["propertyNames"] = _described(keys)
+    return schema
+
+
+def _scalar_schema(kind: Kind) -> dict[str, Any]:
+    if kind.word in _JSON_SCALARS:
+        return dict(_JSON_SCALARS[kind.word])
+    if kind.word == "decimal128":
+        precision, scale = kind.arguments
+        return {"type": "number", _EXACT: f"decimal({precision},{scale})"}
+
+    if match := re.fullmatch(r"(?P<unsigned>u?)int(?P<bits>\d+)", kind.word):
+        value_count = 2 ** int(match["bits"])
+        minimum = 0 if match["unsigned"] else -value_count // 2
+        return {"type": "integer", "minimum": minimum, "maximum": minimum + value_count - 1}
+
+    schema = {"type": "string"}
+    if kind.arguments:
+        # Scans do not support millisecond durations.
+        schema[_EXACT] = _time(kind).replace("duration-millis", "duration-micros")
+        if schema[_EXACT].startswith("timestamp"):
+            schema["format"] = "date-time"
+    return schema
