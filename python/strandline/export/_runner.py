@@ -140,9 +140,9 @@ class ExportRunner(BaseRunner[JobStatus]):
         if isinstance(error, errors.JobError) and self.spec.is_in_cloud and isinstance(cause, OSError):
             return not isinstance(cause, PermissionError | FileNotFoundError)
         # The next attempt reports any records that retention has deleted in the meantime.
-        return isinstance(error, Overtaken | SourceChanged | errors.OffsetOutOfRangeError) or super().is_retriable(
-            error
-        )
+        if isinstance(error, Overtaken | SourceChanged | errors.OffsetOutOfRangeError):
+            return True
+        return super().is_retriable(error)
 
     def note_written(self) -> None:
         """Record that a micro-batch was written to the target."""
