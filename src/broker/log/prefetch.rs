@@ -26,7 +26,7 @@ pub(crate) const THREADS: usize = 3;
 /// How long a thread waits for work before it ends.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long a reader waits for the lock. In a forked child, the lock may be held by a thread that no longer exists.
-const LOCK_TIMEOUT: Duration = Duration::from_millis(5);
+const LOCK_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// The reference is weak, so that a pending chunk does not keep a deleted segment open.
 pub(crate) type PrefetchedFile = Weak<CachedFile>;

@@ -6,9 +6,9 @@
 //! ```text
 //! |------------ consumed ------------|--- current read ---|-- window --|
 //! ```
-//! The current read is loaded first, and then the window. The window is a quarter of the bytes that the stream has
-//! consumed, so a single read loads nothing extra, and a reader that stops has wasted at most a quarter. All windows
-//! share [`BUDGET_BYTES`] equally.
+//! The current read is loaded first, and then the window. The window grows with the bytes that the stream has
+//! consumed ([`window_after`]), so a single read loads nothing extra, and a reader that stops has wasted little. All
+//! windows share [`BUDGET_BYTES`] equally.
 //!
 //! A *distance* is a number of bytes from the start of a stream, which may span several files.
 
@@ -20,8 +20,8 @@ use std::ops::Range;
 pub(crate) const CHUNK_BYTES: u64 = 512 << 10;
 /// A shorter chunk is left for the next read to complete, unless it ends its file.
 const MIN_CHUNK_BYTES: u64 = CHUNK_BYTES / 2;
-/// A stream's window is its consumed bytes divided by this value.
-const WINDOW_DIVISOR: u64 = 4;
+/// The default size of a partition fetch.
+const FETCH_BYTES: u64 = 1 << 20;
 const MAX_WINDOW_BYTES: u64 = 16 << 20;
 /// The maximum total size of all windows.
 const BUDGET_BYTES: u64 = 256 << 20;
@@ -29,6 +29,12 @@ const BUDGET_BYTES: u64 = 256 << 20;
 const MAX_PENDING_CHUNKS: usize = 256;
 /// A stream ends once other streams have made this many reads. This also bounds the number of streams.
 const MAX_IDLE_READS: u64 = 4096;
+
+/// Returns the window of a stream that has consumed this many bytes: a quarter of them. It reaches one fetch sooner, so
+/// that the disk loads a consumer's next fetch while the current one is sent.
+fn window_after(consumed: u64) -> u64 {
+    (consumed / 4).max(consumed.min(FETCH_BYTES))
+}
 
 /// A file that a stream can read.
 #[derive(Debug, Clone)]
@@ -198,7 +204,7 @@ impl<F: Clone> PrefetchStreams<F> {
         let has_more = remaining_bytes > 0 && (!is_end_of_file || next_file_id.is_some());
         stream.wants_window = has_more && stream.consumed > 0;
 
-        let window = (stream.consumed / WINDOW_DIVISOR).min(remaining_bytes).min(self.available_window());
+        let window = window_after(stream.consumed).min(remaining_bytes).min(self.available_window());
         stream.plan(iter::once(file).chain(following), stream.requested + window);
 
         if is_end_of_file && let Some(next_file_id) = next_file_id {
@@ -318,7 +324,10 @@ mod tests {
         replay(&mut streams, 0..1, 0..1, &mut loaded);
         assert_eq!(loaded[&0], MIB);
 
-        replay(&mut streams, 0..1, 1..9, &mut loaded);
+        replay(&mut streams, 0..1, 1..2, &mut loaded);
+        assert_eq!(loaded[&0], 2 * MIB + MIB);
+
+        replay(&mut streams, 0..1, 2..9, &mut loaded);
         assert_eq!(loaded[&0], 9 * MIB + 2 * MIB);
 
         replay(&mut streams, 0..1, 9..200, &mut loaded);
@@ -384,7 +393,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(16))]
 
         #[test]
-        fn readers_waste_at_most_a_quarter(steps in prop::collection::vec((0..40usize, 1..24 * MIB, 0..40usize), 1..400)) {
+        fn readers_waste_at_most_a_quarter_or_one_fetch(steps in prop::collection::vec((0..40usize, 1..24 * MIB, 0..40usize), 1..400)) {
             let mut streams = Streams::default();
             let mut positions = [0; 40];
             let mut loaded = [0; 40];
@@ -396,7 +405,8 @@ mod tests {
 
                 for chunk in iter::from_fn(|| streams.next_chunk()).take(chunk_count) {
                     prop_assert!(chunk.bytes.start >= loaded[chunk.file]);
-                    prop_assert!(chunk.bytes.end <= positions[chunk.file] + positions[chunk.file] / 4);
+                    let position = positions[chunk.file];
+                    prop_assert!(chunk.bytes.end <= position + FETCH_BYTES.max(position / 4));
                     loaded[chunk.file] = chunk.bytes.end;
                 }
 

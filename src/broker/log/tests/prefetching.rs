@@ -342,7 +342,7 @@ fn compaction_prefetches() {
     let config = LogConfig { compact: true, delete: false, ..config() };
     let mut cold = ColdLog::new(config, RECORD_BYTES, RECORD_COUNT);
 
-    cold.log.compact(NOW + RECORD_COUNT, MIB as usize).unwrap().unwrap();
+    let _replaced_segments = cold.log.compact(NOW + RECORD_COUNT, MIB as usize).unwrap().unwrap();
 
     assert!(cold.take_cache().prefetched > 0);
 }
