@@ -2720,6 +2720,7 @@ class _Producers:
         1
         """
     def _client_id(self) -> str: ...
+    def _identity(self) -> tuple[str, tuple[str, int] | None, str | None]: ...
     def flush(self, *args: Any, **kwargs: Any) -> Any:
         """Send all buffered records immediately and wait until each succeeds or fails.
 
@@ -3516,6 +3517,7 @@ class Delivery:
         """Not available: use `result` instead of kafka-python's `get`."""
     def done(self) -> bool:
         """Return whether the delivery has succeeded or failed."""
+    def _peek(self) -> RecordMetadata | BaseException | None: ...
     def __await__(self) -> Generator[object, None, RecordMetadata]: ...
 
 @final
@@ -3545,6 +3547,7 @@ class AsyncDelivery(Coroutine[Any, Any, RecordMetadata]):
     @property
     def _cancel_message(self) -> object: ...
     def _make_cancelled_error(self) -> BaseException: ...
+    def _peek(self) -> RecordMetadata | BaseException | None: ...
     def result(self) -> RecordMetadata:
         """Return the result of a completed delivery.
 
@@ -3918,6 +3921,7 @@ class _Consumers:
         {TopicPartition(topic='orders', partition=0): 1}
         """
     def _client_id(self) -> str: ...
+    def _identity(self) -> tuple[str, tuple[str, int] | None, str | None]: ...
     def seek(self, partition: Partition, offset: int) -> None:
         """Seek to an offset in a partition.
 
@@ -7572,6 +7576,7 @@ class NativeQueue:
     @property
     def names(self) -> tuple[list[str], str]:
         """The topics and the group."""
+    def _identity(self) -> tuple[str, tuple[str, int] | None, str | None]: ...
     @property
     def counts(self) -> tuple[int, int, int, int]:
         """How many messages were accepted, released, rejected, and decided too late."""

@@ -24,7 +24,7 @@ use strandline_python_runtime::convert::untracked;
 use strandline_python_runtime::coroutine::thrown;
 use strandline_python_runtime::{ProcessLocal, errors};
 
-use crate::delivery::{Delivery, Progress, RecordMetadata, outcome, reduce};
+use crate::delivery::{Delivery, Progress, RecordMetadata, outcome, outcome_object, reduce};
 
 /// An awaitable result of `AsyncProducer.send` that resolves to `RecordMetadata`.
 ///
@@ -325,6 +325,13 @@ impl AsyncDelivery {
         let removed = before - kept.len();
         self.state.lock().callbacks.splice(..0, kept);
         Ok(removed)
+    }
+
+    // As `Delivery._peek`. It ignores cancellation.
+    fn _peek(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
+        let Some(result) = self.sent.get()?.get().and_then(Sent::peek) else { return Ok(None) };
+        let result = result.map(RecordMetadata::from).map_err(|error| self.failure(py, error));
+        outcome_object(py, result).map(Some)
     }
 
     /// Return the event loop that the delivery is bound to.

@@ -114,10 +114,7 @@ pub(crate) fn reduce(
             let message = "the delivery is not done: wait for its result before you pickle or copy it";
             return Err(PyTypeError::new_err(message));
         }
-        Some(result) => match outcome(result) {
-            Ok(metadata) => Py::new(py, metadata)?.into_any(),
-            Err(error) => error.into_value(py).into_any(),
-        },
+        Some(result) => outcome_object(py, outcome(result))?,
     };
     Ok((py.get_type::<Delivery>().getattr("_known")?, (known,)))
 }
@@ -125,6 +122,14 @@ pub(crate) fn reduce(
 /// Converts a result to `RecordMetadata` or an exception.
 pub(crate) fn outcome(result: strandline_client::Result<DeliveredRecord>) -> PyResult<RecordMetadata> {
     result.map(RecordMetadata::from).map_err(errors::client)
+}
+
+/// Returns a record's `RecordMetadata`, or its exception as a value.
+pub(crate) fn outcome_object(py: Python<'_>, result: PyResult<RecordMetadata>) -> PyResult<Py<PyAny>> {
+    match result {
+        Ok(metadata) => Ok(Py::new(py, metadata)?.into_any()),
+        Err(error) => Ok(error.into_value(py).into_any()),
+    }
 }
 
 #[pymethods]
@@ -194,6 +199,14 @@ impl Delivery {
         match &self.0 {
             Progress::Sent(sent) => reduce(py, sent.get()?.result()),
             Progress::Known(known) => Ok((py.get_type::<Delivery>().getattr("_known")?, (known.clone_ref(py),))),
+        }
+    }
+
+    // Returns the metadata or the exception, or `None` while pending. The producer still logs an unchecked failure.
+    fn _peek(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
+        match &self.0 {
+            Progress::Sent(sent) => sent.get()?.peek().map(|result| outcome_object(py, outcome(result))).transpose(),
+            Progress::Known(known) => Ok(Some(known.clone_ref(py))),
         }
     }
 

@@ -7,6 +7,7 @@ pub mod async_delivery;
 pub mod consumer;
 mod declared;
 pub mod delivery;
+mod identity;
 pub mod message;
 mod metrics;
 mod objects;

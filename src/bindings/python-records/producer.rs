@@ -31,6 +31,7 @@ use self::deferred::RecordPart;
 use crate::async_delivery::AsyncDelivery;
 use crate::declared::{Encoding, Schemas};
 use crate::delivery::Delivery;
+use crate::identity::{ClientIdentity, client_identity};
 use crate::producer_state::{GRACE, ProducerState};
 use crate::retention::Retention;
 use crate::send_failures::SendFailureReporter;
@@ -290,6 +291,10 @@ faces! {
 
         fn _client_id(&self, py) -> String {
             Ok(self.inner()?.sender().network().config().client_id.clone())
+        }
+
+        fn _identity(&self, py) -> ClientIdentity {
+            Ok(client_identity(self.inner()?.sender().network(), None))
         }
     }
     Producer {

@@ -32,6 +32,7 @@ use tokio::sync::{MutexGuard, Notify};
 use crate::consumer::buffer::Buffer;
 use crate::consumer::closing::Revoking;
 use crate::consumer::seeks::EarlySeek;
+use crate::identity::ClientIdentity;
 use crate::message::Message;
 
 /// How often an iteration with `stop_at_end` checks whether it has reached the end.
@@ -68,6 +69,7 @@ pub(super) struct Inner {
     /// Notified when `is_ending` is set.
     pub(crate) closing: Notify,
     pub(crate) api_timeout: Duration,
+    pub(crate) identity: ClientIdentity,
     pub(crate) source: Arc<ClusterSource>,
     /// Whether several tasks may use the consumer.
     pub(crate) shared: bool,

@@ -170,6 +170,7 @@ impl ConsumerSpec<'_, '_> {
         let reader = Reader::new(source.connector()?, &values).map_err(errors::client)?;
         let inner = Arc::new(Inner {
             api_timeout: reader.config().api_timeout,
+            identity: crate::identity::client_identity(reader.network(), reader.config().group_id.as_deref()),
             metrics: reader.metrics(),
             reader: tokio::sync::Mutex::new(reader),
             buffer: Mutex::default(),

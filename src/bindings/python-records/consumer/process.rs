@@ -25,6 +25,7 @@ use strandline_python_runtime::{arg, convert, errors, types};
 use crate::consumer::inner::{Advanced, Inner, Processing};
 use crate::consumer::shared::Shared;
 use crate::consumer::{AsyncConsumer, Consumer, shared};
+use crate::identity::ClientIdentity;
 use crate::producer::{AsyncProducer, Producer};
 use crate::queue::letter_configs;
 
@@ -155,6 +156,10 @@ faces! {
     Shared
     waits {}
     plain {
+        fn _identity(&self, py) -> ClientIdentity {
+            Ok(self.inner()?.identity.clone())
+        }
+
         /// Give the commits and the rebalances to a processor. Returns the id of the group.
         fn _begin_processing(&self, py, processor: Py<PyAny>) -> Option<String> {
             let inner = self.inner()?;

@@ -62,6 +62,13 @@ impl Current {
         }
     }
 
+    /// Ends the current message's span from a destructor, which may run while an exception is pending.
+    fn end_span(&self, py: Python<'_>) {
+        let pending = PyErr::take(py);
+        self.trace(py, None);
+        pending.into_iter().for_each(|error| error.restore(py));
+    }
+
     /// Starts the next iteration. In implicit mode, accepts the previous message unless the loop body acknowledged it.
     ///
     /// # Errors
@@ -71,7 +78,8 @@ impl Current {
         match (self.take_undecided(), queue.is_explicit) {
             (None, true) => Ok(()),
             (Some(job), true) => {
-                self.set(py, &job);
+                // The message stays current, but its span has ended.
+                self.0.lock().job = Some(job.clone_ref(py));
                 Err(errors::invalid(format!(
                     "the loop requested the next job, but {} is undecided: do the work inside `with job:`, or call \
                      job.accept(), job.release() or job.reject(). To hold several jobs, take them with queue.next()",
@@ -228,6 +236,7 @@ impl Drop for LoopEntry {
     fn drop(&mut self) {
         if self.is_shared {
             Python::try_attach(|py| if has_raised(py) { self.current().end() } else { self.current().leave(py) });
+            Python::try_attach(|py| self.current().end_span(py));
         }
     }
 }

@@ -25,6 +25,7 @@ use tokio::sync::watch;
 use self::loops::Current;
 pub use self::loops::{NativeAsyncQueueMessages, NativeQueueMessages};
 pub use self::message::QueueMessage;
+use crate::identity::{ClientIdentity, client_identity};
 use crate::producer::{AsyncProducer, Producer};
 use crate::slow_close::SlowClose;
 use strandline_python_runtime as runtime;
@@ -246,6 +247,11 @@ impl NativeQueue {
     fn names(&self) -> PyResult<(Vec<String>, String)> {
         let config = self.queue()?.config();
         Ok((config.topics.iter().cloned().collect(), config.group_id.clone()))
+    }
+
+    fn _identity(&self) -> PyResult<ClientIdentity> {
+        let queue = self.queue()?;
+        Ok(client_identity(queue.network(), Some(queue.config().group_id.as_str())))
     }
 
     /// How many messages were accepted, released, rejected, and decided too late.
