@@ -410,11 +410,18 @@ pub fn datetime(py: Python<'_>, timestamp: Timestamp) -> PyResult<Option<Bound<'
     moment.call_method("replace", (), Some(&replacement)).map(Some)
 }
 
-/// Converts a dict or an iterable of pairs to record headers.
+/// Converts a mapping or an iterable of pairs to record headers.
 pub fn header_pairs(headers: &Bound<'_, PyAny>) -> PyResult<Vec<(String, Option<Vec<u8>>)>> {
-    let pairs = match headers.cast::<PyDict>() {
-        Ok(dict) => dict.items().into_any(),
-        Err(_) => headers.clone(),
+    // The check for `Mapping` is slow, so the common types come first.
+    let pairs = if let Ok(dict) = headers.cast::<PyDict>() {
+        dict.items().into_any()
+    } else if headers.is_instance_of::<PyList>() || headers.is_instance_of::<PyTuple>() {
+        headers.clone()
+    } else if headers.cast::<PyMapping>().is_ok() {
+        // Unlike a lookup of each key, `items` returns every value of a repeated name, as in Starlette's `Headers`.
+        headers.call_method0("items")?
+    } else {
+        headers.clone()
     };
 
     let type_error = |what: &str, object: &Bound<'_, PyAny>| {

@@ -7,6 +7,7 @@ import time
 import uuid
 from collections.abc import Callable, Iterator
 from datetime import date, datetime, timedelta, timezone
+from types import MappingProxyType
 from typing import Any
 
 import numpy as np
@@ -149,6 +150,18 @@ def test_invalid_headers_raise_descriptive_type_error(
 ) -> None:
     with cluster.producer() as producer, pytest.raises(TypeError, match=message):
         producer.send(topic.name, b"v", headers=headers)
+
+
+def test_headers_can_be_any_mapping(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    starlette = pytest.importorskip("starlette.datastructures")
+    pairs = [("accept", b"tea"), ("accept", b"jam")]
+    repeated = starlette.Headers(raw=[(name.encode(), value) for name, value in pairs])
+    with cluster.producer() as producer:
+        producer.send(topic, "v", headers=repeated)
+        producer.send(topic, "v", headers=MappingProxyType({"id": None}))
+
+    with cluster.consumer(topic, start="earliest", stop_at_end=True) as consumer:
+        assert [message.headers for message in consumer] == [pairs, [("id", None)]]
 
 
 def test_delivery_timeout_error_includes_duration(cluster: sl.Cluster, topic: sl.Topic) -> None:
