@@ -288,7 +288,7 @@ def open_log(data_dir: PathName, cluster_id: str | None = None, **options: str) 
     """
 
 def _called_names() -> list[tuple[str, str]]: ...
-def _client_metric_table() -> list[tuple[str, str, str]]: ...
+def _client_metric_table() -> list[tuple[str, str, str, str]]: ...
 def _error_table() -> list[tuple[int, str, bool, str]]: ...
 def _after_fork() -> None: ...
 def _at_exit() -> None: ...
@@ -2725,7 +2725,8 @@ class _Producers:
         """Send all buffered records immediately and wait until each succeeds or fails.
 
         A failed record does not make `flush` raise an exception. To detect a failure, check the delivery
-        that `send` returned. Failures that you have not checked are logged as errors.
+        that `send` returned. Failures that you have not checked are logged as errors. `Producer.flush` also
+        waits for the deliveries' callbacks, unless it is called from one.
 
         Parameters
         ----------
@@ -2749,7 +2750,8 @@ class _Producers:
     def close(self, *args: Any, **kwargs: Any) -> Any:
         """Flush buffered records and close the producer.
 
-        Failures that you have not checked are logged as errors. Calling this method again has no effect.
+        Failures that you have not checked are logged as errors. `Producer.close` also waits for the
+        deliveries' callbacks. Calling this method again has no effect.
 
         Parameters
         ----------
@@ -3472,8 +3474,9 @@ class AsyncTransaction(_Transactions):
 class Delivery:
     """A future for the result of `Producer.send`.
 
-    Block on it with `result()`, check it with `done()`, or `await` it in asyncio code. Records in the
-    same batch complete together. A completed delivery can be pickled.
+    Block on it with `result()`, check it with `done()`, react to it with `add_done_callback()`, or
+    `await` it in asyncio code. Records in the same batch complete together. A completed delivery can
+    be pickled.
 
     Examples
     --------
@@ -3515,6 +3518,52 @@ class Delivery:
     @property
     def get(self) -> NoReturn:
         """Not available: use `result` instead of kafka-python's `get`."""
+    def exception(self, timeout: Duration | None = None) -> KafkaError | None:
+        """Wait until the delivery is done and return its exception, if it failed.
+
+        Parameters
+        ----------
+        timeout : float, str or timedelta, optional
+            Maximum time to wait, in seconds. By default, only the producer's `delivery_timeout_ms` limits
+            the wait.
+
+        Returns
+        -------
+        KafkaError or None
+            The exception that `result` would raise, or `None` if the record was written.
+
+        Raises
+        ------
+        RequestTimedOutError
+            If the timeout expires. The record may still be written later.
+
+        Examples
+        --------
+        >>> import strandline as sl
+        >>> with sl.Cluster() as cluster, cluster.producer() as producer:
+        ...     print(producer.send("orders", "tea").exception())
+        None
+        """
+    def add_done_callback(self, fn: Callable[[Delivery], object]) -> None:
+        """Add a callback that runs when the delivery succeeds or fails.
+
+        A producer runs its callbacks one at a time on a background thread, so a slow callback delays only
+        later callbacks. If the delivery is already done, the callback runs immediately in the calling thread.
+        An exception in a callback is logged. The producer's `flush` and `close` wait for pending callbacks.
+
+        Parameters
+        ----------
+        fn : callable
+            Function to call, with the delivery as its only argument.
+
+        Examples
+        --------
+        >>> import strandline as sl
+        >>> with sl.Cluster() as cluster, cluster.producer() as producer:
+        ...     delivery = producer.send("orders", "tea")
+        ...     delivery.add_done_callback(lambda done: print(done.exception() or done.result().offset))
+        0
+        """
     def done(self) -> bool:
         """Return whether the delivery has succeeded or failed."""
     def _peek(self) -> RecordMetadata | BaseException | None: ...
@@ -3899,7 +3948,7 @@ class _Consumers:
     def assignment(self) -> list[TopicPartition]:
         """Return the currently assigned partitions."""
     def metrics(self) -> dict[str, Any]:
-        """Return the consumer's metrics, under the Java client's names.
+        """Return the metrics of the consumer and its handlers.
 
         This method makes no request. Any thread can call it, even while another thread polls.
 
@@ -3907,7 +3956,7 @@ class _Consumers:
         -------
         dict
             Values by metric name. `"records-lag"` is a dict from `TopicPartition` to lag. Averages and
-            maximums of times cover the last 30 to 60 seconds, and are NaN if there was no request.
+            maximums cover the last 30 to 60 seconds, and are NaN if there was nothing to measure.
 
         Examples
         --------
@@ -3922,6 +3971,7 @@ class _Consumers:
         """
     def _client_id(self) -> str: ...
     def _identity(self) -> tuple[str, tuple[str, int] | None, str | None]: ...
+    def _handler_meter(self) -> HandlerMeter: ...
     def seek(self, partition: Partition, offset: int) -> None:
         """Seek to an offset in a partition.
 
@@ -4003,7 +4053,7 @@ class _Consumers:
             The offset of the next message that the consumer will return.
         """
     def lag(self, partition: Partition) -> int | None:
-        """Return the consumer's lag in a partition, as of the last fetch.
+        """Return the consumer's lag in a partition, without making a request.
 
         Parameters
         ----------
@@ -4013,7 +4063,7 @@ class _Consumers:
         Returns
         -------
         int or None
-            The end offset minus the consumer's position, or `None` before the first fetch.
+            The end offset minus the consumer's position, or `None` until both are known.
         """
     def commit(self, *args: Any, **kwargs: Any) -> Any:
         """Commit offsets for the consumer group and wait for the broker to confirm.
@@ -7571,6 +7621,25 @@ class NativeStream:
         """Leave the group and close all connections; a second call does nothing."""
 
 @final
+class DeliveryCompletions:
+    """A queue of the deliveries that have completed, each identified by a number."""
+    def __new__(cls) -> Self: ...
+    def watch(self, delivery: Delivery, ticket: int) -> None:
+        """Queue `ticket` once the delivery is done."""
+    def take(self, max_seconds: float) -> list[int]:
+        """Remove and return the queued tickets, after waiting up to `max_seconds` for the first."""
+
+@final
+class HandlerMeter:
+    """Records the handler calls of one consumer or queue."""
+    def begin(self, messages: list[Any]) -> int:
+        """Record that a handler is called with these messages, and return the number of the call."""
+    def end(self, call: int, has_failed: bool) -> None:
+        """Record the end of a call."""
+    def record_dead_letter(self) -> None:
+        """Record that a message was written to the dead-letter topic."""
+
+@final
 class NativeQueue:
     """The native part of `strandline.Queue` and `strandline.AsyncQueue`."""
     @property
@@ -7589,6 +7658,10 @@ class NativeQueue:
         """Wait for the next message up to `timeout` seconds, or without limit; `None` if there is none."""
     def next_later(self, timeout: Duration | None) -> Coroutine[Any, Any, QueueMessage | None]:
         """Like `next`, for asyncio."""
+    def metrics(self) -> dict[str, float]:
+        """Return the metrics of the queue and its handlers."""
+    def _client_id(self) -> str: ...
+    def _handler_meter(self) -> HandlerMeter: ...
     def begin_run(self, has_dead_letters: bool) -> None:
         """Note that `run` begins. The queue is closed when it ends."""
     def set_batch_size(self, records: int) -> None:

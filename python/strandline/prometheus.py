@@ -1,37 +1,39 @@
-"""Exposes the metrics of producers and consumers through `prometheus_client`."""
+"""Exposes the metrics of producers, consumers and queues through `prometheus_client`."""
 
 from __future__ import annotations
 
-import threading
-from contextlib import suppress
+import logging
+import os
 from typing import TYPE_CHECKING
 
 from strandline._base.optional import needs
-from strandline._strandline import AsyncConsumer, AsyncProducer, Consumer, Producer, _client_metric_table
-from strandline.errors import ForkedError
+from strandline._client_metrics.samples import ClientSet
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from prometheus_client import Metric
 
+    from strandline._client_metrics.multiprocess import Publisher
+    from strandline._strandline import AsyncConsumer, AsyncProducer, Consumer, Producer
+    from strandline.queue import AsyncQueue, Queue
+
 __all__ = ["ClientCollector"]
 
-
-def _prometheus_name(group: str, name: str) -> str:
-    """Return the name that the JMX exporter gives a metric of the Java client."""
-    domain = group.partition("-")[0]
-    return f"kafka_{domain}_{group}_{name}".replace("-", "_")
+LOG = logging.getLogger("strandline")
 
 
 class ClientCollector:
-    """A `prometheus_client` collector for the metrics of producers and consumers.
+    """A `prometheus_client` collector for the metrics of producers, consumers and queues.
 
     Register one collector per registry. Samples are labeled with each client's `client_id`.
 
+    If `PROMETHEUS_MULTIPROC_DIR` is set, the collector also writes the metrics to that directory every
+    second, so that `MultiProcessCollector` reports the totals of all worker processes.
+
     Parameters
     ----------
-    *clients : Producer, AsyncProducer, Consumer or AsyncConsumer
+    *clients : Producer, AsyncProducer, Consumer, AsyncConsumer, Queue or AsyncQueue
         Clients to report. The collector keeps them alive until you remove them.
 
     Examples
@@ -47,79 +49,64 @@ class ClientCollector:
     1.0
     """
 
-    def __init__(self, *clients: Producer | AsyncProducer | Consumer | AsyncConsumer) -> None:
+    def __init__(self, *clients: Producer | AsyncProducer | Consumer | AsyncConsumer | Queue | AsyncQueue) -> None:
         """Create a collector for these clients."""
         self._core = needs("prometheus_client.core", "ClientCollector")
-        self._lock = threading.Lock()
-        self._clients: dict[tuple[str, str], Producer | AsyncProducer | Consumer | AsyncConsumer] = {}
+        self._clients = ClientSet()
+        self._publisher = _multiprocess_publisher()
         for client in clients:
             self.add(client)
 
-    def add(self, client: Producer | AsyncProducer | Consumer | AsyncConsumer) -> None:
+    def add(self, client: Producer | AsyncProducer | Consumer | AsyncConsumer | Queue | AsyncQueue) -> None:
         """Start reporting a client.
 
         Parameters
         ----------
-        client : Producer, AsyncProducer, Consumer or AsyncConsumer
+        client : Producer, AsyncProducer, Consumer, AsyncConsumer, Queue or AsyncQueue
             Client to report.
 
         Raises
         ------
         ValueError
-            If the collector reports another producer, or another consumer, with the same `client_id`.
+            If the collector reports another client of the same kind with the same `client_id`.
         """
-        kind, client_id = _identify(client)
-        with self._lock:
-            if self._clients.setdefault((kind, client_id), client) is not client:
-                error_message = (
-                    f"the collector already reports a {kind} with client_id {client_id!r}: "
-                    f"create each {kind} with its own client_id, or remove() the other {kind} first"
-                )
-                raise ValueError(error_message)
+        self._clients.add(client)
+        if self._publisher is not None:
+            self._publisher.add(client)
 
-    def remove(self, client: Producer | AsyncProducer | Consumer | AsyncConsumer) -> None:
+    def remove(self, client: Producer | AsyncProducer | Consumer | AsyncConsumer | Queue | AsyncQueue) -> None:
         """Stop reporting a client. Has no effect if the collector does not report it.
 
         Parameters
         ----------
-        client : Producer, AsyncProducer, Consumer or AsyncConsumer
+        client : Producer, AsyncProducer, Consumer, AsyncConsumer, Queue or AsyncQueue
             Client to remove.
         """
-        key = _identify(client)
-        with self._lock:
-            if self._clients.get(key) is client:
-                del self._clients[key]
+        if self._clients.remove(client) and self._publisher is not None:
+            self._publisher.remove(client)
 
     def collect(self) -> Iterator[Metric]:
         """Yield the current metrics. The registry calls this method for each scrape."""
-        with self._lock:
-            clients = list(self._clients.values())
-        snapshots = []
-        for client in clients:
-            # A client that a forked child has inherited belongs to the parent, and must not fail the child's scrape.
-            with suppress(ForkedError):
-                snapshots.append((client._client_id(), client.metrics()))
-
-        for group, name, description in _client_metric_table():
-            sample_name = _prometheus_name(group, name)
-            kind = "counter" if name.endswith("-total") else "gauge"
-            family = self._core.Metric(sample_name.removesuffix("_total"), description, kind)
-            for client_id, values in snapshots:
-                value = values.get(name)
-                if isinstance(value, dict):
-                    for (topic, partition), number in value.items():
-                        labels = {"client_id": client_id, "topic": topic, "partition": str(partition)}
-                        family.add_sample(sample_name, labels, float(number))
-                elif value is not None:
-                    family.add_sample(sample_name, {"client_id": client_id}, float(value))
+        for metric, samples in self._clients.samples().items():
+            name = metric.prometheus_name
+            metric_type = "counter" if metric.is_counter else "gauge"
+            family = self._core.Metric(name.removesuffix("_total"), metric.description, metric_type)
+            for sample in samples:
+                family.add_sample(name, sample.labels, sample.value)
             yield family
 
 
-def _identify(client: object) -> tuple[str, str]:
-    """Return whether a client is a producer or a consumer, and its client ID."""
-    if isinstance(client, Producer | AsyncProducer):
-        return "producer", client._client_id()
-    if isinstance(client, Consumer | AsyncConsumer):
-        return "consumer", client._client_id()
-    error_message = f"client is {type(client).__name__}: expected a Producer, AsyncProducer, Consumer or AsyncConsumer"
-    raise TypeError(error_message)
+def _multiprocess_publisher() -> Publisher | None:
+    """Return this process's publisher if `prometheus_client` is in multiprocess mode."""
+    values = needs("prometheus_client.values", "ClientCollector")
+    if values.ValueClass is not values.MutexValue:
+        from strandline._client_metrics.multiprocess import PUBLISHER
+
+        return PUBLISHER
+
+    if "PROMETHEUS_MULTIPROC_DIR" in os.environ:
+        LOG.warning(
+            "client metrics are not shared between processes, because PROMETHEUS_MULTIPROC_DIR was set after "
+            "prometheus_client was imported: set it before the server starts"
+        )
+    return None

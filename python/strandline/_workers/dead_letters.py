@@ -11,7 +11,7 @@ from strandline.errors import InvalidRecordError, KafkaError, MessageTooLargeErr
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from strandline._strandline import AsyncProducer, Message, Producer
+    from strandline._strandline import AsyncProducer, HandlerMeter, Message, Producer
     from strandline._workers.control import Control
 
 LOG = logging.getLogger("strandline")
@@ -26,11 +26,14 @@ class DeadLetters:
     With a synchronous `Producer`, the coroutines block instead of suspending.
     """
 
-    def __init__(self, topic: str, producer: Producer | AsyncProducer, control: Control, *, is_async: bool) -> None:
+    def __init__(
+        self, topic: str, producer: Producer | AsyncProducer, control: Control, meter: HandlerMeter, *, is_async: bool
+    ) -> None:
         """Initialize the writer. It stops retrying once `control` is stopping."""
         self._topic = topic
         self._producer: Any = producer
         self._control = control
+        self._meter = meter
         self._is_async = is_async
         self._has_reported_loop = False
 
@@ -83,6 +86,7 @@ class DeadLetters:
                     raise
                 LOG.warning("could not write a dead-letter record to %s, trying again: %s", self._topic, error)
             else:
+                self._meter.record_dead_letter()
                 return
 
     async def close(self) -> None:

@@ -143,6 +143,14 @@ class Ledger:
         progress = self._partitions.get((message.topic, message.partition))
         return progress is not None and message.offset in progress.open
 
+    def unfinished(self) -> dict[Partition, set[int]]:
+        """Return the offsets of the messages that are in the inbox or open. Safe to call from any thread."""
+        inbox = self.inbox.copy()
+        offsets = {name: progress.open.copy() for name, progress in self._partitions.copy().items()}
+        for message in inbox:
+            offsets.setdefault((message.topic, message.partition), set()).add(message.offset)
+        return offsets
+
     def positions(self) -> dict[Partition, int]:
         """Return the offsets at which to resume, for partitions where the consumer has read past unfinished work."""
         positions = {(message.topic, message.partition): message.offset for message in reversed(self.inbox)}

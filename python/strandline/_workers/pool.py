@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Hashable, Sequence
     from contextlib import AbstractContextManager
 
-    from strandline._strandline import Message
+    from strandline._strandline import HandlerMeter, Message
     from strandline._workers.control import Control
     from strandline._workers.schedule import Task
 
@@ -102,11 +102,12 @@ class Pool(Generic[M]):
     is_async: bool
     _lock: AbstractContextManager[object]
 
-    def __init__(self, rules: Rules, ahead: int, outcomes: Outcomes[M], control: Control) -> None:
+    def __init__(self, rules: Rules, ahead: int, outcomes: Outcomes[M], control: Control, meter: HandlerMeter) -> None:
         """Create a pool in which `ahead` messages may wait for a worker."""
         self.rules = rules
         self.outcomes = outcomes
         self.control = control
+        self._meter = meter
         self.schedule: Schedule[M] = Schedule(rules.backoff, rules.batch_size, rules.max_wait)
         self._is_batched = rules.max_records is not None
         self._failures = FailureLog(rules.retries + 1)
@@ -300,9 +301,9 @@ class Threads(Pool[M]):
 
     is_async = False
 
-    def __init__(self, rules: Rules, ahead: int, outcomes: Outcomes[M], control: Control) -> None:
+    def __init__(self, rules: Rules, ahead: int, outcomes: Outcomes[M], control: Control, meter: HandlerMeter) -> None:
         """Create a pool in which `ahead` messages may wait for a worker."""
-        super().__init__(rules, ahead, outcomes, control)
+        super().__init__(rules, ahead, outcomes, control, meter)
         self._lock = lock = threading.Lock()
         self._idle = threading.Condition(lock)
         self._loop = threading.Condition(lock)
@@ -342,13 +343,16 @@ class Threads(Pool[M]):
             try:
                 if task is self.schedule.alone:
                     complete(outcomes.isolate())
+                call = self._meter.begin(messages)
                 try:
                     # The handler gets a copy of the list, which it may change.
                     if (result := handler(messages[:] if self._is_batched else messages[0])) is not None:
                         wait_for(result)
                 except BaseException as error:  # it may belong to the message
+                    self._meter.end(call, True)
                     is_done = complete(self._after_failure(task, error))
                     continue
+                self._meter.end(call, False)
                 for message in messages:
                     if not outcomes.finish(message):
                         complete(outcomes.give_up(message, None, task.failures + 1))
@@ -426,9 +430,9 @@ class Tasks(Pool[M]):
 
     is_async = True
 
-    def __init__(self, rules: Rules, ahead: int, outcomes: Outcomes[M], control: Control) -> None:
+    def __init__(self, rules: Rules, ahead: int, outcomes: Outcomes[M], control: Control, meter: HandlerMeter) -> None:
         """Create a pool in which `ahead` messages may wait for a worker."""
-        super().__init__(rules, ahead, outcomes, control)
+        super().__init__(rules, ahead, outcomes, control, meter)
         self._lock = nullcontext()
         self._idle = _Bell()
         self._loop = _Bell()
@@ -525,15 +529,18 @@ class Tasks(Pool[M]):
         CURRENT_MESSAGES.set(messages)
         if task is self.schedule.alone:
             await self.outcomes.isolate()
+        call = self._meter.begin(messages)
         try:
             await await_for(handler(messages[:] if self._is_batched else messages[0]))
         except BaseException as error:  # it may belong to the message
+            self._meter.end(call, True)
             if isinstance(error, asyncio.CancelledError):
                 await self._after_cancellation()
             if self._is_closed or isinstance(error, GeneratorExit):
                 # Treat the handler as cancelled, regardless of what it raised.
                 raise asyncio.CancelledError from error
             return await self._after_failure(task, error)
+        self._meter.end(call, False)
         for message in messages:
             if not self.outcomes.finish(message):
                 await self.outcomes.give_up(message, None, task.failures + 1)

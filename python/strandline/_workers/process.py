@@ -68,7 +68,9 @@ class Processor(Runner[Message]):
             error_message = f"order is {order!r}: it must be 'key', 'partition' or 'none'"
             raise ValueError(error_message)
         is_async = isinstance(consumer, AsyncConsumer)
-        super().__init__(rules, Control(), is_async=is_async, ahead=max(READ_AHEAD, rules.batch_size))
+        super().__init__(
+            rules, Control(), consumer._handler_meter(), is_async=is_async, ahead=max(READ_AHEAD, rules.batch_size)
+        )
         self.consumer = consumer
         self.order = order
         self.ledger = Ledger()
@@ -172,6 +174,14 @@ class Processor(Runner[Message]):
         offsets = self.ledger.offsets_with(messages)
         self.sent.update(offsets)
         return offsets
+
+    def waiting_counts(self) -> dict[tuple[str, int], int]:
+        """Return how many messages of each partition no handler has received yet. Safe to call from any thread."""
+        unfinished = self.ledger.unfinished()
+        for message in self.pool.schedule.started():
+            if offsets := unfinished.get((message.topic, message.partition)):
+                offsets.discard(message.offset)
+        return {partition: len(offsets) for partition, offsets in unfinished.items()}
 
     def sought(self, partitions: list[TopicPartition]) -> None:
         """Record a seek by the application in these partitions."""

@@ -20,6 +20,7 @@ from strandline.types import ProcessResult
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
+    from strandline._strandline import HandlerMeter
     from strandline._workers.control import Control
     from strandline._workers.pool import Pool, Rules
     from strandline.scan import Progress
@@ -46,12 +47,13 @@ def _closing_clients(control: Control) -> Iterator[None]:
 class Runner(Generic[M]):
     """One call of `process` or `process_batches`. Also implements `Outcomes` for its pool."""
 
-    def __init__(self, rules: Rules, control: Control, *, is_async: bool, ahead: int = 0) -> None:
+    def __init__(self, rules: Rules, control: Control, meter: HandlerMeter, *, is_async: bool, ahead: int = 0) -> None:
         """Check the rules, and create a pool in which `ahead` messages may wait for a worker."""
         rules.check(is_async=is_async)
         self.control = control
+        self.meter = meter
         outcomes: Any = self
-        self.pool: Pool[M] = (Tasks if is_async else Threads)(rules, ahead, outcomes, control)
+        self.pool: Pool[M] = (Tasks if is_async else Threads)(rules, ahead, outcomes, control, meter)
         self.supervisor = None if is_async else Supervisor(control, self._watch)
         self._shutdown: HandlerWait | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -129,7 +131,9 @@ class Runner(Generic[M]):
 
     async def _prepare(self, dead_letter: str | None, producer: Callable[[], Any]) -> None:
         if dead_letter is not None:
-            self.dead_letters = DeadLetters(dead_letter, producer(), self.control, is_async=self.pool.is_async)
+            self.dead_letters = DeadLetters(
+                dead_letter, producer(), self.control, self.meter, is_async=self.pool.is_async
+            )
             await self.dead_letters.check()
 
     async def _loop(self) -> None:

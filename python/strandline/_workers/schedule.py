@@ -126,6 +126,11 @@ class Schedule(Generic[M]):
         self.running.add(task)
         return task
 
+    def started(self) -> list[M]:
+        """Return the messages that are running or await a retry. Any thread can call this method."""
+        tasks = [*self.running.copy(), *(task for _, _, task in self.retries.copy())]
+        return [message for task in tasks for message in task.messages]
+
     def rest(self, now: float) -> float | None:
         """Return the seconds until a retry or a partial batch is due, or `None` if neither is pending."""
         due_times = []

@@ -13,6 +13,7 @@ except ModuleNotFoundError:
 
 from strandline._strandline import __version__
 from strandline._workers import handlers
+from strandline.opentelemetry._instruments import ClientInstruments
 from strandline.opentelemetry._methods import traced_methods
 from strandline.opentelemetry._spans import Spans
 
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
 
     from strandline._strandline import Message
 
-__all__ = ["StrandlineInstrumentor", "process_span"]
+__all__ = ["ClientInstruments", "StrandlineInstrumentor", "process_span"]
 
 _LOCK = threading.Lock()
 # The methods that tracing has replaced, by class and name.

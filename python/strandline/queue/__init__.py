@@ -74,7 +74,7 @@ def _batching(max_records: int, max_wait: Duration) -> tuple[int, float]:
 class _Base:
     """The base class of `Queue` and `AsyncQueue`."""
 
-    __slots__ = ("_native", "_runner")
+    __slots__ = ("__weakref__", "_native", "_runner")
 
     def __init__(self, native: NativeQueue) -> None:
         """Wrap the result of `Cluster.queue`."""
@@ -95,6 +95,26 @@ class _Base:
     def counts(self) -> Counts:
         """The number of messages that this queue has accepted, released, rejected or acknowledged too late."""
         return Counts(*self._native.counts)
+
+    def metrics(self) -> dict[str, float]:
+        """Return the metrics of the queue and its handlers.
+
+        This method makes no request, and any thread can call it.
+
+        Returns
+        -------
+        dict
+            Values by metric name. Averages and maximums cover the last 30 to 60 seconds, and are NaN if no
+            handler has run.
+
+        Examples
+        --------
+        >>> import strandline as sl
+        >>> with sl.Cluster() as cluster, cluster.queue("emails", group_id="senders") as queue:
+        ...     queue.metrics()["handler-call-total"]
+        0
+        """
+        return self._native.metrics()
 
     def stop(self) -> None:
         """Stop iteration and `process` once in-flight messages finish. Safe to call from any thread."""

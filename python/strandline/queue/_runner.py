@@ -36,7 +36,7 @@ class QueueRunner(Runner[QueueMessage]):
 
     def __init__(self, native: NativeQueue, rules: Rules, *, is_async: bool) -> None:
         """Check the arguments."""
-        super().__init__(rules, Control(native.stop), is_async=is_async)
+        super().__init__(rules, Control(native.stop), native._handler_meter(), is_async=is_async)
         self.native = native
         self.group_id = native.names[1]
         self.has_begun = False

@@ -21,6 +21,11 @@ impl LazyAttribute {
         Ok(self.value.get_or_try_init(py, import)?.bind(py))
     }
 
+    /// Returns whether the attribute has been used in this process.
+    pub fn is_loaded(&self, py: Python<'_>) -> bool {
+        self.value.get(py).is_some()
+    }
+
     /// Calls the function or class.
     pub fn call<'py>(&self, py: Python<'py>, arguments: impl PyCallArgs<'py>) -> PyResult<Bound<'py, PyAny>> {
         self.get(py)?.call1(arguments)
@@ -53,12 +58,14 @@ names! {
     advice = "strandline._base.advice": missing;
     arguments = "strandline._base.arguments": ArgumentError;
     arrays = "strandline._sending.arrays": as_json, as_table;
+    callbacks = "strandline._sending.callbacks": add, wait;
     closing = "strandline._base.closing": Polled, has_program_returned, has_stopped_early, is_orderly_call, task_end,
         watch_exit;
     declared = "strandline._sending.declared": reduced, split, undeclared;
     differences = "strandline.differences": Differences;
     errors = "strandline.errors": BufferExhaustedError, ClosedError, ClusterFailedError, ForkedError, JobError,
         KafkaError, NoOffsetForPartitionError, SchemaRegistryError, TlsError, _BY_CODE;
+    exit_hooks = "strandline._base.exit_hooks": run;
     export = "strandline.export": Export;
     extension = "strandline._strandline": Client, DataDirTopic, Topic, __file__;
     frames = "strandline._sending.frames": checked, exported;

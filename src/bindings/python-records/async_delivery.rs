@@ -511,7 +511,7 @@ impl SettleFuture for Group {
 impl Delivery {
     fn __await__<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
         let event_loop = running_loop(py)?;
-        match &self.0 {
+        match &self.progress {
             Progress::Sent(sent) => {
                 Ok(Bound::new(py, AsyncDelivery::new(event_loop.unbind(), Some(sent.get()?.clone())))?.into_any())
             }

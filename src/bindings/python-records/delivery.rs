@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use pyo3::exceptions::PyTypeError;
+use pyo3::exceptions::{PyBaseException, PyTypeError};
 use pyo3::prelude::*;
 use pyo3::types::PyType;
 use strandline_client::producer::{DeliveredRecord, RecordDeliveryFuture as Sent};
 use strandline_common::ids::{Offset, Timestamp};
+use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::{ProcessLocal, arg, convert, errors};
 
@@ -78,8 +79,9 @@ impl From<DeliveredRecord> for RecordMetadata {
 
 /// A future for the result of `Producer.send`.
 ///
-/// Block on it with `result()`, check it with `done()`, or `await` it in asyncio code. Records in the
-/// same batch complete together. A completed delivery can be pickled.
+/// Block on it with `result()`, check it with `done()`, react to it with `add_done_callback()`, or
+/// `await` it in asyncio code. Records in the same batch complete together. A completed delivery can
+/// be pickled.
 ///
 /// Examples
 /// --------
@@ -89,7 +91,11 @@ impl From<DeliveredRecord> for RecordMetadata {
 /// ...     delivery.result(timeout=10).offset
 /// 0
 #[pyclass(frozen, module = "strandline")]
-pub struct Delivery(pub(super) Progress);
+pub struct Delivery {
+    pub(super) progress: Progress,
+    /// Identifies the producer whose `flush` and `close` wait for this delivery's callbacks.
+    producer_id: usize,
+}
 
 pub(super) enum Progress {
     Sent(ProcessLocal<Sent>),
@@ -99,8 +105,8 @@ pub(super) enum Progress {
 
 impl Delivery {
     #[inline]
-    pub(crate) fn new(sent: Sent) -> Delivery {
-        Delivery(Progress::Sent(ProcessLocal::new("delivery", sent)))
+    pub(crate) fn new(sent: Sent, producer_id: usize) -> Delivery {
+        Delivery { progress: Progress::Sent(ProcessLocal::new("delivery", sent)), producer_id }
     }
 }
 
@@ -167,7 +173,7 @@ impl Delivery {
         py: Python<'_>,
         #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>,
     ) -> PyResult<Py<RecordMetadata>> {
-        let sent = match &self.0 {
+        let sent = match &self.progress {
             Progress::Sent(sent) => sent.get()?,
             Progress::Known(known) => {
                 let known = known.bind(py);
@@ -177,26 +183,78 @@ impl Delivery {
                 };
             }
         };
-        if let Some(result) = sent.result() {
-            return Py::new(py, outcome(result)?);
+        Py::new(py, outcome(wait_for_result(py, sent, timeout)?)?)
+    }
+
+    /// Wait until the delivery is done and return its exception, if it failed.
+    ///
+    /// Parameters
+    /// ----------
+    /// timeout : float, str or timedelta, optional
+    ///     Maximum time to wait, in seconds. By default, only the producer's `delivery_timeout_ms` limits
+    ///     the wait.
+    ///
+    /// Returns
+    /// -------
+    /// KafkaError or None
+    ///     The exception that `result` would raise, or `None` if the record was written.
+    ///
+    /// Raises
+    /// ------
+    /// RequestTimedOutError
+    ///     If the timeout expires. The record may still be written later.
+    ///
+    /// Examples
+    /// --------
+    /// >>> import strandline as sl
+    /// >>> with sl.Cluster() as cluster, cluster.producer() as producer:
+    /// ...     print(producer.send("orders", "tea").exception())
+    /// None
+    #[pyo3(signature = (timeout=None))]
+    fn exception(
+        &self,
+        py: Python<'_>,
+        #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>,
+    ) -> PyResult<Option<Py<PyBaseException>>> {
+        if let Progress::Sent(sent) = &self.progress {
+            wait_for_result(py, sent.get()?, timeout).map(drop)?;
         }
-        let timeout = convert::timeout(timeout)?;
-        match runtime::wait_for(py, sent.clone(), timeout)? {
-            Some(result) => Py::new(py, outcome(result)?),
-            None => Err(errors::timed_out("the delivery is not done", timeout)),
-        }
+        Ok(self.result(py, None).err().map(|error| error.into_value(py)))
+    }
+
+    /// Add a callback that runs when the delivery succeeds or fails.
+    ///
+    /// A producer runs its callbacks one at a time on a background thread, so a slow callback delays only
+    /// later callbacks. If the delivery is already done, the callback runs immediately in the calling thread.
+    /// An exception in a callback is logged. The producer's `flush` and `close` wait for pending callbacks.
+    ///
+    /// Parameters
+    /// ----------
+    /// fn : callable
+    ///     Function to call, with the delivery as its only argument.
+    ///
+    /// Examples
+    /// --------
+    /// >>> import strandline as sl
+    /// >>> with sl.Cluster() as cluster, cluster.producer() as producer:
+    /// ...     delivery = producer.send("orders", "tea")
+    /// ...     delivery.add_done_callback(lambda done: print(done.exception() or done.result().offset))
+    /// 0
+    #[pyo3(text_signature = "($self, fn)")]
+    fn add_done_callback(slf: &Bound<'_, Self>, r#fn: &Bound<'_, PyAny>) -> PyResult<()> {
+        names::callbacks::add.call(slf.py(), (slf.get().producer_id, slf, r#fn)).map(drop)
     }
 
     /// Return whether the delivery has succeeded or failed.
     fn done(&self) -> PyResult<bool> {
-        match &self.0 {
+        match &self.progress {
             Progress::Sent(sent) => Ok(sent.get()?.is_done()),
             Progress::Known(_) => Ok(true),
         }
     }
 
     fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<(Bound<'py, PyAny>, (Py<PyAny>,))> {
-        match &self.0 {
+        match &self.progress {
             Progress::Sent(sent) => reduce(py, sent.get()?.result()),
             Progress::Known(known) => Ok((py.get_type::<Delivery>().getattr("_known")?, (known.clone_ref(py),))),
         }
@@ -204,7 +262,7 @@ impl Delivery {
 
     // Returns the metadata or the exception, or `None` while pending. The producer still logs an unchecked failure.
     fn _peek(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
-        match &self.0 {
+        match &self.progress {
             Progress::Sent(sent) => sent.get()?.peek().map(|result| outcome_object(py, outcome(result))).transpose(),
             Progress::Known(known) => Ok(Some(known.clone_ref(py))),
         }
@@ -213,15 +271,28 @@ impl Delivery {
     #[classmethod]
     #[pyo3(name = "_known")]
     fn known(_class: &Bound<'_, PyType>, known: Py<PyAny>) -> Delivery {
-        Delivery(Progress::Known(known))
+        Delivery { progress: Progress::Known(known), producer_id: 0 }
     }
 
     fn __repr__(&self, py: Python<'_>) -> PyResult<String> {
-        match &self.0 {
+        match &self.progress {
             Progress::Sent(sent) => Ok(format!("<Delivery {}>", shown(sent.get()?))),
             Progress::Known(known) => Ok(format!("<Delivery {}>", known.bind(py).repr()?)),
         }
     }
+}
+
+/// Waits until a record is written or has failed, and marks a failure as observed.
+fn wait_for_result(
+    py: Python<'_>,
+    sent: &Sent,
+    timeout: Option<f64>,
+) -> PyResult<strandline_client::Result<DeliveredRecord>> {
+    if let Some(result) = sent.result() {
+        return Ok(result);
+    }
+    let timeout = convert::timeout(timeout)?;
+    runtime::wait_for(py, sent.clone(), timeout)?.ok_or_else(|| errors::timed_out("the delivery is not done", timeout))
 }
 
 /// Describes a record's destination and result, for `__repr__`.

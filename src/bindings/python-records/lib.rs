@@ -4,9 +4,11 @@
 
 pub mod advice;
 pub mod async_delivery;
+mod callbacks;
 pub mod consumer;
 mod declared;
 pub mod delivery;
+mod handler_meter;
 mod identity;
 pub mod message;
 mod metrics;
@@ -30,10 +32,12 @@ pub fn add_classes(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(metrics::_client_metric_table, module)?)?;
     module.add_function(wrap_pyfunction!(send_table::_first_misfit, module)?)?;
     module.add_class::<async_delivery::AsyncDelivery>()?;
+    module.add_class::<callbacks::DeliveryCompletions>()?;
     module.add_class::<consumer::AsyncConsumer>()?;
     module.add_class::<consumer::Consumer>()?;
     module.add_class::<delivery::Delivery>()?;
     module.add_class::<delivery::RecordMetadata>()?;
+    module.add_class::<handler_meter::HandlerMeter>()?;
     module.add_class::<message::Message>()?;
     module.add_class::<producer::AsyncProducer>()?;
     module.add_class::<producer::Producer>()?;

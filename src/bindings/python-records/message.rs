@@ -4,6 +4,7 @@
 //! and the value are copied once, directly into the `bytes` objects that the getters return.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use pyo3::exceptions::{PyArithmeticError, PyValueError};
@@ -32,8 +33,8 @@ pub struct MessageOrigin {
     leader_epoch: LeaderEpoch,
     /// The client's schema registry, if it has one.
     registry: Option<Arc<RegistryClient>>,
-    /// The registry's URLs, if the message was unpickled.
-    registry_urls: OnceLock<String>,
+    /// The registry's location, if the message was unpickled.
+    registry_location: OnceLock<String>,
 }
 
 impl MessageOrigin {
@@ -43,7 +44,7 @@ impl MessageOrigin {
             partition: batch.partition().clone(),
             leader_epoch: batch.leader_epoch(),
             registry: registry.cloned(),
-            registry_urls: OnceLock::new(),
+            registry_location: OnceLock::new(),
         })
     }
 
@@ -100,6 +101,10 @@ pub struct Message {
     key: Option<Py<PyBytes>>,
     value: Option<Py<PyBytes>>,
     headers: OwnedHeaders,
+    /// The encoded size of the record if a consumer fetched it, and otherwise 0.
+    pub(crate) record_size: u32,
+    /// Whether a handler has received the message.
+    is_received: AtomicBool,
 }
 
 impl Message {
@@ -113,7 +118,14 @@ impl Message {
             key: record.key.map(|key| PyBytes::new(py, key).unbind()),
             value: record.value.map(|value| PyBytes::new(py, value).unbind()),
             headers: record.headers.into(),
+            record_size: 0,
+            is_received: AtomicBool::new(false),
         }
+    }
+
+    /// Notes that a handler receives the message, and returns whether this is the first time.
+    pub(crate) fn mark_received(&self) -> bool {
+        !self.is_received.swap(true, Ordering::Relaxed)
     }
 
     /// Returns the offset that a consumer commits after processing this message.
@@ -167,9 +179,10 @@ impl Message {
             partition: Arc::new(TopicPartition { topic, partition }),
             leader_epoch: leader_epoch.unwrap_or(-1),
             registry: None,
-            registry_urls: OnceLock::new(),
+            registry_location: OnceLock::new(),
         };
-        Ok(Message { origin: Arc::new(origin), offset, timestamp, key, value, headers })
+        let is_received = AtomicBool::new(false);
+        Ok(Message { origin: Arc::new(origin), offset, timestamp, key, value, headers, record_size: 0, is_received })
     }
 
     /// A pickled copy has only its own bytes, not those of the whole batch. A copy of a job is a plain message.
@@ -187,13 +200,13 @@ impl Message {
             this.headers(py)?,
             this.leader_epoch(),
         );
-        let registry_urls = this.origin.registry.as_deref().map(source::registries::urls);
-        let state = registry_urls.or_else(|| this.origin.registry_urls.get().cloned());
+        let registry_location = this.origin.registry.as_deref().map(source::registries::location);
+        let state = registry_location.or_else(|| this.origin.registry_location.get().cloned());
         (py.get_type::<Message>(), fields, state).into_pyobject(py)
     }
 
-    fn __setstate__(&self, registry_urls: String) {
-        self.origin.registry_urls.get_or_init(|| registry_urls);
+    fn __setstate__(&self, registry_location: String) {
+        self.origin.registry_location.get_or_init(|| registry_location);
     }
 
     /// The topic name.
@@ -350,7 +363,7 @@ impl Message {
             return Err(PyValueError::new_err("format works only with schema: omit it to use the schema registry"));
         }
 
-        let unpickled = || source::registries::find(self.origin.registry_urls.get()?);
+        let unpickled = || source::registries::find(self.origin.registry_location.get()?);
         let registry = self.origin.registry.clone().or_else(unpickled).ok_or_else(source::no_registry)?;
         let Some(value) = data else { return Ok(py.None().into_bound(py)) };
         let header = self.headers.iter().find(|header| header.key == name);

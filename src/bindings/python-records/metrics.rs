@@ -1,21 +1,40 @@
-//! Converts the metrics of producers and consumers to Python.
+//! Converts the metrics of producers, consumers and queues to Python.
 
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
-use strandline_client::metrics::{CONSUMER, ClientMetric, MetricValue, PRODUCER};
+use strandline_client::metrics::{CONSUMER, ClientMetric, HANDLER, MetricValue, PRODUCER, QUEUE};
 use strandline_python_runtime::types;
 
-/// Return the group, name and description of each client metric.
+/// The kind of client, and the group, name and description of a metric.
+type MetricRow = (&'static str, &'static str, &'static str, &'static str);
+
+/// Return the kind of client, and the group, name and description of each client metric.
 #[pyfunction]
-pub(crate) fn _client_metric_table() -> Vec<(&'static str, &'static str, &'static str)> {
-    let producer = PRODUCER.iter().map(|metric| (metric.group, metric.name, metric.description));
-    let consumer = CONSUMER.iter().map(|metric| (metric.group, metric.name, metric.description));
-    producer.chain(consumer).collect()
+pub(crate) fn _client_metric_table() -> Vec<MetricRow> {
+    let tables = [
+        rows("producer", PRODUCER),
+        rows("consumer", CONSUMER),
+        rows("consumer", HANDLER),
+        rows("queue", QUEUE),
+        rows("queue", HANDLER),
+    ];
+    tables.concat()
+}
+
+fn rows<S>(client: &'static str, table: &[ClientMetric<S>]) -> Vec<MetricRow> {
+    table.iter().map(|metric| (client, metric.group, metric.name, metric.description)).collect()
 }
 
 /// Returns the values of `table` by name.
 pub(crate) fn to_dict<S>(py: Python<'_>, table: &[ClientMetric<S>], snapshot: &S) -> PyResult<Py<PyDict>> {
     let values = PyDict::new(py);
+    add_values(&values, table, snapshot)?;
+    Ok(values.unbind())
+}
+
+/// Adds the values of `table` to a dict.
+pub(crate) fn add_values<S>(values: &Bound<'_, PyDict>, table: &[ClientMetric<S>], snapshot: &S) -> PyResult<()> {
+    let py = values.py();
     for metric in table {
         match (metric.read)(snapshot) {
             MetricValue::Count(count) => values.set_item(metric.name, count)?,
@@ -26,5 +45,5 @@ pub(crate) fn to_dict<S>(py: Python<'_>, table: &[ClientMetric<S>], snapshot: &S
             }
         }
     }
-    Ok(values.unbind())
+    Ok(())
 }

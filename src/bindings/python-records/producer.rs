@@ -9,7 +9,7 @@ mod tables;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple};
@@ -29,6 +29,7 @@ use strandline_record::Header;
 
 use self::deferred::RecordPart;
 use crate::async_delivery::AsyncDelivery;
+use crate::callbacks;
 use crate::declared::{Encoding, Schemas};
 use crate::delivery::Delivery;
 use crate::identity::{ClientIdentity, client_identity};
@@ -67,7 +68,7 @@ use crate::transaction::{AsyncTransaction, Transaction};
 /// ...             _ = producer.send("flights", key=b"UA", value=flight)
 /// ...     cluster.topic("flights").record_count
 /// 2
-#[pyclass(frozen, module = "strandline")]
+#[pyclass(frozen, weakref, module = "strandline")]
 pub struct Producer(Shared);
 
 /// The asyncio version of `Producer`.
@@ -102,7 +103,7 @@ pub struct Producer(Shared);
 /// ...         return first.offset, rest[-1].offset
 /// >>> asyncio.run(main())
 /// (0, 100)
-#[pyclass(frozen, module = "strandline")]
+#[pyclass(frozen, weakref, module = "strandline")]
 pub struct AsyncProducer(Shared);
 
 /// The implementation that both `Producer` and `AsyncProducer` wrap.
@@ -183,7 +184,8 @@ faces! {
         /// Send all buffered records immediately and wait until each succeeds or fails.
         ///
         /// A failed record does not make `flush` raise an exception. To detect a failure, check the delivery
-        /// that `send` returned. Failures that you have not checked are logged as errors.
+        /// that `send` returned. Failures that you have not checked are logged as errors. `Producer.flush` also
+        /// waits for the deliveries' callbacks, unless it is called from one.
         ///
         /// Parameters
         /// ----------
@@ -208,14 +210,18 @@ faces! {
             let inner = self.inner()?.clone();
             let timeout = convert::timeout(timeout)?;
             let flushed = inner.clone();
+            let started_at = Instant::now();
             let flushing = async move {
                 // `Duration::MAX` is effectively no timeout.
                 tokio::time::timeout(timeout.unwrap_or(Duration::MAX), inner.line.flush()).await
             };
             Ok(Call::raw(flushing, move |py, done| {
+                let remaining = timeout.map(|timeout| timeout.saturating_sub(started_at.elapsed()));
+                let have_callbacks_ended = callbacks::wait(py, flushed.id(), remaining)?;
                 flushed.report(py)?;
                 match done {
-                    Ok(()) => Ok(py.None()),
+                    Ok(()) if have_callbacks_ended => Ok(py.None()),
+                    Ok(()) => Err(errors::timed_out("some delivery callbacks had not finished", timeout)),
                     Err(_) => Err(errors::timed_out("some records were not sent yet", timeout)),
                 }
             }))
@@ -223,7 +229,8 @@ faces! {
 
         /// Flush buffered records and close the producer.
         ///
-        /// Failures that you have not checked are logged as errors. Calling this method again has no effect.
+        /// Failures that you have not checked are logged as errors. `Producer.close` also waits for the
+        /// deliveries' callbacks. Calling this method again has no effect.
         ///
         /// Parameters
         /// ----------
@@ -235,7 +242,11 @@ faces! {
             let inner = self.inner()?.clone();
             let within = convert::timeout(timeout)?.unwrap_or(inner.sender().config().delivery_timeout + GRACE);
             let closed = inner.clone();
-            let convert = move |py: Python<'_>, ()| closed.report(py).map(|()| py.None());
+            let started_at = Instant::now();
+            let convert = move |py: Python<'_>, ()| {
+                closed.finish_callbacks(py, within.saturating_sub(started_at.elapsed()))?;
+                closed.report(py).map(|()| py.None())
+            };
             Ok(Call::raw(async move { inner.end(within).await }, convert).whole())
         }
 
@@ -408,7 +419,7 @@ faces! {
                     Err(ProducerTrySendError::Failed(error)) => Err(error),
                     Err(ProducerTrySendError::WouldBlock) => runtime::wait(py, inner.sender().send_async(record))?,
                 };
-                let delivery = Delivery::new(sent.map_err(errors::client)?);
+                let delivery = Delivery::new(sent.map_err(errors::client)?, inner.id());
                 inner.warn_if_old(py, topic, record.timestamp)?;
                 Ok(delivery)
             })

@@ -9,10 +9,12 @@ use strandline_client::producer::failures::{OBSERVATION_WINDOW, UnreportedSendFa
 use strandline_client::producer::{Producer as Sender, ProducerBacklog};
 use strandline_common::ids::Timestamp;
 use strandline_python_runtime as runtime;
+use strandline_python_runtime::closing::{CloseCause, LastCallback};
 use strandline_python_runtime::log::Level;
 use strandline_python_runtime::{Close, CloseFuture, log};
 use strandline_python_source::{self as source, ClusterSource};
 
+use crate::callbacks;
 use crate::retention::Retention;
 use crate::send_failures::SendFailureReporter;
 use crate::slow_close::SlowClose;
@@ -20,6 +22,8 @@ use crate::slow_close::SlowClose;
 /// Extra time allowed for closing beyond the delivery timeout, because the last response may arrive right at the
 /// timeout.
 pub(crate) const GRACE: Duration = Duration::from_secs(1);
+/// How long closing a client or cluster waits for each producer's delivery callbacks.
+const CALLBACK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A producer and its cluster connection, which the producer keeps alive.
 pub struct ProducerState {
@@ -38,6 +42,12 @@ impl ProducerState {
     #[inline]
     pub(crate) fn sender(&self) -> &Sender {
         self.line.producer()
+    }
+
+    /// Returns a number that no other live producer has.
+    #[inline]
+    pub(crate) fn id(&self) -> usize {
+        std::ptr::from_ref(self).addr()
     }
 
     /// Warns if a record with this timestamp is already older than the topic's retention period.
@@ -106,6 +116,17 @@ impl ProducerState {
         format!("{records} to be written to {topics}{cause}. Use close(timeout=...) to give up sooner")
     }
 
+    /// Waits for the delivery callbacks of a closed producer. They get at least [`GRACE`], because records that a close
+    /// abandons fail only when its timeout has expired.
+    pub(crate) fn finish_callbacks(&self, py: Python<'_>, timeout: Duration) -> PyResult<()> {
+        if callbacks::wait(py, self.id(), Some(timeout.max(GRACE)))? {
+            return Ok(());
+        }
+        let warning = "the producer was closed before all delivery callbacks finished, so they continue in the \
+                       background: to wait longer, call close(timeout=...) on the producer";
+        log::now(py, Level::Warning, warning)
+    }
+
     /// Logs the unobserved send failures, and also raises them if the cluster has failed.
     pub(crate) fn report(&self, py: Python<'_>) -> PyResult<()> {
         self.reporter.report(py)
@@ -113,6 +134,19 @@ impl ProducerState {
 }
 
 impl Close for ProducerState {
+    fn begin_close(self: Arc<Self>, py: Python<'_>, _cause: CloseCause) -> PyResult<Option<LastCallback>> {
+        if callbacks::are_used(py) {
+            // A strong reference would keep the source alive through its own list of hooks.
+            let producer = Arc::downgrade(&self);
+            let finish = move |py: Python<'_>| {
+                let Some(producer) = producer.upgrade() else { return Ok(()) };
+                producer.finish_callbacks(py, CALLBACK_TIMEOUT)
+            };
+            self.source.add_close_hook(Box::new(finish));
+        }
+        Ok(None)
+    }
+
     fn set_cause(&self, cause: &str) {
         self.sender().set_close_cause(cause);
         let reporter = self.reporter.clone();

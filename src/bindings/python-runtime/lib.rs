@@ -135,6 +135,9 @@ pub fn _at_exit(py: Python<'_>) {
     // Discard signals that arrived during the wait, because their exceptions would interrupt logging the data loss
     // warnings.
     while py.check_signals().is_err() {}
+    if let Err(error) = strandline_python_names::exit_hooks::run.call(py, ()) {
+        error.write_unraisable(py, None);
+    }
     // If `logging` has already shut down, the warnings are dropped.
     let _ = log::all(py);
 }

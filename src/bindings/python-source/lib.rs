@@ -73,8 +73,12 @@ pub struct ClusterSource {
     /// The lease on the shared directory, for a client from `open_cluster`.
     lease: Option<Arc<DirectoryLease>>,
     failure: FailureCheck,
+    close_hooks: Mutex<Vec<CloseHook>>,
     unsent: Mutex<Vec<UnsentCheck>>,
 }
+
+/// The last step of closing a client, which needs the GIL.
+pub type CloseHook = Box<dyn FnOnce(Python<'_>) -> PyResult<()> + Send>;
 
 /// The [`ClusterSource`] of a `Cluster` or a `Client`, for functions that take either.
 #[pyclass(frozen, module = "strandline._strandline")]
@@ -146,6 +150,7 @@ impl ClusterSource {
             transport,
             lease,
             failure,
+            close_hooks: Mutex::default(),
             unsent: Mutex::default(),
         });
         source.transport.source.get_or_init(|| Arc::downgrade(&source));
@@ -360,6 +365,18 @@ impl ClusterSource {
     pub async fn close(&self, within: Duration) {
         self.clients.close(within).await;
         self.admin.close();
+    }
+
+    /// Registers a hook for [`ClusterSource::end_close`] to run.
+    pub fn add_close_hook(&self, hook: CloseHook) {
+        self.close_hooks.lock().push(hook);
+    }
+
+    /// Runs the hooks of the closed clients, and logs the pending lines.
+    pub fn end_close(&self, py: Python<'_>) -> PyResult<()> {
+        let hooks = std::mem::take(&mut *self.close_hooks.lock());
+        hooks.into_iter().try_for_each(|hook| hook(py))?;
+        log::all(py)
     }
 }
 

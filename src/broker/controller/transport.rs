@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use strandline_common::ids::NodeId;
-use strandline_connection::{Connection, ConnectionOptions, NodeDialer, ResponseBuffers};
+use strandline_connection::{Connection, ConnectionOptions, NodeDialer, ResponseBuffers, TrafficCounters};
 use strandline_protocol::messages::quorum_append::{QuorumAppendRequest, QuorumAppendResponse};
 use strandline_protocol::messages::quorum_fetch::{QuorumFetchRequest, QuorumFetchResponse};
 use strandline_protocol::messages::quorum_hello::{QuorumHelloRequest, QuorumHelloResponse};
@@ -111,6 +111,7 @@ impl QuorumConnections {
             request_timeout: self.stall_timeout * HANDSHAKE_TIMEOUT_FACTOR,
             max_idle: None,
             buffers: ResponseBuffers::default(),
+            traffic: TrafficCounters::default(),
         };
         Box::pin(async move {
             dialer.dial(to.known_id(), &to.host, to.port, options).await.map_err(|error| error.to_string())

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strandline_common::ids::NodeId;
-use strandline_connection::{Connection, ConnectionOptions, NodeDialer, ResponseBuffers};
+use strandline_connection::{Connection, ConnectionOptions, NodeDialer, ResponseBuffers, TrafficCounters};
 use strandline_protocol::messages::fetch::{FetchRequest, FetchResponse, ReplicaState};
 use strandline_protocol::messages::list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
 use strandline_protocol::{ApiKey, Request, Str};
@@ -74,6 +74,7 @@ impl LeaderConnection {
             request_timeout: self.all.timeout,
             max_idle: None,
             buffers: ResponseBuffers::default(),
+            traffic: TrafficCounters::default(),
         };
         let opened = self.all.dialer.dial(Some(self.leader), &host, port, options).await;
         let connection = opened.map_err(|error| LeaderRequestError(error.to_string()))?;

@@ -5,7 +5,7 @@
 //! | collecting and sending records | [`producer`] |
 //! | assigning, fetching and committing partitions | [`consumer`] |
 //! | taking records one by one | [`queue`] |
-//! | the metrics of producers and consumers | [`metrics`] |
+//! | the metrics of producers, consumers and queues | [`metrics`] |
 //!
 //! All clients use [`strandline_network`] to reach the brokers. Every record passes through this crate, so it is always
 //! compiled with optimizations. Cluster management clients belong in [`strandline_admin`].

@@ -14,7 +14,7 @@ use strandline_record::{Codec, Compression};
 use strandline_security::ClientSecurity;
 use strandline_security::socks5::Socks5Proxy;
 
-use strandline_connection::{ConnectionFactory, ResponseBuffers};
+use strandline_connection::{ConnectionFactory, ResponseBuffers, TrafficCounters};
 
 /// The default for an empty `client.id`, so that the client is identifiable in group descriptions and logs.
 const CLIENT_ID: &str = "strandline";
@@ -44,6 +44,8 @@ pub struct NetworkConfig {
     pub max_idle: Option<Duration>,
     /// The buffers that all the client's connections read large responses into.
     pub response_buffers: ResponseBuffers,
+    /// The counters that all the client's connections update.
+    pub traffic: TrafficCounters,
     /// `socket.connection.setup.timeout.ms`
     pub connect_timeout: Duration,
     /// TLS and authentication.
@@ -144,6 +146,7 @@ impl NetworkConfig {
             metadata_max_age: ms(values.get(client::METADATA_MAX_AGE_MS)),
             max_idle: (max_idle_ms >= 0).then(|| ms(max_idle_ms)),
             response_buffers: ResponseBuffers::new(RESPONSE_POOL_BYTES),
+            traffic: TrafficCounters::default(),
             connect_timeout: ms(values.get(client::SOCKET_CONNECTION_SETUP_TIMEOUT_MS)),
             partitioner: Partitioner::new(values),
             security: security.map_err(|error| ClientError::invalid(error.to_string()))?,
@@ -158,6 +161,7 @@ impl NetworkConfig {
             request_timeout: self.request_timeout,
             max_idle: self.max_idle,
             buffers: self.response_buffers.clone(),
+            traffic: self.traffic.clone(),
         }
     }
 }

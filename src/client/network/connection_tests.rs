@@ -25,7 +25,8 @@ fn options() -> ConnectionOptions {
     let connect_timeout = Duration::from_secs(10);
     let request_timeout = Duration::from_secs(30);
     let buffers = strandline_connection::ResponseBuffers::default();
-    ConnectionOptions { client_id: "test".into(), connect_timeout, request_timeout, max_idle: None, buffers }
+    let traffic = strandline_connection::TrafficCounters::default();
+    ConnectionOptions { client_id: "test".into(), connect_timeout, request_timeout, max_idle: None, buffers, traffic }
 }
 
 async fn open(connector: &ConnectionFactory, options: ConnectionOptions) -> Result<Arc<Connection>> {

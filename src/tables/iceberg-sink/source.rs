@@ -10,7 +10,7 @@ use strandline_client::ClientError;
 use strandline_codecs::catalog::SCHEMAS_TOPIC;
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition, Uuid};
 use strandline_common::shutdown::Shutdown;
-use strandline_connection::ResponseBuffers;
+use strandline_connection::{ResponseBuffers, TrafficCounters};
 use strandline_network::NetworkClient;
 use strandline_network::config::{Backoff, NetworkConfig, Partitioner};
 use strandline_network::offsets::{EARLIEST, LATEST, epoch_end, list_offsets};
@@ -195,6 +195,7 @@ impl IcebergTables {
                 metadata_max_age: Duration::from_secs(300),
                 max_idle: None,
                 response_buffers: ResponseBuffers::default(),
+                traffic: TrafficCounters::default(),
                 connect_timeout: Duration::from_secs(10),
                 partitioner: Partitioner::Murmur2Random,
                 security: connector.security.clone(),

@@ -28,6 +28,8 @@ mod resolver;
 mod stage;
 #[cfg(any(test, feature = "test-util"))]
 pub mod testing;
+mod traffic;
+mod write;
 
 use std::collections::VecDeque;
 use std::io;
@@ -48,7 +50,6 @@ use strandline_protocol::{
     encode_any_request,
 };
 use strandline_security::tls_errors;
-use tokio::io::AsyncWriteExt;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 pub use buffers::ResponseBuffers;
@@ -59,6 +60,8 @@ pub use node_dialer::NodeDialer;
 pub use progress::TransferProgress;
 use read::{is_other_server, read};
 pub use stage::ConnectStage;
+pub use traffic::{TrafficCounters, TrafficSnapshot};
+use write::write;
 
 /// The configuration of a connection.
 #[derive(Debug, Clone)]
@@ -73,6 +76,8 @@ pub struct ConnectionOptions {
     pub max_idle: Option<Duration>,
     /// The buffers that large responses are read into.
     pub buffers: ResponseBuffers,
+    /// The counters that the connection updates.
+    pub traffic: TrafficCounters,
 }
 
 /// A connection to one broker. Dropping it closes the connection.
@@ -211,6 +216,7 @@ impl Connection {
 
             on_progress(ConnectStage::LoggingIn);
             connection.log_in(&|| on_progress(ConnectStage::LoggingIn)).await?;
+            connection.options.traffic.add_connection(&connection.shared);
             Ok(connection)
         })
     }
@@ -491,6 +497,9 @@ impl Connection {
         let client_id = Some(self.options.client_id.clone());
         let header = RequestHeader { api_key, api_version, correlation_id: correlation, client_id };
         let frame = encode_any_request(&header, request)?;
+        if !is_login {
+            self.options.traffic.record_request(frame.remaining());
+        }
 
         self.shared.touch(&self.connector);
         self.enqueue(OutgoingRequest { frame, correlation, reply }, is_login)
@@ -642,53 +651,6 @@ impl Drop for ConnectionCloseGuard<'_> {
         self.0.fail(ClientError::disconnected(&self.0.address, "its task ended unexpectedly"));
         self.0.waiting.lock().clear();
     }
-}
-
-async fn write(
-    mut writer: impl AsyncWriteExt + Unpin,
-    shared: &ConnectionState,
-    mut queue: mpsc::UnboundedReceiver<OutgoingRequest>,
-    connector: &ConnectionFactory,
-) -> io::Result<()> {
-    while let Some(OutgoingRequest { mut frame, correlation, reply }) = queue.recv().await {
-        let muted_until = shared.muted_until.load(Ordering::Relaxed);
-        if muted_until > 0 {
-            let throttle_time = Duration::from_millis(muted_until).saturating_sub(connector.clock.monotonic());
-            connector.clock.sleep(throttle_time).await;
-        }
-
-        let write_completion = match reply {
-            RequestCompletionSender::Response(reply) => {
-                shared.waiting.lock().push_back((correlation, reply));
-                if shared.in_flight.load(Ordering::Relaxed) == 0 {
-                    shared.await_response();
-                }
-                shared.in_flight.fetch_add(1, Ordering::Release);
-                None
-            }
-            RequestCompletionSender::Write(write_completion) => Some(write_completion),
-        };
-
-        while frame.has_remaining() {
-            if writer.write_buf(&mut frame).await? == 0 {
-                return Err(io::ErrorKind::WriteZero.into());
-            }
-            let is_oldest = shared.in_flight.load(Ordering::Relaxed) <= usize::from(write_completion.is_none());
-            if is_oldest && frame.has_remaining() {
-                shared.record_partial_transfer(connector);
-            }
-        }
-
-        // TLS may buffer the last bytes until the stream is flushed.
-        if write_completion.is_some() || queue.is_empty() {
-            writer.flush().await?;
-        }
-        if let Some(write_completion) = write_completion {
-            // The caller may have cancelled.
-            let _ = write_completion.send(Bytes::new());
-        }
-    }
-    Ok(())
 }
 
 /// Completes once the connection has been idle for `max_idle`.

@@ -91,6 +91,11 @@ impl Socks5Proxy {
         Ok(Some(Socks5Proxy { address: url.authority(), host: url.host, port: url.port, login }))
     }
 
+    /// Returns the proxy's `host:port`.
+    pub fn address(&self) -> &str {
+        &self.address
+    }
+
     /// Returns a transport that connects through this proxy.
     pub fn transport(&self, direct: SharedTransport, clock: SharedClock) -> SharedTransport {
         Arc::new(Socks5Transport { proxy: self.clone(), direct, clock })

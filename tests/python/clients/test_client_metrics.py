@@ -1,26 +1,31 @@
-"""The metrics of producers and consumers, and their Prometheus collector."""
+"""The metrics of producers, consumers and queues, and their exporters."""
 
 import asyncio
 import math
 import os
 import threading
+import time
 
 import pytest
+from opentelemetry.sdk.metrics import MeterProvider
+from opentelemetry.sdk.metrics.export import InMemoryMetricReader
 from prometheus_client import CollectorRegistry, generate_latest
 
 import strandline as sl
+from strandline.opentelemetry import ClientInstruments
 from strandline.prometheus import ClientCollector
 from support.waiting import until
 
 
 def fill(cluster: sl.Cluster, topic: sl.Topic, count: int) -> None:
+    now = int(time.time() * 1000)
     with cluster.producer() as producer:
         for number in range(count):
-            producer.send(topic, str(number), partition=0)
+            producer.send(topic, str(number), partition=0, timestamp=now)
 
 
 def test_producer_counts_records_and_buffer_use(cluster: sl.Cluster, topic: sl.Topic) -> None:
-    with cluster.producer(linger_ms=60_000, buffer_memory=1 << 20) as producer:
+    with cluster.producer(linger_ms=60_000, buffer_memory=1 << 20, enable_idempotence=False) as producer:
         for _ in range(3):
             producer.send(topic, b"x" * 100)
         waiting = producer.metrics()
@@ -31,10 +36,13 @@ def test_producer_counts_records_and_buffer_use(cluster: sl.Cluster, topic: sl.T
     assert waiting["buffer-available-bytes"] < waiting["buffer-total-bytes"] == 1 << 20
     assert math.isnan(waiting["request-latency-avg"])
     assert sent["record-send-total"] == 3
-    assert sent["request-total"] == 1
+    assert sent["request-total"] == waiting["request-total"] + 1
     assert sent["requests-in-flight"] == 0
     assert sent["buffer-available-bytes"] == 1 << 20
-    assert sent["outgoing-byte-total"] == sent["batch-size-avg"] == topic.size
+    assert sent["batch-size-avg"] == topic.size
+    assert sent["outgoing-byte-total"] - waiting["outgoing-byte-total"] > topic.size
+    assert sent["connection-count"] == 1
+    assert producer.metrics()["connection-count"] == 0
     assert sent["request-latency-max"] == sent["request-latency-avg"] > 0
 
 
@@ -79,10 +87,52 @@ def test_lag_counts_records_that_the_application_has_not_received(cluster: sl.Cl
     assert metrics["records-lag"] == {(topic.name, 0): 7}
     assert metrics["records-lag-max"] == 7
     assert metrics["records-consumed-total"] == 3
-    assert metrics["bytes-consumed-total"] == topic.size
+    # A record has seven bytes of framing around its one-byte value.
+    assert metrics["bytes-consumed-total"] == 3 * 8
     assert metrics["assigned-partitions"] == 1
     assert metrics["rebalance-total"] == 1
     assert metrics["commit-total"] == 1
+
+
+def test_maximum_lag_outlasts_the_backlog(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    fill(cluster, topic, 10)
+    with cluster.consumer(topic, start="earliest") as consumer:
+        for _ in range(10):
+            assert len(consumer.poll(max_records=1, timeout=60)) == 1
+        metrics = consumer.metrics()
+
+    assert metrics["records-lag"] == {(topic.name, 0): 0}
+    assert metrics["records-lag-max"] == 9
+
+
+@pytest.mark.parametrize("isolation_level", ["read_uncommitted", "read_committed"])
+def test_lag_grows_in_a_paused_partition(cluster: sl.Cluster, topic: sl.Topic, isolation_level: str) -> None:
+    fill(cluster, topic, 1)
+    with cluster.consumer(topic, start="earliest", isolation_level=isolation_level) as consumer:
+        next(consumer)
+        consumer.pause(consumer.assignment())
+        # The fetch that is still in flight can report at most the first of these writes.
+        for lag in (5, 10):
+            fill(cluster, topic, 5)
+            until("the lag has grown", lambda lag=lag: consumer.metrics()["records-lag"] == {(topic.name, 0): lag})
+
+
+def test_consumer_and_queue_report_their_polls_and_connections(topic: sl.Topic) -> None:
+    with sl.Cluster() as cluster:
+        fill(cluster, cluster.create_topic(topic.name), 1)
+        consumer = cluster.consumer(topic.name, start="earliest")
+        queue = cluster.queue(topic.name, group_id="senders")
+        for client in (consumer, queue):
+            assert client.metrics()["last-poll-seconds-ago"] == -1
+        next(consumer)
+        assert queue.next(timeout=60) is not None
+
+        for client in (consumer, queue):
+            assert client.metrics()["connection-count"] > 0
+            until("the poll is a second old", lambda client=client: client.metrics()["last-poll-seconds-ago"] >= 1)
+        queue.close()
+        cluster.brokers[0].kill()
+        until("the connections are gone", lambda: consumer.metrics()["connection-count"] == 0)
 
 
 def test_metrics_can_be_read_while_another_thread_polls(cluster: sl.Cluster, topic: sl.Topic) -> None:
@@ -121,6 +171,27 @@ def test_collector_reports_async_clients(cluster: sl.Cluster, topic: sl.Topic) -
     assert 'kafka_producer_producer_metrics_record_send_total{client_id="strandline"} 2.0' in lines
     labels = f'client_id="strandline",partition="0",topic="{topic.name}"'
     assert f"kafka_consumer_consumer_fetch_manager_metrics_records_lag{{{labels}}} 1.0" in lines
+
+
+def test_instruments_report_the_collectors_values(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    reader = InMemoryMetricReader()
+    provider = MeterProvider(metric_readers=[reader])
+    fill(cluster, topic, 3)
+    with cluster.consumer(topic, start="earliest") as consumer, cluster.queue(topic, group_id=topic.name) as queue:
+        ClientInstruments(consumer, meter_provider=provider)
+        ClientInstruments(queue, meter_provider=provider)
+        next(consumer)
+        [scope] = reader.get_metrics_data().resource_metrics[0].scope_metrics
+    provider.shutdown()
+
+    data = {metric.name: metric.data for metric in scope.metrics}
+    [lag] = data["kafka.consumer.records_lag"].data_points
+    assert lag.value == 2
+    assert lag.attributes == {"client_id": "strandline", "topic": topic.name, "partition": "0"}
+    assert data["kafka.consumer.records_consumed_total"].is_monotonic
+    assert data["kafka.consumer.records_consumed_total"].data_points[0].value == 1
+    assert data["strandline.queue.handler_call_total"].data_points[0].value == 0
+    assert "strandline.queue.handler_latency_avg" not in data
 
 
 def test_collector_rejects_duplicate_client_ids(cluster: sl.Cluster) -> None:

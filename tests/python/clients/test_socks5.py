@@ -8,6 +8,7 @@ import select
 import socket
 import socketserver
 import subprocess
+import sys
 import threading
 from collections.abc import Iterator
 from urllib.request import urlopen
@@ -129,6 +130,25 @@ def test_clients_and_registry_use_the_proxy(with_registry: sl.Cluster, proxy: Pr
     broker_port = port_of(with_registry.bootstrap_servers)
     expected = {(HIDDEN, broker_port), ("127.0.0.1", broker_port), ("localhost", port_of(registry))}
     assert set(proxy.destinations) == expected
+
+
+def test_pickled_message_never_bypasses_the_proxy(proxy: Proxy) -> None:
+    with sl.Cluster(schema_registry=True) as cluster:
+        with cluster.producer() as producer:
+            producer.send("orders", {"id": 1}, schema=SCHEMA).result()
+        options = {"schema_registry": cluster.schema_registry_url, "socks5_proxy": proxy.url}
+        with sl.connect(cluster.bootstrap_servers, **options) as client:
+            pickled = pickle.dumps(next(client.consumer("orders", start="earliest")))
+            # The cluster's own client has the same registry URL, but no proxy.
+            assert pickle.loads(pickled).decode() == {"id": 1}
+            assert ("127.0.0.1", port_of(cluster.schema_registry_url)) in proxy.destinations
+
+        program = "import pickle, sys; pickle.load(sys.stdin.buffer).decode()"
+        worker = subprocess.run([sys.executable, "-c", program], input=pickled, capture_output=True, check=False)
+
+    assert b"p@ss" not in pickled
+    assert b"p%40ss" not in pickled
+    assert f"the SOCKS5 proxy {proxy.address}" in worker.stderr.decode()
 
 
 def test_command_line_uses_the_proxy(cluster: sl.Cluster, topic: sl.Topic, proxy: Proxy) -> None:

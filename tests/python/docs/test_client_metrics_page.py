@@ -3,8 +3,7 @@
 To regenerate it, run `PYTHONPATH=tests python tests/python/docs/test_client_metrics_page.py`.
 """
 
-from strandline._strandline import _client_metric_table
-from strandline.prometheus import _prometheus_name
+from strandline._client_metrics.samples import METRICS
 from support.manual import DOCS
 
 PAGE = DOCS / "reference" / "clients.md"
@@ -14,8 +13,8 @@ END = "<!-- client-metrics:end -->"
 
 def render_page() -> str:
     table = "| Client | Name | Description | Name in Prometheus |\n|---|---|---|---|\n"
-    for group, name, description in _client_metric_table():
-        table += f"| {group.partition('-')[0]} | `{name}` | {description} | `{_prometheus_name(group, name)}` |\n"
+    for metric in METRICS:
+        table += f"| {metric.kind} | `{metric.name}` | {metric.description} | `{metric.prometheus_name}` |\n"
     before, rest = PAGE.read_text().split(BEGIN)
     return before + BEGIN + table + END + rest.split(END)[1]
 

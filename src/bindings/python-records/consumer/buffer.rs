@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use pyo3::Python;
 use strandline_client::consumer::{FetchedBatch, RebalanceEvent};
+use strandline_client::metrics::ConsumedRecords;
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_network::offsets::CommittedOffset;
 use strandline_registry::client::RegistryClient;
@@ -32,8 +33,8 @@ struct InProgressRange {
 #[derive(Default)]
 pub(crate) struct Buffer {
     batches: VecDeque<BufferedRecords>,
-    /// The number of messages returned to Python so far.
-    pub(crate) returned: u64,
+    /// The messages that polls and loops have returned to the application.
+    pub(crate) returned: ConsumedRecords,
     /// Rebalances that were not passed to the callbacks yet.
     pub(crate) events: VecDeque<RebalanceEvent>,
     /// The partitions in which the application has called seek. `process` does not skip any of their messages.
@@ -48,10 +49,26 @@ pub(crate) struct Buffer {
 }
 
 impl Buffer {
-    /// Copies the next record into a message. A batch is freed with its last record.
+    /// Removes the next message, for the application.
     #[inline]
     pub(crate) fn pop(&mut self, py: Python<'_>) -> Option<Message> {
+        let message = self.next_message(py)?;
+        self.returned.add(message.record_size);
+        Some(message)
+    }
+
+    /// Removes all messages, for `process`, which counts and tracks each message itself.
+    pub(crate) fn read_ahead(&mut self, py: Python<'_>) -> Vec<Message> {
+        let messages = std::iter::from_fn(|| self.next_message(py)).collect();
+        self.finish();
+        messages
+    }
+
+    /// Copies the next record into a message. A batch is freed with its last record.
+    #[inline]
+    fn next_message(&mut self, py: Python<'_>) -> Option<Message> {
         let BufferedRecords { origin, records } = self.batches.front_mut()?;
+        let record_start = records.range().start;
         let record = records.pop_front()?;
         let offsets = record.offset..record.offset + 1;
         match self.in_progress.last_mut() {
@@ -62,8 +79,8 @@ impl Buffer {
             _ => self.in_progress.push(InProgressRange { origin: origin.clone(), offsets }),
         }
 
-        let message = Message::new(py, origin.clone(), &record);
-        self.returned += 1;
+        let mut message = Message::new(py, origin.clone(), &record);
+        message.record_size = (records.range().start - record_start) as u32;
         if records.is_empty() {
             self.batches.pop_front();
         }

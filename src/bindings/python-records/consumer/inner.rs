@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use pyo3::prelude::*;
-use strandline_client::consumer::{Consumer as Reader, ConsumerMetrics, RebalanceEvent};
+use strandline_client::consumer::{Consumer as Reader, RebalanceEvent};
 use strandline_client::{self as client, ClientError};
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_network::offsets::{CommittedOffset, LATEST};
@@ -31,6 +31,7 @@ use tokio::sync::{MutexGuard, Notify};
 
 use crate::consumer::buffer::Buffer;
 use crate::consumer::closing::Revoking;
+use crate::consumer::metrics::ConsumerMeters;
 use crate::consumer::seeks::EarlySeek;
 use crate::identity::ClientIdentity;
 use crate::message::Message;
@@ -54,7 +55,7 @@ pub(crate) struct Callbacks {
 pub(super) struct Inner {
     pub(crate) reader: tokio::sync::Mutex<Reader>,
     pub(crate) buffer: Mutex<Buffer>,
-    pub(crate) metrics: Arc<ConsumerMetrics>,
+    pub(crate) meters: ConsumerMeters,
     pub(crate) callbacks: Mutex<Arc<Callbacks>>,
     pub(crate) stop_at_end: bool,
     pub(crate) ends: Mutex<Ends>,

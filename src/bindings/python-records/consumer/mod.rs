@@ -102,7 +102,7 @@ pub use shared::{found_offset, found_time, wanted_times, with_start};
 /// ...     with cluster.consumer("numbers", group_id="sum", start="earliest", stop_at_end=True) as consumer:
 /// ...         print(sum(int(message.value) for message in consumer))
 /// 3
-#[pyclass(frozen, module = "strandline")]
+#[pyclass(frozen, weakref, module = "strandline")]
 pub struct Consumer(Shared);
 
 /// The asyncio version of `Consumer`.
@@ -150,7 +150,7 @@ pub struct Consumer(Shared);
 /// ...             return sum([int(message.value) async for message in consumer])
 /// >>> asyncio.run(main())
 /// 3
-#[pyclass(frozen, module = "strandline")]
+#[pyclass(frozen, weakref, module = "strandline")]
 pub struct AsyncConsumer(Shared);
 
 /// The options of a new consumer.
@@ -167,11 +167,11 @@ impl ConsumerSpec<'_, '_> {
     fn make(self, py: Python<'_>, source: &Arc<ClusterSource>, shared: bool) -> PyResult<Shared> {
         let own: Vec<_> = self.group_id.map(|group| ("group.id", group)).into_iter().collect();
         let values = source.values(py, ConfigScope::Consumer, self.config, self.keywords, &own)?;
-        let reader = Reader::new(source.connector()?, &values).map_err(errors::client)?;
+        let mut reader = Reader::new(source.connector()?, &values).map_err(errors::client)?;
         let inner = Arc::new(Inner {
             api_timeout: reader.config().api_timeout,
             identity: crate::identity::client_identity(reader.network(), reader.config().group_id.as_deref()),
-            metrics: reader.metrics(),
+            meters: metrics::ConsumerMeters::start(&mut reader),
             reader: tokio::sync::Mutex::new(reader),
             buffer: Mutex::default(),
             callbacks: Mutex::default(),

@@ -106,7 +106,7 @@ faces! {
             Ok(types::partitions(py, &self.inner()?.reader(py)?.paused())?.unbind())
         }
 
-        /// Return the consumer's lag in a partition, as of the last fetch.
+        /// Return the consumer's lag in a partition, without making a request.
         ///
         /// Parameters
         /// ----------
@@ -116,7 +116,7 @@ faces! {
         /// Returns
         /// -------
         /// int or None
-        ///     The end offset minus the consumer's position, or `None` before the first fetch.
+        ///     The end offset minus the consumer's position, or `None` until both are known.
         fn lag(&self, py, partition: PartitionArgument) -> Option<Offset> {
             let inner = self.inner()?;
             let reader = inner.reader(py)?;

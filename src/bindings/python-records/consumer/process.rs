@@ -52,9 +52,7 @@ impl Polling {
         let Some(inbox) = &self.inbox else {
             return Ok((!has_waited).then(|| Box::pin(self.inner.clone().poll_events()) as BoxFuture<'static, _>));
         };
-        let messages = self.inner.take(py, usize::MAX);
-        // The processor tracks in-progress messages itself.
-        self.inner.buffer.lock().finish();
+        let messages = self.inner.buffer.lock().read_ahead(py);
         if !messages.is_empty() {
             return messages.into_iter().try_for_each(|message| inbox.bind(py).append(message)).map(|()| None);
         }

@@ -15,6 +15,7 @@ use pyo3::exceptions::{PyStopAsyncIteration, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use strandline_client as client;
+use strandline_client::metrics::QUEUE;
 use strandline_client::queue::{
     self, ShareConsumer, ShareConsumerConfig, ShareConsumerPollStatus, ShareConsumerRecordId, ShareRecordOutcome,
 };
@@ -25,6 +26,7 @@ use tokio::sync::watch;
 use self::loops::Current;
 pub use self::loops::{NativeAsyncQueueMessages, NativeQueueMessages};
 pub use self::message::QueueMessage;
+use crate::handler_meter::HandlerMeter;
 use crate::identity::{ClientIdentity, client_identity};
 use crate::producer::{AsyncProducer, Producer};
 use crate::slow_close::SlowClose;
@@ -84,6 +86,7 @@ pub fn make<'py>(
         run: OnceLock::new(),
         is_explicit,
         has_advised: AtomicBool::new(false),
+        handlers: HandlerMeter::new(),
     };
     class.call(py, (native,))
 }
@@ -155,6 +158,7 @@ pub struct NativeQueue {
     is_explicit: bool,
     /// Whether the hint about explicit acknowledgement has been logged.
     has_advised: AtomicBool,
+    handlers: HandlerMeter,
 }
 
 /// A `run` call. `run` acknowledges every message itself, so a message that is dropped unacknowledged was interrupted
@@ -259,6 +263,21 @@ impl NativeQueue {
     fn counts(&self) -> PyResult<(u64, u64, u64, u64)> {
         let counts = self.queue()?.counts();
         Ok((counts.accepted, counts.released, counts.rejected, counts.late))
+    }
+
+    /// Return the metrics of the queue and its handlers.
+    fn metrics(&self, py: Python<'_>) -> PyResult<Py<PyDict>> {
+        let values = crate::metrics::to_dict(py, QUEUE, &self.queue()?.metrics())?;
+        self.handlers.add_values(values.bind(py))?;
+        Ok(values)
+    }
+
+    fn _client_id(&self) -> PyResult<String> {
+        Ok(self.queue()?.network().config().client_id.clone())
+    }
+
+    fn _handler_meter(&self) -> HandlerMeter {
+        self.handlers.share()
     }
 
     /// Whether the queue was stopped or closed.

@@ -156,7 +156,7 @@ impl Client {
             source.release().await
         };
         let closing = Call::raw(closing, move |py, released: Result<(), String>| {
-            strandline_python_runtime::log::all(py)?;
+            closed.end_close(py)?;
             closed.raise_unsent()?;
             released.map_err(errors::unclean_stop)?;
             Ok(py.None())

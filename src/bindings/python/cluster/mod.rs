@@ -185,6 +185,7 @@ impl Cluster {
         let brokers = brokers.clone();
         let source = source.clone();
         let callbacks = source.begin_close(py, cause)?;
+        let closed_source = source.clone();
         let closing = async move {
             source.close(CLOSE_CLIENTS).await;
             match brokers.take() {
@@ -192,8 +193,8 @@ impl Cluster {
                 None => Ok(()),
             }
         };
-        let closing = Call::raw(closing, |py, closed: Result<(), String>| match closed {
-            Ok(()) => log::all(py).map(|()| py.None()),
+        let closing = Call::raw(closing, move |py, closed: Result<(), String>| match closed {
+            Ok(()) => closed_source.end_close(py).map(|()| py.None()),
             Err(message) => Err(errors::unclean_stop(message)),
         });
         Ok(closing.whole().after(callbacks))

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use strandline_common::ids::NodeId;
 use strandline_config::ConfigValues;
 use strandline_connection::{ClientError, ConnectionFactory};
-use strandline_connection::{Connection, ConnectionOptions, NodeDialer, ResponseBuffers};
+use strandline_connection::{Connection, ConnectionOptions, NodeDialer, ResponseBuffers, TrafficCounters};
 use strandline_protocol::{ApiKey, Request, Str};
 use strandline_security::nodes;
 
@@ -106,6 +106,7 @@ impl InterBrokerChannel {
             request_timeout: self.node.request_timeout(),
             max_idle: None,
             buffers: ResponseBuffers::default(),
+            traffic: TrafficCounters::default(),
         };
         let connection = self.dialer.dial(Some(id), &host, port, options).await?;
         *cached = Some(connection.clone());

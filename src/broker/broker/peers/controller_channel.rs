@@ -17,7 +17,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use strandline_common::ids::NodeId;
 use strandline_config::broker as key;
-use strandline_connection::{ClientError, Connection, ConnectionOptions, NodeDialer, ResponseBuffers};
+use strandline_connection::{ClientError, Connection, ConnectionOptions, NodeDialer, ResponseBuffers, TrafficCounters};
 use strandline_controller::{QuorumLeadership, QuorumNode};
 use strandline_protocol::{ApiKey, ErrorCode, Request, Str, decode_response, encode_request};
 
@@ -294,6 +294,7 @@ impl ControllerChannel {
             request_timeout: self.node.request_timeout().min(2 * RESPONSE_TIMEOUT),
             max_idle: None,
             buffers: ResponseBuffers::default(),
+            traffic: TrafficCounters::default(),
         }
     }
 
@@ -331,6 +332,7 @@ mod tests {
                 request_timeout: Duration::from_secs(30),
                 max_idle: None,
                 buffers: ResponseBuffers::default(),
+                traffic: TrafficCounters::default(),
             };
             connection.connection_to(&leader, Some(1), options)
         };

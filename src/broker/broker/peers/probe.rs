@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use strandline_common::ids::NodeId;
-use strandline_connection::{ClientError, ConnectionOptions, NodeDialer, ResponseBuffers};
+use strandline_connection::{ClientError, ConnectionOptions, NodeDialer, ResponseBuffers, TrafficCounters};
 use strandline_protocol::Str;
 
 /// How long a listening process may take to respond.
@@ -30,6 +30,7 @@ pub(crate) async fn is_gone(dialer: &NodeDialer, id: NodeId, host: &str, port: u
                 request_timeout: PROBE_TIMEOUT,
                 max_idle: None,
                 buffers: ResponseBuffers::default(),
+                traffic: TrafficCounters::default(),
             };
             let Err(ClientError::Disconnected { kind, .. }) = dialer.dial(Some(id), host, port, options).await else {
                 return false;

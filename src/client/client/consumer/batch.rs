@@ -118,6 +118,7 @@ impl FetchedBatch {
     }
 
     /// Returns the byte range of these records in the body.
+    #[inline]
     pub fn range(&self) -> Range<usize> {
         self.start..self.end
     }

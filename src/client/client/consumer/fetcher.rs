@@ -258,7 +258,7 @@ impl Fetcher {
         let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
         let bytes = partitions.filter_map(|partition| partition.records.as_ref()).map(|records| records.len()).sum();
         self.sizes.lock().entry(node).or_default().record_response(bytes, self.now().saturating_sub(sent_at));
-        self.metrics.record_fetch(sent_at, bytes, response.throttle_time_ms);
+        self.metrics.record_fetch(sent_at, response.throttle_time_ms);
         self.sessions.lock().entry(node).or_default().answered(response.error_code, response.session_id);
 
         match response.error_code {

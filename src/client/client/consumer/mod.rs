@@ -15,6 +15,7 @@
 //! | `rebalance` | advancing the membership on each poll |
 //! | `commit` | explicit, periodic and pre-revoke offset commits |
 //! | `metrics` | counters and lag: [`ConsumerMetrics`] |
+//! | `end_offsets` | keeping the lag of stalled partitions current |
 //! | [`assignor`] | partition assignment strategies |
 //! | `protocol` | encoding of subscriptions and assignments |
 //!
@@ -25,6 +26,7 @@
 pub mod assignor;
 pub mod batch;
 mod commit;
+mod end_offsets;
 mod fetch_size;
 mod fetcher;
 mod group;
@@ -54,6 +56,7 @@ use strandline_network::NetworkClient;
 use strandline_network::config::{ConsumerConfig, NetworkConfig};
 use strandline_network::offsets::{self, CommittedOffset, EARLIEST, ListedOffset};
 use tokio::sync::Notify;
+use tokio::task::JoinHandle;
 
 use crate::{ClientError, ConnectionFactory, Result};
 
@@ -62,7 +65,7 @@ use commit::PreRevokeCommitTask;
 use fetcher::Fetcher;
 use group::GroupMembershipDriver;
 use idle::ConsumerIdleTracker;
-pub use metrics::ConsumerMetrics;
+pub use metrics::{ConsumerMetrics, ReadAhead};
 use rebalance::ConsumerPollGuard;
 use subscription::{Assignment, ConsumerPosition};
 use topics::{Subscription, TopicPattern};
@@ -115,6 +118,8 @@ pub struct Consumer {
     /// Held by the commit in progress, so that an older commit cannot arrive after a newer one.
     committing: Arc<tokio::sync::Mutex<commit::CommitMetadata>>,
     silence: ConsumerIdleTracker,
+    /// The task that [`Consumer::track_lag`] has started.
+    lag_tracker: Option<JoinHandle<()>>,
     closed: bool,
 }
 
@@ -158,6 +163,7 @@ impl Consumer {
             next_commit,
             committing: Arc::default(),
             silence: ConsumerIdleTracker::default(),
+            lag_tracker: None,
             closed: false,
             config,
         })
@@ -176,6 +182,11 @@ impl Consumer {
     /// Returns the consumer's metrics.
     pub fn metrics(&self) -> Arc<ConsumerMetrics> {
         self.fetcher.metrics.clone()
+    }
+
+    /// Keeps the lag current even in partitions that are not being fetched, until the consumer is closed.
+    pub fn track_lag(&mut self) {
+        self.lag_tracker.get_or_insert_with(|| self.network.spawn(end_offsets::track(self.fetcher.clone())));
     }
 
     fn now(&self) -> Duration {
@@ -320,6 +331,7 @@ impl Consumer {
             let max_records = max_records.unwrap_or(self.config.max_poll_records).max(1);
             let deadline = self.now() + timeout;
             loop {
+                self.fetcher.metrics.record_poll();
                 self.auto_commit();
                 self.assign_new_partitions();
                 if self.subscription.is_shared() {
@@ -366,6 +378,8 @@ impl Consumer {
         {
             return Err(error);
         }
+
+        self.fetcher.metrics.record_lag(&assignment, &batches);
         Ok(batches)
     }
 
@@ -376,6 +390,7 @@ impl Consumer {
     /// Non-retriable group errors.
     pub fn poll_events(&mut self) -> Result<Vec<RebalanceEvent>> {
         self.check_open()?;
+        self.fetcher.metrics.record_poll();
         let Some(group) = self.group.as_ref().filter(|_| self.subscription.is_shared()) else { return Ok(Vec::new()) };
         let _poll_guard = ConsumerPollGuard::begin(&group.link);
         self.step()
@@ -456,6 +471,9 @@ impl Consumer {
 
     fn shut_down(&mut self) {
         self.closed = true;
+        if let Some(lag_tracker) = self.lag_tracker.take() {
+            lag_tracker.abort();
+        }
         self.last_commit = None;
         if let Some(group) = &mut self.group {
             group.stop();

@@ -12,6 +12,7 @@ use parking_lot::{Mutex, RwLock};
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{Timestamp, Uuid};
 use strandline_common::shutdown::Shutdown;
+use strandline_connection::TrafficSnapshot;
 use strandline_network::config::ProducerConfig;
 use strandline_network::metadata::CachedTopicMetadata;
 use strandline_protocol::ErrorCode;
@@ -321,7 +322,6 @@ impl RecordAccumulator {
         }
 
         self.stopped.begin();
-        self.counters.lock().requests_in_flight = 0;
         self.memory.freed.notify_waiters();
 
         let error = self.closed_error();
@@ -343,8 +343,9 @@ impl RecordAccumulator {
         failures.push(self.clock.monotonic(), batch);
     }
 
-    pub(super) fn metrics(&self) -> ProducerSnapshot {
+    pub(super) fn metrics(&self, traffic: TrafficSnapshot) -> ProducerSnapshot {
         ProducerSnapshot {
+            traffic,
             now: self.clock.monotonic(),
             counters: *self.counters.lock(),
             buffer_limit: self.memory.limit as u64,

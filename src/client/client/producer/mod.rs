@@ -150,7 +150,7 @@ impl Producer {
 
     /// Returns a snapshot for reading the [producer's metrics](crate::metrics::PRODUCER).
     pub fn metrics(&self) -> ProducerSnapshot {
-        self.accumulator.metrics()
+        self.accumulator.metrics(self.network.config().traffic.snapshot())
     }
 
     /// Accepts a record if that is possible without blocking.

@@ -218,26 +218,22 @@ impl ProducerSender {
 
     fn count_request(&self, now: Duration, batches: &[InFlightBatch]) {
         let mut counters = self.accumulator.counters.lock();
-        counters.requests += 1;
-        counters.requests_in_flight += 1;
         for InFlightBatch { sealed, .. } in batches {
             let records = u64::from(sealed.count.unsigned_abs());
             counters.records_sent += records;
             if sealed.attempts > 1 {
                 counters.records_retried += records;
             }
-            counters.bytes_sent += sealed.bytes.len() as u64;
             counters.batch_size.record(now, sealed.bytes.len() as f64);
         }
     }
 
     fn count_response(&self, now: Duration, batches: &[InFlightBatch], result: &Result<ProduceResponse>) {
-        let mut counters = self.accumulator.counters.lock();
-        counters.requests_in_flight = counters.requests_in_flight.saturating_sub(1);
         // With `acks=0`, there is no response to measure.
         if let (Ok(response), Some(batch)) = (result, batches.first())
             && self.config.acks != 0
         {
+            let mut counters = self.accumulator.counters.lock();
             counters.latency.record_latency(now, batch.at);
             counters.throttle_time.record(now, f64::from(response.throttle_time_ms.max(0)));
         }

@@ -42,6 +42,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
 use super::consumer::FetchedBatch;
+use crate::metrics::QueueSnapshot;
 use crate::{ClientError, ConnectionFactory, Result};
 use state::ShareConsumerState;
 
@@ -359,6 +360,17 @@ impl ShareConsumer {
         self.inner.state.lock().counts
     }
 
+    /// Returns a snapshot for reading the [queue's metrics](crate::metrics::QUEUE).
+    pub fn metrics(&self) -> QueueSnapshot {
+        let network = &self.inner.network;
+        let now = network.connector().clock.monotonic();
+        let traffic = network.config().traffic.snapshot();
+
+        let state = self.inner.state.lock();
+        let polled_at = if state.demand.waiting() > 0 { Some(now) } else { state.polled_at };
+        QueueSnapshot { now, traffic, polled_at }
+    }
+
     /// Returns the queue's configuration.
     pub fn config(&self) -> &ShareConsumerConfig {
         &self.inner.config
@@ -428,7 +440,9 @@ impl ShareConsumerInner {
 impl Drop for ShareConsumerPollGuard<'_> {
     fn drop(&mut self) {
         let now = self.0.network.connector().clock.monotonic();
-        self.0.state.lock().demand.end(now);
+        let mut state = self.0.state.lock();
+        state.demand.end(now);
+        state.polled_at = Some(now);
     }
 }
 

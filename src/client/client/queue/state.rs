@@ -57,6 +57,8 @@ pub(super) struct ShareConsumerState {
     pub(super) has_dead_letters: bool,
     /// When the first fetch was sent. Cleared when the member leaves its group or unsubscribes.
     pub(super) reads_since: Option<Duration>,
+    /// When a caller last took a job or stopped waiting for one.
+    pub(super) polled_at: Option<Duration>,
     pub(super) readers: HashMap<NodeId, JoinHandle<()>>,
     pub(super) heartbeats: Option<JoinHandle<()>>,
     pub(super) counts: ShareRecordOutcomeCounts,
@@ -160,6 +162,7 @@ impl ShareConsumerState {
 
     /// Returns the next job.
     pub(super) fn take(&mut self, now: Duration) -> Option<ShareConsumerRecord> {
+        self.polled_at = Some(now);
         while !self.is_closing && self.has_job(now) {
             if let Some(job) = self.pop() {
                 self.demand.taken(now);

@@ -1,0 +1,1 @@
+"""Reads the metrics of producers, consumers and queues for Prometheus and OpenTelemetry."""
