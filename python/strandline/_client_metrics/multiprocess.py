@@ -17,17 +17,17 @@ from weakref import WeakKeyDictionary
 from prometheus_client import Counter, Gauge
 
 from strandline._base import exit_hooks
-from strandline._client_metrics.samples import samples_of
+from strandline._client_metrics.samples import ClientMetric, samples_of
 
 if TYPE_CHECKING:
-    from strandline._client_metrics.samples import Client, ClientMetric, Sample
+    from strandline._client_metrics.samples import Client, Sample
 
 LOG = logging.getLogger("strandline")
 # The time between two updates, in seconds.
 INTERVAL = 1.0
 
 # A metric and its label values.
-_Series: TypeAlias = "tuple[ClientMetric, tuple[str, ...]]"
+_Series: TypeAlias = tuple[ClientMetric, tuple[str, ...]]
 
 
 def _gauge_mode(metric: ClientMetric) -> Literal["liveall", "livemax", "livesum"]:

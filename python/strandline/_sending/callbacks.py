@@ -126,7 +126,8 @@ def wait(producer_id: int, timeout: float | None) -> bool:
 
 
 def _check(callback: object) -> None:
-    if not callable(callback):
+    is_callable = callable(callback)
+    if not is_callable:
         error_message = f"fn is {type(callback).__name__}: expected a function that accepts the delivery"
         raise TypeError(error_message)
 
