@@ -6,11 +6,13 @@ declares columns, such as a model, leaves "avro" and "protobuf" reading from the
 
 from __future__ import annotations
 
+import os
 from typing import Any
 
 from strandline._schemas import Declaration, declaration, has_columns, language_of
 
 FORMATS = ("plain-avro", "plain-protobuf")
+_SCHEMA_FILE_SUFFIXES = (".avsc", ".proto", ".json")
 
 
 class PlainFormat(str):
@@ -39,6 +41,13 @@ class PlainFormat(str):
     __hash__ = str.__hash__
 
 
+def _is_schema_file(schema: object) -> bool:
+    """Return whether a schema is a file's path instead of its contents."""
+    if isinstance(schema, str):
+        return "{" not in schema and schema.endswith(_SCHEMA_FILE_SUFFIXES)
+    return isinstance(schema, os.PathLike)
+
+
 def resolve(form: Any, schema: Any, *, is_key: bool = False, default: str | None = None) -> tuple[Any, Any]:
     """Return a reader's format, which is a `PlainFormat` for plain records, and the schema of the columns to read.
 
@@ -49,6 +58,11 @@ def resolve(form: Any, schema: Any, *, is_key: bool = False, default: str | None
 
     format_name = "key_format" if is_key else "value_format"
     schema_name = "key_schema" if is_key else "schema"
+    if _is_schema_file(schema):
+        raise TypeError(
+            f"{schema_name} is the path {str(schema)!r}: pass the file's contents, as Path.read_text() does"
+        )
+
     language = language_of(schema)
     if language is not None and form in (None, "auto", default, language):
         form = f"plain-{language}"

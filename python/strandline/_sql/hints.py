@@ -156,7 +156,8 @@ def for_binding(
     names = [term for term, _ in _terms(duckdb, query, False) if isinstance(term, tuple)]
     for scan in of_auto:
         if scan.formats[1] == "text" and scan.has_json_lists():
-            yield f'Topic {scan.topic} {_JSON_LISTS}: pass value_format="json-list", and {_unnest_advice(scan)}'
+            option = 'value_format="json-list" (in a view, to a scan of the input)'
+            yield f"Topic {scan.topic} {_JSON_LISTS}: pass {option}, and {_unnest_advice(scan)}"
         elif reason := _WITHOUT_FIELDS.get(scan.formats[1]):
             yield f"Topic {scan.topic} {reason}"
     for scan in scans:

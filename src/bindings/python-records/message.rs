@@ -360,7 +360,10 @@ impl Message {
             return row.map_or_else(|| Ok(py.None().into_bound(py)), |row| objects::object(py, &row, 0));
         }
         if format.is_some() {
-            return Err(PyValueError::new_err("format works only with schema: omit it to use the schema registry"));
+            return Err(PyValueError::new_err(
+                "format works only with schema, for plain Avro and Protobuf: omit it to use the schema registry, and \
+                 use a scan for other formats",
+            ));
         }
 
         let unpickled = || source::registries::find(self.origin.registry_location.get()?);

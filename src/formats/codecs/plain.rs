@@ -17,8 +17,8 @@ pub const PLAIN_AVRO: &str = "plain-avro";
 pub const PLAIN_PROTOBUF: &str = "plain-protobuf";
 
 /// Follows the error for a payload that was expected to have the ID of a registered schema.
-pub const PLAIN_ADVICE: &str =
-    "To read Avro or Protobuf that was written without a registry, pass its definition as the schema";
+pub const PLAIN_ADVICE: &str = "To read Avro or Protobuf that was written without a registry, pass its definition as the schema instead of a \
+     format: schema= or, for keys in a scan, key_schema= (--schema or --key-schema on the command line)";
 
 /// Returns the language of a plain format, or `None` for any other format name.
 pub fn language(format: &str) -> Option<SchemaType> {
@@ -113,6 +113,6 @@ pub(crate) fn explained(payload: &[u8], reason: String, is_key: bool) -> String 
     let option = if is_key { "key_format" } else { "value_format" };
     format!(
         "{reason}. It starts like a schema registry record (schema id {id}): to read such records, omit the schema \
-         and use {option}=\"schema\""
+         and use {option}=\"schema\", or call decode() without arguments"
     )
 }

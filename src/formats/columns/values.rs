@@ -35,7 +35,7 @@ pub fn explained(value: &[u8], reason: String) -> String {
     if let Ok((SchemaKey::Id(id), framed)) = framing::split(value, None) {
         return format!(
             "it is {} in schema registry format (schema id {id}): read it with value_format=\"schema\" and the \
-             registry's address",
+             registry's address. Plain Avro can start with the same bytes: then pass its definition as the schema",
             framed.inferred_type()
         );
     }

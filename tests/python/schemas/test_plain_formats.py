@@ -274,3 +274,9 @@ def test_format_must_match_the_schema(cluster: sl.Cluster) -> None:
         topic.scan(key_format="plain-avro")
     with cluster.producer() as producer, pytest.raises(ValueError, match="pass schema="):
         producer.send(topic, FILES[0], value_format="plain-avro")
+
+
+@pytest.mark.parametrize("path", ["order.avsc", "schemas/order.proto", Path("order.avsc")], ids=str)
+def test_a_schema_path_asks_for_the_contents(topic: Subject, path: Any) -> None:
+    with pytest.raises(TypeError, match="pass the file's contents"):
+        topic.rows("avro", schema=path)
