@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 
 from strandline import errors
 from strandline._base.clock import monotonic
+from strandline._base.tracing import untraced
 from strandline._jobs.identity import STATE_SUFFIX
 from strandline._jobs.registry import STATUS_KEY
 from strandline.types import TopicPartition
@@ -157,7 +158,10 @@ def _run_loop(loop: asyncio.AbstractEventLoop) -> None:
 
 async def _poll_for_new_records(consumer: AsyncConsumer, ends: Mapping[tuple[str, int], int], seconds: float) -> bool:
     """Poll once and return whether there are new records. If the consumer lags the job, seek to the job's offset."""
-    messages = await consumer.poll(timeout=seconds)
+    with untraced():
+        polling = consumer.poll(timeout=seconds)
+    messages = await polling
+
     positions = {(message.topic, message.partition): message.offset + 1 for message in messages}
     for key, position in positions.items():
         if position < ends[key]:

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypedDict, TypeVar
 
 from strandline import errors
 from strandline._base.clock import monotonic
+from strandline._base.tracing import untraced
 from strandline._jobs import topic_configs, topics
 from strandline._jobs.display import printable
 from strandline._jobs.group import tag_legacy_offsets
@@ -340,7 +341,8 @@ class StateLog(Generic[StateT]):
             # A job's key encoding is fixed, so the producer's advice about UUID keys does not apply.
             options.setdefault("key_format", "binary")
 
-        sent = self._producer.send_table(topic, table, **options)
+        with untraced():
+            sent = self._producer.send_table(topic, table, **options)
         if sent.failed:
             causes = ((row, error) for row, error in sent.failed if not error.collateral)
             row, error = next(causes, sent.failed[0])
@@ -365,7 +367,9 @@ class StateLog(Generic[StateT]):
     def send_text(self, topic: str, key: str, text: str) -> None:
         """Send one record to the first partition of a topic."""
         self._begin()
-        self._deliveries.append((topic, self._producer.send(topic, text, key=key, partition=0)))
+        with untraced():
+            delivery = self._producer.send(topic, text, key=key, partition=0)
+        self._deliveries.append((topic, delivery))
 
     def commit(self, state: StateT, offsets: Mapping[tuple[str, int], int] | None = None) -> None:
         """Write the checkpoint and commit the transaction.

@@ -20,8 +20,9 @@ if TYPE_CHECKING:
 
 
 class _Tracing:
-    #: Opens the span in which a handler processes a message or a batch. Set by `strandline.opentelemetry`.
-    span: Callable[[Any], AbstractContextManager[None]] | None = None
+    #: Opens the span in which a handler processes a message or a batch. Its second argument is the `_identity()` of the
+    #: consumer or queue. Set by `strandline.opentelemetry`.
+    span: Callable[[Any, Any], AbstractContextManager[None]] | None = None
 
 
 TRACING = _Tracing()
@@ -70,18 +71,18 @@ def check(handler: Any, *, is_async: bool, is_batched: bool) -> None:
         raise TypeError(error_message) from None
 
 
-def traced(handler: Callable[[Any], object], *, is_async: bool) -> Callable[[Any], object]:
+def traced(handler: Callable[[Any], object], client_identity: object, *, is_async: bool) -> Callable[[Any], object]:
     """Return a handler that runs in the span of its message or batch, or `handler` itself if tracing is off."""
     span = TRACING.span
     if span is None:
         return handler
 
     def handle(message: Any) -> None:
-        with span(message):
+        with span(message, client_identity):
             wait_for(handler(message))
 
     async def handle_async(message: Any) -> None:
-        with span(message):
+        with span(message, client_identity):
             await await_for(handler(message))
 
     return handle_async if is_async else handle

@@ -74,6 +74,9 @@ T = TypeVar("T", contravariant=True)
 class Outcomes(Protocol[T]):
     """Callbacks for the result of a handler. In threaded mode, the coroutines block instead of suspending."""
 
+    #: The `_identity()` of the consumer or queue, which spans name.
+    client_identity: object
+
     def is_decided(self, message: T) -> bool:
         """Return whether the handler has already acknowledged the message, in which case it is not retried."""
 
@@ -334,7 +337,7 @@ class Threads(Pool[M]):
 
     def _work(self) -> None:
         CURRENT.set(self.control)
-        handler = traced(self.rules.handler, is_async=False)
+        handler = traced(self.rules.handler, self.outcomes.client_identity, is_async=False)
         outcomes = self.outcomes
         task, is_done = None, None
         while (task := self._next(task, is_done)) is not None:
@@ -484,7 +487,7 @@ class Tasks(Pool[M]):
         task = None
         try:
             CURRENT.set(self.control)
-            handler = traced(self.rules.handler, is_async=True)
+            handler = traced(self.rules.handler, self.outcomes.client_identity, is_async=True)
             schedule, suspended = self.schedule, monotonic()
             while not self.control.is_stopping:
                 now = monotonic()

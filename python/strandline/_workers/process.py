@@ -72,6 +72,7 @@ class Processor(Runner[Message]):
             rules, Control(), consumer._handler_meter(), is_async=is_async, ahead=max(READ_AHEAD, rules.batch_size)
         )
         self.consumer = consumer
+        self.client_identity = consumer._identity()
         self.order = order
         self.ledger = Ledger()
         self.overdue = Overdue()

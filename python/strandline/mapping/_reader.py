@@ -8,6 +8,7 @@ from collections import deque
 from typing import TYPE_CHECKING, NoReturn
 
 from strandline import errors
+from strandline._base.tracing import untraced
 from strandline.mapping._latest import LatestRecords
 
 if TYPE_CHECKING:
@@ -57,7 +58,10 @@ class Reader:
     async def run(self) -> NoReturn:
         """Apply records as they arrive."""
         while True:
-            messages = await self.consumer.poll(timeout=None)
+            with untraced():
+                polling = self.consumer.poll(timeout=None)
+            messages = await polling
+
             if self._formats.decodes_on_arrival:
                 self._is_decoding = True
                 self.records.apply(await self._decode(messages[:]))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import threading
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any
@@ -15,6 +16,7 @@ from strandline._strandline import __version__
 from strandline._workers import handlers
 from strandline.opentelemetry._instruments import ClientInstruments
 from strandline.opentelemetry._methods import traced_methods
+from strandline.opentelemetry._sends import end_pending_sends
 from strandline.opentelemetry._spans import Spans
 
 if TYPE_CHECKING:
@@ -58,6 +60,10 @@ class StrandlineInstrumentor:
                 setattr(owner, name, wrap(spans, original))
             handlers.TRACING.span = spans.process
 
+            # Exit hooks run in reverse order, and this one must precede the tracer provider's shutdown.
+            atexit.unregister(end_pending_sends)
+            atexit.register(end_pending_sends)
+
     def uninstrument(self) -> None:
         """Stop tracing."""
         with _LOCK:
@@ -94,4 +100,4 @@ def process_span(message: Message) -> AbstractContextManager[None]:
     b'tea'
     """
     span = handlers.TRACING.span
-    return nullcontext() if span is None else span(message)
+    return nullcontext() if span is None else span(message, None)

@@ -2,87 +2,66 @@
 
 from __future__ import annotations
 
-import logging
+from collections import OrderedDict
+from collections.abc import Mapping
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from opentelemetry import context, propagate, trace
-from opentelemetry.trace import Link, SpanKind, StatusCode
+from opentelemetry.trace import Link, SpanContext, SpanKind
+
+from strandline._strandline import Message
+from strandline.opentelemetry import _attributes as attributes
+from strandline.opentelemetry._active import ActiveSpan
+from strandline.opentelemetry._errors import end_span, guarded
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
-    from strandline._strandline import Message
+    from strandline.opentelemetry._attributes import Attributes, ClientIdentity
 
-LOG = logging.getLogger("strandline")
-# The exception types that have been logged as warnings. A broken propagator would otherwise log for every record.
-_reported: set[type[Exception]] = set()
-
-
-@contextmanager
-def _guarded() -> Iterator[None]:
-    try:
-        yield
-    except Exception as error:
-        level = logging.DEBUG if type(error) in _reported else logging.WARNING
-        _reported.add(type(error))
-        LOG.log(level, "tracing failed, so spans may be missing; records are not affected", exc_info=True)
+# How many received messages `process_span` can attribute to their consumer.
+_REMEMBERED_MESSAGES = 10_000
 
 
-def _extract(headers: Iterable[tuple[str, object]]) -> context.Context:
-    """Return the current context, with the trace and baggage of a record's headers."""
+def _extract(headers: Iterable[tuple[str, object]], ambient: context.Context) -> context.Context:
+    """Return `ambient`, with the trace and baggage of a record's headers."""
     carrier = {}
     for name, value in headers:
-        if isinstance(value, bytes):
-            carrier[name] = value.decode(errors="replace")
+        if isinstance(value, bytes | bytearray | memoryview):
+            carrier[name] = bytes(value).decode(errors="replace")
         elif isinstance(value, str):
             carrier[name] = value
-    return propagate.extract(carrier, context.get_current())
+    return propagate.extract(carrier, ambient) if carrier else ambient
 
 
-def _position(message: Message) -> dict[str, Any]:
-    return {"messaging.destination.partition.id": str(message.partition), "messaging.kafka.offset": message.offset}
+def _span_of(trace_context: context.Context) -> SpanContext | None:
+    span_context = trace.get_current_span(trace_context).get_span_context()
+    return span_context if span_context.is_valid else None
 
 
-def _links(contexts: Iterable[context.Context]) -> list[Link]:
-    """Return a link to each span that was extracted from a record's headers."""
-    senders = [trace.get_current_span(extracted).get_span_context() for extracted in contexts]
-    return [Link(sender) for sender in senders if sender.is_remote]
+def _creation_context(extracted: context.Context, ambient: context.Context) -> SpanContext | None:
+    """Return the span that `_extract` found in a record's headers."""
+    return None if trace.get_current_span(extracted) is trace.get_current_span(ambient) else _span_of(extracted)
 
 
-def _common_topic(messages: Iterable[Message]) -> str | None:
-    topics = {message.topic for message in messages}
-    return topics.pop() if len(topics) == 1 else None
+def _links_to_senders(messages: Iterable[Message]) -> list[Link]:
+    links = []
+    for message in messages:
+        sender = _span_of(_extract(message.headers, context.Context()))
+        if sender is not None:
+            links.append(Link(sender, attributes.of_position(message)))
+    return links
 
 
-def end(span: trace.Span, error: BaseException | None = None) -> None:
-    """End a span. Cancellation and interrupts do not count as errors."""
-    with _guarded():
-        try:
-            if isinstance(error, Exception):
-                span.set_attribute("error.type", type(error).__qualname__)
-                span.set_status(StatusCode.ERROR, str(error))
-                span.record_exception(error)
-        finally:
-            span.end()
+def _with_context(headers: list[tuple[str, object]], trace_context: context.Context) -> list[tuple[str, object]]:
+    """Return the headers with a span's context, which replaces any invalid context in them."""
+    carrier: dict[str, str] = {}
+    propagate.inject(carrier, trace_context)
 
-
-class ActiveSpan:
-    """A span that is current until it ends."""
-
-    def __init__(self, span: trace.Span, parent: context.Context | None) -> None:
-        """Make the span current."""
-        self._span = span
-        self._previous = context.get_current()
-        self._context = trace.set_span_in_context(span, parent)
-        context.attach(self._context)
-
-    def end(self, error: BaseException | None = None) -> None:
-        """End the span, and restore the previous context."""
-        # Another thread or task may drop a loop's iterator, and its context must not change.
-        if context.get_current() is self._context:
-            context.attach(self._previous)
-        end(self._span, error)
+    replaced = {*carrier, "tracestate"} if "traceparent" in carrier else {*carrier}
+    kept = [header for header in headers if header[0] not in replaced]
+    return [*kept, *((str(name), value.encode()) for name, value in carrier.items())]
 
 
 class Spans:
@@ -91,86 +70,120 @@ class Spans:
     def __init__(self, tracer: trace.Tracer) -> None:
         """Use this tracer."""
         self._tracer = tracer
+        # The client that received each recent message, by `id` and offset. A reference would keep a queue's message
+        # locked.
+        self._receivers: OrderedDict[tuple[int, int], ClientIdentity] = OrderedDict()
 
     def _start(
-        self, operation: str, kind: SpanKind, topic: object, attributes: dict[str, Any], **options: Any
+        self, operation: str, kind: SpanKind, client: ClientIdentity | None, details: Attributes, **options: Any
     ) -> trace.Span:
-        name = operation
-        attributes = {
+        topic = details.get(attributes.TOPIC)
+        name = operation if topic is None else f"{operation} {topic}"
+        all_attributes = {
             "messaging.system": "kafka",
             "messaging.operation.name": operation,
             "messaging.operation.type": operation,
-            **attributes,
+            **attributes.of_client(client),
+            **details,
         }
-        if topic is not None:
-            topic_name = str(getattr(topic, "name", topic))
-            name = f"{operation} {topic_name}"
-            attributes["messaging.destination.name"] = topic_name
-        return self._tracer.start_span(name, kind=kind, attributes=attributes, **options)
+        return self._tracer.start_span(name, kind=kind, attributes=all_attributes, **options)
 
-    def start_send(self, topic: object, headers: Any) -> tuple[trace.Span, Any]:
-        """Start the span of one record. Return it with a copy of the headers that contains its context."""
+    def start_send(self, client: ClientIdentity, record: Attributes, headers: Any) -> tuple[trace.Span, Any]:
+        """Start the span of one record. Return it with a copy of the headers that contains a trace context."""
         try:
-            pairs = list(headers.items() if isinstance(headers, dict) else () if headers is None else headers)
+            pairs = list(headers.items() if isinstance(headers, Mapping) else () if headers is None else headers)
         except TypeError:
             # `send` explains which types are valid.
             return trace.INVALID_SPAN, headers
-        if not all(isinstance(pair, tuple) and len(pair) == 2 for pair in pairs):
+        if not all(isinstance(pair, tuple) and len(pair) == 2 and isinstance(pair[0], str) for pair in pairs):
             return trace.INVALID_SPAN, pairs
 
         span: trace.Span = trace.INVALID_SPAN
-        with _guarded():
-            # Outside any span, a forwarded record such as a dead letter continues the trace in its headers.
-            is_in_span = trace.get_current_span().get_span_context().is_valid
-            parent = None if is_in_span else _extract(pairs)
-            span = self._start("send", SpanKind.PRODUCER, topic, {}, context=parent)
-            carrier: dict[str, str] = {}
-            propagate.inject(carrier, trace.set_span_in_context(span, parent))
-            replaced = {*carrier, "tracestate"} if "traceparent" in carrier else {*carrier}
-            added = [(str(name), value.encode()) for name, value in carrier.items()]
-            pairs = [pair for pair in pairs if pair[0] not in replaced] + added
+        with guarded():
+            ambient = context.get_current()
+            extracted = _extract(pairs, ambient)
+            supplied = _creation_context(extracted, ambient)
+            if supplied is None:
+                span = self._start("send", SpanKind.PRODUCER, client, record, context=extracted)
+                pairs = _with_context(pairs, trace.set_span_in_context(span, extracted))
+            else:
+                # Outside any span, a forwarded record such as a dead letter continues the trace in its headers.
+                parent = extracted if _span_of(ambient) is None else ambient
+                span = self._start("send", SpanKind.CLIENT, client, record, context=parent, links=[Link(supplied)])
         return span, pairs
 
-    def start_bulk_send(self, topic: object) -> trace.Span:
-        """Start the span of a whole table."""
-        with _guarded():
-            return self._start("send", SpanKind.PRODUCER, topic, {})
+    def start_table_send(self, client: ClientIdentity, topic: object) -> trace.Span:
+        """Start the span of a whole table. Its records carry no context, so its kind is not `PRODUCER`."""
+        with guarded():
+            return self._start("send", SpanKind.CLIENT, client, attributes.of_topic(topic))
         return trace.INVALID_SPAN
 
-    def record_receive(self, messages: Sequence[Message], started_at: int) -> None:
-        """Record one span that links to each message's sender. A single message's sender is also the parent."""
-        with _guarded():
-            contexts = [_extract(message.headers) for message in messages]
-            links = _links(contexts)
-            topic = _common_topic(messages)
-            if len(messages) == 1:
-                parent, attributes = contexts[0], _position(messages[0])
+    def record_receive(self, client: ClientIdentity, received: Message | list[Message], started_at: int) -> None:
+        """Record one span that links to each message's sender."""
+        with guarded():
+            if isinstance(received, Message):
+                messages = [received]
+                details = attributes.of_message(received)
             else:
-                parent, attributes = None, {"messaging.batch.message_count": len(messages)}
-            options = {"context": parent, "links": links, "start_time": started_at}
-            self._start("receive", SpanKind.CONSUMER, topic, attributes, **options).end()
+                messages = received
+                details = attributes.of_batch(received)
+            self._remember_receiver(client, messages)
 
-    def start_process(self, message: Message) -> ActiveSpan | None:
-        """Start a child of the span that sent a message, and make it current."""
-        with _guarded():
-            parent = _extract(message.headers)
-            span = self._start("process", SpanKind.CONSUMER, message.topic, _position(message), context=parent)
+            # Outside any span, a single message continues its sender's trace.
+            parent = context.get_current()
+            if len(messages) == 1 and _span_of(parent) is None:
+                parent = _extract(messages[0].headers, parent)
+
+            options = {"context": parent, "links": _links_to_senders(messages), "start_time": started_at}
+            self._start("receive", SpanKind.CLIENT, client, details, **options).end()
+
+    def record_failed_receive(self, client: ClientIdentity, error: Exception, started_at: int) -> None:
+        """Record a request for messages that raised."""
+        with guarded():
+            end_span(self._start("receive", SpanKind.CLIENT, client, {}, start_time=started_at), error)
+
+    def _remember_receiver(self, client: ClientIdentity, messages: Iterable[Message]) -> None:
+        for message in messages:
+            self._receivers[id(message), message.offset] = client
+        while len(self._receivers) > _REMEMBERED_MESSAGES:
+            self._receivers.popitem(last=False)
+
+    def start_process(
+        self, client: ClientIdentity | None, message: Message, ambient: context.Context
+    ) -> ActiveSpan | None:
+        """Start a child of the span that sent a message, or else of the `ambient` span, and make it current."""
+        with guarded():
+            client = client or self._receivers.get((id(message), message.offset))
+            parent = _extract(message.headers, ambient)
+
+            links = []
+            if (sender := _creation_context(parent, ambient)) is not None:
+                links.append(Link(sender))
+                if (enclosing := _span_of(ambient)) is not None:
+                    links.append(Link(enclosing))
+
+            details = attributes.of_message(message)
+            span = self._start("process", SpanKind.CONSUMER, client, details, context=parent, links=links)
             return ActiveSpan(span, parent)
         return None
 
-    def start_batch(self, messages: Sequence[Message]) -> ActiveSpan | None:
+    def start_batch(self, client: ClientIdentity | None, messages: Sequence[Message]) -> ActiveSpan | None:
         """Start a span that links to each message's sender, and make it current. It inherits no message's baggage."""
-        with _guarded():
-            links = _links([_extract(message.headers) for message in messages])
-            attributes = {"messaging.batch.message_count": len(messages)}
-            span = self._start("process", SpanKind.CONSUMER, _common_topic(messages), attributes, links=links)
+        with guarded():
+            links = _links_to_senders(messages)
+            span = self._start("process", SpanKind.CONSUMER, client, attributes.of_batch(messages), links=links)
             return ActiveSpan(span, None)
         return None
 
     @contextmanager
-    def process(self, received: Message | list[Message]) -> Iterator[None]:
+    def process(self, received: Message | list[Message], client: ClientIdentity | None) -> Iterator[None]:
         """Run a block in the span of a message or a batch, and record the block's exception."""
-        span = self.start_batch(received) if isinstance(received, list) else self.start_process(received)
+        if isinstance(received, list):
+            # Copy the list, because iterating over a poll's result tells the consumer that it was processed.
+            active = self.start_batch(client, received[:])
+        else:
+            active = self.start_process(client, received, context.get_current())
+
         failure = None
         try:
             yield
@@ -178,7 +191,7 @@ class Spans:
             failure = error
             raise
         finally:
-            if span is not None:
-                span.end(failure)
+            if active is not None:
+                active.end_block(failure)
             # The exception's traceback refers to this frame.
             del failure

@@ -38,6 +38,7 @@ class QueueRunner(Runner[QueueMessage]):
         """Check the arguments."""
         super().__init__(rules, Control(native.stop), native._handler_meter(), is_async=is_async)
         self.native = native
+        self.client_identity = native._identity()
         self.group_id = native.names[1]
         self.has_begun = False
         # Outcomes of messages that their handlers released (`None`) or rejected (`False`), keyed by `id(job)` until
