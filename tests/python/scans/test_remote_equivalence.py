@@ -87,3 +87,23 @@ def test_remote_and_local_scans_agree(seed: int) -> None:
         assert remote.latest(value_format="json").to_pyarrow().equals(local.latest(value_format="json").to_pyarrow())
         assert client.find('"n":7', end=100).to_pyarrow().equals(cluster.find('"n":7', end=100).to_pyarrow())
         assert client.sql("SELECT count(*) FROM history").fetchall() == [(len(local.to_pyarrow()),)]
+
+
+def test_scan_does_not_hang_when_metadata_changes_while_it_connects() -> None:
+    """The scan abandons its lookup at the cached leaders, which must not block the lookup that replaces it."""
+    with sl.Cluster(brokers=2) as cluster:
+        orders = cluster.create_topic("orders", 1, 1)
+        orders_leader = cluster.broker(cluster.wait_leader(orders))
+        addresses = dict(zip(cluster.brokers, cluster.bootstrap_servers.split(","), strict=True))
+        [other_address] = [address for broker, address in addresses.items() if broker.id != orders_leader.id]
+        with cluster.producer() as producer:
+            producer.send(orders, b"tea")
+
+        with sl.connect(other_address, config={"default.api.timeout.ms": 20_000}) as client:
+            topic = client.topic("orders")
+            assert topic.num_partitions == 1
+            cluster.admin().create_partitions("orders", 2)
+            cluster.wait_leader(orders, 1)
+
+            orders_leader.delay_requests("ApiVersions", 0.5)
+            assert topic.scan().to_pyarrow()["value"].to_pylist() == [b"tea"]

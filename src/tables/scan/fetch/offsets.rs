@@ -110,7 +110,7 @@ impl KafkaFetchSource {
         preconnect::to_leaders(&self.network, &cached_partitions);
 
         let mut refreshing = pin!(self.refresh(std::slice::from_ref(&self.topic)));
-        let mut speculative = pin!(maybe_done(try_bounds(&self.network, &cached_partitions, read_committed)));
+        let mut speculative = Box::pin(maybe_done(try_bounds(&self.network, &cached_partitions, read_committed)));
         let view = tokio::select! {
             biased;
             view = &mut refreshing => view,
@@ -122,7 +122,7 @@ impl KafkaFetchSource {
         if cached == Some(topic) {
             let finishing = async {
                 speculative.as_mut().await;
-                speculative.take_output()
+                speculative.as_mut().take_output()
             };
             if let Some(bounds) = self.with_timeout(finishing).await?.and_then(|found| to_ranges(&partitions, &found)) {
                 return Ok(bounds);
@@ -130,6 +130,9 @@ impl KafkaFetchSource {
         } else {
             preconnect::to_leaders(&self.network, &partitions);
         }
+
+        // An unfinished lookup may hold a broker's connection attempt, for which the next lookup would wait forever.
+        drop(speculative);
 
         let indexes: Vec<i32> = partitions.iter().map(|name| name.partition).collect();
         let (starts, ends) = try_join(
