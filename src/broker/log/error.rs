@@ -144,7 +144,7 @@ pub enum AppendError {
         message: String,
     },
     /// MESSAGE_TOO_LARGE.
-    #[error("the batch has {size} bytes: max.message.bytes allows {limit}")]
+    #[error("the batch has {size} bytes: max.message.bytes allows {limit}. Raise that setting of the topic")]
     MessageTooLarge {
         /// The batch's size in bytes.
         size: usize,
