@@ -73,11 +73,13 @@ pub(super) fn lines(text: &[u8]) -> Result<Vec<&str>, FileCorruption> {
     if text.is_empty() {
         return Ok(Vec::new());
     }
+
     let mut lines = text.lines();
     match lines.next() {
         Some("0") => {}
         version => return Err(FileCorruption(format!("its version is {:?}: it must be \"0\"", version.unwrap_or("")))),
     }
+
     let count = lines.next().unwrap_or("");
     let lines: Vec<_> = lines.collect();
     match count.parse::<usize>() {

@@ -135,9 +135,11 @@ impl Log {
         if !self.config.compact || self.failed || self.closed || self.damage().is_some() {
             return Ok(None);
         }
+
         let dirty_start = self.cleaned_to.max(self.local_log_start);
         let last_stable_offset = self.shared.view.read().last_stable_below(high_watermark);
         let cleanable = self.segments.windows(2).take_while(|pair| pair[1].base_offset() <= last_stable_offset);
+
         let mut end = 0;
         let mut clean = 0u64;
         let mut dirty = 0u64;
@@ -155,10 +157,12 @@ impl Log {
             }
             end += 1;
         }
+
         let ratio = dirty as f64 / (clean + dirty).max(1) as f64;
         if dirty == 0 || (ratio <= self.config.min_cleanable_dirty_ratio && !overdue) {
             return Ok(None);
         }
+
         let aborted = self.aborted.read().clone();
         Ok(Some(CompactionJob {
             dirty: (dirty_start, self.segments[end].base_offset()),
@@ -226,15 +230,18 @@ impl Log {
             remove_if_exists(self.file_cache.fs().as_ref(), path).map_err(StorageError::io("removing", path))?;
             return Ok(None);
         };
+
         if self.active_segment().size() == 0 {
             self.make_active_file()?;
         }
         self.invalidate_manifest()?;
         self.manifest.synced_tail.take_if(|tail| cleaned.old.iter().any(|old| old.base_offset() == tail.base_offset));
+
         let segment = self.swap(&cleaned).inspect_err(|_| self.failed = true)?;
         self.segments.splice(range, [Arc::new(segment)]);
         self.publish_segments();
         self.restore_manifest();
+
         // Also remove the producer snapshots and transaction indexes of all but the first old segment, whose base
         // offsets are gone.
         cleaned.old[1..].iter().for_each(|segment| self.pending_deletions.add(segment.base_offset()));
@@ -249,17 +256,20 @@ impl Log {
         let end = self.segments.iter().map(|segment| segment.base_offset());
         let last = cleaned.old.last().map_or(base, |last| last.base_offset());
         let end = end.filter(|next| *next > last).min().unwrap_or(self.log_end);
+
         let emptied = &cleaned.effects.emptied;
         let mut aborted = self.aborted.read().clone();
         aborted.retain(|txn| (base..end).contains(&txn.last_offset));
         let is_indexed = !aborted.is_empty();
         aborted.retain(|txn| !emptied.contains(&txn.last_offset));
+
         // Write the merged transaction index before swapping in the segment. Otherwise, a crash in between would expose
         // the aborted records beyond the range that this run cleaned.
         if is_indexed {
             transaction_index::replace(&self.file_cache, &self.dir, base, &aborted)?;
         }
         self.remove_snapshots_through(cleaned.effects.last_removed)?;
+
         let steps = || -> io::Result<Segment> {
             fs.rename(&cleaned.path, &swap)?;
             fs.sync_dir(&self.dir)?;
@@ -277,6 +287,7 @@ impl Log {
             Ok(segment)
         };
         let segment = steps().map_err(StorageError::io("swapping in", &path))?;
+
         if !aborted.is_empty() {
             segment.mark_has_aborted();
         }
@@ -316,6 +327,7 @@ impl Log {
     ) -> Result<Option<(Vec<RemovedSegments>, CompactionReport)>, StorageError> {
         let Some(compaction) = self.compaction(now, self.log_end)? else { return Ok(None) };
         let mut rewrite = compaction.read(max_map_bytes, &|| false)?;
+
         let mut report = CompactionReport { bytes_before: 0, bytes_after: 0, cleaned_to: 0 };
         let mut removed = Vec::new();
         while let Some(cleaned) = rewrite.next(&|| false)? {
@@ -323,6 +335,7 @@ impl Log {
             (report.bytes_before, report.bytes_after) = (report.bytes_before + before, report.bytes_after + after);
             removed.extend(self.install(cleaned)?);
         }
+
         self.compacted(&rewrite);
         report.cleaned_to = self.cleaned_to;
         Ok(Some((removed, report)))

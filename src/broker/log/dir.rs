@@ -92,6 +92,7 @@ impl LogDir {
     pub fn open(file_cache: FileCache, root: &Path, holder: &str) -> Result<LogDir, StorageError> {
         let fs = file_cache.fs().clone();
         make_root(fs.as_ref(), root).map_err(StorageError::io("making", root))?;
+
         let path = root.join(LOCK);
         let lock = match fs.lock(&path) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
@@ -100,6 +101,7 @@ impl LogDir {
             }
             lock => lock.map_err(StorageError::io("locking", &path))?,
         };
+
         // Finish pending deletions before the first write, because the deleted partitions may have filled the disk.
         for entry in fs.list(root).map_err(StorageError::io("listing", root))? {
             let path = root.join(&entry.name);
@@ -107,6 +109,7 @@ impl LogDir {
                 ownership::remove_log(fs.as_ref(), &path).map_err(StorageError::io("removing", &path))?;
             }
         }
+
         lock.set_holder(holder).map_err(StorageError::io("writing", &path))?;
         let mut dir = LogDir {
             root: root.to_owned(),
@@ -121,6 +124,7 @@ impl LogDir {
             high_watermarks: CheckpointOffsets::new(),
             notes: Vec::new(),
         };
+
         dir.take_clean_shutdown()?;
         dir.recovery_points = dir.read_checkpoint(checkpoint::RECOVERY_POINT)?;
         dir.log_starts = dir.read_checkpoint(checkpoint::LOG_START)?;
@@ -138,9 +142,11 @@ impl LogDir {
         let text = read_file(self.fs(), &path, 4096).map_err(StorageError::io("reading", &path))?;
         let Some(text) = text else { return Ok(()) };
         self.clean = true;
+
         // Older Kafka versions wrote an empty file.
         let content = serde_json::from_slice::<serde_json::Value>(&text).ok();
         self.previous_broker_epoch = content.and_then(|content| content.get("brokerEpoch")?.as_i64());
+
         remove_if_exists(self.fs(), &path).map_err(StorageError::io("removing", &path))?;
         self.fs().sync_dir(&self.root).map_err(StorageError::io("syncing", &self.root))
     }
@@ -207,6 +213,7 @@ impl LogDir {
             meta.write(self.fs(), &self.root)?;
             return Ok(meta);
         };
+
         let path = self.root.join(super::meta_properties::FILE);
         if let Some(wanted) = cluster_id.filter(|wanted| *wanted != meta.cluster_id) {
             let text = format!("cluster.id is {}: this broker belongs to cluster {wanted}", meta.cluster_id);
@@ -312,10 +319,12 @@ impl LogDir {
         if expected <= 0 {
             return Ok(None);
         }
+
         let dir = self.path_of(partition);
         let entries = self.fs().list(&dir).map_err(StorageError::io("listing", &dir))?;
         let bases = entries.iter().filter_map(|entry| segment_base(&entry.name));
         let Some(base) = bases.max() else { return Ok(Some("it has no segment".to_owned())) };
+
         let path = segment::path(&dir, base, LOG);
         let size = self.fs().stat(&path).map_err(StorageError::io("reading", &path))?.map_or(0, |stat| stat.len);
         let last = Segment::open(
@@ -327,6 +336,7 @@ impl LogDir {
         );
         let end = if size == 0 { Ok(base) } else { last.reopen().and_then(|()| last.next_offset()) };
         last.close();
+
         match end {
             Ok(end) => Ok((end < expected).then(|| format!("it ends at offset {end}: it was closed at {expected}"))),
             Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(Some(error.to_string())),
@@ -427,6 +437,7 @@ impl LogDir {
             config,
             now,
         };
+
         check_partition_dir(self.fs(), &options.dir).map_err(StorageError::io("opening", &options.dir))?;
         ownership::check_available(self.fs(), &options.dir, Some(topic_id))?;
         let (log, _) = Log::open(options)?;
@@ -444,6 +455,7 @@ impl LogDir {
         // Directory names are limited to 255 bytes. Keep the end of the name, which holds the unique id and the suffix.
         let excess = name.len().saturating_sub(255);
         name.drain(..excess);
+
         let dir = self.root.join(name);
         log.rename_dir(dir.clone())?;
         let segments = log.segments.clone();
@@ -505,6 +517,7 @@ pub fn make_root(fs: &dyn FileSystem, root: &Path) -> io::Result<()> {
         }
         missing.push(dir);
     }
+
     fs.create_dir_all(root)?;
     missing.iter().filter_map(|dir| dir.parent()).try_for_each(|parent| match parent.as_os_str().is_empty() {
         true => fs.sync_dir(Path::new(".")),

@@ -78,9 +78,11 @@ pub(crate) fn is_bulk(path: &Path) -> bool {
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     let is_metadata =
         path.parent().is_some_and(|dir| dir.iter().rev().take(2).any(|component| component == "__cluster_metadata-0"));
+
     let dir_name = path.parent().and_then(Path::file_name).and_then(|name| name.to_str()).unwrap_or_default();
     let is_internal = |prefix: &&str| dir_name.strip_prefix(*prefix).is_some_and(|index| index.parse::<u32>().is_ok());
     let has_records = name.ends_with(".log") && !INTERNAL_TOPIC_PREFIXES.iter().any(is_internal);
+
     !is_metadata && (has_records || name.ends_with(".log.cleaned") || name.starts_with("object-store-cache."))
 }
 
@@ -141,6 +143,7 @@ impl DiskSpace {
         });
         let DiskSpaceMeasurement { free, reserve } =
             space.unwrap_or(DiskSpaceMeasurement { free: u64::MAX, reserve: configured.bytes });
+
         let was_full = self.was_full();
         let limit = reserve.saturating_add(if was_full { reserve / 4 } else { 0 });
         let len = if self.has_file { MAX_RESERVE_FILE_BYTES.min(reserve / 4) } else { 0 };
@@ -149,6 +152,7 @@ impl DiskSpace {
         let is_full = free <= limit || self.grow_file(held, if was_full { 2 * len } else { len }, len).is_err();
         self.is_full.store(is_full, Ordering::Relaxed);
         *self.measured.lock() = space;
+
         let until_next_limit = free.saturating_sub(if is_full { reserve / 2 } else { reserve });
         self.unmeasured.store((until_next_limit / 4).min(MAX_UNMEASURED).cast_signed(), Ordering::Relaxed);
         space
@@ -208,6 +212,7 @@ impl DiskSpace {
         if held >= end {
             return Ok(());
         }
+
         let grown = self.fs.open(&self.root.join(RESERVE_FILE), OpenMode::Create).and_then(|file| {
             // Write incompressible data, because zeros would take no space on a compressed volume.
             let block: Vec<u8> = (0..1u32 << 14).flat_map(|n| crc32c::crc32c(&n.to_le_bytes()).to_le_bytes()).collect();

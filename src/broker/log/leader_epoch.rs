@@ -106,6 +106,7 @@ impl LeaderEpochs {
         if self.latest() == Some(epoch) {
             return (epoch, log_end_offset);
         }
+
         let after = self.entries.partition_point(|entry| entry.epoch <= epoch);
         match (self.entries.get(after), self.entries.get(after.wrapping_sub(1))) {
             // `epoch` is newer than all known epochs.
@@ -157,6 +158,7 @@ impl LeaderEpochs {
             let Some((Ok(epoch), Ok(start_offset))) = pair else {
                 return Err(FileCorruption(format!("{line:?} is not \"epoch offset\"")));
             };
+
             let entry = LeaderEpochEntry { epoch, start_offset };
             let ascends = |last: &LeaderEpochEntry| last.epoch < entry.epoch && last.start_offset <= entry.start_offset;
             if epoch < 0 || start_offset < 0 || !epochs.entries.last().is_none_or(ascends) {

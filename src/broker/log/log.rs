@@ -338,6 +338,7 @@ impl Log {
             self.failed |= matches!(fs.stat(&to), Ok(Some(_)));
             return Err(StorageError::io("renaming", &self.dir)(error));
         }
+
         self.segments.iter().for_each(|segment| segment.set_dir(&to));
         deletion_dir.clone_from(&to);
         self.dir = to;

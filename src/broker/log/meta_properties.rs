@@ -49,11 +49,13 @@ impl MetaProperties {
             lines.map(|(key, value)| (key.trim(), value.trim())).find(|pair| pair.0 == key).map(|pair| pair.1)
         };
         let needed = |key: &str| value(key).ok_or_else(|| FileCorruption(format!("{key} is missing")));
+
         let version = needed("version")?;
         let node_id = needed("node.id")?;
         if version != "1" {
             return Err(FileCorruption(format!("its version is {version}: it must be 1")));
         }
+
         let directory_id = match value("directory.id") {
             None => Uuid::ZERO,
             Some(text) => text.parse().map_err(|error| FileCorruption(format!("directory.id: {error}")))?,
@@ -81,6 +83,7 @@ impl MetaProperties {
                 return Err(StorageError::Damaged { path: dir.to_owned(), damage: FileCorruption(text.to_owned()) });
             }
         }
+
         let path = root.join(FILE);
         match read_file(fs, &path, 64 << 10).map_err(StorageError::io("reading", &path))? {
             None => Ok(None),

@@ -47,6 +47,7 @@ impl OffsetOrderValidator {
         if last - self.base > i64::from(i32::MAX) {
             return Err(format!("offset {last} is too far from the segment's base offset, {}", self.base));
         }
+
         self.next = last + 1;
         Ok(())
     }

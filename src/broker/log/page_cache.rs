@@ -104,6 +104,7 @@ impl PageCacheBudget {
         let size = part.size();
         (self.written, self.fresh_bytes) = (self.written + size, self.fresh_bytes + size);
         self.fresh.push_back(part);
+
         let mut due: Vec<PageCacheSegmentRange> = self.waiting.drain(..self.waiting.len().min(RECHECK_COUNT)).collect();
         while self.fresh_bytes > limit
             && let Some(oldest) = self.fresh.pop_front()
@@ -111,6 +112,7 @@ impl PageCacheBudget {
             self.fresh_bytes -= oldest.size();
             due.push(oldest);
         }
+
         let period = self.period(limit);
         self.waiting.extend(due.extract_if(.., |part| part.readers.slowest(period) < part.end));
         due
@@ -122,6 +124,7 @@ impl PageCacheBudget {
         if self.limit.is_none_or(|limit| log.slowest(self.period(limit)) < Offset::MAX) {
             return Vec::new();
         }
+
         let belongs_to_log = |part: &PageCacheSegmentRange| Arc::ptr_eq(&part.readers, log);
         let mut kept: u64 =
             self.fresh.iter().filter(|part| belongs_to_log(part)).map(PageCacheSegmentRange::size).sum();

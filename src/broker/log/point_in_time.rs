@@ -35,6 +35,7 @@ impl LogReader {
     /// The log cannot be read.
     pub fn end_at(&self, timestamp: Timestamp) -> Result<Option<Offset>, TruncateToTimeError> {
         let Some(first) = self.offset_for_timestamp(timestamp)? else { return Ok(None) };
+
         let mut found = Some(first.offset);
         let mut batches = self.batches(first.offset..Offset::MAX);
         while let Some(batch) = batches.next_batch()? {
@@ -80,6 +81,7 @@ impl Log {
         if self.log_end_offset() >= end {
             return Ok(());
         }
+
         let leader_epoch = self.leader_epochs().latest().unwrap_or(0);
         let mut builder =
             BatchBuilder::new(BatchOptions { base_offset: end - 1, leader_epoch, ..BatchOptions::default() });

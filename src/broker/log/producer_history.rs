@@ -42,6 +42,7 @@ pub(super) fn encode(states: &ProducerStates) -> Option<Vec<u8>> {
     if count == 0 {
         return None;
     }
+
     let mut bytes = producer_snapshot::begin(count, ENTRY_LEN);
     for (producer_id, entry) in all {
         for batch in entry.known_batches() {
@@ -72,6 +73,7 @@ pub fn decode(bytes: &[u8]) -> Result<ProducerStates, FileCorruption> {
                 "producer history: a batch of {delta} + 1 records ends at {last_offset}"
             )));
         }
+
         let batch = ProducerBatch {
             producer_id: i64_at(entry, 0),
             epoch: i16::from_be_bytes([entry[8], entry[9]]),
@@ -84,6 +86,7 @@ pub fn decode(bytes: &[u8]) -> Result<ProducerStates, FileCorruption> {
             // With an unknown leader epoch, every batch that leaves the five-batch window is retained.
             leader_epoch: -1,
         };
+
         states.update(&batch);
         states.note_append_time(&batch, i64_at(entry, 34));
     }

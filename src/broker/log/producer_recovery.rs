@@ -38,6 +38,7 @@ pub(super) fn load_producers(
     for path in &found.bad {
         remove_if_exists(file_cache.fs().as_ref(), path).map_err(StorageError::io("removing", path))?;
     }
+
     // An index entry without a marker belongs to a marker that was truncated or never fully written.
     if found.aborted != found.indexed {
         write_transaction_indexes(file_cache, dir, segments, &found.aborted)?;
@@ -77,6 +78,7 @@ pub(super) fn repair_aborted(
             return Ok(false);
         }
     }
+
     let Some(from) = segments.get(first).map(|segment| segment.base_offset()) else { return Ok(false) };
 
     let mut states = find_producers(file_cache, dir, &segments[..=first], from, false, &mut Vec::new())?.states;
@@ -86,6 +88,7 @@ pub(super) fn repair_aborted(
             .map_err(StorageError::io("reading", &segment.path()))?;
     }
     keep_indexed_if_damaged(segments, aborted, &mut rebuilt);
+
     if !manifest.matches_aborted(&rebuilt) && segments.iter().any(|segment| segment.is_damaged()) {
         in_doubt::mark_transactions(segments).map_err(StorageError::io("reading", dir))?;
     }
@@ -140,6 +143,7 @@ fn find_producers_from(
     let mut snapshots: Vec<Offset> =
         names.iter().filter_map(|entry| producer_snapshot::offset_of(&entry.name)).collect();
     snapshots.sort_unstable();
+
     let mut found = None;
     while found.is_none()
         && let Some(offset) = snapshots.pop()
@@ -220,6 +224,7 @@ fn add_history(
     if states.is_empty() {
         return Ok(());
     }
+
     let path = producer_history::path(dir, offset);
     let bytes = read_file(file_cache.fs().as_ref(), &path, producer_history::MAX_LEN);
     match bytes.map_err(StorageError::io("reading", &path))?.map(|bytes| producer_history::decode(&bytes)) {
@@ -246,6 +251,7 @@ fn read_back(segments: &[Arc<Segment>], end: Offset) -> Result<ProducerStates, S
         from = if size <= left { base } else { from - Offset::try_from(records).unwrap_or(0) };
         left = left.saturating_sub(size);
     }
+
     let mut states = ProducerStates::new();
     for segment in &before[first..] {
         replay(segment, from, end, &mut states, &mut Vec::new())
@@ -273,6 +279,7 @@ fn replay(
         let known = from <= batch.base_offset() && batch.last_offset() < log_end;
         let producer = producer_batch(batch, batch.base_offset()).filter(|_| known);
         let marker = producer.filter(|_| batch.is_control()).and_then(|_| EndTxnMarker::read(batch).ok().flatten());
+
         match (producer, marker) {
             (Some(producer), Some(marker)) => {
                 let id = producer.producer_id;

@@ -90,15 +90,18 @@ pub(super) fn entries<const LEN: usize>(bytes: &[u8]) -> Result<&[[u8; LEN]], Fi
     let Some((header, entries)) = bytes.split_at_checked(HEADER_LEN) else {
         return Err(damage(format!("it has {} bytes: it must have at least {HEADER_LEN}", bytes.len())));
     };
+
     let version = i16::from_be_bytes([header[0], header[1]]);
     if version != VERSION {
         return Err(damage(format!("its version is {version}: it must be {VERSION}")));
     }
+
     let stored = u32_at(header, 2);
     let computed = crc32c::crc32c(&bytes[CRC_FROM..]);
     if stored != computed {
         return Err(damage(format!("CRC {stored:#010x} does not match {computed:#010x}")));
     }
+
     let count = u32_at(header, CRC_FROM) as usize;
     let (entries, rest) = entries.as_chunks::<LEN>();
     if entries.len() != count || !rest.is_empty() {

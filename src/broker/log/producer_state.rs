@@ -305,10 +305,12 @@ impl ProducerStates {
         for earlier in earlier.iter().filter(|earlier| earlier.producer_id == batch.producer_id) {
             entry.to_mut().update(earlier);
         }
+
         if let Some(known) = entry.find(batch) {
             return Ok(SequenceCheckResult::Duplicate(*known));
         }
         entry.check_transaction(batch, verified)?;
+
         // An unknown producer may start at any sequence, because retention may have removed its records. However, if
         // every transaction bumps the producer epoch, a transaction must start at sequence 0.
         let (must_start_at_zero, max_sequence) =
@@ -321,6 +323,7 @@ impl ProducerStates {
             i32::MAX => 0,
             last => last + 1,
         };
+
         if batch.first_sequence != expected {
             let producer_id = batch.producer_id;
             let sequence = batch.first_sequence;
@@ -360,11 +363,13 @@ impl ProducerStates {
         let producer_id = marker.producer_id;
         let epoch = marker.epoch;
         let current = entry.epoch;
+
         let is_open = entry.current_txn_first_offset.is_some();
         let is_late = epoch == current && is_open && transaction_version >= 2 && epoch != ProducerEpoch::MAX;
         if epoch < current || is_late {
             return Err(SequenceError::InvalidProducerEpoch { producer_id, epoch, current });
         }
+
         if coordinator_epoch < entry.coordinator_epoch {
             let epoch = coordinator_epoch;
             let current = entry.coordinator_epoch;
@@ -448,6 +453,7 @@ impl ProducerStates {
         entry.set_epoch(epoch);
         entry.coordinator_epoch = coordinator_epoch;
         entry.last_timestamp = timestamp;
+
         let first_offset = entry.current_txn_first_offset.take()?;
         self.open_txns.remove(&(first_offset, producer_id));
         self.ended_txns.push((first_offset, offset));

@@ -155,6 +155,7 @@ impl LogReader {
             let log_end_offset = view.log_end;
             return Err(ReadError::OffsetOutOfRange { offset, log_start_offset, log_end_offset });
         }
+
         self.shared.readers.read_at(offset);
         let found = |(records, has_more)| LogReadResult {
             records,
@@ -169,6 +170,7 @@ impl LogReader {
         if offset >= upper {
             return Ok(found((Bytes::new(), false)));
         }
+
         let first = view.segments.partition_point(|segment| segment.base_offset() <= offset).saturating_sub(1);
         for (index, segment) in view.segments.iter().enumerate().skip(first) {
             let params = SegmentReadParams {
@@ -181,6 +183,7 @@ impl LogReader {
                 following: &view.segments[index + 1..],
             };
             let records = segment.read(params).map_err(|error| read_error(segment, offset, error))?;
+
             // Compaction may have removed all batches from `offset` to the segment's end.
             if let Some((records, has_more)) = records {
                 let continues = view.segments.get(index + 1).is_some_and(|next| next.base_offset() < upper);

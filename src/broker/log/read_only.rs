@@ -81,6 +81,7 @@ impl ReadOnlyDataDir {
         let mut dir = ReadOnlyDataDir { root: root.to_owned(), file_cache, meta: None, note: None, is_strict: false };
         let names = dir.fs().list(root).map_err(StorageError::io("listing", root))?;
         dir.check_unlocked()?;
+
         dir.meta = MetaProperties::read(dir.fs(), root)?;
         if dir.meta.is_none() && dir.partitions()?.is_empty() {
             let text = match names.iter().any(|entry| entry.name.ends_with(LOG) && base_of(&entry.name).is_some()) {
@@ -180,6 +181,7 @@ impl ReadOnlyDataDir {
         let recovery_points = self.checkpoint(checkpoint::RECOVERY_POINT, &mut damaged)?;
         let log_starts = self.checkpoint(checkpoint::LOG_START, &mut damaged)?;
         let cleaned = self.checkpoint(checkpoint::CLEANER, &mut Vec::new())?;
+
         let mut found = BTreeMap::new();
         let mut entries = self.fs().list(&self.root).map_err(StorageError::io("listing", &self.root))?;
         entries.retain(|entry| entry.name.rsplit_once('-').is_some_and(|(name, _)| name == topic));
@@ -234,6 +236,7 @@ impl ReadOnlyLogLoader<'_> {
         self.recovery_point = self.recovery_point.max(self.manifest.offsets.end);
         let mut segments = self.segments(clean_end)?;
         segments.iter().for_each(|segment| segment.disown());
+
         let missing = segments.iter().take_while(|segment| segment.is_missing()).count();
         if let Some(first) = segments.get(missing).filter(|first| missing > 0 && first.size() > 0 && !self.is_strict) {
             self.note(format!("the segments before offset {} are missing: skipped", first.base_offset()));
@@ -253,10 +256,12 @@ impl ReadOnlyLogLoader<'_> {
             log_end = log_start;
         }
         log_start = log_start.min(log_end);
+
         let notes = &mut self.report.notes;
         let trust_absence = self.clean && self.manifest.is_empty();
         let mut producers = find_producers(self.file_cache, &self.dir, &segments, log_end, trust_absence, notes)?;
         repair_aborted(self.file_cache, &self.dir, &segments, &self.manifest, &mut producers.aborted)?;
+
         let view = LogReadSnapshot {
             active_size: segments.last().map_or(0, |segment| segment.size()),
             segments: segments.into(),
@@ -267,6 +272,7 @@ impl ReadOnlyLogLoader<'_> {
             last_stable: producers.states.first_open_txn().unwrap_or(log_end).max(log_start),
             ended: None,
         };
+
         let shared = SharedLogState { view: RwLock::new(view), readers: Arc::default() };
         Ok(ReadOnlyLog {
             reader: LogReader { shared: Arc::new(shared), check_crcs: true, prefetch_end: Offset::MAX },
@@ -329,12 +335,14 @@ impl ReadOnlyLogLoader<'_> {
                 segments.push(Arc::new(segment));
                 continue;
             }
+
             let (segment, checked) = self.open_checked(*base, path, size)?;
             segments.push(Arc::new(segment));
             let has_gap = next.is_some_and(|next| next > checked.next.max(self.cleaned_to)) && !swapped;
             if (has_gap || checked.bad.is_some()) && sizes.range(base + 1..).any(|(_, size)| *size > 0) {
                 self.unserved_from.get_or_insert(checked.next);
             }
+
             if let Some(bad) = checked.bad {
                 let after = files.len() - index - 1;
                 self.report.truncated_at = Some(checked.next);
@@ -376,6 +384,7 @@ impl ReadOnlyLogLoader<'_> {
     ) -> Result<(Segment, SegmentCheckResult), StorageError> {
         let reading = || StorageError::io("reading", path);
         let segment = Segment::open_at(self.file_cache, path.to_owned(), base, size, segment_config(size));
+
         let synced =
             self.manifest.entry(base).map_or(ExpectedSegmentContents::empty(base), |entry| entry.summary.clone());
         let bytes = segment.slice(synced.size, size).map_err(reading())?;
@@ -385,9 +394,11 @@ impl ReadOnlyLogLoader<'_> {
         if set_aside::contains_records(&bytes[checked.good as usize..], checked.next) {
             self.unserved_from.get_or_insert(checked.next);
         }
+
         checked.good += synced.size;
         self.report.segments_scanned += 1;
         self.report.bytes_scanned += bytes.len() as u64;
+
         segment.publish(checked.good);
         self.manifest.apply(&segment, None, true).map_err(reading())?;
         segment.rebuild_indexes().or_else(|_| segment.diagnose()).map_err(reading())?;

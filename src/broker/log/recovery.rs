@@ -81,6 +81,7 @@ impl LogLoader {
     fn open(mut self) -> Result<(Log, RecoveryReport), StorageError> {
         let dir = self.options.dir.clone();
         let files = self.clean_up_files(&dir)?;
+
         let clean_end = self.options.clean.then_some(self.options.recovery_point);
         if files.iter().any(|name| name == manifest::FILE) {
             self.manifest = LogManifest::read(self.fs(), &dir)?;
@@ -91,10 +92,12 @@ impl LogLoader {
                 self.options.log_start_offset = self.options.log_start_offset.min(self.manifest.offsets.start);
             }
         }
+
         let stored = self.load_epochs(&dir)?;
         let is_missing = stored.is_none();
         let mut epochs = stored.unwrap_or_default();
         let mut segments = self.load_segments(&files, clean_end, &mut epochs, is_missing)?;
+
         let first = segments.first().map_or(0, |segment| segment.base_offset());
         // In a tiered log, the records before the first local segment are in the object store.
         let is_tiered = self.options.config.tiered.is_some();
@@ -110,6 +113,7 @@ impl LogLoader {
             }
             log_end = log_start;
         }
+
         // Start a new segment if there is none, or if the last one has lost its tail and so cannot be appended to.
         if segments.last().is_none_or(|last| last.size() < last.summary().size) {
             let segment_config = segment_config(&self.options.config);
@@ -118,6 +122,7 @@ impl LogLoader {
         log_start = log_start.min(log_end);
         epochs.truncate_from_end(log_end);
         epochs.truncate_from_start(log_start);
+
         let clean = self.options.clean;
         // Use the checkpoint only for the active segment, because any later segment starts with a newer producer
         // snapshot.
@@ -134,10 +139,12 @@ impl LogLoader {
             checkpoint,
             &mut self.report.notes,
         )?;
+
         if repair_aborted(&self.options.file_cache, &dir, &segments, &self.manifest, &mut aborted)? {
             write_transaction_indexes(&self.options.file_cache, &dir, &segments, &aborted)?;
             self.note("the transaction indexes did not match the log; rebuilt".to_owned());
         }
+
         // The most recent files are only known to be synced after a clean shutdown.
         if clean {
             self.snapshot_at = snapshot_at;
@@ -150,6 +157,7 @@ impl LogLoader {
                 }
             }
         }
+
         producers.expire(self.options.now, self.options.config.producer_id_expiration_ms);
         let log = self.assemble(segments, producers, aborted, epochs, log_start, log_end)?;
         Ok((log, self.report))
@@ -166,6 +174,7 @@ impl LogLoader {
     ) -> Result<Log, StorageError> {
         let LogOptions { partition, dir, config, file_cache, recovery_point, cleaned_to, clean, now, .. } =
             self.options.clone();
+
         let mut created = now;
         if let Some(active) = segments.last()
             && active.size() > 0
@@ -176,6 +185,7 @@ impl LogLoader {
                 active.mark_preallocated();
             }
         }
+
         let local_log_start = segments.first().map_or(0, |segment| segment.base_offset()).clamp(log_start, log_end);
         let aborted = AbortedTxnList::new(aborted);
         let view = LogReadSnapshot {
@@ -189,6 +199,7 @@ impl LogLoader {
             ended: Some(producers.ended_txns()).filter(|ended| !ended.is_empty()).map(Arc::from),
         };
         let shared = SharedLogState { view: RwLock::new(view), readers: Arc::default() };
+
         Ok(Log {
             pending_deletions: PendingDeletions::new(&dir),
             partition,
@@ -238,6 +249,7 @@ impl LogLoader {
             }
             entries => entries.map_err(StorageError::io("listing", dir))?,
         };
+
         let DirectoryListing { kept, swaps, dead } = classify_files(entries);
         for name in dead {
             let path = dir.join(&name);
@@ -261,6 +273,7 @@ impl LogLoader {
                 names.push(name);
             }
         }
+
         for name in swaps {
             let target = name.trim_end_matches(".swap");
             // Only segment files are swapped in. Their indexes are rebuilt.
@@ -275,6 +288,7 @@ impl LogLoader {
                 remove_if_exists(self.fs(), &path).map_err(StorageError::io("removing", &path))?;
             }
         }
+
         names.sort_unstable();
         Ok(names)
     }
@@ -321,6 +335,7 @@ impl LogLoader {
                 remove_if_exists(self.fs(), &path).map_err(StorageError::io("removing", &path))?;
             }
         }
+
         let bases: Vec<(Offset, u64)> = sizes.into_iter().collect();
         let mut segments = Vec::with_capacity(bases.len());
         let mut is_truncated = false;
@@ -349,6 +364,7 @@ impl LogLoader {
                 let (segment, end, is_intact) = self.scan(base, size, checkpoint, epochs)?;
                 is_truncated = !is_intact;
                 segments.push(Arc::new(segment));
+
                 // Each segment starts where the previous one ends, so a gap means that data was lost in a power
                 // failure. Compacted logs are exempt: compaction creates gaps, and each segment is synced before the
                 // next one starts. So is the compacted prefix of a log whose compaction has since been disabled.
@@ -362,6 +378,7 @@ impl LogLoader {
                 }
             }
         }
+
         if has_checkpoint && self.checkpoint.is_none() {
             SegmentCheckpoint::remove(self.fs(), &dir)?;
         }
@@ -372,6 +389,7 @@ impl LogLoader {
             // Sync the removals, or the next power loss could bring the dropped data back.
             self.fs().sync_dir(&dir).map_err(StorageError::io("syncing", &dir))?;
         }
+
         self.repair_epochs(&segments, epochs, is_missing).map_err(StorageError::io("reading", &dir))?;
         Ok(segments)
     }
@@ -443,6 +461,7 @@ impl LogLoader {
             pass.advance(batch.size_in_bytes());
             epochs.found(batch.partition_leader_epoch(), batch.base_offset());
         });
+
         let tail = &bytes[good as usize..];
         let kept = set_aside::contains_records(tail, next).then(|| set_aside::copy_tail(self.fs(), &path, tail));
         let kept = kept.transpose().map_err(StorageError::io("copying", &path))?;
@@ -465,6 +484,7 @@ impl LogLoader {
             file.set_len(good).and_then(|()| file.sync()).map_err(StorageError::io("cutting", &path))?;
             epochs.truncate_from_end(next);
         }
+
         segment.publish(good);
         self.manifest.apply(&segment, None, start == 0).map_err(StorageError::io("reading", &path))?;
         if !segment.is_damaged() {
@@ -510,11 +530,13 @@ pub(super) struct DirectoryListing {
 pub(super) fn classify_files(entries: Vec<DirEntry>) -> DirectoryListing {
     let mut names: Vec<String> = entries.into_iter().filter(is_log_file).map(|entry| entry.name).collect();
     names.sort_unstable();
+
     let dead = |name: &str| {
         name != manifest::FILE && [".deleted", ".cleaned", ".tmp"].iter().any(|suffix| name.ends_with(suffix))
     };
     // After an interrupted segment split, remove the `.swap` parts along with the unfinished `.cleaned` part.
     let cleaned = names.iter().filter(|name| name.ends_with(".cleaned")).filter_map(|name| base_of(name)).min();
+
     let mut sorted = DirectoryListing::default();
     for name in names {
         let swap = name.ends_with(".swap");
@@ -540,6 +562,7 @@ pub(super) fn swapped_range(
     for name in swaps.iter().filter(|name| name.ends_with(".log.swap")) {
         let (Some(base), path) = (base_of(name), dir.join(name)) else { continue };
         let size = file_cache.fs().stat(&path).map_err(StorageError::io("reading", &path))?.map_or(0, |stat| stat.len);
+
         let segment_config = SegmentConfig { map_len: size, index_interval: usize::MAX };
         let segment = Segment::open_at(file_cache, path.clone(), base, size, segment_config);
         let next = segment.next_offset().map_err(StorageError::io("reading", &path))?;

@@ -143,6 +143,7 @@ impl Log {
             Some(limit) => self.size().saturating_sub(limit),
             None => 0,
         };
+
         loop {
             let segment = Arc::clone(&self.segments[0]);
             let end = self.segments.get(1).map_or(self.log_end, |next| next.base_offset());
@@ -150,10 +151,12 @@ impl Log {
             if empty || end > high_watermark {
                 return Ok(removed);
             }
+
             let has_expired = !self.is_removable_at_any_age(&segment, end, excess);
             if has_expired && !self.is_expired(&segment, now)? {
                 return Ok(removed);
             }
+
             let is_kept = match self.config.tiered {
                 Some(_) => end > self.copied_to.max(self.log_start.min(saved_start)),
                 None => has_expired && end > expirable_to,
@@ -164,6 +167,7 @@ impl Log {
                 }
                 return Ok(removed);
             }
+
             removed.expired += usize::from(has_expired);
             excess = excess.saturating_sub(segment.size());
             if self.segments.len() == 1 {
@@ -188,6 +192,7 @@ impl Log {
         if !is_inside || self.config.tiered.is_some() || !self.is_expired(&self.segments[0], now)? {
             return Ok(false);
         }
+
         if self.segments.len() == 1 {
             self.roll(now)?;
         }
@@ -213,12 +218,14 @@ impl Log {
         self.pending_deletions.add(segment.base_offset());
         removed.segments.push(segment);
         self.segments.remove(0);
+
         let first = self.segments[0].base_offset();
         self.local_log_start = self.local_log_start.max(first);
         if self.config.tiered.is_none() {
             // Without tiered storage, the removed records exist nowhere else.
             self.log_start = self.log_start.max(self.local_log_start);
         }
+
         self.cleaned_to = self.cleaned_to.max(self.local_log_start);
         self.epochs.truncate_from_start(first.min(self.log_start));
         self.aborted.retain(|txn| txn.last_offset >= first);

@@ -78,10 +78,12 @@ impl FlushJob {
         if self.removed {
             sync_names(self.file_cache.fs().as_ref(), &self.dir)?;
         }
+
         for segment in &self.segments {
             segment.sync()?;
             segment.sync_metadata(&self.dir).map_err(StorageError::io("syncing what belongs to", &segment.path()))?;
         }
+
         if self.synced.epochs.is_some() && !leader_epoch::sync(self.file_cache.fs().as_ref(), &self.dir)? {
             self.synced.epochs = None;
         }
@@ -129,6 +131,7 @@ impl Log {
         if segment.size() <= limit {
             return Ok(None);
         }
+
         segment.index_max_timestamp().map_err(StorageError::io("reading", &segment.path()))?;
         let flush = if self.config.compact { self.flush_job() } else { None };
         let is_safe = self.config.compact || self.recovery_point >= self.log_end;
@@ -251,6 +254,7 @@ impl Log {
         let old = Arc::clone(self.active_segment());
         let segment = Segment::create(&self.file_cache, &self.dir, base_offset, self.segment_config());
         self.use_reserved_file(&segment);
+
         if old.size() == 0 {
             self.invalidate_manifest()?;
             // The old segment is empty and only has the wrong name. Create the new file first, so that a file always
@@ -272,6 +276,7 @@ impl Log {
             old.seal(durability).map_err(StorageError::io("closing", &old.path()))?;
             self.count_rest(&old);
         }
+
         self.segments.push(Arc::new(segment));
         self.active = ActiveSegment::new(now);
         self.publish_segments();
@@ -332,6 +337,7 @@ impl Log {
         // after its batches were synced.
         let first = self.segments.partition_point(|segment| segment.base_offset() < self.recovery_point);
         let segments = self.segments[first.saturating_sub(1)..].iter().filter(needs_sync).cloned().collect();
+
         FlushJob {
             segments,
             file_cache: self.file_cache.clone(),
@@ -368,10 +374,12 @@ impl Log {
         if cuts != self.cuts {
             return Ok(());
         }
+
         if let Some(epochs) = epochs {
             self.epochs.mark_synced_if_unchanged(&epochs);
         }
         self.epochs.flush(self.file_cache.fs().as_ref(), &self.dir, FsyncMode::Synced)?;
+
         if up_to >= self.recovery_point {
             self.recovery_point = up_to;
             self.manifest.synced_tail = tail;
@@ -380,6 +388,7 @@ impl Log {
         if up_to > self.active_segment().base_offset() || up_to == self.log_end {
             self.last_flush = now;
         }
+
         checkpoint.filter(|_| !self.closed).map_or(Ok(()), |checkpoint| self.write_checkpoint(&checkpoint))
     }
 
@@ -439,10 +448,12 @@ impl Log {
 
     fn close_as(&mut self, now: Timestamp, durability: FsyncMode) -> Result<(), StorageError> {
         self.prepare_for_write()?;
+
         let segment = Arc::clone(self.active_segment());
         if segment.size() > 0 {
             segment.seal(durability).map_err(StorageError::io("closing", &segment.path()))?;
         }
+
         if durability == FsyncMode::Synced {
             self.flush(now)?;
             if self.unsynced_removal {
@@ -451,6 +462,7 @@ impl Log {
                 self.unsynced_removal = false;
             }
         }
+
         // Skip these files for a log that has never had a record, so that thousands of empty logs close quickly.
         if self.log_end > 0 {
             if self.snapshot_at != self.log_end {
@@ -458,6 +470,7 @@ impl Log {
             }
             self.epochs.flush(self.file_cache.fs().as_ref(), &self.dir, durability)?;
         }
+
         self.closed = true;
         self.free_reserved_file();
         self.segments.iter().for_each(|segment| segment.disown());

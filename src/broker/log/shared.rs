@@ -33,6 +33,7 @@ pub fn shared_offsets(fs: &SharedFs, here: &Path, there: &Path) -> Result<Vec<Ra
             shared.push(*base..*end.min(their_end));
         }
     }
+
     if !shared.is_empty() {
         let ours = aborted(fs, here)?;
         let theirs = aborted(fs, there)?;

@@ -120,6 +120,7 @@ impl LogSnapshot {
         let earlier =
             earlier.filter(|earlier| matches!(partition_metadata::read(fs, earlier), Ok(Some(id)) if id == topic_id));
         let Some((active, closed)) = self.view.segments.split_last() else { return Ok(0) };
+
         let write = |path: &Path, bytes: &[u8]| -> Result<(), StorageError> {
             let written = fs.open(path, OpenMode::Fresh).and_then(|file| match bytes.is_empty() {
                 true => Ok(()),
@@ -132,6 +133,7 @@ impl LogSnapshot {
             let bytes: Vec<u8> = ended.flat_map(AbortedTxn::encode).collect();
             if bytes.is_empty() { Ok(()) } else { write(&segment::path(dir, from, TXN_INDEX), &bytes) }
         };
+
         let mut copied = 0;
         for (index, segment) in closed.iter().enumerate() {
             let end = closed.get(index + 1).unwrap_or(active).base_offset();
@@ -141,11 +143,13 @@ impl LogSnapshot {
                 write_aborted(segment.base_offset(), end)?;
             }
         }
+
         let bytes = active.slice(0, self.view.active_size);
         let bytes = bytes.map_err(StorageError::io("reading", &active.path()))?;
         let base = active.base_offset();
         write(&segment::path(dir, base, LOG), &bytes)?;
         write_aborted(base, Offset::MAX)?;
+
         if let Some(producers) = &self.producers {
             write(&producer_snapshot::path(dir, self.view.log_end), producers)?;
         }
@@ -168,6 +172,7 @@ pub fn copy_log(fs: &dyn FileSystem, from: &Path, to: &Path) -> Result<u64, Stor
     let mut names: Vec<String> =
         entries.into_iter().filter(crate::ownership::is_log_file).map(|entry| entry.name).collect();
     names.sort_unstable();
+
     let active = names.iter().rfind(|name| name.ends_with(LOG)).map(|name| name.trim_end_matches(LOG).to_owned());
     let mut copied = 0;
     for name in &names {
@@ -200,6 +205,7 @@ fn write_closed(fs: &dyn FileSystem, segment: &Arc<Segment>, dir: &Path, earlier
                 done => copied += done?,
             }
         }
+
         // If the segment was renamed concurrently, the old path may have referred to a different segment.
         let has_expected_size =
             || Ok::<_, io::Error>(fs.stat(&targets[0])?.is_some_and(|stat| stat.len == segment.size()));
@@ -208,6 +214,7 @@ fn write_closed(fs: &dyn FileSystem, segment: &Arc<Segment>, dir: &Path, earlier
         }
         targets.iter().try_for_each(|target| remove_if_exists(fs, target))?;
     }
+
     let bytes = segment.slice(0, segment.size())?;
     fs.open(&targets[0], OpenMode::Fresh)?.write_at(0, &mut [IoSlice::new(&bytes)])?;
     Ok(bytes.len() as u64)

@@ -26,11 +26,13 @@ pub fn committed(records: &[u8], mut aborted: Vec<AbortedTxn>) -> CommittedRecor
     for batch in batches(records).map(Result::unwrap) {
         batch.verify_crc().unwrap();
         found.next = Some(batch.next_offset());
+
         aborted.retain(|txn| {
             let has_begun = txn.first_offset <= batch.last_offset();
             has_begun.then(|| producers.insert(txn.producer_id));
             !has_begun
         });
+
         if let Some(marker) = EndTxnMarker::read(&batch).unwrap() {
             found.markers.push(batch.base_offset());
             if !marker.committed {

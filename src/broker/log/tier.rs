@@ -131,6 +131,7 @@ impl SegmentUploadJob {
         let SegmentUploadJob { segments, file_cache, dir, from, end, epochs, aborted } = self;
         let found = find_producers(&file_cache, &dir, &segments, end, false, &mut Vec::new())?;
         let producers = producer_snapshot::encode(&found.states);
+
         let Some(segment) = segments.last() else { unreachable!("a job has the segment to copy") };
         let failed = |source| StorageError::Io { what: "reading", path: segment.path(), source };
         segment.verify(from).map_err(failed)?;
@@ -187,10 +188,12 @@ impl Log {
     pub fn copy_job(&self, from: Offset) -> Option<SegmentUploadJob> {
         let index = self.segments.partition_point(|segment| segment.base_offset() <= from).checked_sub(1)?;
         let end = self.segments.get(index + 1)?.base_offset();
+
         let aborted = self.aborted.read();
         // Include transactions whose marker is in a later segment, which has not been uploaded yet.
         let overlaps = |txn: &&AbortedTxn| txn.first_offset < end && txn.last_offset >= from;
         let aborted = aborted.iter().filter(overlaps).copied().collect();
+
         let mut epochs = self.epochs.clone();
         epochs.truncate_from_end(end);
         (from < end).then(|| SegmentUploadJob {
@@ -211,13 +214,16 @@ impl Log {
     pub fn begin_behind(&mut self, start: &TieredLogStart, now: Timestamp) -> Result<(), StorageError> {
         let TieredLogStart { log_start, offset, epochs, producers, markers } = start;
         self.restart(*offset, *log_start, now)?;
+
         let mut known = LeaderEpochs::from_entries(epochs);
         known.truncate_from_end(*offset);
         self.epochs = known;
+
         let path = producer_snapshot::path(&self.dir, *offset);
         replace_file(self.file_cache.fs().as_ref(), &path, producers, FsyncMode::Synced)
             .map_err(StorageError::io("writing", &path))?;
         self.epochs.flush(self.file_cache.fs().as_ref(), &self.dir, FsyncMode::Synced)?;
+
         self.reload_producers(now)?;
         markers.as_ref().map_or(Ok(()), |(epoch, aborted)| self.end_transactions(*epoch, aborted, now))
     }
@@ -231,6 +237,7 @@ impl Log {
     ) -> Result<(), StorageError> {
         let dir = self.dir.clone();
         let failed = |text: String| StorageError::io("ending a transaction in", &dir)(std::io::Error::other(text));
+
         let mut markers = Vec::new();
         for (id, entry) in self.producers.describe() {
             let Some(first) = entry.current_txn_first_offset else { continue };
@@ -239,6 +246,7 @@ impl Log {
             let marker = EndTxnMarker { committed, coordinator_epoch: entry.coordinator_epoch.max(0) };
             markers.push(marker.build(now, id, entry.epoch).map_err(|error| failed(error.to_string()))?);
         }
+
         for marker in markers {
             let append_options = AppendOptions {
                 origin: AppendOrigin::Coordinator,

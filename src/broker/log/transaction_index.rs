@@ -64,6 +64,7 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<AbortedTxn>, FileCorruption> {
     if !rest.is_empty() {
         return Err(FileCorruption(format!("it has {} bytes after the last entry", rest.len())));
     }
+
     let mut all: Vec<AbortedTxn> = Vec::with_capacity(entries.len());
     for entry in entries {
         let [v0, v1, fields @ ..] = entry;
@@ -74,6 +75,7 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<AbortedTxn>, FileCorruption> {
         let first_offset = field();
         let last_offset = field();
         let last_stable_offset = field();
+
         if version != VERSION || all.last().is_some_and(|last| last.last_offset >= last_offset) {
             return Err(FileCorruption(format!(
                 "an entry has version {version} and last offset {last_offset}: the version must \

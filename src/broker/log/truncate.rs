@@ -47,6 +47,7 @@ impl Log {
             true => find_producers(&self.file_cache, &self.dir, &self.segments, offset, false, &mut Vec::new())?.states,
             false => ProducerStates::new(),
         };
+
         if is_first {
             // A tiered log keeps its records in the object store, and so keeps its log start offset.
             let log_start = if self.config.tiered.is_some() { self.log_start.min(offset) } else { offset };
@@ -56,6 +57,7 @@ impl Log {
             let copy = self.copy_before(offset)?;
             self.cut(offset, copy, now).inspect_err(|_| self.failed = true)?;
         }
+
         if !producers.is_empty() && self.log_end == offset {
             self.restore_producers(producers, now).inspect_err(|_| self.failed = true)?;
         }
@@ -107,6 +109,7 @@ impl Log {
                 .remove_all(self.file_cache.fs().as_ref(), &self.dir)
                 .map_err(StorageError::io("removing", &segment.path()))?;
         }
+
         let old = Arc::clone(self.active_segment());
         let error = || |source| StorageError::Io { what: "cutting", path: old.path(), source };
         let cut = self.replace(&old, &copy, keep).map_err(error())?;
@@ -115,10 +118,12 @@ impl Log {
         self.segments.pop();
         self.segments.push(Arc::new(cut));
         self.log_end = end;
+
         if end < self.local_log_start {
             // Only deleted records are left.
             return self.truncate_fully_and_start_at(self.local_log_start, now);
         }
+
         self.free_reserved_file();
         self.active = ActiveSegment::reopened(now);
         self.roll_back_state(end, now)
@@ -130,6 +135,7 @@ impl Log {
         old.detach();
         fs.rename(copy, &segment::path(&self.dir, old.base_offset(), LOG))?;
         fs.sync_dir(&self.dir)?;
+
         let base = old.base_offset();
         let segment = Segment::open_unindexed(&self.file_cache, &self.dir, base, keep, self.segment_config());
         segment.set_summary(segment.summarize(ExpectedSegmentContents::empty(base))?, true);
@@ -179,8 +185,10 @@ impl Log {
                 return Err(StorageError::io("removing", &segment.path())(source));
             }
         }
+
         self.segments.push(Arc::new(Segment::create(&self.file_cache, &self.dir, offset, self.segment_config())));
         self.make_active_file().and_then(|()| self.sync_names()).inspect_err(|_| self.failed = true)?;
+
         self.free_reserved_file();
         self.active = ActiveSegment::new(now);
         (self.log_start, self.local_log_start, self.log_end) = (log_start, offset, offset);
@@ -199,6 +207,7 @@ impl Log {
         self.copied_to = self.copied_to.min(offset);
         self.cleaned_to = self.cleaned_to.clamp(self.local_log_start.min(offset), offset);
         self.manifest.synced_tail.take_if(|tail| tail.end_offset > offset || tail.base_offset >= offset);
+
         self.reload_producers(now)?;
         self.restore_manifest();
         Ok(())
@@ -213,6 +222,7 @@ impl Log {
             load_producers(&self.file_cache, &self.dir, &self.segments, end, false, None, &mut notes)?;
         producers.expire(now, self.config.producer_id_expiration_ms);
         self.producers = producers;
+
         // The entries in memory are authoritative, because an index file may have been damaged since it was loaded.
         let offsets = self.segments[0].base_offset()..end;
         self.aborted.retain(|txn| offsets.contains(&txn.last_offset));

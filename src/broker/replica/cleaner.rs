@@ -64,11 +64,13 @@ impl ReplicaManager {
         spec: impl Fn(&TopicPartition) -> Option<PartitionSpec>,
     ) {
         self.open_compacted(spec);
+
         let mut tried = HashSet::new();
         while let Some((partition, compaction)) = self.dirtiest(&tried).filter(|_| !stop()) {
             let key = key_of(&partition);
             // Compact each log at most once per round, whatever the result.
             tried.insert(key);
+
             match self.compact(&partition, compaction, max_key_bytes, stop) {
                 Ok(report) => {
                     let CompactionReport { bytes_before, bytes_after, cleaned_to } = report;
@@ -127,6 +129,7 @@ impl ReplicaManager {
             if tried.contains(&key) || self.cleaner.set_aside.lock().contains(&key) {
                 continue;
             }
+
             let high_watermark = partition.high_watermark().min(self.removable(&partition));
             match partition.with_log(|log| log.compaction(now, high_watermark)) {
                 Ok(Some(due))
@@ -156,6 +159,7 @@ impl ReplicaManager {
         if !partition.is_fully_replicated() {
             compaction.keep_expired();
         }
+
         let mut rewrite = compaction.read(max_key_bytes, stop)?;
         while let Some(cleaned) = rewrite.next(stop)? {
             let (before, after) = cleaned.bytes();
@@ -188,6 +192,7 @@ impl ReplicaManager {
             let at_rest = self.cleaner.at_rest.lock();
             self.closed.lock().iter().filter(|id| !at_rest.contains(*id)).cloned().collect()
         };
+
         // The list is sorted, so the partitions of a topic are adjacent.
         for topic in closed.chunk_by(|a, b| a.topic == b.topic) {
             if !spec(&topic[0]).is_some_and(|spec| spec.config.compact) {

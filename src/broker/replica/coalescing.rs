@@ -30,6 +30,7 @@ impl Partition {
             Err(error @ PartitionAppendError::Log(AppendError::Storage(_))) => return Err(error),
             _ => return Ok(Vec::new()),
         };
+
         let mut next = whole.first_offset;
         let part = |batch: Batch<'_>| {
             let first_offset = next;

@@ -52,15 +52,18 @@ impl Partition {
         if origin != AppendOrigin::Client {
             return Ok(());
         }
+
         if let Some(room) = disks.own_if_full().filter(|_| !is_internal(&self.id.topic)) {
             if self.is_in_bucket() {
                 return Err(PartitionAppendError::CacheFull);
             }
             return Err(PartitionAppendError::DiskFull(format!("broker {} ({})", self.local, room.root().display())));
         }
+
         if self.is_in_bucket() && self.shared_state.remote().is_some_and(RemoteFs::is_behind) {
             return Err(PartitionAppendError::StoreBehind);
         }
+
         let shortage = disks.shortage(&self.id).filter(|shortage| all && !shortage.has_enough);
         // Ignore the metadata's view of this broker, whose disk was checked directly above.
         match shortage.and_then(|shortage| shortage.full.into_iter().find(|id| *id != self.local)) {
@@ -103,6 +106,7 @@ impl ReplicaManager {
                 tracing::debug!(partition = %partition.id(), %error, "could not close a segment of deleted records");
             }
         }
+
         self.enforce_retention(now);
         self.empty_trash(Timestamp::MAX);
         for partition in self.all_open() {
@@ -116,6 +120,7 @@ impl ReplicaManager {
         // Trimming copies the segment, and may use up to half of the reserved space for that.
         let usable = room.last_measured().map_or(0, |space| space.free.saturating_sub(space.reserve / 2));
         let high_watermark = partition.high_watermark();
+
         match partition.with_log(|log| log.trim_to_retention(high_watermark, usable, now)) {
             Ok(None) => {}
             Ok(Some(removed)) => {

@@ -63,11 +63,13 @@ impl LeaderConnection {
             ))
         })?;
         let address: Arc<str> = format!("{host}:{port}").into();
+
         // A restarted broker may have a different address.
         if let Some(connection) = known.as_ref().filter(|known| !known.is_closed() && *known.address() == address) {
             return Ok(connection.clone());
         }
         *known = None;
+
         let options = ConnectionOptions {
             client_id: Str::from(format!("broker-{}-fetcher-{}", self.all.local, self.leader)),
             connect_timeout: self.all.timeout.min(CONNECT_TIMEOUT),
@@ -76,6 +78,7 @@ impl LeaderConnection {
             buffers: ResponseBuffers::default(),
             traffic: TrafficCounters::default(),
         };
+
         let opened = self.all.dialer.dial(Some(self.leader), &host, port, options).await;
         let connection = opened.map_err(|error| LeaderRequestError(error.to_string()))?;
         *known = Some(connection.clone());
@@ -112,6 +115,7 @@ impl LeaderClient for LeaderConnection {
                 );
                 return Err(LeaderRequestError(message));
             }
+
             if version < FIRST_VERSION_WITH_BROKER_EPOCH {
                 let state = std::mem::take(&mut request.replica_state);
                 request.replica_id = state.replica_id;

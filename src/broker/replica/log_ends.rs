@@ -34,6 +34,7 @@ impl ReplicaManager {
         if !self.dir.was_clean() {
             return;
         }
+
         for partition in self.closed.get_mut().iter() {
             // An unreadable directory is reported when its log is opened.
             if let Ok(Some(problem)) = self.dir.lost_end(partition) {
@@ -48,6 +49,7 @@ impl ReplicaManager {
                 self.has_lost_logs = true;
             }
         }
+
         if self.has_lost_logs {
             // If the broker stops before reporting the loss, the next startup must not treat the shutdown as clean.
             self.registered(-1);
@@ -85,6 +87,7 @@ impl ReplicaManager {
         if !self.has(id) {
             return empty;
         }
+
         // Until the replica has applied this leader epoch, its log may still change.
         match self
             .get(&id.topic, id.partition)

@@ -132,12 +132,14 @@ impl ReplicaManager {
         for note in dir.take_notes() {
             tracing::warn!("{note}");
         }
+
         if !dir.was_clean() && !closed.is_empty() {
             tracing::info!(
                 partitions = closed.len(),
                 "the last shutdown was not clean: logs are recovered as they are opened"
             );
         }
+
         let fs = dir.file_cache().fs().clone();
         let read = |name| checkpoint::read(fs.as_ref(), dir.root(), name).unwrap_or_default();
         let kept = OffsetCheckpoints {
@@ -146,9 +148,11 @@ impl ReplicaManager {
             high_watermarks: read(checkpoint::HIGH_WATERMARK),
             cleaned: read(checkpoint::CLEANER),
         };
+
         let mut lost_logs = kept.high_watermarks.clone();
         lost_logs.retain(|id, high_watermark| *high_watermark > 0 && !closed.contains(id));
         let has_lost_logs = log_ends::are_logs_lost(&closed, &lost_logs, dir.was_clean());
+
         let dir = Arc::new(dir);
         let kept = Arc::new(Mutex::new(kept));
         let shared_state = SharedReplicaState::new(clock.clone(), socket_clock, metrics);
@@ -156,6 +160,7 @@ impl ReplicaManager {
         if dir.is_remote() {
             shared_state.set_bucket(fs);
         }
+
         // Until the broker registers again, the controller identifies it by its previous broker epoch.
         let known_epoch = dir.previous_broker_epoch().unwrap_or(-1);
         Ok(ReplicaManager {
@@ -270,6 +275,7 @@ impl ReplicaManager {
                 Err(error) => result = result.and(Err(error)),
             }
         }
+
         self.empty_trash_if_full();
         result.and(self.forget_logs(&removed))
     }
@@ -288,6 +294,7 @@ impl ReplicaManager {
         if !is_removed {
             return Ok(false);
         }
+
         let partition = self.open_claimed(spec, None)?;
         let delay = partition.with_log(|log| log.config().file_delete_delay_ms);
         let deleted = self.evict(&partition, |log| self.dir.delete_log(log))?;
@@ -304,6 +311,7 @@ impl ReplicaManager {
     pub fn enforce_retention_on_earlier_runs(&self, now: Timestamp) {
         let limit = |partition: &Partition| partition.high_watermark().min(partition.initial_end);
         self.enforce_retention_below(now, limit);
+
         for partition in self.all_open() {
             let offset = limit(&partition).min(self.removable(&partition));
             match partition.with_log(|log| log.expire_before(offset, now)) {
@@ -331,12 +339,14 @@ impl ReplicaManager {
             tracing::warn!(%error, "could not write a checkpoint");
             CheckpointOffsets::new()
         });
+
         for partition in self.all_open() {
             let limits = strandline_log::RetentionLimits {
                 high_watermark: limit(&partition),
                 expirable_to: self.removable(&partition),
                 saved_start: saved_starts.get(partition.id()).copied().unwrap_or(0),
             };
+
             let removed = partition.with_log(|log| {
                 if self.trusts_clock() {
                     log.expire_producers(now);
@@ -346,6 +356,7 @@ impl ReplicaManager {
                 let is_tiered = log.config().tiered.is_some();
                 log.enforce_retention_within(now, limits).map(|removed| (removed, delay, retention_ms, is_tiered))
             });
+
             match removed {
                 Ok((removed, ..)) if removed.is_empty() => {}
                 Ok((removed, delay, retention_ms, is_tiered)) => {
@@ -366,6 +377,7 @@ impl ReplicaManager {
                 }
                 Err(error) => tracing::warn!(partition = %partition.id(), %error, "could not apply retention"),
             }
+
             self.sync_manifest(&partition);
         }
     }
@@ -420,6 +432,7 @@ impl ReplicaManager {
             // segment's name.
             put_or_remove(&mut all.log_starts, id, log_start?);
         }
+
         self.dir.write_checkpoint(checkpoint::RECOVERY_POINT, &all.recovery_points)?;
         self.dir.write_checkpoint(checkpoint::HIGH_WATERMARK, &all.high_watermarks)?;
         self.dir.write_checkpoint(checkpoint::LOG_START, &all.log_starts)
@@ -462,10 +475,12 @@ impl ReplicaManager {
     /// Closes every log, writes the checkpoints, and marks the shutdown as clean if all logs are known to be complete.
     pub fn close(&self, now: Timestamp) -> Result<(), StorageError> {
         self.trash.empty(Timestamp::MAX);
+
         let mut failed = None;
         let all = self.all_open();
         let unsynced_count = all.iter().filter(|partition| partition.with_log(|log| log.is_unsynced())).count();
         let sync_whole_volume = unsynced_count > MAX_INDIVIDUAL_SYNCS;
+
         for partition in &all {
             let closed =
                 partition.with_log(|log| if sync_whole_volume { log.close_unsynced(now) } else { log.close(now) });
@@ -474,10 +489,12 @@ impl ReplicaManager {
                 failed = Some(error);
             }
         }
+
         if sync_whole_volume {
             self.dir.sync()?;
             all.iter().for_each(|partition| partition.with_log(|log| log.closed_safely()));
         }
+
         for partition in &all {
             if let Err(error) = partition.with_log(|log| log.save_manifest().and_then(|()| log.checkpoint_closed())) {
                 tracing::warn!(partition = %partition.id(), %error, "could not write a checkpoint");
@@ -486,6 +503,7 @@ impl ReplicaManager {
         if let Err(error) = self.sync_manifests(&all) {
             failed = Some(error);
         }
+
         self.checkpoint()?;
         match failed {
             Some(error) => Err(error),

@@ -29,6 +29,7 @@ impl Partition {
                 log.config().mirror_of.as_deref().unwrap_or_default(),
             )));
         }
+
         let end = log.log_end_offset();
         let log_start_offset = log.log_start_offset();
         Ok(AppendInfo {
@@ -65,6 +66,7 @@ impl Partition {
         if log.config().mirror_of.is_none() {
             return Err(PartitionAppendError::Mirror(format!("topic {:?} is not mirroring", self.id.topic)));
         }
+
         let start = log.log_start_offset();
         let end = log.log_end_offset();
         if log.config().is_mirror_stopping {
@@ -78,6 +80,7 @@ impl Partition {
             let source_epoch = batches(&last).flatten().next().map_or(-1, |batch| batch.base_sequence());
             return Err(PartitionAppendError::OtherEnd { end, source_epoch });
         }
+
         if !records.is_empty() {
             self.check_room(AppendOrigin::Client, true)?;
         }
@@ -87,18 +90,21 @@ impl Partition {
                 needed: leadership.effective_min_isr(),
             });
         }
+
         log.replicated(leadership.high_watermark());
         if (end + 1..Offset::MAX / 2).contains(&log_start) {
             log.begin_behind(&TieredLogStart::empty(log_start), now).map_err(strandline_log::AppendError::from)?;
             log.assign_leader_epoch(epoch);
         }
         log.delete_records(log_start.min(leadership.high_watermark()));
+
         // The log may have grown even if the append fails, so the error is returned only after updating the leader
         // state.
         let appended = stalls.append(log, lock_wait, |log| log.append_mirrored(records, epoch, now));
         if log.log_start_offset() != start {
             self.shared_state.note_log_start();
         }
+
         let replication =
             PendingProduceAck { offset: log.log_end_offset(), leadership_period: inner.leadership_period };
         let effects = leadership.handle_append(
@@ -108,9 +114,11 @@ impl Partition {
         );
         self.publish_leader_state(inner);
         drop(guard);
+
         self.apply_effects(effects);
         self.wake_followers();
         let count = appended?;
+
         if let Some(traffic) = self.traffic() {
             traffic.add(TopicCounterKind::RecordsIn, count);
             traffic.add(TopicCounterKind::BytesIn, records.len() as u64);

@@ -99,6 +99,7 @@ impl ReplicaManager {
         if let Some(partition) = self.get(&id.topic, id.partition) {
             return Ok(partition);
         }
+
         let mut log = self.open_log(spec, start)?;
         log.enable_manifest(spec.topic_id);
         log.set_replicated(spec.replicas.len() > 1);
@@ -110,12 +111,14 @@ impl ReplicaManager {
         if spec.replicas == [spec.local] {
             accept_missing_start(&mut log)?;
         }
+
         let high_watermark = self.kept.lock().high_watermarks.get(id).copied().unwrap_or(0);
         // Records in the object store are committed.
         let high_watermark = high_watermark.max(start.map_or(0, |start| start.offset));
         let shared_state = self.shared_state.clone();
         let now = self.clock.monotonic();
         let partition = Arc::new(Partition::new(spec, log, high_watermark, shared_state, now));
+
         self.open.write().entry(id.topic.clone()).or_default().insert(id.partition, partition.clone());
         self.closed.lock().remove(id);
         self.short_logs.lock().remove(id);
@@ -129,12 +132,14 @@ impl ReplicaManager {
         let topic_id = if is_new { Some(spec.topic_id) } else { self.dir.topic_id(&spec.id)? };
         let unidentified = topic_id.is_none().then(|| self.missing_topic_id_policy(spec));
         self.unidentified.lock().remove(&spec.id);
+
         if topic_id.is_some_and(|id| id != spec.topic_id) || unidentified == Some(MissingTopicIdPolicy::SetAside) {
             // The topic was, or may have been, deleted and recreated while this broker was offline.
             set_aside(&self.dir, &spec.id)?;
             self.closed.lock().remove(&spec.id);
             is_new = true;
         }
+
         if is_new {
             self.check_not_copy(&spec.id)?;
             let lost_end = self.lost_logs.lock().get(&spec.id).copied();
@@ -156,6 +161,7 @@ impl ReplicaManager {
             }
             return Ok(log);
         }
+
         // The only replica of a partition keeps its damaged bytes, because no other replica can replace them.
         let recovers = spec.replicas != [spec.local] && self.short_logs.lock().contains(&spec.id);
         let open = if recovers { LogDir::recover_log } else { LogDir::open_log };
@@ -165,6 +171,7 @@ impl ReplicaManager {
             self.resume_lost_log(spec, &mut log, saved_end)?;
         }
         self.forget_lost_tail(&log)?;
+
         if let Some(offset) = report.truncated_at {
             let bytes = report.dropped_bytes;
             tracing::warn!(partition = %spec.id, offset, bytes, "truncated a damaged log");
@@ -172,6 +179,7 @@ impl ReplicaManager {
         for note in &report.notes {
             tracing::warn!(partition = %spec.id, "{note}");
         }
+
         if topic_id.is_some() && log.topic_id()? != topic_id {
             tracing::warn!(partition = %spec.id, "partition.metadata was damaged: rewriting it");
             adopt(&log, spec);

@@ -97,6 +97,7 @@ impl Partition {
         {
             return Ok(FetchResult { diverging_epoch: Some(end), ..self.empty_result() });
         }
+
         let upper = if from.read_committed { self.last_stable_offset() } else { self.high_watermark() };
         match self.read(from, upper) {
             Err(FetchError::Tiered(_)) => Ok(FetchResult { is_remote: true, ..self.empty_result() }),
@@ -121,15 +122,18 @@ impl Partition {
         let ReplicaRole::Leading(leadership) = &mut inner.role else {
             return Err(FetchError::NotLeader(self.leader_hint()));
         };
+
         let unknown = FetchError::NotReplica { node: replica.node, has_epoch: from.current_leader_epoch >= 0 };
         if !leadership.is_follower(replica.node) {
             return Err(unknown);
         }
+
         if self.may_have_diverged(&from)
             && let Some(end) = self.diverging_epoch(&inner.log, &from)?
         {
             return Ok(FetchResult { diverging_epoch: Some(end), ..self.empty_result() });
         }
+
         let log_start_offset = inner.log.log_start_offset();
         let log_end_offset = inner.log.log_end_offset();
         if from.offset < log_start_offset || from.offset > log_end_offset {
@@ -139,6 +143,7 @@ impl Partition {
         if self.is_remote(from.offset) {
             return Err(FetchError::Tiered(from.offset));
         }
+
         let fetch = FollowerFetch {
             node: replica.node,
             broker_epoch: replica.broker_epoch,
@@ -149,6 +154,7 @@ impl Partition {
         let is_in_sync = leadership.is_in_sync(replica.node);
         self.publish_leader_state(inner);
         drop(guard);
+
         self.apply_effects(effects);
         Ok(FetchResult { is_in_sync, ..self.read(from, Offset::MAX)? })
     }
@@ -294,6 +300,7 @@ impl Partition {
             ReadError::Corrupt { .. } if self.is_sole_replica() => FetchError::Unrepairable(error),
             error => error.into(),
         })?;
+
         let aborted = match from.read_committed {
             true => read.aborted_transactions(),
             false => Vec::new(),

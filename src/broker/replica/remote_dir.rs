@@ -44,6 +44,7 @@ impl Partition {
         let effects = leadership.handle_append(stored_end, self.shared_state.now(), &self.isr_eligibility());
         self.publish_leader_state(&inner);
         drop(inner);
+
         self.apply_effects(effects);
     }
 }

@@ -68,6 +68,7 @@ impl ReplicaManager {
                 self.log_open_failure(&id, &error.to_string());
             }
         }
+
         for topic in removed.chunk_by(|a, b| a.id.topic == b.id.topic) {
             if let Err(error) = self.remove(topic.to_vec()) {
                 tracing::error!(topic = topic[0].id.topic, %error, "could not delete partitions that were reassigned to other brokers");
@@ -90,6 +91,7 @@ impl ReplicaManager {
             // The topic was deleted after `spec` was read, and a request has opened a new topic with the same name.
             return Ok(());
         }
+
         let mut partition = self.identify(partition, &spec)?;
         if partition.is_outdated(&spec)? {
             // The log must not catch up. But if the image is stale, the replica may have joined the ISR long ago.
@@ -180,6 +182,7 @@ impl ReplicaManager {
             socket_timeout,
             old_records,
         } = options;
+
         let waits = dialer.connector().clock.clone();
         let leaders = Arc::new(Arc::new(NetworkLeaderConnector { local, dialer, address_of, timeout: socket_timeout }));
         let clock = self.clock.clone();

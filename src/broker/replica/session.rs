@@ -151,6 +151,7 @@ impl FollowerFetchPlan {
     pub(super) fn follow(&mut self, key: PartitionKey, position: FetchPosition, is_throttled: bool) {
         let in_session = self.leave(key) || self.left.contains(&key);
         self.left.remove(&key);
+
         let followed = FollowedPartition {
             position,
             sent: None,
@@ -161,6 +162,7 @@ impl FollowerFetchPlan {
             is_held: false,
             lag: None,
         };
+
         self.followed.insert(key, followed);
         self.changed.push(key);
         if is_throttled {
@@ -196,6 +198,7 @@ impl FollowerFetchPlan {
         let Some(followed) = self.followed.get_mut(&key).filter(|known| fetched > 0 || known.lag.is_none()) else {
             return false;
         };
+
         let before = followed.lag.replace(lag);
         if lag > 0 {
             self.lagging.insert(key);
@@ -235,10 +238,12 @@ impl FollowerFetchPlan {
         if self.throttled.is_empty() {
             return;
         }
+
         let is_exceeded = is_exceeded();
         if !is_exceeded && self.held == 0 {
             return;
         }
+
         for key in self.throttled.iter().copied().collect::<Vec<_>>() {
             let lags = self.followed.get(&key).is_some_and(|followed| followed.lag.is_none_or(|lag| lag > 0));
             self.hold(key, is_exceeded && lags);
@@ -317,6 +322,7 @@ impl FollowerFetchPlan {
         now: Duration,
     ) -> Option<(u64, FetchRequest)> {
         self.resume_due_partitions(now);
+
         let incremental = self.session.0 != 0;
         let mut wanted = std::mem::take(&mut self.changed);
         if !incremental {
@@ -325,6 +331,7 @@ impl FollowerFetchPlan {
         if !self.followed.values().any(FollowedPartition::is_ready) {
             return None;
         }
+
         // Groups the partitions by topic, without duplicates.
         wanted.sort_unstable();
         wanted.dedup();
@@ -338,6 +345,7 @@ impl FollowerFetchPlan {
             // session.
             self.left.remove(&key);
             (followed.sent, followed.sent_in, followed.in_session) = (Some(position), self.number + 1, true);
+
             let partition = FetchPartition {
                 partition: key.1,
                 current_leader_epoch: position.leader_epoch,
@@ -348,11 +356,13 @@ impl FollowerFetchPlan {
                 high_watermark: position.high_watermark,
                 ..Default::default()
             };
+
             match topics.last_mut() {
                 Some(topic) if topic.topic_id == key.0 => topic.partitions.push(partition),
                 _ => topics.push(FetchTopic { topic_id: key.0, partitions: vec![partition], ..Default::default() }),
             }
         }
+
         let (session_id, session_epoch) = self.session;
         if incremental {
             self.session.1 = session_epoch.checked_add(1).unwrap_or(1);
@@ -377,6 +387,7 @@ impl FollowerFetchPlan {
         if session_id == 0 || left.is_empty() {
             return Vec::new();
         }
+
         let mut left: Vec<PartitionKey> = left.into_iter().collect();
         left.sort_unstable();
         let topics = left.chunk_by(|a, b| a.0 == b.0).map(|topic| ForgottenTopic {

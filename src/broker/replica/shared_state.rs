@@ -165,6 +165,7 @@ impl SharedReplicaState {
             done = cut.take().map(|cut| cut());
             Some(done.as_ref()?.as_ref().ok()?.offset)
         };
+
         match self.cutting.get() {
             Some(cutting) => cutting(id, to, &mut once)?,
             None => _ = once(),

@@ -58,6 +58,7 @@ impl ReplicaManager {
             let open = self.open.read();
             let (led, others): (Vec<&Arc<Partition>>, Vec<_>) =
                 open.values().flat_map(|partitions| partitions.values()).partition(|partition| partition.is_leader());
+
             let busy = match lock_all(&led, attempts >= MAX_ATTEMPTS) {
                 Ok(inners) => {
                     let cut = ReplicaManagerSnapshot::capture(&led, &inners, &others);
@@ -65,6 +66,7 @@ impl ReplicaManager {
                 }
                 Err(busy) => busy.clone(),
             };
+
             drop(open);
             drop(busy.inner.lock());
             attempts += 1;
@@ -90,6 +92,7 @@ impl ReplicaManagerSnapshot {
                 ReplicaRole::Following => cut.followed.push(partition.id().clone()),
             }
         }
+
         let has_records = |partition: &&&Arc<Partition>| partition.log_end_offset() > partition.log_start_offset();
         cut.followed.extend(others.iter().filter(has_records).map(|partition| partition.id().clone()));
         cut

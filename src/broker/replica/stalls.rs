@@ -76,6 +76,7 @@ impl DiskStallMonitor {
         let _in_progress = self.begin();
         let before = progress_markers(log);
         let (result, took) = self.time_write(|| append(log));
+
         if lock_wait + took > STALL {
             if let Some(counters) = self.metrics.counters() {
                 counters.append_stalls.add(1);
@@ -93,6 +94,7 @@ impl DiskStallMonitor {
         self.latency.lock().begin(began);
         // A write that panics must not look like a hung disk afterwards.
         let result = panic::catch_unwind(AssertUnwindSafe(write));
+
         let now = self.clock.monotonic();
         self.latency.lock().end(began, now);
         (result.unwrap_or_else(|payload| panic::resume_unwind(payload)), now.saturating_sub(began))
@@ -112,6 +114,7 @@ impl DiskStallMonitor {
         let began = self.clock.monotonic();
         let result = sync();
         let took = self.clock.monotonic().saturating_sub(began);
+
         if took > STALL {
             if let Some(counters) = self.metrics.counters() {
                 counters.sync_stalls.add(1);

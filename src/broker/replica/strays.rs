@@ -90,6 +90,7 @@ impl ReplicaManager {
     pub fn remove_deleted(&self, is_deleted: impl Fn(&TopicPartition, Uuid) -> bool) -> Result<(), StorageError> {
         let closed: Vec<TopicPartition> = self.closed.lock().iter().cloned().collect();
         let mut removed = BTreeSet::new();
+
         for id in &closed {
             let _claim = self.openings.claim(id);
             if self.dir.topic_id(id)?.is_some_and(|topic_id| is_deleted(id, topic_id))
@@ -104,6 +105,7 @@ impl ReplicaManager {
                 removed.insert(id.clone());
             }
         }
+
         for path in self.dir.strays()? {
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
             let id = ownership::split_suffix(name).and_then(|(original, _)| ownership::parse_partition(original));
@@ -112,6 +114,7 @@ impl ReplicaManager {
                 self.dir.remove_log_dir(&path)?;
             }
         }
+
         self.forget_logs(&removed)
     }
 
@@ -144,6 +147,7 @@ impl ReplicaManager {
         if !self.unidentified.lock().contains(id) {
             return Ok(partition);
         }
+
         match self.missing_topic_id_policy(spec) {
             MissingTopicIdPolicy::Wait => Ok(partition),
             MissingTopicIdPolicy::Adopt => {

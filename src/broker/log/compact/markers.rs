@@ -66,10 +66,12 @@ impl TxnMarkerTracker {
         if self.with_records.remove(&producer) {
             return TxnMarkerRetention::Keep;
         }
+
         let is_indexed = aborted.binary_search_by_key(&offset, |txn| txn.last_offset).is_ok();
         if is_indexed {
             self.effects.emptied.insert(offset);
         }
+
         let Some(horizon) = marker.delete_horizon() else { return TxnMarkerRetention::SetDeleteHorizon };
         if horizon > now
             || is_indexed
@@ -77,6 +79,7 @@ impl TxnMarkerTracker {
         {
             return TxnMarkerRetention::Keep;
         }
+
         self.effects.last_removed = Some(offset);
         TxnMarkerRetention::Remove
     }

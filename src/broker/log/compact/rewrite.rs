@@ -141,6 +141,7 @@ impl CompactionJob {
                 size + segment.size() <= self.config.segment_bytes
                     && next - group[0].base_offset() <= i64::from(i32::MAX)
             };
+
             match groups.back_mut().filter(|group| fits(group)) {
                 Some(group) => {
                     size += segment.size();
@@ -212,18 +213,21 @@ impl SegmentRewriter {
         if batch.is_control() {
             return self.control_batch(batch, markers, out);
         }
+
         if batch.is_transactional() {
             markers.found_records(batch.producer_id());
         }
         if batch.record_count() == 0 || self.compaction.is_aborted(batch) {
             return self.put_empty(batch, out);
         }
+
         let horizon = batch.delete_horizon();
         let now = self.compaction.now;
         let keep = |record: &RecordView<'_>| {
             let last = record.key.is_some_and(|key| self.map.get(key).is_none_or(|last| record.offset >= last));
             last && !(record.value.is_none() && horizon.is_some_and(|horizon| horizon <= self.compaction.expired))
         };
+
         // This first pass decides whether the batch must be rewritten at all.
         let mut dropped = false;
         let mut tombstones = false;
@@ -237,6 +241,7 @@ impl SegmentRewriter {
         if !dropped && !needs_horizon {
             return out.put(batch.as_bytes());
         }
+
         let new_horizon = needs_horizon.then(|| now.saturating_add(self.compaction.config.delete_retention_ms));
         let kept = batch.retaining(DECOMPRESSED_LIMIT, new_horizon, keep).map_err(invalid)?;
         match kept {

@@ -43,29 +43,34 @@ impl Log {
         let Some(limit) = self.config.retention_bytes.filter(|_| is_plain && !self.failed && !self.closed) else {
             return Ok(None);
         };
+
         let segment = Arc::clone(&self.segments[0]);
         let excess = self.size().saturating_sub(limit);
         let is_worthwhile = |removed: u64| segment.size().saturating_sub(removed) <= removed.min(max_copy_bytes);
         if excess == 0 || !is_worthwhile(excess) {
             return Ok(None);
         }
+
         segment.verify(0).map_err(StorageError::io("reading", &segment.path()))?;
         let kept = first_kept(&segment, excess).map_err(StorageError::io("reading", &segment.path()))?;
         let Some(kept) = kept.filter(|kept| kept.base_offset <= high_watermark && is_worthwhile(kept.position.into()))
         else {
             return Ok(None);
         };
+
         if self.segments.len() == 1 {
             self.roll(now)?;
         }
         // The copy is fsynced, so first make the producer state and leader epochs that describe it durable too.
         self.flush(now)?;
+
         let path = with_suffix(&segment.path(), ".cleaned");
         let cleaned = self.copy_from(segment, kept.position.into(), &path).map_err(|source| {
             // If this fails, the file is removed when the log is next opened.
             let _ = remove_if_exists(self.file_cache.fs().as_ref(), &path);
             StorageError::Io { what: "trimming into", path: path.clone(), source }
         })?;
+
         // Advance the log start offset, so that reading a removed offset fails instead of skipping a gap.
         self.delete_records(kept.base_offset);
         self.install(cleaned)
@@ -83,6 +88,7 @@ impl Log {
             position = end;
         }
         file.sync()?;
+
         let size = segment.size() - start;
         let written =
             Segment::open_at(&self.file_cache, path.to_owned(), segment.base_offset(), size, self.segment_config());

@@ -26,6 +26,7 @@ impl MappedFile for EmulatedMappedFile {
         if start.checked_add(len as u64).is_none_or(|end| end > self.len) {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "a slice past the end of a map"));
         }
+
         let mut bytes = vec![0; len];
         match self.file.read_at(start, &mut bytes)? == len {
             true => Ok(bytes.into()),

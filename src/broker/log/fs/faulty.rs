@@ -163,6 +163,7 @@ impl DiskFaults {
         let mut faults = self.0.faults.lock();
         let found = faults.iter().position(|fault| fault.breakage.affects(operation) && fault.matches_path(path));
         let Some(index) = found else { return Ok(()) };
+
         let error = faults[index].error();
         if let Some(times) = &mut faults[index].times {
             *times = times.saturating_sub(1);

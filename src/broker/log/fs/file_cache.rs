@@ -279,11 +279,13 @@ impl CachedFile {
         self.touch();
         let mut state = self.state.lock();
         let CachedFileState { path, open, maps, is_listed } = &mut *state;
+
         if let Some(open) = open
             && (open.writable || !write)
         {
             return f(open, maps);
         }
+
         // Only a writer creates a file. A late reader must not recreate a removed file, nor require a writable disk.
         let mode = if write { OpenMode::Create } else { OpenMode::Read };
         let file = self.pool.fs.open(path, mode)?;
@@ -293,6 +295,7 @@ impl CachedFile {
             *open = CachedFileHandle { file, writable: true, map: None };
             return f(open, maps);
         }
+
         let result = f(open.insert(CachedFileHandle { file, writable: write, map: None }), maps);
         // The state is still locked, so `opened` does not close this file.
         self.pool.opened(self, std::mem::replace(is_listed, true));

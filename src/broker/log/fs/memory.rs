@@ -159,6 +159,7 @@ impl MemoryFs {
     pub fn crash(&self, at: usize, choose: &mut dyn FnMut(usize) -> usize) -> MemoryFs {
         let state = self.state.lock();
         let journal = &state.journal[..at.min(state.journal.len())];
+
         // Group the operations by the file or directory that they modify. A crash loses a suffix of each group.
         let mut groups: BTreeMap<FsyncTarget, (Vec<usize>, usize)> = BTreeMap::new();
         let mut directories = MemoryFsDirectoryIds::default();
@@ -178,6 +179,7 @@ impl MemoryFs {
                 _ => ops.push(index),
             }
         }
+
         let mut kept = BTreeMap::new();
         let mut inside = Vec::new();
         for (group, (ops, synced)) in &groups {
@@ -192,6 +194,7 @@ impl MemoryFs {
                 kept.insert(*index, torn);
             }
         }
+
         // If a directory's creation was lost, drop the operations inside it, because another directory may have the
         // same name.
         for (created_at, ops) in inside {
@@ -199,10 +202,12 @@ impl MemoryFs {
                 ops.iter().for_each(|index| drop(kept.remove(index)));
             }
         }
+
         let mut image = MemoryFsState { now: state.now, ..MemoryFsState::default() };
         for op in kept.values() {
             image.apply(op);
         }
+
         // If a directory's entry was lost, its contents are lost too.
         let dirs: BTreeSet<PathBuf> = image.names.keys().cloned().collect();
         let exists = |dir: &Path| dir == Path::new("/") || dir == Path::new("") || dirs.contains(dir);
@@ -306,6 +311,7 @@ impl MemoryFsState {
                 return Err(fault.kind.into());
             }
         };
+
         self.apply(&op);
         self.journal.push(op);
         fault.map_or(Ok(()), |fault| Err(fault.kind.into()))
@@ -322,6 +328,7 @@ impl MemoryFsState {
             }
             self.inodes[*inode].modified = now;
         }
+
         match op {
             MemoryFsJournalOp::Write { inode, position, data } => {
                 let file = &mut self.inodes[*inode].data;
@@ -459,6 +466,7 @@ impl FileSystem for MemoryFs {
         if state.names.contains_key(name) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
+
         let inode = state.inodes.len();
         let data = state.inodes[source].data.clone();
         state.perform(MemoryFsJournalOp::Create { path: name.to_owned(), inode })?;

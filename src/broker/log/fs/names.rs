@@ -81,11 +81,13 @@ pub fn check_partition_dir(fs: &dyn FileSystem, partition_dir: &Path) -> io::Res
     if is_device(name) && reserves_devices(fs, dir) {
         return invalid_name(format!("the directory {name} {DEVICE}: keep this topic on another system"));
     }
+
     // On a case-sensitive volume, the name in the other case almost never exists, so the directory listing is skipped.
     let other = with_other_case(name);
     if other == name || fs.stat(&dir.join(other))?.is_none() || fs.stat(partition_dir)?.is_none() {
         return Ok(());
     }
+
     let entries = fs.list(dir)?;
     match entries.iter().find(|entry| differ_in_case(&entry.name, name)) {
         Some(other) if entries.iter().all(|entry| entry.name != name) => invalid_name(format!(
@@ -109,6 +111,7 @@ pub fn check_topics<'a>(fs: &dyn FileSystem, root: &Path, topics: impl Iterator<
     let mut seen = BTreeMap::new();
     let mut pairs = topics.filter_map(|topic| Some((topic, seen.insert(topic.to_ascii_lowercase(), topic)?)));
     let Some((topic, other)) = pairs.find(|(topic, other)| topic != other) else { return Ok(()) };
+
     let probe = root.join(".strandline-case");
     fs.create_dir_all(&probe)?;
     let rules = FileNameRules::beside(fs, &probe);

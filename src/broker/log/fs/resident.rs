@@ -63,6 +63,7 @@ pub(super) fn release_range(map: &Arc<MmapRaw>, start: usize, len: usize) {
     ranges.add(ResidentMmapRange { map: Arc::downgrade(map), start, end: start + len });
     let due = ranges.take_due();
     drop(ranges);
+
     for ResidentMmapRange { map, start, end } in due {
         if let Some(map) = map.upgrade() {
             unmap(&map, start, end - start);

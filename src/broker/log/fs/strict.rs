@@ -103,6 +103,7 @@ impl SimulatedWindowsFs {
         if self.under.stat(path)?.is_some() {
             return Ok(path.to_owned());
         }
+
         let parent = self.resolve(parent)?;
         let entries = self.under.list(&parent).unwrap_or_default();
         let found = entries.iter().find(|entry| entry.name.eq_ignore_ascii_case(name));
@@ -138,6 +139,7 @@ impl FileSystem for SimulatedWindowsFs {
         let truncates_mapped_file =
             mode == OpenMode::Fresh && self.id(&path).is_ok_and(|id| state.has(id, FileAccessKind::Mapped));
         deny_if(truncates_mapped_file, &path, "is mapped, and so cannot shrink")?;
+
         let under = self.under.open(&path, mode)?;
         let used = self.track_access(&mut state, self.id(&path)?, FileAccessKind::Open);
         Ok(Arc::new(SimulatedWindowsFile { under, path, mode, used }))
@@ -182,6 +184,7 @@ impl FileSystem for SimulatedWindowsFs {
         let (mut state, path) = (self.state.lock(), self.resolve(path)?);
         state.check_scanner(&path)?;
         state.check_name(&path)?;
+
         let id = self.id(&path)?;
         if !state.is_open(id) {
             return self.under.remove_file(&path);

@@ -197,6 +197,7 @@ impl FileSystem for WindowsFs {
         self.with_retries(is_in_use, |state| {
             let slot = Arc::new(RwLock::new(Some(self.under.open(&path, mode)?)));
             let id = self.under.stat(&path)?.ok_or(io::ErrorKind::NotFound)?.id;
+
             let number = state.next_number;
             state.next_number += 1;
             state.files.insert(number, WindowsOpenFile { path: path.clone(), id, is_writable, slot: slot.clone() });
@@ -261,6 +262,7 @@ impl FileSystem for WindowsFs {
         let dir = absolute(dir)?;
         self.with_retries(may_be_in_use, |state| {
             self.close(state, &dir)?;
+
             let paths = state.files.values().map(|file| &file.path);
             for path in paths.filter(|path| path.starts_with(&dir)).cloned().collect::<BTreeSet<_>>() {
                 match self.remove_name(state, &path, &dir) {
@@ -268,6 +270,7 @@ impl FileSystem for WindowsFs {
                     removed => removed?,
                 }
             }
+
             let locks = state.locks.iter().filter(|(path, _)| path.starts_with(&dir));
             locks.filter_map(|(_, lock)| lock.upgrade()).for_each(|lock| *lock.write() = None);
             self.under.remove_dir_all(&dir)
@@ -285,11 +288,13 @@ impl FileSystem for WindowsFs {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
         let path = absolute(path)?;
         let lock = Arc::new(RwLock::new(Some(self.under.lock(&path)?)));
+
         let dir = path.parent().unwrap_or(&path);
         for entry in self.list(dir).unwrap_or_default().iter().filter(|entry| is_temp_name(&entry.name)) {
             // On failure, the file only wastes space until the next startup.
             let _ = self.remove_file(&dir.join(&entry.name));
         }
+
         let locks = &mut self.state.lock().locks;
         locks.retain(|(_, lock)| lock.strong_count() > 0);
         locks.push((path, Arc::downgrade(&lock)));
@@ -354,6 +359,7 @@ impl FileHandle {
             if is_writable == file.is_writable && self.slot.read().is_some() {
                 return Ok(());
             }
+
             // Check that the file exists, so that a file deleted by another process is not recreated.
             file.id = self.fs.under.stat(&file.path)?.ok_or(io::ErrorKind::NotFound)?.id;
             let opened = self.fs.under.open(&file.path, if is_writable { OpenMode::Create } else { OpenMode::Read })?;

@@ -43,6 +43,7 @@ pub fn inspect(fs: &dyn FileSystem, dir: &Path) -> io::Result<LogDirContents> {
         (Some(only), None) => !is_foreign_text(&read_head(fs, &dir.join(&only.name))?),
         (Some(_), Some(_)) => true,
     };
+
     let is_reusable = entries.iter().any(|entry| entry.name == REUSABLE_MARKER);
 
     Ok(if is_log {
@@ -124,6 +125,7 @@ pub fn check_available(fs: &dyn FileSystem, dir: &Path, topic_id: Option<Uuid>) 
         false if is_link => LogDirContents::Foreign,
         false => LogDirContents::Vacant,
     };
+
     let is_available = match contents {
         LogDirContents::Vacant => true,
         LogDirContents::Foreign => false,

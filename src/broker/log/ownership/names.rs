@@ -102,6 +102,7 @@ pub fn split_suffix(name: &str) -> Option<(&str, LogDirSuffix)> {
         ("future", None) => LogDirSuffix::Future,
         _ => return None,
     };
+
     let has_partition = original.rsplit_once('-').is_some_and(|(_, index)| is_number(index));
     (has_partition && is_unique_id(quarantined.map_or(unique, |(_, unique)| unique))).then_some((original, kind))
 }

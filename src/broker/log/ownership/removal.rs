@@ -92,11 +92,13 @@ fn move_entries(fs: &dyn FileSystem, from: &Path, to: &Path, is_selected: Owners
 
     fs.create_dir_all(to)?;
     fs.sync_dir(to.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new(".")))?;
+
     for entry in entries {
         let source = from.join(&entry.name);
         let target = to.join(&entry.name);
         if entry.is_dir { move_entries(fs, &source, &target, is_selected)? } else { move_file(fs, &source, &target)? }
     }
+
     fs.sync_dir(to)?;
     fs.sync_dir(from)?;
 

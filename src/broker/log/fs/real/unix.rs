@@ -48,10 +48,12 @@ pub(super) fn reflink(file: &Path, name: &Path) -> io::Result<()> {
     /// link.
     static UNSUPPORTED_VOLUME: AtomicU64 = AtomicU64::new(u64::MAX);
     let source = fs::File::open(file)?;
+
     let volume = source.metadata()?.dev();
     if UNSUPPORTED_VOLUME.load(Ordering::Relaxed) == volume {
         return Err(io::ErrorKind::Unsupported.into());
     }
+
     let target = fs::OpenOptions::new().write(true).create_new(true).open(name)?;
     rustix::fs::ioctl_ficlone(&target, &source).map_err(|error| {
         if matches!(error, Errno::OPNOTSUPP | Errno::NOTTY | Errno::NOSYS) {
@@ -117,6 +119,7 @@ pub(super) fn lock_holder(file: &fs::File, read_holder: impl FnOnce() -> String)
         Err(error) => return Err(error.into()),
     }
     rustix::fs::flock(file, FlockOperation::Unlock)?;
+
     // The JVM uses POSIX record locks, for which the kernel reports the owning process. The query does not acquire a
     // lock.
     let lock = rustix::process::fcntl_getlk(file, &Flock::from(FlockType::WriteLock))?;
