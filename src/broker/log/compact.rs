@@ -140,34 +140,34 @@ impl Log {
         let last_stable_offset = self.shared.view.read().last_stable_below(high_watermark);
         let cleanable = self.segments.windows(2).take_while(|pair| pair[1].base_offset() <= last_stable_offset);
 
-        let mut end = 0;
-        let mut clean = 0u64;
-        let mut dirty = 0u64;
-        let mut overdue = false;
+        let mut segment_count = 0;
+        let mut clean_bytes = 0u64;
+        let mut dirty_bytes = 0u64;
+        let mut has_overdue_segment = false;
         for pair in cleanable {
             let segment = &pair[0];
-            let next = pair[1].base_offset();
-            if next <= dirty_start {
-                clean += segment.size();
+            let end_offset = pair[1].base_offset();
+            if end_offset <= dirty_start {
+                clean_bytes += segment.size();
             } else if self.is_too_young(segment, now)? {
                 break;
             } else {
-                dirty += segment.size();
-                overdue |= self.is_overdue(segment, now)?;
+                dirty_bytes += segment.size();
+                has_overdue_segment |= self.is_overdue(segment, now)?;
             }
-            end += 1;
+            segment_count += 1;
         }
 
-        let ratio = dirty as f64 / (clean + dirty).max(1) as f64;
-        if dirty == 0 || (ratio <= self.config.min_cleanable_dirty_ratio && !overdue) {
+        let ratio = dirty_bytes as f64 / (clean_bytes + dirty_bytes).max(1) as f64;
+        if dirty_bytes == 0 || (ratio <= self.config.min_cleanable_dirty_ratio && !has_overdue_segment) {
             return Ok(None);
         }
 
         let aborted = self.aborted.read().clone();
         Ok(Some(CompactionJob {
-            dirty: (dirty_start, self.segments[end].base_offset()),
+            dirty: (dirty_start, self.segments[segment_count].base_offset()),
             ratio,
-            segments: self.segments[..end].to_vec(),
+            segments: self.segments[..segment_count].to_vec(),
             config: self.config.clone(),
             file_cache: self.file_cache.clone(),
             dir: self.dir.clone(),

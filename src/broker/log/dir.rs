@@ -93,13 +93,13 @@ impl LogDir {
         let fs = file_cache.fs().clone();
         make_root(fs.as_ref(), root).map_err(StorageError::io("making", root))?;
 
-        let path = root.join(LOCK);
-        let lock = match fs.lock(&path) {
+        let lock_path = root.join(LOCK);
+        let lock = match fs.lock(&lock_path) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                let holder = read_lock_holder(fs.as_ref(), &path);
+                let holder = read_lock_holder(fs.as_ref(), &lock_path);
                 return Err(StorageError::Locked { path: root.to_owned(), holder });
             }
-            lock => lock.map_err(StorageError::io("locking", &path))?,
+            lock => lock.map_err(StorageError::io("locking", &lock_path))?,
         };
 
         // Finish pending deletions before the first write, because the deleted partitions may have filled the disk.
@@ -110,12 +110,12 @@ impl LogDir {
             }
         }
 
-        lock.set_holder(holder).map_err(StorageError::io("writing", &path))?;
+        lock.set_holder(holder).map_err(StorageError::io("writing", &lock_path))?;
         let mut dir = LogDir {
             root: root.to_owned(),
             file_cache,
             lock,
-            name_rules: FileNameRules::beside(fs.as_ref(), &path).map_err(StorageError::io("reading", root))?,
+            name_rules: FileNameRules::beside(fs.as_ref(), &lock_path).map_err(StorageError::io("reading", root))?,
             clean: false,
             previous_broker_epoch: None,
             recovery_points: CheckpointOffsets::new(),
@@ -313,9 +313,9 @@ impl LogDir {
     /// # Errors
     /// File system errors.
     pub fn lost_end(&self, partition: &TopicPartition) -> Result<Option<String>, StorageError> {
-        let saved = |offsets: &CheckpointOffsets| offsets.get(partition).copied().unwrap_or(0);
+        let saved_offset = |offsets: &CheckpointOffsets| offsets.get(partition).copied().unwrap_or(0);
         // A follower's high watermark may lag, but the recovery point of a closed log equals its end offset.
-        let expected = saved(&self.high_watermarks).max(saved(&self.recovery_points));
+        let expected = saved_offset(&self.high_watermarks).max(saved_offset(&self.recovery_points));
         if expected <= 0 {
             return Ok(None);
         }

@@ -133,11 +133,11 @@ impl DiskSpace {
     /// free space.
     pub fn measure(&self) -> Option<DiskSpaceMeasurement> {
         let configured = self.reserve.lock();
-        let held = self.reserve_file_len();
+        let file_len = self.reserve_file_len();
         let space = self.fs.volume(&self.root).ok().filter(|volume| volume.total > 0).map(|volume| {
             let max_reserve = if configured.is_default { volume.total / DEFAULT_RESERVE_DIVISOR } else { u64::MAX };
             DiskSpaceMeasurement {
-                free: volume.usable.saturating_add(held),
+                free: volume.usable.saturating_add(file_len),
                 reserve: configured.bytes.min(max_reserve),
             }
         });
@@ -149,7 +149,7 @@ impl DiskSpace {
         let len = if self.has_file { MAX_RESERVE_FILE_BYTES.min(reserve / 4) } else { 0 };
         // Free space does not reflect quotas, so a full disk only recovers once a trial write of twice the reserve
         // file's size succeeds.
-        let is_full = free <= limit || self.grow_file(held, if was_full { 2 * len } else { len }, len).is_err();
+        let is_full = free <= limit || self.grow_file(file_len, if was_full { 2 * len } else { len }, len).is_err();
         self.is_full.store(is_full, Ordering::Relaxed);
         *self.measured.lock() = space;
 
@@ -199,9 +199,9 @@ impl DiskSpace {
     /// Halves the reserve file. Returns whether any space was freed.
     fn halve_file(&self) -> bool {
         let _locked = self.reserve.lock();
-        let held = self.reserve_file_len();
+        let file_len = self.reserve_file_len();
         let path = self.root.join(RESERVE_FILE);
-        held > 0 && self.fs.open(&path, OpenMode::Create).and_then(|file| file.set_len(held / 2)).is_ok()
+        file_len > 0 && self.fs.open(&path, OpenMode::Create).and_then(|file| file.set_len(file_len / 2)).is_ok()
     }
 
     /// Extends the reserve file from its current size, `held`, to `end`, and then truncates it to `len`.

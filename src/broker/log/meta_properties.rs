@@ -48,10 +48,10 @@ impl MetaProperties {
             let lines = text.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once('='));
             lines.map(|(key, value)| (key.trim(), value.trim())).find(|pair| pair.0 == key).map(|pair| pair.1)
         };
-        let needed = |key: &str| value(key).ok_or_else(|| FileCorruption(format!("{key} is missing")));
+        let required = |key: &str| value(key).ok_or_else(|| FileCorruption(format!("{key} is missing")));
 
-        let version = needed("version")?;
-        let node_id = needed("node.id")?;
+        let version = required("version")?;
+        let node_id = required("node.id")?;
         if version != "1" {
             return Err(FileCorruption(format!("its version is {version}: it must be 1")));
         }
@@ -61,7 +61,7 @@ impl MetaProperties {
             Some(text) => text.parse().map_err(|error| FileCorruption(format!("directory.id: {error}")))?,
         };
         Ok(MetaProperties {
-            cluster_id: needed("cluster.id")?.to_owned(),
+            cluster_id: required("cluster.id")?.to_owned(),
             node_id: node_id.parse().map_err(|_| FileCorruption(format!("node.id {node_id:?} is not a number")))?,
             directory_id,
         })

@@ -126,11 +126,11 @@ impl PageCacheBudget {
         }
 
         let belongs_to_log = |part: &PageCacheSegmentRange| Arc::ptr_eq(&part.readers, log);
-        let mut kept: u64 =
+        let mut cached_bytes: u64 =
             self.fresh.iter().filter(|part| belongs_to_log(part)).map(PageCacheSegmentRange::size).sum();
         let mut due = Vec::new();
         // Evict only a few ranges at a time, because the eviction thread's queue is short.
-        while kept > FOLLOWER_WINDOW
+        while cached_bytes > FOLLOWER_WINDOW
             && due.len() < RECHECK_COUNT
             && let Some(oldest) = self.fresh.iter().position(belongs_to_log).and_then(|at| self.fresh.remove(at))
         {

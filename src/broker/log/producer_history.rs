@@ -36,15 +36,15 @@ pub(super) fn path(dir: &Path, offset: Offset) -> PathBuf {
 
 /// Encodes the history of `states`. Returns `None` if the snapshot already contains everything.
 pub(super) fn encode(states: &ProducerStates) -> Option<Vec<u8>> {
-    let mut all = states.describe();
-    all.retain(|(id, entry)| entry.batches.len() > 1 || states.late_append(*id).is_some());
-    let count = all.iter().map(|(_, entry)| entry.known_batches().count()).sum();
+    let mut producers = states.describe();
+    producers.retain(|(id, entry)| entry.batches.len() > 1 || states.late_append(*id).is_some());
+    let count = producers.iter().map(|(_, entry)| entry.known_batches().count()).sum();
     if count == 0 {
         return None;
     }
 
     let mut bytes = producer_snapshot::begin(count, ENTRY_LEN);
-    for (producer_id, entry) in all {
+    for (producer_id, entry) in producers {
         for batch in entry.known_batches() {
             bytes.extend_from_slice(&producer_id.to_be_bytes());
             bytes.extend_from_slice(&entry.epoch.to_be_bytes());

@@ -34,16 +34,16 @@ pub(super) fn load_producers(
     checkpoint: Option<SegmentCheckpoint>,
     notes: &mut Vec<String>,
 ) -> Result<(ProducerStates, Vec<AbortedTxn>, Offset), StorageError> {
-    let found = find_producers_from(file_cache, dir, segments, log_end, trust_absence, checkpoint, notes)?;
-    for path in &found.bad {
+    let recovered = find_producers_from(file_cache, dir, segments, log_end, trust_absence, checkpoint, notes)?;
+    for path in &recovered.bad {
         remove_if_exists(file_cache.fs().as_ref(), path).map_err(StorageError::io("removing", path))?;
     }
 
     // An index entry without a marker belongs to a marker that was truncated or never fully written.
-    if found.aborted != found.indexed {
-        write_transaction_indexes(file_cache, dir, segments, &found.aborted)?;
+    if recovered.aborted != recovered.indexed {
+        write_transaction_indexes(file_cache, dir, segments, &recovered.aborted)?;
     }
-    Ok((found.states, found.aborted, found.snapshot_at))
+    Ok((recovered.states, recovered.aborted, recovered.snapshot_at))
 }
 
 /// Replaces the transaction indexes of all segments.
@@ -238,22 +238,22 @@ fn add_history(
 
 /// Rebuilds producer state from the last [`READ_BACK`] bytes before offset `end`.
 fn read_back(segments: &[Arc<Segment>], end: Offset) -> Result<ProducerStates, StorageError> {
-    let before = &segments[..segments.partition_point(|segment| segment.base_offset() < end)];
-    let mut first = before.len();
+    let earlier_segments = &segments[..segments.partition_point(|segment| segment.base_offset() < end)];
+    let mut first = earlier_segments.len();
     let mut from = end;
-    let mut left = READ_BACK;
-    while first > 0 && left > 0 {
+    let mut remaining_bytes = READ_BACK;
+    while first > 0 && remaining_bytes > 0 {
         first -= 1;
-        let base = before[first].base_offset();
-        let size = before[first].size();
+        let base = earlier_segments[first].base_offset();
+        let size = earlier_segments[first].size();
         // The records of a segment are assumed to have similar sizes.
-        let records = i128::from(from - base) * i128::from(left.min(size)) / i128::from(size.max(1));
-        from = if size <= left { base } else { from - Offset::try_from(records).unwrap_or(0) };
-        left = left.saturating_sub(size);
+        let records = i128::from(from - base) * i128::from(remaining_bytes.min(size)) / i128::from(size.max(1));
+        from = if size <= remaining_bytes { base } else { from - Offset::try_from(records).unwrap_or(0) };
+        remaining_bytes = remaining_bytes.saturating_sub(size);
     }
 
     let mut states = ProducerStates::new();
-    for segment in &before[first..] {
+    for segment in &earlier_segments[first..] {
         replay(segment, from, end, &mut states, &mut Vec::new())
             .map_err(StorageError::io("reading", &segment.path()))?;
     }
@@ -272,12 +272,12 @@ fn replay(
         return Ok(());
     }
 
-    let written = segment.modified()?.unwrap_or(-1);
+    let modified = segment.modified()?.unwrap_or(-1);
     segment.visit_intact(from, |batch| {
         // Segments before the recovery point have not been validated, so ignore batches outside the expected offset
         // range.
-        let known = from <= batch.base_offset() && batch.last_offset() < log_end;
-        let producer = producer_batch(batch, batch.base_offset()).filter(|_| known);
+        let is_in_range = from <= batch.base_offset() && batch.last_offset() < log_end;
+        let producer = producer_batch(batch, batch.base_offset()).filter(|_| is_in_range);
         let marker = producer.filter(|_| batch.is_control()).and_then(|_| EndTxnMarker::read(batch).ok().flatten());
 
         match (producer, marker) {
@@ -285,16 +285,17 @@ fn replay(
                 let id = producer.producer_id;
                 let epoch = producer.epoch;
                 let offset = producer.last_offset;
-                let abort = !marker.committed;
-                let done = states.end_txn(id, epoch, marker.coordinator_epoch, offset, producer.timestamp, abort);
-                if let Some(done) = done.filter(|done| done.aborted) {
-                    let stable = states.first_open_txn().unwrap_or(offset + 1);
-                    aborted.push(AbortedTxn::new(done, stable));
+                let is_abort = !marker.committed;
+                let completed_txn =
+                    states.end_txn(id, epoch, marker.coordinator_epoch, offset, producer.timestamp, is_abort);
+                if let Some(completed_txn) = completed_txn.filter(|completed_txn| completed_txn.aborted) {
+                    let last_stable_offset = states.first_open_txn().unwrap_or(offset + 1);
+                    aborted.push(AbortedTxn::new(completed_txn, last_stable_offset));
                 }
             }
             (Some(producer), None) if !batch.is_control() => {
                 states.update(&producer);
-                states.note_append_time(&producer, written);
+                states.note_append_time(&producer, modified);
             }
             _ => {}
         }

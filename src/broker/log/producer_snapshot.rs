@@ -49,9 +49,9 @@ pub(crate) fn offset_of(name: &str) -> Option<Offset> {
 
 /// Encodes a snapshot of `states`.
 pub fn encode(states: &ProducerStates) -> Vec<u8> {
-    let all = states.describe();
-    let mut bytes = begin(all.len(), ENTRY_LEN);
-    for (producer_id, entry) in all {
+    let producers = states.describe();
+    let mut bytes = begin(producers.len(), ENTRY_LEN);
+    for (producer_id, entry) in producers {
         let last = entry.batches.back();
         bytes.extend_from_slice(&producer_id.to_be_bytes());
         bytes.extend_from_slice(&entry.epoch.to_be_bytes());

@@ -167,10 +167,10 @@ impl ProducerStateEntry {
     }
 
     fn find(&self, batch: &ProducerBatch) -> Option<&BatchMetadata> {
-        let same = |known: &&BatchMetadata| {
+        let has_same_sequences = |known: &&BatchMetadata| {
             (known.first_sequence(), known.last_sequence) == (batch.first_sequence, batch.last_sequence)
         };
-        self.known_batches().find(same).filter(|_| self.epoch == batch.epoch)
+        self.known_batches().find(has_same_sequences).filter(|_| self.epoch == batch.epoch)
     }
 
     fn update(&mut self, batch: &ProducerBatch) {

@@ -146,7 +146,7 @@ impl LogReader {
         &self,
         offset: Offset,
         max_bytes: usize,
-        upper: Offset,
+        upper_bound: Offset,
         min_one: bool,
     ) -> Result<LogReadResult, ReadError> {
         let view = self.view();
@@ -166,8 +166,8 @@ impl LogReader {
             offset,
             aborted: view.aborted,
         };
-        let upper = upper.min(view.log_end);
-        if offset >= upper {
+        let upper_bound = upper_bound.min(view.log_end);
+        if offset >= upper_bound {
             return Ok(found((Bytes::new(), false)));
         }
 
@@ -175,7 +175,7 @@ impl LogReader {
         for (index, segment) in view.segments.iter().enumerate().skip(first) {
             let params = SegmentReadParams {
                 offset,
-                upper_bound: upper,
+                upper_bound: upper_bound,
                 max_bytes,
                 min_one,
                 check_crcs: self.check_crcs,
@@ -186,7 +186,7 @@ impl LogReader {
 
             // Compaction may have removed all batches from `offset` to the segment's end.
             if let Some((records, has_more)) = records {
-                let continues = view.segments.get(index + 1).is_some_and(|next| next.base_offset() < upper);
+                let continues = view.segments.get(index + 1).is_some_and(|next| next.base_offset() < upper_bound);
                 return Ok(found((records, has_more || continues)));
             }
         }

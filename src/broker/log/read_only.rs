@@ -177,12 +177,12 @@ impl ReadOnlyDataDir {
     pub fn open_topic(&self, topic: &str) -> Result<BTreeMap<i32, ReadOnlyLog>, StorageError> {
         self.check_unlocked()?;
         let clean = self.is_clean()?;
-        let mut damaged = Vec::from_iter(self.note.clone());
-        let recovery_points = self.checkpoint(checkpoint::RECOVERY_POINT, &mut damaged)?;
-        let log_starts = self.checkpoint(checkpoint::LOG_START, &mut damaged)?;
+        let mut damage_notes = Vec::from_iter(self.note.clone());
+        let recovery_points = self.checkpoint(checkpoint::RECOVERY_POINT, &mut damage_notes)?;
+        let log_starts = self.checkpoint(checkpoint::LOG_START, &mut damage_notes)?;
         let cleaned = self.checkpoint(checkpoint::CLEANER, &mut Vec::new())?;
 
-        let mut found = BTreeMap::new();
+        let mut logs = BTreeMap::new();
         let mut entries = self.fs().list(&self.root).map_err(StorageError::io("listing", &self.root))?;
         entries.retain(|entry| entry.name.rsplit_once('-').is_some_and(|(name, _)| name == topic));
         for partition in find_partitions(self.fs(), &self.root, &entries)? {
@@ -198,11 +198,11 @@ impl ReadOnlyDataDir {
                 log_start: offset_in(&log_starts),
                 cleaned_to: offset_in(&cleaned),
                 unserved_from: None,
-                report: RecoveryReport { notes: damaged.clone(), ..RecoveryReport::default() },
+                report: RecoveryReport { notes: damage_notes.clone(), ..RecoveryReport::default() },
             };
-            found.insert(partition.partition, loader.load()?);
+            logs.insert(partition.partition, loader.load()?);
         }
-        Ok(found)
+        Ok(logs)
     }
 
     fn checkpoint(&self, name: &str, damaged: &mut Vec<String>) -> Result<CheckpointOffsets, StorageError> {
@@ -318,7 +318,7 @@ impl ReadOnlyLogLoader<'_> {
 
         let files = Vec::from_iter(files);
         let mut segments = Vec::with_capacity(files.len());
-        for (index, (base, (path, swapped))) in files.iter().enumerate() {
+        for (index, (base, (path, is_swapped))) in files.iter().enumerate() {
             let next = files.get(index + 1).map(|(next, _)| *next);
             let size = sizes.get(base).copied().unwrap_or(0);
             if self.is_strict && self.clean && next.is_none() && self.manifest.is_empty() && self.recovery_point > *base
@@ -330,15 +330,16 @@ impl ReadOnlyLogLoader<'_> {
             }
 
             let is_synced = self.manifest.entry(*base).is_some_and(|entry| size <= entry.summary.size);
-            let trusted = !swapped && (self.clean || is_synced || next.is_some_and(|next| next <= self.recovery_point));
-            if trusted && let Some(segment) = self.open_trusted(*base, size, next)? {
+            let is_trusted =
+                !is_swapped && (self.clean || is_synced || next.is_some_and(|next| next <= self.recovery_point));
+            if is_trusted && let Some(segment) = self.open_trusted(*base, size, next)? {
                 segments.push(Arc::new(segment));
                 continue;
             }
 
             let (segment, checked) = self.open_checked(*base, path, size)?;
             segments.push(Arc::new(segment));
-            let has_gap = next.is_some_and(|next| next > checked.next.max(self.cleaned_to)) && !swapped;
+            let has_gap = next.is_some_and(|next| next > checked.next.max(self.cleaned_to)) && !is_swapped;
             if (has_gap || checked.bad.is_some()) && sizes.range(base + 1..).any(|(_, size)| *size > 0) {
                 self.unserved_from.get_or_insert(checked.next);
             }

@@ -261,12 +261,12 @@ impl LogLoader {
     /// Removes the segments that the swap files replace, then renames the swap files. A swap file's transaction index
     /// is already in place.
     fn finish_swap(&mut self, dir: &Path, kept: Vec<String>, swaps: &[String]) -> Result<Vec<String>, StorageError> {
-        let range = swapped_range(&self.options.file_cache, dir, swaps)?;
+        let swapped_offsets = swapped_range(&self.options.file_cache, dir, swaps)?;
         let mut names = Vec::new();
         for name in kept {
             let is_index = name.ends_with(TXN_INDEX) && swaps.iter().any(|swap| base_of(swap) == base_of(&name));
-            let replaced = !is_index && base_of(&name).is_some_and(|base| range.contains(&base));
-            if replaced && SUFFIXES.iter().any(|suffix| name.ends_with(suffix)) {
+            let is_replaced = !is_index && base_of(&name).is_some_and(|base| swapped_offsets.contains(&base));
+            if is_replaced && SUFFIXES.iter().any(|suffix| name.ends_with(suffix)) {
                 let path = dir.join(&name);
                 remove_if_exists(self.fs(), &path).map_err(StorageError::io("removing", &path))?;
             } else {
@@ -309,7 +309,7 @@ impl LogLoader {
         names: &[String],
         clean_end: Option<Offset>,
         epochs: &mut LeaderEpochs,
-        is_missing: bool,
+        are_epochs_missing: bool,
     ) -> Result<Vec<Arc<Segment>>, StorageError> {
         let dir = self.options.dir.clone();
         let mut sizes = BTreeMap::new();
@@ -343,7 +343,7 @@ impl LogLoader {
         // If the leader epoch file is missing, ignore the segment checkpoint, because the epochs must be rebuilt from
         // all batches.
         let mut checkpoint =
-            if has_checkpoint && !is_missing { SegmentCheckpoint::read(self.fs(), &dir)? } else { None };
+            if has_checkpoint && !are_epochs_missing { SegmentCheckpoint::read(self.fs(), &dir)? } else { None };
         for (index, (base, size)) in bases.iter().copied().enumerate() {
             let segment_config = segment_config(&self.options.config);
             let is_synced = bases.get(index + 1).is_some_and(|(next, _)| *next <= self.options.recovery_point);
@@ -390,7 +390,7 @@ impl LogLoader {
             self.fs().sync_dir(&dir).map_err(StorageError::io("syncing", &dir))?;
         }
 
-        self.repair_epochs(&segments, epochs, is_missing).map_err(StorageError::io("reading", &dir))?;
+        self.repair_epochs(&segments, epochs, are_epochs_missing).map_err(StorageError::io("reading", &dir))?;
         Ok(segments)
     }
 
@@ -399,11 +399,11 @@ impl LogLoader {
         &mut self,
         segments: &[Arc<Segment>],
         epochs: &mut LeaderEpochs,
-        is_missing: bool,
+        are_epochs_missing: bool,
     ) -> io::Result<()> {
         if !self.manifest.matches_epochs(epochs, self.options.log_start_offset) {
             self.note("the leader epoch file did not match the log; rebuilt".to_owned());
-        } else if !is_missing || !epochs.entries().is_empty() {
+        } else if !are_epochs_missing || !epochs.entries().is_empty() {
             // An empty file is trusted: a truncation removed all epochs.
             return Ok(());
         }
@@ -463,8 +463,9 @@ impl LogLoader {
         });
 
         let tail = &bytes[good as usize..];
-        let kept = set_aside::contains_records(tail, next).then(|| set_aside::copy_tail(self.fs(), &path, tail));
-        let kept = kept.transpose().map_err(StorageError::io("copying", &path))?;
+        let set_aside_path =
+            set_aside::contains_records(tail, next).then(|| set_aside::copy_tail(self.fs(), &path, tail));
+        let set_aside_path = set_aside_path.transpose().map_err(StorageError::io("copying", &path))?;
         let good = u64::from(start) + good;
         drop(bytes);
         self.report.segments_scanned += 1;
@@ -474,7 +475,7 @@ impl LogLoader {
             self.report.truncated_at = Some(next);
             self.report.dropped_bytes += size - good;
             self.note(format!("segment {base} was truncated at byte {good}, offset {next}: {text}"));
-            kept.iter().for_each(|kept| self.note_set_aside(kept));
+            set_aside_path.iter().for_each(|set_aside_path| self.note_set_aside(set_aside_path));
             // There are no readers yet, so the file can be truncated in place once it is unmapped.
             segment.close();
             unshare(self.fs(), &path).map_err(StorageError::io("copying", &path))?;
@@ -531,25 +532,25 @@ pub(super) fn classify_files(entries: Vec<DirEntry>) -> DirectoryListing {
     let mut names: Vec<String> = entries.into_iter().filter(is_log_file).map(|entry| entry.name).collect();
     names.sort_unstable();
 
-    let dead = |name: &str| {
+    let is_dead = |name: &str| {
         name != manifest::FILE && [".deleted", ".cleaned", ".tmp"].iter().any(|suffix| name.ends_with(suffix))
     };
     // After an interrupted segment split, remove the `.swap` parts along with the unfinished `.cleaned` part.
     let cleaned = names.iter().filter(|name| name.ends_with(".cleaned")).filter_map(|name| base_of(name)).min();
 
-    let mut sorted = DirectoryListing::default();
+    let mut listing = DirectoryListing::default();
     for name in names {
-        let swap = name.ends_with(".swap");
+        let is_swap = name.ends_with(".swap");
         let is_partial_split =
-            swap && cleaned.zip(base_of(&name)).is_some_and(|(first_cleaned, base)| base >= first_cleaned);
+            is_swap && cleaned.zip(base_of(&name)).is_some_and(|(first_cleaned, base)| base >= first_cleaned);
         let list = match () {
-            () if dead(&name) || is_partial_split => &mut sorted.dead,
-            () if swap => &mut sorted.swaps,
-            () => &mut sorted.kept,
+            () if is_dead(&name) || is_partial_split => &mut listing.dead,
+            () if is_swap => &mut listing.swaps,
+            () => &mut listing.kept,
         };
         list.push(name);
     }
-    sorted
+    listing
 }
 
 /// Returns the offset range that the swap files cover. They replace the segments whose base offsets are in this range.
@@ -596,8 +597,8 @@ pub(super) fn check_in_order(
 ) -> SegmentCheckResult {
     let mut good = 0;
     for batch in batches(bytes) {
-        let whole = batch.and_then(|batch| batch.verify_crc().map(|()| batch)).map_err(|error| error.to_string());
-        let ordered = whole.and_then(|batch| {
+        let intact = batch.and_then(|batch| batch.verify_crc().map(|()| batch)).map_err(|error| error.to_string());
+        let ordered = intact.and_then(|batch| {
             check_gap(&batch, order.next(), peek_base_offset(&bytes[good as usize + batch.size_in_bytes()..]))?;
             order.take(&batch).map(|()| batch)
         });

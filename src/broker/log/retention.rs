@@ -147,8 +147,8 @@ impl Log {
         loop {
             let segment = Arc::clone(&self.segments[0]);
             let end = self.segments.get(1).map_or(self.log_end, |next| next.base_offset());
-            let empty = segment.size() == 0 && self.segments.len() == 1;
-            if empty || end > high_watermark {
+            let is_log_empty = segment.size() == 0 && self.segments.len() == 1;
+            if is_log_empty || end > high_watermark {
                 return Ok(removed);
             }
 

@@ -168,11 +168,11 @@ impl Log {
     ) -> Result<(), StorageError> {
         let segment = Arc::clone(self.active_segment());
         let relative_fits = last_offset - segment.base_offset() <= i64::from(i32::MAX);
-        let due = !relative_fits || (segment.size() > 0 && self.should_roll(&segment, size, 1, newest, now)?);
+        let is_due = !relative_fits || (segment.size() > 0 && self.should_roll(&segment, size, 1, newest, now)?);
         // The new segment starts where this one ends, even if the batch's offsets skip ahead, because recovery treats
         // gaps between segments as data loss.
         let base_offset = self.log_end.max(last_offset - i64::from(i32::MAX));
-        if due { self.roll_at(base_offset, now) } else { Ok(()) }
+        if is_due { self.roll_at(base_offset, now) } else { Ok(()) }
     }
 
     /// Returns whether the active segment is too old, or too full for `size` more bytes and `entries` more index
@@ -208,11 +208,11 @@ impl Log {
             let first = segment.first_timestamp();
             self.active.first_timestamp = first.map_err(StorageError::io("reading", &segment.path()))?;
         }
-        let waited = match self.active.first_timestamp.filter(|first| *first >= 0) {
+        let age_ms = match self.active.first_timestamp.filter(|first| *first >= 0) {
             Some(first) => newest.saturating_sub(first),
             None => now.saturating_sub(self.active.created),
         };
-        Ok(waited > self.config.max_segment_ms().saturating_sub(self.jitter(segment.base_offset())))
+        Ok(age_ms > self.config.max_segment_ms().saturating_sub(self.jitter(segment.base_offset())))
     }
 
     /// Returns a segment's deterministic jitter, which is less than `segment.jitter.ms`.

@@ -179,13 +179,13 @@ pub fn copy_log(fs: &dyn FileSystem, from: &Path, to: &Path) -> Result<u64, Stor
         let source = from.join(name);
         let target = to.join(name);
         let is_segment = SUFFIXES.iter().any(|suffix| name.ends_with(suffix));
-        let done = if is_segment && active.as_ref().is_none_or(|active| !name.starts_with(active)) {
+        let result = if is_segment && active.as_ref().is_none_or(|active| !name.starts_with(active)) {
             share_or_copy(fs, &source, &target, None)
         } else {
             let len = fs.stat(&source).map_err(StorageError::io("reading", &source))?.map_or(0, |stat| stat.len);
             copy_file(fs, &source, &target, len).map(|()| len)
         };
-        copied += done.map_err(StorageError::io("copying", &source))?;
+        copied += result.map_err(StorageError::io("copying", &source))?;
     }
     Ok(copied)
 }

@@ -152,10 +152,11 @@ impl Log {
     pub fn needs_copied_to(&self, now: Timestamp) -> Option<Offset> {
         let first = &self.segments[0];
         let next = self.segments.get(1)?;
-        let (bytes, ms) = self.config.local_retention();
-        let is_large = bytes.is_some_and(|limit| self.size().saturating_sub(limit) >= first.size());
-        let is_old =
-            || ms.is_some_and(|limit| newest(first, now).is_ok_and(|newest| now.saturating_sub(newest) > limit));
+        let (retention_bytes, retention_ms) = self.config.local_retention();
+        let is_large = retention_bytes.is_some_and(|limit| self.size().saturating_sub(limit) >= first.size());
+        let is_old = || {
+            retention_ms.is_some_and(|limit| newest(first, now).is_ok_and(|newest| now.saturating_sub(newest) > limit))
+        };
         (next.base_offset() > self.copied_to && (is_large || is_old())).then(|| next.base_offset())
     }
 

@@ -65,7 +65,7 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<AbortedTxn>, FileCorruption> {
         return Err(FileCorruption(format!("it has {} bytes after the last entry", rest.len())));
     }
 
-    let mut all: Vec<AbortedTxn> = Vec::with_capacity(entries.len());
+    let mut transactions: Vec<AbortedTxn> = Vec::with_capacity(entries.len());
     for entry in entries {
         let [v0, v1, fields @ ..] = entry;
         let version = i16::from_be_bytes([*v0, *v1]);
@@ -76,15 +76,15 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<AbortedTxn>, FileCorruption> {
         let last_offset = field();
         let last_stable_offset = field();
 
-        if version != VERSION || all.last().is_some_and(|last| last.last_offset >= last_offset) {
+        if version != VERSION || transactions.last().is_some_and(|last| last.last_offset >= last_offset) {
             return Err(FileCorruption(format!(
                 "an entry has version {version} and last offset {last_offset}: the version must \
                                        be {VERSION}, and the offsets must ascend"
             )));
         }
-        all.push(AbortedTxn { producer_id, first_offset, last_offset, last_stable_offset });
+        transactions.push(AbortedTxn { producer_id, first_offset, last_offset, last_stable_offset });
     }
-    Ok(all)
+    Ok(transactions)
 }
 
 /// Appends an entry to the file of the segment at `base`.

@@ -19,26 +19,27 @@ impl Partition {
         &self,
         batches: &[Bytes],
         now: Timestamp,
-        all: bool,
+        acks_all: bool,
     ) -> Result<Vec<(AppendInfo, Option<PendingProduceAck>)>, PartitionAppendError> {
-        let appended = self.append_with(NON_TRANSACTIONAL, all, |log| {
+        let appended = self.append_with(NON_TRANSACTIONAL, acks_all, |log| {
             log.append_coalesced(batches, self.leader_epoch(), NON_TRANSACTIONAL, now)
         });
-        let (whole, replication) = match appended {
-            Ok((whole, replication)) if !whole.duplicate => (whole, replication),
+        let (coalesced, replication) = match appended {
+            Ok((coalesced, replication)) if !coalesced.duplicate => (coalesced, replication),
             // The batches may be in the log even though the sync failed, so they must not be appended again.
             Err(error @ PartitionAppendError::Log(AppendError::Storage(_))) => return Err(error),
             _ => return Ok(Vec::new()),
         };
 
-        let mut next = whole.first_offset;
-        let part = |batch: Batch<'_>| {
-            let first_offset = next;
-            next += i64::from(batch.last_offset_delta()) + 1;
-            let appended = AppendInfo { first_offset, last_offset: next - 1, size: batch.size_in_bytes(), ..whole };
-            (appended, replication.map(|replication| PendingProduceAck { offset: next, ..replication }))
+        let mut next_offset = coalesced.first_offset;
+        let batch_result = |batch: Batch<'_>| {
+            let first_offset = next_offset;
+            next_offset += i64::from(batch.last_offset_delta()) + 1;
+            let appended =
+                AppendInfo { first_offset, last_offset: next_offset - 1, size: batch.size_in_bytes(), ..coalesced };
+            (appended, replication.map(|replication| PendingProduceAck { offset: next_offset, ..replication }))
         };
         // Parsing cannot fail, because the log has already parsed every batch.
-        Ok(batches.iter().filter_map(|frame| Batch::parse(frame).ok()).map(part).collect())
+        Ok(batches.iter().filter_map(|frame| Batch::parse(frame).ok()).map(batch_result).collect())
     }
 }

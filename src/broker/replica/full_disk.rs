@@ -34,37 +34,41 @@ impl DiskStatus {
 
     /// Returns whether `bytes` fit on this broker's disk, as of its last measurement.
     pub(super) fn has_room_for(&self, bytes: u64) -> bool {
-        let space = self.known.get().and_then(|(room, _)| room.last_measured());
+        let space = self.known.get().and_then(|(disk_space, _)| disk_space.last_measured());
         space.is_none_or(|space| space.free.saturating_sub(space.reserve) > bytes)
     }
 
     /// Returns this broker's disk space tracker if the disk is full.
     fn own_if_full(&self) -> Option<&DiskSpace> {
-        self.known.get().map(|(room, _)| &**room).filter(|room| room.is_full())
+        self.known.get().map(|(disk_space, _)| &**disk_space).filter(|disk_space| disk_space.is_full())
     }
 }
 
 impl Partition {
     /// Checks that this broker's disk has space for a produced batch and, if `all` (acks=all), that enough in-sync
     /// replicas do too.
-    pub(super) fn check_room(&self, origin: AppendOrigin, all: bool) -> Result<(), PartitionAppendError> {
+    pub(super) fn check_room(&self, origin: AppendOrigin, acks_all: bool) -> Result<(), PartitionAppendError> {
         let disks = &self.shared_state.disks;
         if origin != AppendOrigin::Client {
             return Ok(());
         }
 
-        if let Some(room) = disks.own_if_full().filter(|_| !is_internal(&self.id.topic)) {
+        if let Some(disk_space) = disks.own_if_full().filter(|_| !is_internal(&self.id.topic)) {
             if self.is_in_bucket() {
                 return Err(PartitionAppendError::CacheFull);
             }
-            return Err(PartitionAppendError::DiskFull(format!("broker {} ({})", self.local, room.root().display())));
+            return Err(PartitionAppendError::DiskFull(format!(
+                "broker {} ({})",
+                self.local,
+                disk_space.root().display()
+            )));
         }
 
         if self.is_in_bucket() && self.shared_state.remote().is_some_and(RemoteFs::is_behind) {
             return Err(PartitionAppendError::StoreBehind);
         }
 
-        let shortage = disks.shortage(&self.id).filter(|shortage| all && !shortage.has_enough);
+        let shortage = disks.shortage(&self.id).filter(|shortage| acks_all && !shortage.has_enough);
         // Ignore the metadata's view of this broker, whose disk was checked directly above.
         match shortage.and_then(|shortage| shortage.full.into_iter().find(|id| *id != self.local)) {
             Some(id) => Err(PartitionAppendError::DiskFull(format!("broker {id}, which has a replica,"))),
@@ -82,8 +86,8 @@ impl Partition {
 
 impl ReplicaManager {
     /// Enables disk space checks for this broker and for other replicas. Only the first call has an effect.
-    pub fn enable_disk_checks(&self, room: Arc<DiskSpace>, shortage: DiskFullReplicasLookup) {
-        self.shared_state.disks.known.get_or_init(|| (room, shortage));
+    pub fn enable_disk_checks(&self, disk_space: Arc<DiskSpace>, shortage: DiskFullReplicasLookup) {
+        self.shared_state.disks.known.get_or_init(|| (disk_space, shortage));
     }
 
     /// Sets whether the metadata marks any broker's disk as full.
@@ -116,9 +120,12 @@ impl ReplicaManager {
 
     /// If the disk is still full, enforces `retention.bytes` by trimming the partition's first segment.
     fn trim(&self, partition: &Partition, now: Timestamp) {
-        let Some((room, _)) = self.shared_state.disks.known.get().filter(|(room, _)| room.was_full()) else { return };
+        let Some((disk_space, _)) = self.shared_state.disks.known.get().filter(|(disk_space, _)| disk_space.was_full())
+        else {
+            return;
+        };
         // Trimming copies the segment, and may use up to half of the reserved space for that.
-        let usable = room.last_measured().map_or(0, |space| space.free.saturating_sub(space.reserve / 2));
+        let usable = disk_space.last_measured().map_or(0, |space| space.free.saturating_sub(space.reserve / 2));
         let high_watermark = partition.high_watermark();
 
         match partition.with_log(|log| log.trim_to_retention(high_watermark, usable, now)) {
@@ -128,7 +135,7 @@ impl ReplicaManager {
                 self.trash.put(removed, now);
                 self.empty_trash(Timestamp::MAX);
                 self.shared_state.note_log_start();
-                room.measure();
+                disk_space.measure();
             }
             Err(error) => tracing::debug!(partition = %partition.id(), %error, "could not trim a segment"),
         }

@@ -28,8 +28,8 @@ impl UnreachableLeaders {
     pub(super) fn lost(&self, leader: NodeId, now: Duration) -> bool {
         let mut lost = self.lost.lock();
         match lost.get_mut(&leader) {
-            Some((_, tried)) if now <= *tried + FAILURE_RESET_AFTER => {
-                *tried = now;
+            Some((_, last_attempt)) if now <= *last_attempt + FAILURE_RESET_AFTER => {
+                *last_attempt = now;
                 false
             }
             _ => {

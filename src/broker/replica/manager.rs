@@ -285,13 +285,13 @@ impl ReplicaManager {
         let id = spec.id.clone();
         let _claim = self.openings.claim(&id);
         // Do not remove a newer topic that has the same name.
-        let is_removed = match self.get(&id.topic, id.partition) {
+        let is_same_topic = match self.get(&id.topic, id.partition) {
             Some(open) => open.topic_id() == spec.topic_id,
             None if !self.closed.lock().contains(&id) => return Ok(self.lost_logs.lock().contains_key(&id)),
             None if self.has_two_topic_ids(&id)? => false,
             None => self.dir.topic_id(&id)?.is_none_or(|topic_id| topic_id == spec.topic_id),
         };
-        if !is_removed {
+        if !is_same_topic {
             return Ok(false);
         }
 
@@ -422,20 +422,20 @@ impl ReplicaManager {
 
     /// Saves each log's recovery point, so that recovery after a crash begins there.
     pub fn checkpoint(&self) -> Result<(), StorageError> {
-        let mut all = self.kept.lock();
+        let mut checkpoints = self.kept.lock();
         for partition in self.all_open() {
             let id = partition.id();
             let (recovery_point, log_start) = partition.with_log(|log| (log.recovery_point(), log.confirm_log_start()));
-            all.recovery_points.insert(id.clone(), recovery_point);
-            all.high_watermarks.insert(id.clone(), partition.high_watermark());
+            checkpoints.recovery_points.insert(id.clone(), recovery_point);
+            checkpoints.high_watermarks.insert(id.clone(), partition.high_watermark());
             // The log start offset is saved only if it falls inside a segment. Otherwise it is derived from the first
             // segment's name.
-            put_or_remove(&mut all.log_starts, id, log_start?);
+            put_or_remove(&mut checkpoints.log_starts, id, log_start?);
         }
 
-        self.dir.write_checkpoint(checkpoint::RECOVERY_POINT, &all.recovery_points)?;
-        self.dir.write_checkpoint(checkpoint::HIGH_WATERMARK, &all.high_watermarks)?;
-        self.dir.write_checkpoint(checkpoint::LOG_START, &all.log_starts)
+        self.dir.write_checkpoint(checkpoint::RECOVERY_POINT, &checkpoints.recovery_points)?;
+        self.dir.write_checkpoint(checkpoint::HIGH_WATERMARK, &checkpoints.high_watermarks)?;
+        self.dir.write_checkpoint(checkpoint::LOG_START, &checkpoints.log_starts)
     }
 
     /// Checkpoints the log start offsets if a replicated partition's start has moved. A replica that restarts after a
@@ -457,13 +457,19 @@ impl ReplicaManager {
     }
 
     pub(super) fn save_log_starts(&self) -> Result<CheckpointOffsets, StorageError> {
-        let mut all = self.kept.lock();
+        let mut checkpoints = self.kept.lock();
         for partition in self.all_open() {
-            if all.log_starts.get(partition.id()).copied().unwrap_or(0) != partition.log_start_offset() {
-                put_or_remove(&mut all.log_starts, partition.id(), partition.with_log(|log| log.confirm_log_start())?);
+            if checkpoints.log_starts.get(partition.id()).copied().unwrap_or(0) != partition.log_start_offset() {
+                put_or_remove(
+                    &mut checkpoints.log_starts,
+                    partition.id(),
+                    partition.with_log(|log| log.confirm_log_start())?,
+                );
             }
         }
-        self.dir.write_checkpoint(checkpoint::LOG_START, &all.log_starts).map(|()| all.log_starts.clone())
+        self.dir
+            .write_checkpoint(checkpoint::LOG_START, &checkpoints.log_starts)
+            .map(|()| checkpoints.log_starts.clone())
     }
 
     /// Records the broker epoch of the current registration. At the next startup, it proves to the controller that the
@@ -476,36 +482,36 @@ impl ReplicaManager {
     pub fn close(&self, now: Timestamp) -> Result<(), StorageError> {
         self.trash.empty(Timestamp::MAX);
 
-        let mut failed = None;
-        let all = self.all_open();
-        let unsynced_count = all.iter().filter(|partition| partition.with_log(|log| log.is_unsynced())).count();
+        let mut last_error = None;
+        let partitions = self.all_open();
+        let unsynced_count = partitions.iter().filter(|partition| partition.with_log(|log| log.is_unsynced())).count();
         let sync_whole_volume = unsynced_count > MAX_INDIVIDUAL_SYNCS;
 
-        for partition in &all {
+        for partition in &partitions {
             let closed =
                 partition.with_log(|log| if sync_whole_volume { log.close_unsynced(now) } else { log.close(now) });
             if let Err(error) = closed {
                 tracing::error!(partition = %partition.id(), %error, "could not close a log");
-                failed = Some(error);
+                last_error = Some(error);
             }
         }
 
         if sync_whole_volume {
             self.dir.sync()?;
-            all.iter().for_each(|partition| partition.with_log(|log| log.closed_safely()));
+            partitions.iter().for_each(|partition| partition.with_log(|log| log.closed_safely()));
         }
 
-        for partition in &all {
+        for partition in &partitions {
             if let Err(error) = partition.with_log(|log| log.save_manifest().and_then(|()| log.checkpoint_closed())) {
                 tracing::warn!(partition = %partition.id(), %error, "could not write a checkpoint");
             }
         }
-        if let Err(error) = self.sync_manifests(&all) {
-            failed = Some(error);
+        if let Err(error) = self.sync_manifests(&partitions) {
+            last_error = Some(error);
         }
 
         self.checkpoint()?;
-        match failed {
+        match last_error {
             Some(error) => Err(error),
             None if self.dir.was_clean() || self.closed.lock().is_empty() => {
                 self.dir.mark_clean(self.broker_epoch.load(Ordering::Acquire))

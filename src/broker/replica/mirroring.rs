@@ -67,7 +67,7 @@ impl Partition {
             return Err(PartitionAppendError::Mirror(format!("topic {:?} is not mirroring", self.id.topic)));
         }
 
-        let start = log.log_start_offset();
+        let previous_log_start = log.log_start_offset();
         let end = log.log_end_offset();
         if log.config().is_mirror_stopping {
             // The end is not final until it is committed, because a new leader may be missing records above the high
@@ -76,8 +76,8 @@ impl Partition {
             return Err(PartitionAppendError::Stopping { end: if is_final { end } else { -1 } });
         }
         if end != expected_end {
-            let last = self.reader.read(end - 1, 1, end, true).map(|read| read.records).unwrap_or_default();
-            let source_epoch = batches(&last).flatten().next().map_or(-1, |batch| batch.base_sequence());
+            let last_batch = self.reader.read(end - 1, 1, end, true).map(|read| read.records).unwrap_or_default();
+            let source_epoch = batches(&last_batch).flatten().next().map_or(-1, |batch| batch.base_sequence());
             return Err(PartitionAppendError::OtherEnd { end, source_epoch });
         }
 
@@ -101,7 +101,7 @@ impl Partition {
         // The log may have grown even if the append fails, so the error is returned only after updating the leader
         // state.
         let appended = stalls.append(log, lock_wait, |log| log.append_mirrored(records, epoch, now));
-        if log.log_start_offset() != start {
+        if log.log_start_offset() != previous_log_start {
             self.shared_state.note_log_start();
         }
 
@@ -117,10 +117,10 @@ impl Partition {
 
         self.apply_effects(effects);
         self.wake_followers();
-        let count = appended?;
+        let record_count = appended?;
 
         if let Some(traffic) = self.traffic() {
-            traffic.add(TopicCounterKind::RecordsIn, count);
+            traffic.add(TopicCounterKind::RecordsIn, record_count);
             traffic.add(TopicCounterKind::BytesIn, records.len() as u64);
         }
         Ok((replication.offset, replication))

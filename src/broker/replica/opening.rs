@@ -130,10 +130,10 @@ impl ReplicaManager {
         let now = self.clock.now();
         let mut is_new = !self.closed.lock().contains(&spec.id);
         let topic_id = if is_new { Some(spec.topic_id) } else { self.dir.topic_id(&spec.id)? };
-        let unidentified = topic_id.is_none().then(|| self.missing_topic_id_policy(spec));
+        let missing_id_policy = topic_id.is_none().then(|| self.missing_topic_id_policy(spec));
         self.unidentified.lock().remove(&spec.id);
 
-        if topic_id.is_some_and(|id| id != spec.topic_id) || unidentified == Some(MissingTopicIdPolicy::SetAside) {
+        if topic_id.is_some_and(|id| id != spec.topic_id) || missing_id_policy == Some(MissingTopicIdPolicy::SetAside) {
             // The topic was, or may have been, deleted and recreated while this broker was offline.
             set_aside(&self.dir, &spec.id)?;
             self.closed.lock().remove(&spec.id);
@@ -163,8 +163,8 @@ impl ReplicaManager {
         }
 
         // The only replica of a partition keeps its damaged bytes, because no other replica can replace them.
-        let recovers = spec.replicas != [spec.local] && self.short_logs.lock().contains(&spec.id);
-        let open = if recovers { LogDir::recover_log } else { LogDir::open_log };
+        let needs_recovery = spec.replicas != [spec.local] && self.short_logs.lock().contains(&spec.id);
+        let open = if needs_recovery { LogDir::recover_log } else { LogDir::open_log };
         let (mut log, report) = open(&self.dir, spec.id.clone(), spec.config.clone(), now)?;
         if self.dir.was_clean() {
             let (_, saved_end) = self.offsets(&spec.id);
@@ -183,9 +183,9 @@ impl ReplicaManager {
         if topic_id.is_some() && log.topic_id()? != topic_id {
             tracing::warn!(partition = %spec.id, "partition.metadata was damaged: rewriting it");
             adopt(&log, spec);
-        } else if unidentified == Some(MissingTopicIdPolicy::Adopt) {
+        } else if missing_id_policy == Some(MissingTopicIdPolicy::Adopt) {
             adopt(&log, spec);
-        } else if unidentified == Some(MissingTopicIdPolicy::Wait) {
+        } else if missing_id_policy == Some(MissingTopicIdPolicy::Wait) {
             self.unidentified.lock().insert(spec.id.clone());
         }
         Ok(log)

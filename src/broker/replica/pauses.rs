@@ -31,8 +31,8 @@ impl FollowerCatchUpThrottle {
 
     /// Returns how long the `lagging` partitions must pause now, if a pause is due.
     pub(super) fn due(&mut self, lagging: usize) -> Option<Duration> {
-        let each = MIN_WORK_PER_PARTITION.saturating_mul(u32::try_from(lagging).unwrap_or(u32::MAX));
-        (self.worked >= MIN_PAUSE.max(each)).then(|| std::mem::take(&mut self.worked))
+        let min_work = MIN_WORK_PER_PARTITION.saturating_mul(u32::try_from(lagging).unwrap_or(u32::MAX));
+        (self.worked >= MIN_PAUSE.max(min_work)).then(|| std::mem::take(&mut self.worked))
     }
 }
 

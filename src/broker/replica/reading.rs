@@ -76,30 +76,30 @@ impl Partition {
     ///
     /// # Errors
     /// [`FetchError`].
-    pub fn fetch(&self, from: PartitionReadParams) -> Result<FetchResult, FetchError> {
-        self.check_leader_epoch(from.current_leader_epoch)?;
+    pub fn fetch(&self, params: PartitionReadParams) -> Result<FetchResult, FetchError> {
+        self.check_leader_epoch(params.current_leader_epoch)?;
         self.check_leader()?;
-        self.fetch_committed(from)
+        self.fetch_committed(params)
     }
 
     /// Like [`Partition::fetch`], but also works on a follower, which reads up to its own high watermark.
     ///
     /// # Errors
     /// [`FetchError`].
-    pub fn fetch_nearby(&self, from: PartitionReadParams) -> Result<FetchResult, FetchError> {
-        self.check_leader_epoch(from.current_leader_epoch)?;
-        self.fetch_committed(from)
+    pub fn fetch_nearby(&self, params: PartitionReadParams) -> Result<FetchResult, FetchError> {
+        self.check_leader_epoch(params.current_leader_epoch)?;
+        self.fetch_committed(params)
     }
 
-    fn fetch_committed(&self, from: PartitionReadParams) -> Result<FetchResult, FetchError> {
-        if self.may_have_diverged(&from)
-            && let Some(end) = self.diverging_epoch(&self.inner.lock().log, &from)?
+    fn fetch_committed(&self, params: PartitionReadParams) -> Result<FetchResult, FetchError> {
+        if self.may_have_diverged(&params)
+            && let Some(end) = self.diverging_epoch(&self.inner.lock().log, &params)?
         {
             return Ok(FetchResult { diverging_epoch: Some(end), ..self.empty_result() });
         }
 
-        let upper = if from.read_committed { self.last_stable_offset() } else { self.high_watermark() };
-        match self.read(from, upper) {
+        let upper_bound = if params.read_committed { self.last_stable_offset() } else { self.high_watermark() };
+        match self.read(params, upper_bound) {
             Err(FetchError::Tiered(_)) => Ok(FetchResult { is_remote: true, ..self.empty_result() }),
             result => result,
         }
@@ -113,65 +113,65 @@ impl Partition {
     pub fn fetch_as_replica(
         &self,
         replica: FetchRequestReplicaState,
-        from: PartitionReadParams,
+        params: PartitionReadParams,
         now: Duration,
     ) -> Result<FetchResult, FetchError> {
-        self.check_leader_epoch(from.current_leader_epoch)?;
+        self.check_leader_epoch(params.current_leader_epoch)?;
         let mut guard = self.inner.lock();
         let inner = &mut *guard;
         let ReplicaRole::Leading(leadership) = &mut inner.role else {
             return Err(FetchError::NotLeader(self.leader_hint()));
         };
 
-        let unknown = FetchError::NotReplica { node: replica.node, has_epoch: from.current_leader_epoch >= 0 };
+        let not_replica = FetchError::NotReplica { node: replica.node, has_epoch: params.current_leader_epoch >= 0 };
         if !leadership.is_follower(replica.node) {
-            return Err(unknown);
+            return Err(not_replica);
         }
 
-        if self.may_have_diverged(&from)
-            && let Some(end) = self.diverging_epoch(&inner.log, &from)?
+        if self.may_have_diverged(&params)
+            && let Some(end) = self.diverging_epoch(&inner.log, &params)?
         {
             return Ok(FetchResult { diverging_epoch: Some(end), ..self.empty_result() });
         }
 
         let log_start_offset = inner.log.log_start_offset();
         let log_end_offset = inner.log.log_end_offset();
-        if from.offset < log_start_offset || from.offset > log_end_offset {
-            let offset = from.offset;
+        if params.offset < log_start_offset || params.offset > log_end_offset {
+            let offset = params.offset;
             return Err(ReadError::OffsetOutOfRange { offset, log_start_offset, log_end_offset }.into());
         }
-        if self.is_remote(from.offset) {
-            return Err(FetchError::Tiered(from.offset));
+        if self.is_remote(params.offset) {
+            return Err(FetchError::Tiered(params.offset));
         }
 
         let fetch = FollowerFetch {
             node: replica.node,
             broker_epoch: replica.broker_epoch,
-            offset: from.offset,
+            offset: params.offset,
             log_start: replica.log_start_offset,
         };
-        let effects = leadership.handle_fetch(fetch, now, &self.isr_eligibility()).ok_or(unknown)?;
+        let effects = leadership.handle_fetch(fetch, now, &self.isr_eligibility()).ok_or(not_replica)?;
         let is_in_sync = leadership.is_in_sync(replica.node);
         self.publish_leader_state(inner);
         drop(guard);
 
         self.apply_effects(effects);
-        Ok(FetchResult { is_in_sync, ..self.read(from, Offset::MAX)? })
+        Ok(FetchResult { is_in_sync, ..self.read(params, Offset::MAX)? })
     }
 
     /// Like [`Partition::fetch_as_replica`], for retrying a delayed fetch whose progress was already recorded.
     ///
     /// # Errors
     /// [`FetchError`].
-    pub fn fetch_again_as_replica(&self, node: NodeId, from: PartitionReadParams) -> Result<FetchResult, FetchError> {
-        self.check_leader_epoch(from.current_leader_epoch)?;
+    pub fn fetch_again_as_replica(&self, node: NodeId, params: PartitionReadParams) -> Result<FetchResult, FetchError> {
+        self.check_leader_epoch(params.current_leader_epoch)?;
         self.check_leader()?;
-        if self.may_have_diverged(&from)
-            && let Some(end) = self.diverging_epoch(&self.inner.lock().log, &from)?
+        if self.may_have_diverged(&params)
+            && let Some(end) = self.diverging_epoch(&self.inner.lock().log, &params)?
         {
             return Ok(FetchResult { diverging_epoch: Some(end), ..self.empty_result() });
         }
-        Ok(FetchResult { is_in_sync: self.is_in_sync(node), ..self.read(from, Offset::MAX)? })
+        Ok(FetchResult { is_in_sync: self.is_in_sync(node), ..self.read(params, Offset::MAX)? })
     }
 
     fn is_in_sync(&self, node: NodeId) -> bool {
@@ -255,27 +255,27 @@ impl Partition {
 
     /// Returns whether the client's last record is from an epoch other than the current one. A client with a record
     /// from the current epoch cannot have diverged.
-    fn may_have_diverged(&self, from: &PartitionReadParams) -> bool {
-        from.last_fetched_epoch >= 0 && from.last_fetched_epoch != self.leader_epoch()
+    fn may_have_diverged(&self, params: &PartitionReadParams) -> bool {
+        params.last_fetched_epoch >= 0 && params.last_fetched_epoch != self.leader_epoch()
     }
 
     /// Returns the diverging epoch and its end offset, if the client has records that this log does not.
     fn diverging_epoch(
         &self,
         log: &Log,
-        from: &PartitionReadParams,
+        params: &PartitionReadParams,
     ) -> Result<Option<(LeaderEpoch, Offset)>, FetchError> {
         let log_start_offset = log.log_start_offset();
         let log_end_offset = log.log_end_offset();
-        let (epoch, end) = log.leader_epochs().end_offset_for(from.last_fetched_epoch, log_end_offset);
+        let (epoch, end) = log.leader_epochs().end_offset_for(params.last_fetched_epoch, log_end_offset);
         if epoch < 0 || end < 0 {
-            return Err(FetchError::UnknownEpoch(from.last_fetched_epoch));
+            return Err(FetchError::UnknownEpoch(params.last_fetched_epoch));
         }
-        if from.offset < log_start_offset {
-            let offset = from.offset;
+        if params.offset < log_start_offset {
+            let offset = params.offset;
             return Err(ReadError::OffsetOutOfRange { offset, log_start_offset, log_end_offset }.into());
         }
-        Ok((epoch < from.last_fetched_epoch || end < from.offset).then_some((epoch, end)))
+        Ok((epoch < params.last_fetched_epoch || end < params.offset).then_some((epoch, end)))
     }
 
     fn empty_result(&self) -> FetchResult {
@@ -292,19 +292,24 @@ impl Partition {
         }
     }
 
-    fn read(&self, from: PartitionReadParams, upper: Offset) -> Result<FetchResult, FetchError> {
-        let nothing = self.empty_result();
-        let read = self.reader.read(from.offset, from.max_bytes, upper, from.min_one).map_err(|error| match error {
-            // A check before the read would miss a segment that local retention removes in between.
-            ReadError::OffsetOutOfRange { .. } if self.is_remote(from.offset) => FetchError::Tiered(from.offset),
-            ReadError::Corrupt { .. } if self.is_sole_replica() => FetchError::Unrepairable(error),
-            error => error.into(),
-        })?;
+    fn read(&self, params: PartitionReadParams, upper_bound: Offset) -> Result<FetchResult, FetchError> {
+        let empty_result = self.empty_result();
+        let read =
+            self.reader.read(params.offset, params.max_bytes, upper_bound, params.min_one).map_err(
+                |error| match error {
+                    // A check before the read would miss a segment that local retention removes in between.
+                    ReadError::OffsetOutOfRange { .. } if self.is_remote(params.offset) => {
+                        FetchError::Tiered(params.offset)
+                    }
+                    ReadError::Corrupt { .. } if self.is_sole_replica() => FetchError::Unrepairable(error),
+                    error => error.into(),
+                },
+            )?;
 
-        let aborted = match from.read_committed {
+        let aborted = match params.read_committed {
             true => read.aborted_transactions(),
             false => Vec::new(),
         };
-        Ok(FetchResult { records: read.records, has_more: read.has_more, aborted, ..nothing })
+        Ok(FetchResult { records: read.records, has_more: read.has_more, aborted, ..empty_result })
     }
 }

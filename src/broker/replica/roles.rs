@@ -78,12 +78,12 @@ impl ReplicaManager {
 
     fn apply_one(&self, spec: PartitionSpec) -> Result<(), StorageError> {
         let _roles = self.role_changes.lock();
-        let leads = spec.leader == spec.local;
+        let is_leader = spec.leader == spec.local;
         let partition = match self.get(&spec.id.topic, spec.id.partition) {
             Some(partition) => partition,
             // Leave an unused partition closed if this broker leads it or it has no leader. The exception is a
             // leaderless partition with an empty ISR, whose log end is needed for the election.
-            None if leads || spec.leader < 0 && !(spec.isr.is_empty() && self.has(&spec.id)) => return Ok(()),
+            None if is_leader || spec.leader < 0 && !(spec.isr.is_empty() && self.has(&spec.id)) => return Ok(()),
             None if self.defers(&spec) => return Ok(()),
             None => self.open_blocking(spec.clone())?,
         };

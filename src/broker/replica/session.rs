@@ -199,13 +199,13 @@ impl FollowerFetchPlan {
             return false;
         };
 
-        let before = followed.lag.replace(lag);
+        let previous_lag = followed.lag.replace(lag);
         if lag > 0 {
             self.lagging.insert(key);
         } else {
             self.lagging.remove(&key);
         }
-        before.is_some_and(|before| before - lag > fetched / 2)
+        previous_lag.is_some_and(|previous_lag| previous_lag - lag > fetched / 2)
     }
 
     /// Returns whether any lagging partition is in the session, and thus in the last request.
@@ -273,10 +273,11 @@ impl FollowerFetchPlan {
     pub(super) fn moved(&mut self, key: PartitionKey, position: FetchPosition) {
         if let Some(followed) = self.followed.get_mut(&key) {
             // Do not resend a position if only its high watermark changed, because that value came from the leader.
-            let same = FetchPosition { high_watermark: position.high_watermark, ..followed.position };
+            let with_new_high_watermark =
+                FetchPosition { high_watermark: position.high_watermark, ..followed.position };
             followed.position = position;
             followed.pauses = 0;
-            if same != position {
+            if with_new_high_watermark != position {
                 self.changed.push(key);
             }
         }
@@ -323,20 +324,20 @@ impl FollowerFetchPlan {
     ) -> Option<(u64, FetchRequest)> {
         self.resume_due_partitions(now);
 
-        let incremental = self.session.0 != 0;
-        let mut wanted = std::mem::take(&mut self.changed);
-        if !incremental {
-            wanted = self.followed.keys().copied().collect();
+        let is_incremental = self.session.0 != 0;
+        let mut keys = std::mem::take(&mut self.changed);
+        if !is_incremental {
+            keys = self.followed.keys().copied().collect();
         }
         if !self.followed.values().any(FollowedPartition::is_ready) {
             return None;
         }
 
         // Groups the partitions by topic, without duplicates.
-        wanted.sort_unstable();
-        wanted.dedup();
+        keys.sort_unstable();
+        keys.dedup();
         let mut topics: Vec<FetchTopic> = Vec::new();
-        for key in wanted {
+        for key in keys {
             let Some(followed) = self.followed.get_mut(&key).filter(|followed| followed.is_ready()) else {
                 continue;
             };
@@ -364,7 +365,7 @@ impl FollowerFetchPlan {
         }
 
         let (session_id, session_epoch) = self.session;
-        if incremental {
+        if is_incremental {
             self.session.1 = session_epoch.checked_add(1).unwrap_or(1);
         }
         self.number += 1;

@@ -160,18 +160,18 @@ impl SharedReplicaState {
         cut: impl FnOnce() -> Result<FetchPosition, FollowerAppendError>,
     ) -> Result<FetchPosition, FollowerAppendError> {
         let mut cut = Some(cut);
-        let mut done = None;
-        let mut once = || {
-            done = cut.take().map(|cut| cut());
-            Some(done.as_ref()?.as_ref().ok()?.offset)
+        let mut result = None;
+        let mut run_once = || {
+            result = cut.take().map(|cut| cut());
+            Some(result.as_ref()?.as_ref().ok()?.offset)
         };
 
         match self.cutting.get() {
-            Some(cutting) => cutting(id, to, &mut once)?,
-            None => _ = once(),
+            Some(cutting) => cutting(id, to, &mut run_once)?,
+            None => _ = run_once(),
         }
         // `cut` did not run, because the broker is shutting down.
-        done.unwrap_or(Err(FollowerAppendError::Overtaken))
+        result.unwrap_or(Err(FollowerAppendError::Overtaken))
     }
 
     pub(super) fn take_isr_requests(&self) -> Option<mpsc::UnboundedReceiver<IsrChangeRequest>> {

@@ -61,8 +61,8 @@ impl ReplicaManager {
 
             let busy = match lock_all(&led, attempts >= MAX_ATTEMPTS) {
                 Ok(inners) => {
-                    let cut = ReplicaManagerSnapshot::capture(&led, &inners, &others);
-                    return (cut, locked());
+                    let snapshot = ReplicaManagerSnapshot::capture(&led, &inners, &others);
+                    return (snapshot, locked());
                 }
                 Err(busy) => busy.clone(),
             };
@@ -80,22 +80,22 @@ impl ReplicaManagerSnapshot {
         inners: &[MutexGuard<'_, PartitionInner>],
         others: &[&Arc<Partition>],
     ) -> ReplicaManagerSnapshot {
-        let mut cut = ReplicaManagerSnapshot::default();
+        let mut snapshot = ReplicaManagerSnapshot::default();
         for (partition, inner) in led.iter().zip(inners) {
             match inner.role {
-                ReplicaRole::Leading(_) => cut.led.push(LeaderPartitionSnapshot {
+                ReplicaRole::Leading(_) => snapshot.led.push(LeaderPartitionSnapshot {
                     id: partition.id().clone(),
                     topic_id: partition.topic_id(),
                     leader_epoch: partition.leader_epoch(),
                     log: inner.log.take_cut(),
                 }),
-                ReplicaRole::Following => cut.followed.push(partition.id().clone()),
+                ReplicaRole::Following => snapshot.followed.push(partition.id().clone()),
             }
         }
 
         let has_records = |partition: &&&Arc<Partition>| partition.log_end_offset() > partition.log_start_offset();
-        cut.followed.extend(others.iter().filter(has_records).map(|partition| partition.id().clone()));
-        cut
+        snapshot.followed.extend(others.iter().filter(has_records).map(|partition| partition.id().clone()));
+        snapshot
     }
 }
 

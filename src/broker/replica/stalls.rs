@@ -75,14 +75,14 @@ impl DiskStallMonitor {
     pub(super) fn append<T>(&self, log: &mut Log, lock_wait: Duration, append: impl FnOnce(&mut Log) -> T) -> T {
         let _in_progress = self.begin();
         let before = progress_markers(log);
-        let (result, took) = self.time_write(|| append(log));
+        let (result, duration) = self.time_write(|| append(log));
 
-        if lock_wait + took > STALL {
+        if lock_wait + duration > STALL {
             if let Some(counters) = self.metrics.counters() {
                 counters.append_stalls.add(1);
             }
-            let ms = (lock_wait + took).as_millis();
-            let waited_for = stall_cause(lock_wait > took, before, progress_markers(log));
+            let ms = (lock_wait + duration).as_millis();
+            let waited_for = stall_cause(lock_wait > duration, before, progress_markers(log));
             tracing::info!(partition = %log.partition(), ms, waited_for, "an append stalled");
         }
         result
@@ -113,13 +113,13 @@ impl DiskStallMonitor {
     pub(super) fn sync<T>(&self, partition: &TopicPartition, sync: impl FnOnce() -> T) -> T {
         let began = self.clock.monotonic();
         let result = sync();
-        let took = self.clock.monotonic().saturating_sub(began);
+        let duration = self.clock.monotonic().saturating_sub(began);
 
-        if took > STALL {
+        if duration > STALL {
             if let Some(counters) = self.metrics.counters() {
                 counters.sync_stalls.add(1);
             }
-            tracing::info!(%partition, ms = took.as_millis(), "a sync of segments stalled");
+            tracing::info!(%partition, ms = duration.as_millis(), "a sync of segments stalled");
         }
         result
     }

@@ -68,11 +68,11 @@ impl PartitionWaiters {
         let mut list = self.list.lock();
         self.version.store(self.version() + 1, Ordering::Release);
         list.retain(|(wanted, waiter)| {
-            let due = *wanted <= offset;
-            if due && let Some(waiter) = waiter.upgrade() {
+            let is_due = *wanted <= offset;
+            if is_due && let Some(waiter) = waiter.upgrade() {
                 waiter.wake();
             }
-            !due
+            !is_due
         });
     }
 

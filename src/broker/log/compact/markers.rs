@@ -61,9 +61,9 @@ impl TxnMarkerTracker {
         aborted: &[AbortedTxn],
         now: Timestamp,
     ) -> TxnMarkerRetention {
-        let producer = marker.producer_id();
+        let producer_id = marker.producer_id();
         let offset = marker.base_offset();
-        if self.with_records.remove(&producer) {
+        if self.with_records.remove(&producer_id) {
             return TxnMarkerRetention::Keep;
         }
 
@@ -75,7 +75,7 @@ impl TxnMarkerTracker {
         let Some(horizon) = marker.delete_horizon() else { return TxnMarkerRetention::SetDeleteHorizon };
         if horizon > now
             || is_indexed
-            || last_batches.get(&producer) == Some(&LastProducerBatch::Marker(marker.producer_epoch()))
+            || last_batches.get(&producer_id) == Some(&LastProducerBatch::Marker(marker.producer_epoch()))
         {
             return TxnMarkerRetention::Keep;
         }

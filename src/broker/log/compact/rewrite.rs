@@ -79,21 +79,21 @@ impl CompactionJob {
             OffsetMap::with_capacity(capacity).map_err(StorageError::io("allocating the key map for", &self.dir))?;
 
         let mut end = self.dirty.0;
-        let mut full = false;
+        let mut is_full = false;
         let first = self.segments.partition_point(|segment| segment.base_offset() <= self.dirty.0);
         for segment in &self.segments[first.saturating_sub(1)..] {
             let visit = |batch: &Batch<'_>| {
-                if full || batch.last_offset() < self.dirty.0 {
+                if is_full || batch.last_offset() < self.dirty.0 {
                     return Ok(());
                 }
-                full = !self.map_batch(batch, &mut map)?;
-                if !full {
+                is_full = !self.map_batch(batch, &mut map)?;
+                if !is_full {
                     end = batch.next_offset();
                 }
                 Ok(())
             };
             each_batch(segment, stop, visit).map_err(StorageError::io("reading", &segment.path()))?;
-            if full {
+            if is_full {
                 return Ok((map, end));
             }
         }
@@ -134,21 +134,21 @@ impl CompactionJob {
     /// Groups adjacent segments that fit into one segment even if no record is removed.
     fn groups(&self, segments: &[Arc<Segment>]) -> VecDeque<Vec<Arc<Segment>>> {
         let mut groups: VecDeque<Vec<Arc<Segment>>> = VecDeque::new();
-        let mut size = 0;
+        let mut group_size = 0;
         for (index, segment) in segments.iter().enumerate() {
             let next = self.segments.get(index + 1).map_or(self.dirty.1, |next| next.base_offset());
             let fits = |group: &Vec<Arc<Segment>>| {
-                size + segment.size() <= self.config.segment_bytes
+                group_size + segment.size() <= self.config.segment_bytes
                     && next - group[0].base_offset() <= i64::from(i32::MAX)
             };
 
             match groups.back_mut().filter(|group| fits(group)) {
                 Some(group) => {
-                    size += segment.size();
+                    group_size += segment.size();
                     group.push(Arc::clone(segment));
                 }
                 None => {
-                    size = segment.size();
+                    group_size = segment.size();
                     groups.push_back(vec![Arc::clone(segment)]);
                 }
             }
@@ -229,16 +229,16 @@ impl SegmentRewriter {
         };
 
         // This first pass decides whether the batch must be rewritten at all.
-        let mut dropped = false;
-        let mut tombstones = false;
+        let mut drops_records = false;
+        let mut keeps_tombstones = false;
         for record in batch.body(DECOMPRESSED_LIMIT).map_err(invalid)?.iter() {
             let record = record.map_err(invalid)?;
-            let kept = keep(&record);
-            dropped |= !kept;
-            tombstones |= kept && record.value.is_none();
+            let is_kept = keep(&record);
+            drops_records |= !is_kept;
+            keeps_tombstones |= is_kept && record.value.is_none();
         }
-        let needs_horizon = tombstones && horizon.is_none();
-        if !dropped && !needs_horizon {
+        let needs_horizon = keeps_tombstones && horizon.is_none();
+        if !drops_records && !needs_horizon {
             return out.put(batch.as_bytes());
         }
 

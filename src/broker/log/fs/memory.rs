@@ -181,12 +181,12 @@ impl MemoryFs {
         }
 
         let mut kept = BTreeMap::new();
-        let mut inside = Vec::new();
+        let mut ops_by_directory = Vec::new();
         for (group, (ops, synced)) in &groups {
             let end = synced + choose(ops.len() - synced + 1);
             kept.extend(ops[..end].iter().map(|index| (*index, journal[*index].clone())));
             if let FsyncTarget::Directory(Some(created_at)) = group {
-                inside.push((*created_at, &ops[..end]));
+                ops_by_directory.push((*created_at, &ops[..end]));
             }
             if let Some(index) = ops.get(end)
                 && let Some(torn) = journal[*index].torn(choose)
@@ -197,7 +197,7 @@ impl MemoryFs {
 
         // If a directory's creation was lost, drop the operations inside it, because another directory may have the
         // same name.
-        for (created_at, ops) in inside {
+        for (created_at, ops) in ops_by_directory {
             if !kept.contains_key(&created_at) {
                 ops.iter().for_each(|index| drop(kept.remove(index)));
             }

@@ -63,14 +63,14 @@ impl fmt::Debug for ErrorReportingFs {
 }
 
 fn report(on_failure: &IoFailureCallback, path: &Path, error: &io::Error) {
-    let broken = matches!(
+    let is_disk_failure = matches!(
         error.kind(),
         io::ErrorKind::StorageFull
             | io::ErrorKind::ReadOnlyFilesystem
             | io::ErrorKind::QuotaExceeded
             | io::ErrorKind::WriteZero
     );
-    if broken || error.raw_os_error().is_some_and(|number| os::DISK_FAILED.contains(&number)) {
+    if is_disk_failure || error.raw_os_error().is_some_and(|number| os::DISK_FAILED.contains(&number)) {
         on_failure(path, error);
     }
 }

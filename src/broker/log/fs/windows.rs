@@ -169,23 +169,26 @@ impl WindowsFs {
         if !state.is_open(path) {
             return self.under.remove_file(path);
         }
-        let kept = temp_name_beside(beside);
+        let temp_path = temp_name_beside(beside);
         // Prefer link and unlink. An unlink is durable once its directory is synced, which is not guaranteed for a
         // cross-directory rename.
-        match self.under.link(path, &kept) {
-            Ok(()) => self.under.remove_file(path).inspect_err(|_| drop(self.under.remove_file(&kept)))?,
-            Err(_) => self.under.rename(path, &kept)?,
+        match self.under.link(path, &temp_path) {
+            Ok(()) => self.under.remove_file(path).inspect_err(|_| drop(self.under.remove_file(&temp_path)))?,
+            Err(_) => self.under.rename(path, &temp_path)?,
         }
-        state.moved(path, &kept);
+        state.moved(path, &temp_path);
         Ok(())
     }
 
     /// Renames `from` over `to`, keeping the old `to` under a temporary name because it is still in use.
     fn replace(&self, state: &mut WindowsFsState, from: &Path, to: &Path, len: u64) -> io::Result<()> {
-        let kept = temp_name_beside(to);
-        let preserved = self.under.link(to, &kept).or_else(|_| copy_file(self.under.as_ref(), to, &kept, len));
-        preserved.and_then(|()| self.under.rename(from, to)).inspect_err(|_| drop(self.under.remove_file(&kept)))?;
-        state.moved(to, &kept);
+        let temp_path = temp_name_beside(to);
+        let preserved =
+            self.under.link(to, &temp_path).or_else(|_| copy_file(self.under.as_ref(), to, &temp_path, len));
+        preserved
+            .and_then(|()| self.under.rename(from, to))
+            .inspect_err(|_| drop(self.under.remove_file(&temp_path)))?;
+        state.moved(to, &temp_path);
         Ok(())
     }
 }

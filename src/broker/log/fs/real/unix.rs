@@ -26,11 +26,11 @@ pub(super) fn stat(path: &Path) -> io::Result<FileStat> {
 }
 
 pub(super) fn set_access(path: &Path, like: Option<&Path>) -> io::Result<()> {
-    let own = fs::metadata(path)?;
+    let current = fs::metadata(path)?;
     let mode = match like.map(fs::metadata).transpose()? {
-        None => own.mode() & !0o077,
+        None => current.mode() & !0o077,
         Some(like) => {
-            let has_group = like.gid() == own.gid() || chown(path, None, Some(like.gid())).is_ok();
+            let has_group = like.gid() == current.gid() || chown(path, None, Some(like.gid())).is_ok();
             // Ignore failures, because only root may change a file's owner.
             let _ = chown(path, Some(like.uid()), None);
             if has_group { like.mode() } else { like.mode() & !0o070 }
