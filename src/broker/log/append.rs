@@ -322,10 +322,10 @@ impl Log {
         batch: FirstTxnBatch,
         now: Timestamp,
     ) -> Result<TxnVerificationGuard, AppendError> {
-        match self.producers.is_open(batch.producer_id, batch.epoch)? {
-            true => Ok(TxnVerificationGuard::Open),
-            false => Ok(self.verifications.note(batch, now)),
+        if self.producers.is_open(batch.producer_id, batch.epoch)? {
+            return Ok(TxnVerificationGuard::Open);
         }
+        Ok(self.verifications.note(batch, now))
     }
 
     /// Validates a batch against its producer's state. `earlier` contains the preceding batches of the same append.

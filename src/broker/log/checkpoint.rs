@@ -53,17 +53,22 @@ pub fn encode(offsets: &CheckpointOffsets) -> String {
 pub fn decode(text: &[u8]) -> Result<CheckpointOffsets, FileCorruption> {
     let mut offsets = CheckpointOffsets::new();
     for line in lines(text)? {
-        let mut words = line.split_ascii_whitespace();
-        let entry = (|| {
-            let partition = TopicPartition::new(words.next()?, words.next()?.parse().ok()?);
-            Some((partition, words.next()?.parse().ok()?)).filter(|_| words.next().is_none())
-        })();
-        match entry {
-            Some((partition, offset)) => offsets.insert(partition, offset),
-            None => return Err(FileCorruption(format!("{line:?} is not \"topic partition offset\""))),
+        let Some((partition, offset)) = decode_line(line) else {
+            return Err(FileCorruption(format!("{line:?} is not \"topic partition offset\"")));
         };
+        offsets.insert(partition, offset);
     }
     Ok(offsets)
+}
+
+fn decode_line(line: &str) -> Option<(TopicPartition, Offset)> {
+    let mut words = line.split_ascii_whitespace();
+    let topic = words.next()?;
+    let index: i32 = words.next()?.parse().ok()?;
+    let offset: Offset = words.next()?.parse().ok()?;
+
+    let is_complete = words.next().is_none();
+    is_complete.then(|| (TopicPartition::new(topic, index), offset))
 }
 
 /// Validates the version and the entry count, and returns the entry lines. Also used by the leader epoch checkpoint.

@@ -27,7 +27,8 @@ mod trim;
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
-use std::path::PathBuf;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use strandline_common::ids::{Offset, ProducerEpoch, ProducerId, Timestamp};
@@ -195,11 +196,11 @@ impl Log {
         if lag <= 0 {
             return Ok(false);
         }
-        let error = || |source| StorageError::Io { what: "reading", path: segment.path(), source };
-        let newest = segment.max_timestamp().map_err(error())?.map(|max| max.timestamp).filter(|max| *max >= 0);
-        let newest = match newest {
-            Some(newest) => newest,
-            None => segment.modified().map_err(error())?.unwrap_or(now),
+
+        let error = |source: io::Error| StorageError::Io { what: "reading", path: segment.path(), source };
+        let newest = match segment.max_timestamp().map_err(error)? {
+            Some(max) if max.timestamp >= 0 => max.timestamp,
+            _ => segment.modified().map_err(error)?.unwrap_or(now),
         };
         Ok(newest > now.saturating_sub(lag))
     }
@@ -221,11 +222,8 @@ impl Log {
     /// # Errors
     /// If the swap fails partway, the log rejects writes until it is reopened, which repairs it.
     pub fn install(&mut self, cleaned: CleanedSegments) -> Result<Option<RemovedSegments>, StorageError> {
-        let at = self.segments.iter().position(|segment| Arc::ptr_eq(segment, &cleaned.old[0]));
-        let range = at.map(|at| at..at + cleaned.old.len());
-        let current = range.clone().and_then(|range| self.segments.get(range));
-        let same = current.is_some_and(|current| current.iter().zip(&cleaned.old).all(|(a, b)| Arc::ptr_eq(a, b)));
-        let (true, Some(range), false) = (same && cleaned.cuts == self.cuts, range, self.closed || self.failed) else {
+        let is_installable = cleaned.cuts == self.cuts && !self.closed && !self.failed;
+        let Some(range) = self.position_of(&cleaned.old).filter(|_| is_installable) else {
             let path = &cleaned.path;
             remove_if_exists(self.file_cache.fs().as_ref(), path).map_err(StorageError::io("removing", path))?;
             return Ok(None);
@@ -248,14 +246,21 @@ impl Log {
         Ok(Some(RemovedSegments::new(self, cleaned.old)))
     }
 
+    /// Returns the indexes of `group` in the segment list, or `None` if any of its segments has left the log.
+    fn position_of(&self, group: &[Arc<Segment>]) -> Option<Range<usize>> {
+        let start = self.segments.iter().position(|segment| Arc::ptr_eq(segment, &group[0]))?;
+        let range = start..start + group.len();
+
+        let current = self.segments.get(range.clone())?;
+        let is_unchanged = current.iter().zip(group).all(|(current, old)| Arc::ptr_eq(current, old));
+        is_unchanged.then_some(range)
+    }
+
     fn swap(&mut self, cleaned: &CleanedSegments) -> Result<Segment, StorageError> {
-        let fs = self.file_cache.fs();
         let base = cleaned.old[0].base_offset();
-        let path = segment::path(&self.dir, base, LOG);
-        let swap = with_suffix(&path, ".swap");
-        let end = self.segments.iter().map(|segment| segment.base_offset());
-        let last = cleaned.old.last().map_or(base, |last| last.base_offset());
-        let end = end.filter(|next| *next > last).min().unwrap_or(self.log_end);
+        let last_base = cleaned.old.last().map_or(base, |last| last.base_offset());
+        let bases = self.segments.iter().map(|segment| segment.base_offset());
+        let end = bases.filter(|next| *next > last_base).min().unwrap_or(self.log_end);
 
         let emptied = &cleaned.effects.emptied;
         let mut aborted = self.aborted.read().clone();
@@ -270,23 +275,8 @@ impl Log {
         }
         self.remove_snapshots_through(cleaned.effects.last_removed)?;
 
-        let steps = || -> io::Result<Segment> {
-            fs.rename(&cleaned.path, &swap)?;
-            fs.sync_dir(&self.dir)?;
-            for old in &cleaned.old {
-                old.add_suffix(".deleted")?;
-            }
-            fs.rename(&swap, &path)?;
-            let segment =
-                Segment::open_unindexed(&self.file_cache, &self.dir, base, cleaned.size, self.segment_config());
-            let (offsets, times) = cleaned.indexes.clone();
-            segment.set_indexes(offsets, times);
-            segment.set_summary(ExpectedSegmentContents { end_offset: end, ..cleaned.summary.clone() }, true);
-            segment.flush_indexes(FsyncMode::Synced)?;
-            fs.sync_dir(&self.dir)?;
-            Ok(segment)
-        };
-        let segment = steps().map_err(StorageError::io("swapping in", &path))?;
+        let path = segment::path(&self.dir, base, LOG);
+        let segment = self.swap_files(cleaned, &path, end).map_err(StorageError::io("swapping in", &path))?;
 
         if !aborted.is_empty() {
             segment.mark_has_aborted();
@@ -295,15 +285,41 @@ impl Log {
         Ok(segment)
     }
 
+    /// Renames the cleaned file to `path` in place of the old segments, and opens it as a segment.
+    fn swap_files(&self, cleaned: &CleanedSegments, path: &Path, end_offset: Offset) -> io::Result<Segment> {
+        let fs = self.file_cache.fs();
+        let swap_path = with_suffix(path, ".swap");
+        fs.rename(&cleaned.path, &swap_path)?;
+        fs.sync_dir(&self.dir)?;
+
+        for old in &cleaned.old {
+            old.add_suffix(".deleted")?;
+        }
+        fs.rename(&swap_path, path)?;
+
+        let base = cleaned.old[0].base_offset();
+        let segment = Segment::open_unindexed(&self.file_cache, &self.dir, base, cleaned.size, self.segment_config());
+        let (offset_index, time_index) = cleaned.indexes.clone();
+        segment.set_indexes(offset_index, time_index);
+        segment.set_summary(ExpectedSegmentContents { end_offset, ..cleaned.summary.clone() }, true);
+
+        segment.flush_indexes(FsyncMode::Synced)?;
+        fs.sync_dir(&self.dir)?;
+        Ok(segment)
+    }
+
     /// Removes the producer snapshots at or before a transaction marker that is about to be removed. If the producer
     /// state were restored from such a snapshot, a transaction that the marker ended could stay open forever.
     fn remove_snapshots_through(&self, marker: Option<Offset>) -> Result<(), StorageError> {
-        let (Some(marker), fs) = (marker, self.file_cache.fs().as_ref()) else { return Ok(()) };
+        let Some(marker) = marker else { return Ok(()) };
+        let fs = self.file_cache.fs().as_ref();
         let files = fs.list(&self.dir).map_err(StorageError::io("listing", &self.dir))?;
-        let snapshots = files.iter().filter_map(|file| producer_snapshot::offset_of(&file.name));
-        for path in snapshots.filter(|offset| *offset <= marker).flat_map(|at| producer_snapshot::files(&self.dir, at))
-        {
-            remove_if_exists(fs, &path).map_err(StorageError::io("removing", &path))?;
+
+        let snapshot_offsets = files.iter().filter_map(|file| producer_snapshot::offset_of(&file.name));
+        for offset in snapshot_offsets.filter(|offset| *offset <= marker) {
+            for path in producer_snapshot::files(&self.dir, offset) {
+                remove_if_exists(fs, &path).map_err(StorageError::io("removing", &path))?;
+            }
         }
         Ok(())
     }
@@ -332,7 +348,8 @@ impl Log {
         let mut removed = Vec::new();
         while let Some(cleaned) = rewrite.next(&|| false)? {
             let (before, after) = cleaned.bytes();
-            (report.bytes_before, report.bytes_after) = (report.bytes_before + before, report.bytes_after + after);
+            report.bytes_before += before;
+            report.bytes_after += after;
             removed.extend(self.install(cleaned)?);
         }
 

@@ -327,15 +327,10 @@ impl LogDir {
 
         let path = segment::path(&dir, base, LOG);
         let size = self.fs().stat(&path).map_err(StorageError::io("reading", &path))?.map_or(0, |stat| stat.len);
-        let last = Segment::open(
-            &self.file_cache,
-            &dir,
-            base,
-            size,
-            SegmentConfig { map_len: size, index_interval: usize::MAX },
-        );
-        let end = if size == 0 { Ok(base) } else { last.reopen().and_then(|()| last.next_offset()) };
-        last.close();
+        let config = SegmentConfig { map_len: size, index_interval: usize::MAX };
+        let last_segment = Segment::open(&self.file_cache, &dir, base, size, config);
+        let end = if size == 0 { Ok(base) } else { last_segment.reopen().and_then(|()| last_segment.next_offset()) };
+        last_segment.close();
 
         match end {
             Ok(end) => Ok((end < expected).then(|| format!("it ends at offset {end}: it was closed at {expected}"))),
@@ -519,10 +514,11 @@ pub fn make_root(fs: &dyn FileSystem, root: &Path) -> io::Result<()> {
     }
 
     fs.create_dir_all(root)?;
-    missing.iter().filter_map(|dir| dir.parent()).try_for_each(|parent| match parent.as_os_str().is_empty() {
-        true => fs.sync_dir(Path::new(".")),
-        false => fs.sync_dir(parent),
-    })
+    for parent in missing.iter().filter_map(|dir| dir.parent()) {
+        let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
+        fs.sync_dir(parent)?;
+    }
+    Ok(())
 }
 
 fn has_suffix(entry: &DirEntry, suffix: LogDirSuffix) -> bool {

@@ -89,8 +89,16 @@ pub(crate) fn is_bulk(path: &Path) -> bool {
 impl DiskSpace {
     /// Creates a tracker for the log directory `root`, which does not have to exist yet.
     pub fn new(fs: SharedFs, root: PathBuf, reserve: DiskSpaceReserve, has_file: bool) -> DiskSpace {
-        let (measured, is_full, was_exhausted, unmeasured) = Default::default();
-        DiskSpace { fs, root, has_file, reserve: Mutex::new(reserve), measured, is_full, was_exhausted, unmeasured }
+        DiskSpace {
+            fs,
+            root,
+            has_file,
+            reserve: Mutex::new(reserve),
+            measured: Mutex::new(None),
+            is_full: AtomicBool::new(false),
+            was_exhausted: AtomicBool::new(false),
+            unmeasured: AtomicI64::new(0),
+        }
     }
 
     /// Returns the result of the last measurement, without waiting for the disk.
@@ -146,10 +154,11 @@ impl DiskSpace {
 
         let was_full = self.was_full();
         let limit = reserve.saturating_add(if was_full { reserve / 4 } else { 0 });
-        let len = if self.has_file { MAX_RESERVE_FILE_BYTES.min(reserve / 4) } else { 0 };
+        let target_len = if self.has_file { MAX_RESERVE_FILE_BYTES.min(reserve / 4) } else { 0 };
         // Free space does not reflect quotas, so a full disk only recovers once a trial write of twice the reserve
         // file's size succeeds.
-        let is_full = free <= limit || self.grow_file(file_len, if was_full { 2 * len } else { len }, len).is_err();
+        let trial_len = if was_full { 2 * target_len } else { target_len };
+        let is_full = free <= limit || self.grow_file(file_len, trial_len, target_len).is_err();
         self.is_full.store(is_full, Ordering::Relaxed);
         *self.measured.lock() = space;
 

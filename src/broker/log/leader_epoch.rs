@@ -191,7 +191,8 @@ impl LeaderEpochs {
         if self.dirty || must_sync && self.unsynced {
             let path = path(dir);
             replace_file(fs, &path, self.encode().as_bytes(), sync).map_err(StorageError::io("writing", &path))?;
-            (self.dirty, self.unsynced) = (false, !must_sync);
+            self.dirty = false;
+            self.unsynced = !must_sync;
         }
         Ok(())
     }

@@ -360,11 +360,14 @@ impl Log {
     pub(super) fn publish(&self) {
         let last_stable = self.last_stable_offset();
         let ended = self.ended();
+
         let mut view = self.shared.view.write();
         view.ended = ended;
         view.active_size = self.active_segment().size();
-        (view.log_start, view.local_log_start) = (self.log_start, self.local_log_start);
-        (view.log_end, view.last_stable) = (self.log_end, last_stable);
+        view.log_start = self.log_start;
+        view.local_log_start = self.local_log_start;
+        view.log_end = self.log_end;
+        view.last_stable = last_stable;
     }
 
     /// Publishes a changed list of segments or aborted transactions to readers.

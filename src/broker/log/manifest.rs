@@ -137,13 +137,15 @@ impl LogManifest {
     /// Returns the base offsets of listed segments whose files are missing. A crash cannot explain a missing file, even
     /// for an unsynced segment, so each entry is adjusted to cover at least one record.
     pub(crate) fn mark_missing(&mut self, exists: impl Fn(Offset) -> bool) -> Vec<Offset> {
-        let missing = self.segments.iter_mut().filter(|entry| !exists(entry.summary.base_offset));
-        let mark = |entry: &mut ManifestEntry| {
-            entry.summary.size = entry.summary.size.max(1);
-            entry.summary.end_offset = entry.summary.end_offset.max(entry.summary.base_offset + 1);
-            entry.summary.base_offset
-        };
-        missing.map(mark).collect()
+        let mut missing = Vec::new();
+        for ManifestEntry { summary, .. } in &mut self.segments {
+            if !exists(summary.base_offset) {
+                summary.size = summary.size.max(1);
+                summary.end_offset = summary.end_offset.max(summary.base_offset + 1);
+                missing.push(summary.base_offset);
+            }
+        }
+        missing
     }
 
     /// Returns the base offsets of segment files that contradict the manifest. Such files are left over when a

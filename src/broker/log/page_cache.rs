@@ -102,7 +102,8 @@ impl PageCacheBudget {
     fn add(&mut self, part: PageCacheSegmentRange) -> Vec<PageCacheSegmentRange> {
         let Some(limit) = self.limit else { return Vec::new() };
         let size = part.size();
-        (self.written, self.fresh_bytes) = (self.written + size, self.fresh_bytes + size);
+        self.written += size;
+        self.fresh_bytes += size;
         self.fresh.push_back(part);
 
         let mut due: Vec<PageCacheSegmentRange> = self.waiting.drain(..self.waiting.len().min(RECHECK_COUNT)).collect();
@@ -134,7 +135,8 @@ impl PageCacheBudget {
             && due.len() < RECHECK_COUNT
             && let Some(oldest) = self.fresh.iter().position(belongs_to_log).and_then(|at| self.fresh.remove(at))
         {
-            (kept, self.fresh_bytes) = (kept - oldest.size(), self.fresh_bytes - oldest.size());
+            cached_bytes -= oldest.size();
+            self.fresh_bytes -= oldest.size();
             due.push(oldest);
         }
         due

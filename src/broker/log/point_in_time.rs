@@ -61,10 +61,12 @@ impl Log {
         let records = self.reader().read(end, 1, Offset::MAX, true)?.records;
         let batch = Batch::parse(&records)?;
         // If `end` falls inside a batch, keep the records before it.
-        let kept = match batch.base_offset() < end {
-            true => batch.retaining(DECOMPRESSED_LIMIT, None, |record| record.offset < end)?,
-            false => None,
+        let kept = if batch.base_offset() < end {
+            batch.retaining(DECOMPRESSED_LIMIT, None, |record| record.offset < end)?
+        } else {
+            None
         };
+
         self.truncate_to(end, now)?;
         if let Some(kept) = kept {
             self.append_as_follower(kept, now)?;

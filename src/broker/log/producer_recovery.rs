@@ -138,69 +138,91 @@ fn find_producers_from(
     notes: &mut Vec<String>,
 ) -> Result<RecoveredProducers, StorageError> {
     let fs = file_cache.fs().as_ref();
-    let mut bad = Vec::new();
-    let names = fs.list(dir).map_err(StorageError::io("listing", dir))?;
+    let entries = fs.list(dir).map_err(StorageError::io("listing", dir))?;
     let mut snapshots: Vec<Offset> =
-        names.iter().filter_map(|entry| producer_snapshot::offset_of(&entry.name)).collect();
+        entries.iter().filter_map(|entry| producer_snapshot::offset_of(&entry.name)).collect();
     snapshots.sort_unstable();
 
-    let mut found = None;
-    while found.is_none()
+    let mut bad = Vec::new();
+    let mut snapshot = None;
+    while snapshot.is_none()
         && let Some(offset) = snapshots.pop()
     {
-        let path = producer_snapshot::path(dir, offset);
         // A snapshot from before the first segment cannot be brought up to date, because the batches in between are
         // gone.
-        if offset > log_end || segments.first().is_some_and(|first| offset < first.base_offset()) {
+        let is_outside_log = offset > log_end || segments.first().is_some_and(|first| offset < first.base_offset());
+        if !is_outside_log && let Some(mut states) = read_snapshot(file_cache, dir, offset, notes)? {
+            add_history(file_cache, dir, segments, offset, &mut states)?;
+            snapshot = Some((offset, states));
+        } else {
             bad.extend(producer_snapshot::files(dir, offset));
-            continue;
-        }
-        let bytes = read_file(fs, &path, producer_snapshot::MAX_LEN).map_err(StorageError::io("reading", &path))?;
-        let decoded = producer_snapshot::decode(&bytes.unwrap_or_default()).and_then(|states| match states.end() {
-            // An open transaction beyond the snapshot's offset could put the last stable offset past the end of the
-            // log.
-            end if end > offset => Err(FileCorruption(format!("it has offset {}, which is after its own", end - 1))),
-            _ => Ok(states),
-        });
-        match decoded {
-            Ok(mut states) => {
-                add_history(file_cache, dir, segments, offset, &mut states)?;
-                found = Some((offset, states));
-            }
-            Err(damage) => {
-                notes.push(format!("{}: {damage}; ignored", path.display()));
-                bad.extend(producer_snapshot::files(dir, offset));
-            }
         }
     }
-    let snapshot_at = found.as_ref().map_or(-1, |(offset, _)| *offset);
+
+    let snapshot_at = snapshot.as_ref().map_or(-1, |(offset, _)| *offset);
     let checkpoint = checkpoint.map(|checkpoint| (checkpoint.end_offset, checkpoint.producers));
-    let (from, mut states) = match checkpoint.or(found) {
-        Some(found) => found,
+    let (replay_from, mut states) = match checkpoint.or(snapshot) {
+        Some(saved) => saved,
         None if trust_absence => (log_end, ProducerStates::new()),
         None => (0, ProducerStates::new()),
     };
-    let mut aborted = Vec::new();
-    let has_index = names.iter().any(|entry| entry.name.ends_with(TXN_INDEX));
-    let mut known = Vec::new();
-    for segment in segments.iter().filter(|_| has_index) {
+
+    let has_index = entries.iter().any(|entry| entry.name.ends_with(TXN_INDEX));
+    let indexed = if has_index { read_transaction_indexes(file_cache, dir, segments, notes)? } else { Vec::new() };
+
+    let mut aborted: Vec<AbortedTxn> = indexed.iter().filter(|txn| txn.last_offset < replay_from).copied().collect();
+    let first = segments.partition_point(|segment| segment.base_offset() <= replay_from).saturating_sub(1);
+    for segment in segments.get(first..).unwrap_or(&[]) {
+        replay(segment, replay_from, log_end, &mut states, &mut aborted)
+            .map_err(StorageError::io("reading", &segment.path()))?;
+    }
+
+    let count_in_log = indexed.partition_point(|txn| txn.last_offset < log_end);
+    keep_indexed_if_damaged(segments, &indexed[..count_in_log], &mut aborted);
+    Ok(RecoveredProducers { states, aborted, indexed, snapshot_at, bad })
+}
+
+/// Reads the producer snapshot at `offset`. If it is corrupt, adds a note and returns `None`.
+fn read_snapshot(
+    file_cache: &FileCache,
+    dir: &Path,
+    offset: Offset,
+    notes: &mut Vec<String>,
+) -> Result<Option<ProducerStates>, StorageError> {
+    let fs = file_cache.fs().as_ref();
+    let path = producer_snapshot::path(dir, offset);
+    let bytes = read_file(fs, &path, producer_snapshot::MAX_LEN).map_err(StorageError::io("reading", &path))?;
+
+    let damage = match producer_snapshot::decode(&bytes.unwrap_or_default()) {
+        Ok(states) if states.end() <= offset => return Ok(Some(states)),
+        // An open transaction beyond the snapshot's offset could put the last stable offset past the end of the log.
+        Ok(states) => FileCorruption(format!("it has offset {}, which is after its own", states.end() - 1)),
+        Err(damage) => damage,
+    };
+    notes.push(format!("{}: {damage}; ignored", path.display()));
+    Ok(None)
+}
+
+/// Reads the transaction indexes of `segments`, in marker order. A corrupt index is noted and skipped.
+fn read_transaction_indexes(
+    file_cache: &FileCache,
+    dir: &Path,
+    segments: &[Arc<Segment>],
+    notes: &mut Vec<String>,
+) -> Result<Vec<AbortedTxn>, StorageError> {
+    let mut indexed: Vec<AbortedTxn> = Vec::new();
+    for segment in segments {
         match transaction_index::load(file_cache, dir, segment.base_offset()) {
-            Ok(entries) => known.extend(entries),
+            Ok(entries) => indexed.extend(entries),
             Err(StorageError::Damaged { path, damage }) => notes.push(format!("{}: {damage}", path.display())),
             Err(error) => return Err(error),
         }
     }
+
     // A crash during compaction may leave an entry in two files.
-    known.sort_by_key(|txn| txn.last_offset);
-    known.dedup();
-    aborted.extend(known.iter().filter(|txn| txn.last_offset < from));
-    let first = segments.partition_point(|segment| segment.base_offset() <= from).saturating_sub(1);
-    for segment in segments.get(first..).unwrap_or(&[]) {
-        replay(segment, from, log_end, &mut states, &mut aborted)
-            .map_err(StorageError::io("reading", &segment.path()))?;
-    }
-    keep_indexed_if_damaged(segments, &known[..known.partition_point(|txn| txn.last_offset < log_end)], &mut aborted);
-    Ok(RecoveredProducers { states, aborted, indexed: known, snapshot_at, bad })
+    indexed.sort_by_key(|txn| txn.last_offset);
+    indexed.dedup();
+    Ok(indexed)
 }
 
 /// Merges `indexed` into `replayed` if any segment is damaged. Replay cannot see transactions that start or end in a
@@ -282,15 +304,17 @@ fn replay(
 
         match (producer, marker) {
             (Some(producer), Some(marker)) => {
-                let id = producer.producer_id;
-                let epoch = producer.epoch;
-                let offset = producer.last_offset;
-                let is_abort = !marker.committed;
-                let completed_txn =
-                    states.end_txn(id, epoch, marker.coordinator_epoch, offset, producer.timestamp, is_abort);
-                if let Some(completed_txn) = completed_txn.filter(|completed_txn| completed_txn.aborted) {
-                    let last_stable_offset = states.first_open_txn().unwrap_or(offset + 1);
-                    aborted.push(AbortedTxn::new(completed_txn, last_stable_offset));
+                let completed_txn = states.end_txn(
+                    producer.producer_id,
+                    producer.epoch,
+                    marker.coordinator_epoch,
+                    producer.last_offset,
+                    producer.timestamp,
+                    !marker.committed,
+                );
+                if let Some(aborted_txn) = completed_txn.filter(|txn| txn.aborted) {
+                    let last_stable_offset = states.first_open_txn().unwrap_or(producer.last_offset + 1);
+                    aborted.push(AbortedTxn::new(aborted_txn, last_stable_offset));
                 }
             }
             (Some(producer), None) if !batch.is_control() => {

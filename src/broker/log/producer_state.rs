@@ -156,14 +156,16 @@ impl ProducerStateEntry {
     ) -> Result<(), SequenceError> {
         let producer_id = batch.producer_id;
         self.check_epoch(producer_id, batch.epoch)?;
+
         let is_open = self.current_txn_first_offset.is_some();
-        match batch.transactional {
-            true if verified.is_none() && !(is_open && self.epoch == batch.epoch) => {
-                Err(SequenceError::NotInTransaction { producer_id })
-            }
-            false if is_open => Err(SequenceError::OutsideTransaction { producer_id }),
-            _ => Ok(()),
+        let continues_open_txn = is_open && self.epoch == batch.epoch;
+        if batch.transactional && verified.is_none() && !continues_open_txn {
+            return Err(SequenceError::NotInTransaction { producer_id });
         }
+        if !batch.transactional && is_open {
+            return Err(SequenceError::OutsideTransaction { producer_id });
+        }
+        Ok(())
     }
 
     fn find(&self, batch: &ProducerBatch) -> Option<&BatchMetadata> {
@@ -392,7 +394,9 @@ impl ProducerStates {
     pub fn update(&mut self, batch: &ProducerBatch) {
         let entry = self.producers.entry(batch.producer_id).or_default();
         entry.update(batch);
-        if let (true, Some(first)) = (batch.transactional, entry.current_txn_first_offset) {
+        if batch.transactional
+            && let Some(first) = entry.current_txn_first_offset
+        {
             self.open_txns.insert((first, batch.producer_id));
         }
     }

@@ -157,7 +157,7 @@ impl LogReader {
         }
 
         self.shared.readers.read_at(offset);
-        let found = |(records, has_more)| LogReadResult {
+        let read_result = |records, has_more| LogReadResult {
             records,
             has_more,
             log_start_offset: view.log_start,
@@ -168,14 +168,14 @@ impl LogReader {
         };
         let upper_bound = upper_bound.min(view.log_end);
         if offset >= upper_bound {
-            return Ok(found((Bytes::new(), false)));
+            return Ok(read_result(Bytes::new(), false));
         }
 
         let first = view.segments.partition_point(|segment| segment.base_offset() <= offset).saturating_sub(1);
         for (index, segment) in view.segments.iter().enumerate().skip(first) {
             let params = SegmentReadParams {
                 offset,
-                upper_bound: upper_bound,
+                upper_bound,
                 max_bytes,
                 min_one,
                 check_crcs: self.check_crcs,
@@ -187,10 +187,10 @@ impl LogReader {
             // Compaction may have removed all batches from `offset` to the segment's end.
             if let Some((records, has_more)) = records {
                 let continues = view.segments.get(index + 1).is_some_and(|next| next.base_offset() < upper_bound);
-                return Ok(found((records, has_more || continues)));
+                return Ok(read_result(records, has_more || continues));
             }
         }
-        Ok(found((Bytes::new(), false)))
+        Ok(read_result(Bytes::new(), false))
     }
 
     /// Returns the first record at or after `timestamp`, or `None` if there is none.

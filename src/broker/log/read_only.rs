@@ -84,11 +84,13 @@ impl ReadOnlyDataDir {
 
         dir.meta = MetaProperties::read(dir.fs(), root)?;
         if dir.meta.is_none() && dir.partitions()?.is_empty() {
-            let text = match names.iter().any(|entry| entry.name.ends_with(LOG) && base_of(&entry.name).is_some()) {
-                true => "it is a partition directory: specify its parent directory".to_owned(),
-                false => "it contains neither meta.properties nor a partition directory".to_owned(),
+            let has_segments = names.iter().any(|entry| entry.name.ends_with(LOG) && base_of(&entry.name).is_some());
+            let text = if has_segments {
+                "it is a partition directory: specify its parent directory"
+            } else {
+                "it contains neither meta.properties nor a partition directory"
             };
-            return Err(StorageError::NoDataDir { path: root.to_owned(), text });
+            return Err(StorageError::NoDataDir { path: root.to_owned(), text: text.to_owned() });
         }
         Ok(dir)
     }

@@ -84,19 +84,13 @@ impl LogLoader {
 
         let clean_end = self.options.clean.then_some(self.options.recovery_point);
         if files.iter().any(|name| name == manifest::FILE) {
-            self.manifest = LogManifest::read(self.fs(), &dir)?;
-            self.options.recovery_point = self.options.recovery_point.max(self.manifest.offsets.end);
-            // Trust the manifest over the checkpoint, which has no checksum. As leader, this replica would propagate a
-            // corrupt log start offset and make the other replicas delete records.
-            if self.manifest.is_replicated {
-                self.options.log_start_offset = self.options.log_start_offset.min(self.manifest.offsets.start);
-            }
+            self.load_manifest(&dir)?;
         }
 
-        let stored = self.load_epochs(&dir)?;
-        let is_missing = stored.is_none();
-        let mut epochs = stored.unwrap_or_default();
-        let mut segments = self.load_segments(&files, clean_end, &mut epochs, is_missing)?;
+        let stored_epochs = self.load_epochs(&dir)?;
+        let are_epochs_missing = stored_epochs.is_none();
+        let mut epochs = stored_epochs.unwrap_or_default();
+        let mut segments = self.load_segments(&files, clean_end, &mut epochs, are_epochs_missing)?;
 
         let first = segments.first().map_or(0, |segment| segment.base_offset());
         // In a tiered log, the records before the first local segment are in the object store.
@@ -150,17 +144,24 @@ impl LogLoader {
             self.snapshot_at = snapshot_at;
         } else {
             epochs.mark_unsynced();
-            for (index, segment) in segments.iter().enumerate() {
-                let end = segments.get(index + 1).map_or(log_end, |next| next.base_offset());
-                if aborted.iter().any(|txn| (segment.base_offset()..end).contains(&txn.last_offset)) {
-                    segment.mark_has_aborted();
-                }
-            }
+            mark_segments_with_aborted(&segments, &aborted, log_end);
         }
 
         producers.expire(self.options.now, self.options.config.producer_id_expiration_ms);
         let log = self.assemble(segments, producers, aborted, epochs, log_start, log_end)?;
         Ok((log, self.report))
+    }
+
+    fn load_manifest(&mut self, dir: &Path) -> Result<(), StorageError> {
+        self.manifest = LogManifest::read(self.fs(), dir)?;
+        self.options.recovery_point = self.options.recovery_point.max(self.manifest.offsets.end);
+
+        // Trust the manifest over the checkpoint, which has no checksum. As leader, this replica would propagate a
+        // corrupt log start offset and make the other replicas delete records.
+        if self.manifest.is_replicated {
+            self.options.log_start_offset = self.options.log_start_offset.min(self.manifest.offsets.start);
+        }
+        Ok(())
     }
 
     fn assemble(
@@ -312,48 +313,27 @@ impl LogLoader {
         are_epochs_missing: bool,
     ) -> Result<Vec<Arc<Segment>>, StorageError> {
         let dir = self.options.dir.clone();
-        let mut sizes = BTreeMap::new();
-        for name in names {
-            if let (true, Some(base)) = (name.ends_with(LOG), base_of(name)) {
-                let path = dir.join(name);
-                let stat = self.fs().stat(&path).map_err(StorageError::io("reading", &path))?;
-                sizes.insert(base, stat.map_or(0, |stat| stat.len));
-            }
-        }
-        for base in self.manifest.leftovers(&sizes, clean_end) {
-            let size = sizes.remove(&base).unwrap_or(0);
-            self.note(format!("segment {base} was removed, because the log's manifest does not list it"));
-            let config = segment_config(&self.options.config);
-            self.remove_segment(&Segment::open(&self.options.file_cache, &dir, base, size, config))?;
-        }
-        let missing = self.manifest.mark_missing(|base| sizes.contains_key(&base));
-        sizes.extend(missing.into_iter().map(|base| (base, 0)));
-        for name in names {
-            let index = [INDEX, TIME_INDEX, TXN_INDEX].iter().any(|suffix| name.ends_with(suffix));
-            if index && base_of(name).is_some_and(|base| !sizes.contains_key(&base)) {
-                let path = dir.join(name);
-                remove_if_exists(self.fs(), &path).map_err(StorageError::io("removing", &path))?;
-            }
-        }
+        let bases = Vec::from_iter(self.reconcile_segment_files(&dir, names, clean_end)?);
 
-        let bases: Vec<(Offset, u64)> = sizes.into_iter().collect();
-        let mut segments = Vec::with_capacity(bases.len());
-        let mut is_truncated = false;
         let has_checkpoint = !self.options.clean && names.iter().any(|name| name == segment_checkpoint::FILE);
         // If the leader epoch file is missing, ignore the segment checkpoint, because the epochs must be rebuilt from
         // all batches.
         let mut checkpoint =
             if has_checkpoint && !are_epochs_missing { SegmentCheckpoint::read(self.fs(), &dir)? } else { None };
+
+        let mut segments = Vec::with_capacity(bases.len());
+        let mut is_truncated = false;
         for (index, (base, size)) in bases.iter().copied().enumerate() {
             let segment_config = segment_config(&self.options.config);
-            let is_synced = bases.get(index + 1).is_some_and(|(next, _)| *next <= self.options.recovery_point);
+            let next_base = bases.get(index + 1).map(|(next, _)| *next);
+            let is_synced = next_base.is_some_and(|next| next <= self.options.recovery_point);
+
             if is_truncated {
                 self.report.dropped_bytes += size;
                 self.note(format!("segment {base} with {size} bytes was removed, because it is after a truncated one"));
                 self.remove_segment(&Segment::open(&self.options.file_cache, &dir, base, size, segment_config))?;
             } else if self.options.clean || is_synced || size < self.manifest.synced_size(base) {
                 let segment = Segment::open(&self.options.file_cache, &dir, base, size, segment_config);
-                let next_base = bases.get(index + 1).map(|(next, _)| *next);
                 self.manifest
                     .apply(&segment, next_base, false)
                     .map_err(StorageError::io("reading", &segment.path()))?;
@@ -368,9 +348,9 @@ impl LogLoader {
                 // Each segment starts where the previous one ends, so a gap means that data was lost in a power
                 // failure. Compacted logs are exempt: compaction creates gaps, and each segment is synced before the
                 // next one starts. So is the compacted prefix of a log whose compaction has since been disabled.
-                if let Some((next, _)) = bases.get(index + 1).filter(|(next, _)| *next > end && !is_truncated)
+                if let Some(next) = next_base.filter(|next| *next > end && !is_truncated)
                     && !self.options.config.compact
-                    && *next > self.options.cleaned_to
+                    && next > self.options.cleaned_to
                 {
                     self.note(format!("segment {base} ends at offset {end}, and the next begins at {next}"));
                     self.report.truncated_at = Some(end);
@@ -392,6 +372,41 @@ impl LogLoader {
 
         self.repair_epochs(&segments, epochs, are_epochs_missing).map_err(StorageError::io("reading", &dir))?;
         Ok(segments)
+    }
+
+    /// Removes leftover segments and orphaned indexes, and returns the size of each remaining segment by base offset.
+    /// A segment that only the manifest lists has size 0.
+    fn reconcile_segment_files(
+        &mut self,
+        dir: &Path,
+        names: &[String],
+        clean_end: Option<Offset>,
+    ) -> Result<BTreeMap<Offset, u64>, StorageError> {
+        let mut sizes = BTreeMap::new();
+        for name in names.iter().filter(|name| name.ends_with(LOG)) {
+            let Some(base) = base_of(name) else { continue };
+            let path = dir.join(name);
+            let stat = self.fs().stat(&path).map_err(StorageError::io("reading", &path))?;
+            sizes.insert(base, stat.map_or(0, |stat| stat.len));
+        }
+
+        for base in self.manifest.leftovers(&sizes, clean_end) {
+            let size = sizes.remove(&base).unwrap_or(0);
+            self.note(format!("segment {base} was removed, because the log's manifest does not list it"));
+            let config = segment_config(&self.options.config);
+            self.remove_segment(&Segment::open(&self.options.file_cache, dir, base, size, config))?;
+        }
+        let missing = self.manifest.mark_missing(|base| sizes.contains_key(&base));
+        sizes.extend(missing.into_iter().map(|base| (base, 0)));
+
+        for name in names {
+            let is_index = [INDEX, TIME_INDEX, TXN_INDEX].iter().any(|suffix| name.ends_with(suffix));
+            if is_index && base_of(name).is_some_and(|base| !sizes.contains_key(&base)) {
+                let path = dir.join(name);
+                remove_if_exists(self.fs(), &path).map_err(StorageError::io("removing", &path))?;
+            }
+        }
+        Ok(sizes)
     }
 
     /// Rebuilds the leader epochs if their file is missing or disagrees with the manifest.
@@ -475,7 +490,10 @@ impl LogLoader {
             self.report.truncated_at = Some(next);
             self.report.dropped_bytes += size - good;
             self.note(format!("segment {base} was truncated at byte {good}, offset {next}: {text}"));
-            set_aside_path.iter().for_each(|set_aside_path| self.note_set_aside(set_aside_path));
+            if let Some(set_aside_path) = &set_aside_path {
+                self.note_set_aside(set_aside_path);
+            }
+
             // There are no readers yet, so the file can be truncated in place once it is unmapped.
             segment.close();
             unshare(self.fs(), &path).map_err(StorageError::io("copying", &path))?;
@@ -516,6 +534,16 @@ impl LogLoader {
     }
 }
 
+/// Marks each segment that contains an abort marker, so that a flush also syncs its transaction index.
+fn mark_segments_with_aborted(segments: &[Arc<Segment>], aborted: &[AbortedTxn], log_end: Offset) {
+    for (index, segment) in segments.iter().enumerate() {
+        let end = segments.get(index + 1).map_or(log_end, |next| next.base_offset());
+        if aborted.iter().any(|txn| (segment.base_offset()..end).contains(&txn.last_offset)) {
+            segment.mark_has_aborted();
+        }
+    }
+}
+
 /// The file names in a partition's directory, grouped by how recovery handles them. Each list is sorted.
 #[derive(Debug, Default)]
 pub(super) struct DirectoryListing {
@@ -543,12 +571,13 @@ pub(super) fn classify_files(entries: Vec<DirEntry>) -> DirectoryListing {
         let is_swap = name.ends_with(".swap");
         let is_partial_split =
             is_swap && cleaned.zip(base_of(&name)).is_some_and(|(first_cleaned, base)| base >= first_cleaned);
-        let list = match () {
-            () if is_dead(&name) || is_partial_split => &mut listing.dead,
-            () if is_swap => &mut listing.swaps,
-            () => &mut listing.kept,
-        };
-        list.push(name);
+        if is_dead(&name) || is_partial_split {
+            listing.dead.push(name);
+        } else if is_swap {
+            listing.swaps.push(name);
+        } else {
+            listing.kept.push(name);
+        }
     }
     listing
 }
@@ -561,7 +590,8 @@ pub(super) fn swapped_range(
 ) -> Result<Range<Offset>, StorageError> {
     let mut range: Option<Range<Offset>> = None;
     for name in swaps.iter().filter(|name| name.ends_with(".log.swap")) {
-        let (Some(base), path) = (base_of(name), dir.join(name)) else { continue };
+        let Some(base) = base_of(name) else { continue };
+        let path = dir.join(name);
         let size = file_cache.fs().stat(&path).map_err(StorageError::io("reading", &path))?.map_or(0, |stat| stat.len);
 
         let segment_config = SegmentConfig { map_len: size, index_interval: usize::MAX };

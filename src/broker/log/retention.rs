@@ -136,8 +136,9 @@ impl Log {
     fn remove_due_segments(
         &mut self,
         now: Timestamp,
-        RetentionLimits { high_watermark, expirable_to, saved_start }: RetentionLimits,
+        limits: RetentionLimits,
     ) -> Result<RemovedSegments, StorageError> {
+        let RetentionLimits { high_watermark, expirable_to, saved_start } = limits;
         let mut removed = RemovedSegments::new(self, Vec::new());
         let mut excess = match self.config.local_retention().0.filter(|_| self.config.delete) {
             Some(limit) => self.size().saturating_sub(limit),

@@ -231,10 +231,9 @@ impl Log {
     /// If the old segment cannot be closed, it stays active. If the new segment's file cannot be created, the new
     /// segment is already active.
     pub fn roll(&mut self, now: Timestamp) -> Result<(), StorageError> {
-        match self.active_segment().size() {
-            0 => Ok(()),
-            _ => self.roll_at(self.log_end, now),
-        }?;
+        if self.active_segment().size() > 0 {
+            self.roll_at(self.log_end, now)?;
+        }
         self.make_active_file()
     }
 

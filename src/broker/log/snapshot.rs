@@ -121,17 +121,10 @@ impl LogSnapshot {
             earlier.filter(|earlier| matches!(partition_metadata::read(fs, earlier), Ok(Some(id)) if id == topic_id));
         let Some((active, closed)) = self.view.segments.split_last() else { return Ok(0) };
 
-        let write = |path: &Path, bytes: &[u8]| -> Result<(), StorageError> {
-            let written = fs.open(path, OpenMode::Fresh).and_then(|file| match bytes.is_empty() {
-                true => Ok(()),
-                false => file.write_at(0, &mut [IoSlice::new(bytes)]),
-            });
-            written.map_err(StorageError::io("writing", path))
-        };
         let write_aborted = |from: Offset, to: Offset| {
             let ended = self.aborted.iter().filter(|txn| (from..to).contains(&txn.last_offset));
             let bytes: Vec<u8> = ended.flat_map(AbortedTxn::encode).collect();
-            if bytes.is_empty() { Ok(()) } else { write(&segment::path(dir, from, TXN_INDEX), &bytes) }
+            if bytes.is_empty() { Ok(()) } else { write_file(fs, &segment::path(dir, from, TXN_INDEX), &bytes) }
         };
 
         let mut copied = 0;
@@ -147,16 +140,16 @@ impl LogSnapshot {
         let bytes = active.slice(0, self.view.active_size);
         let bytes = bytes.map_err(StorageError::io("reading", &active.path()))?;
         let base = active.base_offset();
-        write(&segment::path(dir, base, LOG), &bytes)?;
+        write_file(fs, &segment::path(dir, base, LOG), &bytes)?;
         write_aborted(base, Offset::MAX)?;
 
         if let Some(producers) = &self.producers {
-            write(&producer_snapshot::path(dir, self.view.log_end), producers)?;
+            write_file(fs, &producer_snapshot::path(dir, self.view.log_end), producers)?;
         }
         if !self.epochs.entries().is_empty() {
-            write(&dir.join(leader_epoch::FILE), self.epochs.encode().as_bytes())?;
+            write_file(fs, &dir.join(leader_epoch::FILE), self.epochs.encode().as_bytes())?;
         }
-        write(&dir.join(partition_metadata::FILE), partition_metadata::encode(topic_id).as_bytes())?;
+        write_file(fs, &dir.join(partition_metadata::FILE), partition_metadata::encode(topic_id).as_bytes())?;
         Ok(copied + bytes.len() as u64)
     }
 }
@@ -188,6 +181,14 @@ pub fn copy_log(fs: &dyn FileSystem, from: &Path, to: &Path) -> Result<u64, Stor
         copied += result.map_err(StorageError::io("copying", &source))?;
     }
     Ok(copied)
+}
+
+fn write_file(fs: &dyn FileSystem, path: &Path, bytes: &[u8]) -> Result<(), StorageError> {
+    let file = fs.open(path, OpenMode::Fresh).map_err(StorageError::io("writing", path))?;
+    if !bytes.is_empty() {
+        file.write_at(0, &mut [IoSlice::new(bytes)]).map_err(StorageError::io("writing", path))?;
+    }
+    Ok(())
 }
 
 /// Links or copies a closed segment's files into `dir`. Returns the number of bytes copied.

@@ -170,18 +170,18 @@ impl Log {
         }
 
         let last = self.segments.len() - 1;
-        let infos =
-            self.segments.iter().enumerate().filter(|(_, segment)| segment.size() > 0).map(|(index, segment)| {
-                let end = self.segments.get(index + 1).map_or(self.log_end, |next| next.base_offset());
-                Ok(SegmentInfo {
-                    start: segment.base_offset(),
-                    end,
-                    bytes: segment.size(),
-                    max_timestamp: newest(segment, now)?,
-                    is_closed: index < last && end <= self.recovery_point,
-                })
+        let mut infos = Vec::new();
+        for (index, segment) in self.segments.iter().enumerate().filter(|(_, segment)| segment.size() > 0) {
+            let end = self.segments.get(index + 1).map_or(self.log_end, |next| next.base_offset());
+            infos.push(SegmentInfo {
+                start: segment.base_offset(),
+                end,
+                bytes: segment.size(),
+                max_timestamp: newest(segment, now)?,
+                is_closed: index < last && end <= self.recovery_point,
             });
-        infos.collect()
+        }
+        Ok(infos)
     }
 
     /// Returns a job that reads the closed segment containing offset `from`, starting at that offset. Returns `None` if

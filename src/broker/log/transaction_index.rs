@@ -113,10 +113,10 @@ pub(crate) fn replace(
     let fs = file_cache.fs().as_ref();
     let path = segment::path(dir, base, TXN_INDEX);
     let bytes: Vec<u8> = entries.iter().flat_map(AbortedTxn::encode).collect();
-    match bytes.is_empty() {
-        true => remove_if_exists(fs, &path).map_err(StorageError::io("removing", &path)),
-        false => replace_file(fs, &path, &bytes, FsyncMode::Synced).map_err(StorageError::io("writing", &path)),
+    if bytes.is_empty() {
+        return remove_if_exists(fs, &path).map_err(StorageError::io("removing", &path));
     }
+    replace_file(fs, &path, &bytes, FsyncMode::Synced).map_err(StorageError::io("writing", &path))
 }
 
 /// Reads the index of the segment at `base`. A missing file is treated as empty.

@@ -43,9 +43,11 @@ impl Log {
         // If a segment starts at `offset`, its producer snapshot is removed with it, so load the state first. It cannot
         // be rebuilt from earlier records, which may have been deleted or compacted.
         let is_first = offset <= self.segments[0].base_offset() || offset <= self.local_log_start;
-        let producers = match is_first || self.segments.iter().any(|segment| segment.base_offset() == offset) {
-            true => find_producers(&self.file_cache, &self.dir, &self.segments, offset, false, &mut Vec::new())?.states,
-            false => ProducerStates::new(),
+        let is_at_segment_start = self.segments.iter().any(|segment| segment.base_offset() == offset);
+        let producers = if is_first || is_at_segment_start {
+            find_producers(&self.file_cache, &self.dir, &self.segments, offset, false, &mut Vec::new())?.states
+        } else {
+            ProducerStates::new()
         };
 
         if is_first {
@@ -54,8 +56,8 @@ impl Log {
             self.restart(offset, log_start, now)?;
         } else {
             SegmentCheckpoint::remove(self.file_cache.fs().as_ref(), &self.dir)?;
-            let copy = self.copy_before(offset)?;
-            self.cut(offset, copy, now).inspect_err(|_| self.failed = true)?;
+            let (copy_path, size) = self.copy_before(offset)?;
+            self.cut(offset, &copy_path, size, now).inspect_err(|_| self.failed = true)?;
         }
 
         if !producers.is_empty() && self.log_end == offset {
@@ -74,33 +76,38 @@ impl Log {
     /// Copies the batches before `offset` from the segment that will become the active segment. Returns the copy's path
     /// and length.
     fn copy_before(&self, offset: Offset) -> Result<(PathBuf, u64), StorageError> {
-        let old = &self.segments[self.segments.partition_point(|segment| segment.base_offset() < offset).max(1) - 1];
-        let fs = self.file_cache.fs();
+        let index = self.segments.partition_point(|segment| segment.base_offset() < offset).saturating_sub(1);
+        let old = &self.segments[index];
         let copy_path = with_suffix(&segment::path(&self.dir, old.base_offset(), LOG), ".cleaned");
-        let copy = || {
-            // Verify first, because the copy gets a new digest that would hide existing corruption.
-            old.verify(Offset::MAX)?;
-            if let Some(damage) = old.damage().into_iter().find(|damage| damage.offsets.start <= offset) {
-                return Err(damage.into());
-            }
 
-            let keep = old.find(offset)?.map_or(old.size(), |info| info.position.into());
-            let bytes = old.slice(0, keep)?;
-            let file = fs.open(&copy_path, OpenMode::Fresh)?;
-            file.write_at(0, &mut [IoSlice::new(&bytes)])?;
-            file.sync().map(|()| keep)
-        };
-        match copy() {
-            Ok(keep) => Ok((copy_path, keep)),
+        match self.write_prefix(old, offset, &copy_path) {
+            Ok(size) => Ok((copy_path, size)),
             Err(source) => {
                 // If this fails, the file is removed when the log is next opened.
-                let _ = remove_if_exists(fs.as_ref(), &copy_path);
+                let _ = remove_if_exists(self.file_cache.fs().as_ref(), &copy_path);
                 Err(StorageError::Io { what: "cutting", path: old.path(), source })
             }
         }
     }
 
-    fn cut(&mut self, offset: Offset, (copy, keep): (PathBuf, u64), now: Timestamp) -> Result<(), StorageError> {
+    /// Writes the batches of `segment` that end before `offset` to `path`, syncs the file, and returns its size.
+    fn write_prefix(&self, segment: &Segment, offset: Offset, path: &Path) -> std::io::Result<u64> {
+        // Verify first, because the copy gets a new digest that would hide existing corruption.
+        segment.verify(Offset::MAX)?;
+        if let Some(damage) = segment.damage().into_iter().find(|damage| damage.offsets.start <= offset) {
+            return Err(damage.into());
+        }
+
+        let size = segment.find(offset)?.map_or(segment.size(), |info| info.position.into());
+        let bytes = segment.slice(0, size)?;
+
+        let file = self.file_cache.fs().open(path, OpenMode::Fresh)?;
+        file.write_at(0, &mut [IoSlice::new(&bytes)])?;
+        file.sync()?;
+        Ok(size)
+    }
+
+    fn cut(&mut self, offset: Offset, copy: &Path, keep: u64, now: Timestamp) -> Result<(), StorageError> {
         self.invalidate_manifest()?;
         while self.segments.len() > 1 && self.active_segment().base_offset() >= offset {
             let segment = Arc::clone(self.active_segment());
@@ -112,11 +119,11 @@ impl Log {
 
         let old = Arc::clone(self.active_segment());
         let error = || |source| StorageError::Io { what: "cutting", path: old.path(), source };
-        let cut = self.replace(&old, &copy, keep).map_err(error())?;
+        let truncated = self.replace(&old, copy, keep).map_err(error())?;
         old.retire();
-        let end = cut.next_offset().map_err(error())?;
+        let end = truncated.next_offset().map_err(error())?;
         self.segments.pop();
-        self.segments.push(Arc::new(cut));
+        self.segments.push(Arc::new(truncated));
         self.log_end = end;
 
         if end < self.local_log_start {
@@ -191,7 +198,9 @@ impl Log {
 
         self.free_reserved_file();
         self.active = ActiveSegment::new(now);
-        (self.log_start, self.local_log_start, self.log_end) = (log_start, offset, offset);
+        self.log_start = log_start;
+        self.local_log_start = offset;
+        self.log_end = offset;
         if log_start == offset {
             self.epochs.clear();
         }

@@ -79,8 +79,10 @@ impl TxnVerifications {
             let verified = TxnVerificationStatus { raises_epoch, lowest_sequence: sequence };
             TxnVerificationEntry { guard: *next, epoch, verified, since: now }
         });
+
         if epoch > noted.epoch {
-            (noted.epoch, noted.verified.lowest_sequence) = (epoch, sequence);
+            noted.epoch = epoch;
+            noted.verified.lowest_sequence = sequence;
         } else if epoch == noted.epoch {
             noted.verified.lowest_sequence = noted.verified.lowest_sequence.min(sequence);
         }

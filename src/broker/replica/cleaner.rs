@@ -167,7 +167,8 @@ impl ReplicaManager {
                 .with_log(|log| log.install(cleaned).map(|removed| (removed, log.config().file_delete_delay_ms)))?;
             // The segments changed during the rewrite. The next round will handle the new ones.
             let Some(removed) = removed else { return Ok(report) };
-            (report.bytes_before, report.bytes_after) = (report.bytes_before + before, report.bytes_after + after);
+            report.bytes_before += before;
+            report.bytes_after += after;
             self.trash.put(removed, self.clock.now().saturating_add(delay));
         }
         self.sync_manifest(partition);

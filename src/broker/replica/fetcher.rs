@@ -280,8 +280,8 @@ impl FetcherTask {
             let can_pipeline = in_flight.len() < MAX_IN_FLIGHT && !in_flight.iter().any(|fetch| fetch.catches_up);
             // `has_more` also clears expired backoffs, which would otherwise make every wait below return immediately.
             if in_flight.is_empty() || (self.plan.has_more(now) && can_pipeline) {
-                let local_replica = (self.rules.local, (self.rules.local_epoch)());
-                match self.plan.request(local_replica, now) {
+                let broker_epoch = (self.rules.local_epoch)();
+                match self.plan.request(self.rules.local, broker_epoch, now) {
                     Some((sequence, request)) => {
                         let catches_up = self.plan.catches_up();
                         self.fetcher.unanswered_since.lock().get_or_insert(now);
@@ -462,10 +462,10 @@ impl FetcherTask {
         let out_of_range = data.error_code == ErrorCode::OFFSET_OUT_OF_RANGE;
         let result = match data.error_code {
             ErrorCode::NONE if data.diverging_epoch.end_offset >= 0 => {
-                let end = (data.diverging_epoch.epoch, data.diverging_epoch.end_offset);
-
+                let epoch = data.diverging_epoch.epoch;
+                let leader_end = data.diverging_epoch.end_offset;
                 let replica = partition.clone();
-                self.run_blocking(move || replica.truncate_diverging(&requested, end, now)).await
+                self.run_blocking(move || replica.truncate_diverging(&requested, epoch, leader_end, now)).await
             }
             ErrorCode::NONE => self.append_records(key, partition, requested, data, now),
             ErrorCode::OFFSET_OUT_OF_RANGE => match self.leader_log_range(partition, requested.leader_epoch).await {

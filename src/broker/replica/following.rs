@@ -153,7 +153,8 @@ impl Partition {
     pub fn truncate_diverging(
         &self,
         requested: &FetchPosition,
-        (epoch, leader_end): (LeaderEpoch, Offset),
+        epoch: LeaderEpoch,
+        leader_end: Offset,
         now: Timestamp,
     ) -> Result<FetchPosition, FollowerAppendError> {
         let inner = self.lock_as_follower(requested)?;

@@ -45,7 +45,7 @@ impl DiskStatus {
 }
 
 impl Partition {
-    /// Checks that this broker's disk has space for a produced batch and, if `all` (acks=all), that enough in-sync
+    /// Checks that this broker's disk has space for a produced batch and, with `acks_all`, that enough in-sync
     /// replicas do too.
     pub(super) fn check_room(&self, origin: AppendOrigin, acks_all: bool) -> Result<(), PartitionAppendError> {
         let disks = &self.shared_state.disks;
@@ -57,11 +57,8 @@ impl Partition {
             if self.is_in_bucket() {
                 return Err(PartitionAppendError::CacheFull);
             }
-            return Err(PartitionAppendError::DiskFull(format!(
-                "broker {} ({})",
-                self.local,
-                disk_space.root().display()
-            )));
+            let broker = format!("broker {} ({})", self.local, disk_space.root().display());
+            return Err(PartitionAppendError::DiskFull(broker));
         }
 
         if self.is_in_bucket() && self.shared_state.remote().is_some_and(RemoteFs::is_behind) {
@@ -101,11 +98,10 @@ impl ReplicaManager {
         for partition in self.all_open() {
             // Roll a log whose records are all deleted, because retention only removes the active segment once it
             // expires.
-            let rolled =
-                partition.with_log(|log| match log.size() > 0 && log.log_start_offset() == log.log_end_offset() {
-                    true => log.roll(now),
-                    false => Ok(()),
-                });
+            let rolled = partition.with_log(|log| {
+                let is_fully_deleted = log.size() > 0 && log.log_start_offset() == log.log_end_offset();
+                if is_fully_deleted { log.roll(now) } else { Ok(()) }
+            });
             if let Err(error) = rolled {
                 tracing::debug!(partition = %partition.id(), %error, "could not close a segment of deleted records");
             }
@@ -120,10 +116,11 @@ impl ReplicaManager {
 
     /// If the disk is still full, enforces `retention.bytes` by trimming the partition's first segment.
     fn trim(&self, partition: &Partition, now: Timestamp) {
-        let Some((disk_space, _)) = self.shared_state.disks.known.get().filter(|(disk_space, _)| disk_space.was_full())
-        else {
+        let Some((disk_space, _)) = self.shared_state.disks.known.get() else { return };
+        if !disk_space.was_full() {
             return;
-        };
+        }
+
         // Trimming copies the segment, and may use up to half of the reserved space for that.
         let usable = disk_space.last_measured().map_or(0, |space| space.free.saturating_sub(space.reserve / 2));
         let high_watermark = partition.high_watermark();

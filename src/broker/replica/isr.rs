@@ -150,7 +150,8 @@ impl LeaderState {
     pub(super) fn new(
         local: NodeId,
         metadata: &LeaderAndIsr,
-        (high_watermark, log_end): (Offset, Offset),
+        high_watermark: Offset,
+        log_end: Offset,
         max_lag: Duration,
         now: Duration,
         eligible: IsrEligibilityFn<'_>,

@@ -70,12 +70,10 @@ impl ReplicaManager {
     }
 
     /// Returns the log end of a leaderless partition, without opening its log.
-    pub fn log_end(
-        &self,
-        LeaderlessPartition { id, topic_id, leader_epoch, .. }: &LeaderlessPartition,
-    ) -> ReportedReplicaLogEnd {
-        let topic_id = *topic_id;
-        let leader_epoch = *leader_epoch;
+    pub fn log_end(&self, leaderless: &LeaderlessPartition) -> ReportedReplicaLogEnd {
+        let id = &leaderless.id;
+        let topic_id = leaderless.topic_id;
+        let leader_epoch = leaderless.leader_epoch;
         let empty = ReportedReplicaLogEnd {
             topic_id,
             partition: id.partition,
@@ -89,10 +87,8 @@ impl ReplicaManager {
         }
 
         // Until the replica has applied this leader epoch, its log may still change.
-        match self
-            .get(&id.topic, id.partition)
-            .filter(|partition| (partition.topic_id(), partition.leader_epoch()) == (topic_id, leader_epoch))
-        {
+        let replica = self.get(&id.topic, id.partition);
+        match replica.filter(|partition| partition.topic_id() == topic_id && partition.leader_epoch() == leader_epoch) {
             Some(partition) => {
                 let offset = partition.log_end_offset();
                 ReportedReplicaLogEnd { last_epoch: partition.epoch_of(offset - 1), offset, ..empty }

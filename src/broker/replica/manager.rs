@@ -459,17 +459,15 @@ impl ReplicaManager {
     pub(super) fn save_log_starts(&self) -> Result<CheckpointOffsets, StorageError> {
         let mut checkpoints = self.kept.lock();
         for partition in self.all_open() {
-            if checkpoints.log_starts.get(partition.id()).copied().unwrap_or(0) != partition.log_start_offset() {
-                put_or_remove(
-                    &mut checkpoints.log_starts,
-                    partition.id(),
-                    partition.with_log(|log| log.confirm_log_start())?,
-                );
+            let saved_start = checkpoints.log_starts.get(partition.id()).copied().unwrap_or(0);
+            if saved_start != partition.log_start_offset() {
+                let log_start = partition.with_log(|log| log.confirm_log_start())?;
+                put_or_remove(&mut checkpoints.log_starts, partition.id(), log_start);
             }
         }
-        self.dir
-            .write_checkpoint(checkpoint::LOG_START, &checkpoints.log_starts)
-            .map(|()| checkpoints.log_starts.clone())
+
+        self.dir.write_checkpoint(checkpoint::LOG_START, &checkpoints.log_starts)?;
+        Ok(checkpoints.log_starts.clone())
     }
 
     /// Records the broker epoch of the current registration. At the next startup, it proves to the controller that the

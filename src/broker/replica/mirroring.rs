@@ -24,10 +24,8 @@ impl Partition {
         append_options: AppendOptions,
     ) -> Result<AppendInfo, PartitionAppendError> {
         if append_options.origin == AppendOrigin::Client {
-            return Err(PartitionAppendError::Mirror(read_only(
-                &self.id.topic,
-                log.config().mirror_of.as_deref().unwrap_or_default(),
-            )));
+            let cluster_id = log.config().mirror_of.as_deref().unwrap_or_default();
+            return Err(PartitionAppendError::Mirror(read_only(&self.id.topic, cluster_id)));
         }
 
         let end = log.log_end_offset();
@@ -52,7 +50,8 @@ impl Partition {
     pub fn append_mirrored(
         &self,
         records: &Bytes,
-        (expected_end, log_start): (Offset, Offset),
+        expected_end: Offset,
+        log_start: Offset,
         now: Timestamp,
     ) -> Result<(Offset, PendingProduceAck), PartitionAppendError> {
         let stalls = &self.shared_state.stalls;
@@ -107,11 +106,8 @@ impl Partition {
 
         let replication =
             PendingProduceAck { offset: log.log_end_offset(), leadership_period: inner.leadership_period };
-        let effects = leadership.handle_append(
-            self.committable(replication.offset),
-            self.shared_state.now(),
-            &self.isr_eligibility(),
-        );
+        let committable_end = self.committable(replication.offset);
+        let effects = leadership.handle_append(committable_end, self.shared_state.now(), &self.isr_eligibility());
         self.publish_leader_state(inner);
         drop(guard);
 

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::{Condvar, Mutex};
-use strandline_common::ids::TopicPartition;
+use strandline_common::ids::{Timestamp, TopicPartition};
 use strandline_log::{Log, LogDir, StorageError, TieredLogStart};
 
 use super::repair::accept_missing_start;
@@ -141,25 +141,7 @@ impl ReplicaManager {
         }
 
         if is_new {
-            self.check_not_copy(&spec.id)?;
-            let lost_end = self.lost_logs.lock().get(&spec.id).copied();
-            // The checkpoints may still list a deleted partition with this name, if the disk was full when it was
-            // deleted.
-            self.forget_logs(&BTreeSet::from([spec.id.clone()]))?;
-            let mut log = self.dir.create_log(spec.id.clone(), spec.topic_id, spec.config.clone(), now)?;
-            if let Some(epoch) = spec.assignment_epoch {
-                log.set_assignment(spec.topic_id, epoch)?;
-            }
-            if let Some(start) = start {
-                let partition = &spec.id;
-                let offset = start.offset;
-                tracing::warn!(%partition, offset, "this disk has no log: continuing after the records in the object store");
-                log.begin_behind(start, now)?;
-            }
-            if let Some(saved_end) = lost_end {
-                self.resume_lost_log(spec, &mut log, saved_end)?;
-            }
-            return Ok(log);
+            return self.create_log(spec, start, now);
         }
 
         // The only replica of a partition keeps its damaged bytes, because no other replica can replace them.
@@ -187,6 +169,35 @@ impl ReplicaManager {
             adopt(&log, spec);
         } else if missing_id_policy == Some(MissingTopicIdPolicy::Wait) {
             self.unidentified.lock().insert(spec.id.clone());
+        }
+        Ok(log)
+    }
+
+    /// Creates the log of a partition that has no directory on this broker.
+    fn create_log(
+        &self,
+        spec: &PartitionSpec,
+        start: Option<&TieredLogStart>,
+        now: Timestamp,
+    ) -> Result<Log, StorageError> {
+        self.check_not_copy(&spec.id)?;
+        let lost_end = self.lost_logs.lock().get(&spec.id).copied();
+        // The checkpoints may still list a deleted partition with this name, if the disk was full when it was deleted.
+        self.forget_logs(&BTreeSet::from([spec.id.clone()]))?;
+
+        let mut log = self.dir.create_log(spec.id.clone(), spec.topic_id, spec.config.clone(), now)?;
+        if let Some(epoch) = spec.assignment_epoch {
+            log.set_assignment(spec.topic_id, epoch)?;
+        }
+
+        if let Some(start) = start {
+            let partition = &spec.id;
+            let offset = start.offset;
+            tracing::warn!(%partition, offset, "this disk has no log: continuing after the records in the object store");
+            log.begin_behind(start, now)?;
+        }
+        if let Some(saved_end) = lost_end {
+            self.resume_lost_log(spec, &mut log, saved_end)?;
         }
         Ok(log)
     }

@@ -196,10 +196,11 @@ impl Partition {
                     effects
                 }
                 ReplicaRole::Following => {
-                    let offsets = (self.high_watermark(), self.committable(inner.log.log_end_offset()));
+                    let high_watermark = self.high_watermark();
+                    let log_end = self.committable(inner.log.log_end_offset());
                     let max_lag = self.shared_state.max_lag();
                     let (leadership, effects) =
-                        LeaderState::new(spec.local, &metadata, offsets, max_lag, now, eligible);
+                        LeaderState::new(spec.local, &metadata, high_watermark, log_end, max_lag, now, eligible);
                     inner.role = ReplicaRole::Leading(Box::new(leadership));
                     effects
                 }

@@ -294,22 +294,19 @@ impl Partition {
 
     fn read(&self, params: PartitionReadParams, upper_bound: Offset) -> Result<FetchResult, FetchError> {
         let empty_result = self.empty_result();
-        let read =
-            self.reader.read(params.offset, params.max_bytes, upper_bound, params.min_one).map_err(
-                |error| match error {
-                    // A check before the read would miss a segment that local retention removes in between.
-                    ReadError::OffsetOutOfRange { .. } if self.is_remote(params.offset) => {
-                        FetchError::Tiered(params.offset)
-                    }
-                    ReadError::Corrupt { .. } if self.is_sole_replica() => FetchError::Unrepairable(error),
-                    error => error.into(),
-                },
-            )?;
+        let read = self.reader.read(params.offset, params.max_bytes, upper_bound, params.min_one);
+        let read = read.map_err(|error| self.fetch_error(error, params.offset))?;
 
-        let aborted = match params.read_committed {
-            true => read.aborted_transactions(),
-            false => Vec::new(),
-        };
+        let aborted = if params.read_committed { read.aborted_transactions() } else { Vec::new() };
         Ok(FetchResult { records: read.records, has_more: read.has_more, aborted, ..empty_result })
+    }
+
+    fn fetch_error(&self, error: ReadError, offset: Offset) -> FetchError {
+        match error {
+            // A check before the read would miss a segment that local retention removes in between.
+            ReadError::OffsetOutOfRange { .. } if self.is_remote(offset) => FetchError::Tiered(offset),
+            ReadError::Corrupt { .. } if self.is_sole_replica() => FetchError::Unrepairable(error),
+            error => error.into(),
+        }
     }
 }

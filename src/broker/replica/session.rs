@@ -291,7 +291,8 @@ impl FollowerFetchPlan {
             if std::mem::take(&mut followed.in_session) {
                 self.left.insert(key);
             }
-            (followed.paused_until, followed.sent) = (Some(until), None);
+            followed.paused_until = Some(until);
+            followed.sent = None;
             self.resting.entry(until).or_default().push(key);
         }
     }
@@ -317,11 +318,7 @@ impl FollowerFetchPlan {
     }
 
     /// Returns the next request and its number, or `None` if no partition is ready.
-    pub(super) fn request(
-        &mut self,
-        (local, broker_epoch): (NodeId, i64),
-        now: Duration,
-    ) -> Option<(u64, FetchRequest)> {
+    pub(super) fn request(&mut self, local: NodeId, broker_epoch: i64, now: Duration) -> Option<(u64, FetchRequest)> {
         self.resume_due_partitions(now);
 
         let is_incremental = self.session.0 != 0;
@@ -345,7 +342,10 @@ impl FollowerFetchPlan {
             // The leader processes additions before removals, so a partition listed as both would drop out of the
             // session.
             self.left.remove(&key);
-            (followed.sent, followed.sent_in, followed.in_session) = (Some(position), self.number + 1, true);
+
+            followed.sent = Some(position);
+            followed.sent_in = self.number + 1;
+            followed.in_session = true;
 
             let partition = FetchPartition {
                 partition: key.1,
@@ -440,7 +440,8 @@ impl FollowerFetchPlan {
     }
 
     fn restart(&mut self) {
-        (self.session, self.settled) = ((0, 0), false);
+        self.session = (0, 0);
+        self.settled = false;
         self.left.clear();
         self.followed.values_mut().for_each(|followed| followed.in_session = false);
     }

@@ -126,16 +126,16 @@ impl DiskStallMonitor {
 
     fn begin(&self) -> InFlightAppendGuard<'_> {
         self.appends.in_progress.fetch_add(1, Ordering::SeqCst);
-        let start = || {
-            Some(self.watchdog.get_or_init({
-                let runtime = Handle::try_current().ok()?;
-                || watch(runtime, self.appends.clone())
-            }))
-        };
-        if let Some(Some(watchdog)) = self.watchdog.get().or_else(start) {
+        if let Some(Some(watchdog)) = self.watchdog.get().or_else(|| self.start_watchdog()) {
             watchdog.unpark();
         }
         InFlightAppendGuard(&self.appends)
+    }
+
+    /// Starts the watchdog thread, at most once. Returns `None` outside a runtime, so that a later append retries.
+    fn start_watchdog(&self) -> Option<&Option<Thread>> {
+        let runtime = Handle::try_current().ok()?;
+        Some(self.watchdog.get_or_init(|| watch(runtime, self.appends.clone())))
     }
 }
 
@@ -174,11 +174,17 @@ fn progress_markers(log: &Log) -> (usize, i64) {
 
 /// Determines what an append waited for, from the [`progress_markers`] before and after it.
 fn stall_cause(is_lock: bool, before: (usize, i64), after: (usize, i64)) -> &'static str {
-    match (is_lock, after.0 > before.0, after.1 > before.1) {
-        (true, ..) => "the lock of the partition",
-        (_, true, _) => "a new segment",
-        (_, _, true) => "a sync",
-        _ => "the write",
+    let has_rolled = after.0 > before.0;
+    let has_synced = after.1 > before.1;
+
+    if is_lock {
+        "the lock of the partition"
+    } else if has_rolled {
+        "a new segment"
+    } else if has_synced {
+        "a sync"
+    } else {
+        "the write"
     }
 }
 

@@ -40,9 +40,10 @@ impl FileDeletionQueue {
 
     /// Unlinks the files that are due. Any that fail are recognized by their names at the next startup.
     pub(super) fn empty(&self, now: Timestamp) {
-        let (due, waiting) = std::mem::take(&mut *self.waiting.lock()).into_iter().partition(|(due, _)| *due <= now);
-        let due: Vec<_> = due;
-        self.waiting.lock().extend::<Vec<_>>(waiting);
+        let (due, waiting): (Vec<_>, Vec<_>) =
+            std::mem::take(&mut *self.waiting.lock()).into_iter().partition(|(due_at, _)| *due_at <= now);
+        self.waiting.lock().extend(waiting);
+
         for (_, removed) in due {
             if let Err(error) = removed.unlink() {
                 tracing::warn!(%error, "could not delete removed files");

@@ -379,7 +379,7 @@ impl World {
             Answer::Records(data) => partition.append_fetched(&at, data, now),
             Answer::Diverging(epoch, end) => {
                 self.trace(|| format!("{id} at {at:?} learns that epoch {epoch} ends at {end}"));
-                partition.truncate_diverging(&at, (epoch, end), now)
+                partition.truncate_diverging(&at, epoch, end, now)
             }
             Answer::OutOfRange(log) if self.wrong == InjectedBug::BeginsAtTheEnd => {
                 partition.handle_offset_out_of_range(&at, log.end..log.end, now)

@@ -575,8 +575,8 @@ fn append_error_response(partition: &Partition, error: &PartitionAppendError) ->
 
 /// Appends a mirror's batches. Returns the response, and the replication to await before sending it.
 fn append_mirrored(partition: Arc<Partition>, data: PartitionProduceData, now: Timestamp) -> AppendOutcome {
-    let offsets = (data.mirror.expected_end, data.mirror.log_start);
-    let appended = partition.append_mirrored(&data.records.unwrap_or_default().0, offsets, now);
+    let records = data.records.unwrap_or_default().0;
+    let appended = partition.append_mirrored(&records, data.mirror.expected_end, data.mirror.log_start, now);
     let response = error_response(data.index, ErrorCode::NONE, None);
     let log_start_offset = partition.log_start_offset();
 

@@ -16,6 +16,7 @@
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
+use std::path::Path;
 use std::sync::Arc;
 
 use strandline_common::ids::Offset;
@@ -136,10 +137,10 @@ impl CompactionJob {
         let mut groups: VecDeque<Vec<Arc<Segment>>> = VecDeque::new();
         let mut group_size = 0;
         for (index, segment) in segments.iter().enumerate() {
-            let next = self.segments.get(index + 1).map_or(self.dirty.1, |next| next.base_offset());
+            let end_offset = self.segments.get(index + 1).map_or(self.dirty.1, |next| next.base_offset());
             let fits = |group: &Vec<Arc<Segment>>| {
                 group_size + segment.size() <= self.config.segment_bytes
-                    && next - group[0].base_offset() <= i64::from(i32::MAX)
+                    && end_offset - group[0].base_offset() <= i64::from(i32::MAX)
             };
 
             match groups.back_mut().filter(|group| fits(group)) {
@@ -170,40 +171,43 @@ impl SegmentRewriter {
     pub fn next(&mut self, stop: CompactionCancelCheck<'_>) -> Result<Option<CleanedSegments>, StorageError> {
         let Some(old) = self.groups.pop_front() else { return Ok(None) };
         let path = with_suffix(&segment::path(&self.compaction.dir, old[0].base_offset(), LOG), ".cleaned");
-        let fs = self.compaction.file_cache.fs();
+
         let mut markers = std::mem::take(&mut self.markers);
-        let mut write = || -> io::Result<CleanedSegments> {
-            let file = fs.open(&path, OpenMode::Fresh)?;
-            let mut out = BufferedWriter { file: file.as_ref(), size: 0, buffer: Vec::with_capacity(WRITE_BYTES) };
-            for segment in &old {
-                each_batch(segment, stop, |batch| self.batch(batch, &mut markers, &mut out))?;
-            }
-            out.flush()?;
-            file.sync()?;
-            let CompactionJob { file_cache, config, .. } = &self.compaction;
-            let written =
-                Segment::open_at(file_cache, path.clone(), old[0].base_offset(), out.size, segment_config(config));
-            let indexes = written.build_indexes()?;
-            let summary = written.summarize(ExpectedSegmentContents::empty(written.base_offset()))?;
-            let effects = markers.take_effects();
-            let cuts = self.compaction.cuts;
-            Ok(CleanedSegments {
-                size: out.size,
-                indexes,
-                summary,
-                path: path.clone(),
-                old: old.clone(),
-                effects,
-                cuts,
-            })
-        };
-        let written = write();
+        let cleaned = self.rewrite_group(old, &path, &mut markers, stop);
         self.markers = markers;
-        written.map(Some).map_err(|source| {
+
+        cleaned.map(Some).map_err(|source| {
             // If this fails, the file is removed when the log is next opened.
-            let _ = remove_if_exists(fs.as_ref(), &path);
+            let _ = remove_if_exists(self.compaction.file_cache.fs().as_ref(), &path);
             StorageError::Io { what: "compacting into", path, source }
         })
+    }
+
+    /// Writes the batches of `old` that survive compaction to a new file at `path`, and syncs it.
+    fn rewrite_group(
+        &self,
+        old: Vec<Arc<Segment>>,
+        path: &Path,
+        markers: &mut TxnMarkerTracker,
+        stop: CompactionCancelCheck<'_>,
+    ) -> io::Result<CleanedSegments> {
+        let CompactionJob { file_cache, config, cuts, .. } = &self.compaction;
+        let base_offset = old[0].base_offset();
+
+        let file = file_cache.fs().open(path, OpenMode::Fresh)?;
+        let mut out = BufferedWriter { file: file.as_ref(), size: 0, buffer: Vec::with_capacity(WRITE_BYTES) };
+        for segment in &old {
+            each_batch(segment, stop, |batch| self.batch(batch, markers, &mut out))?;
+        }
+        out.flush()?;
+        file.sync()?;
+
+        let size = out.size;
+        let segment = Segment::open_at(file_cache, path.to_owned(), base_offset, size, segment_config(config));
+        let indexes = segment.build_indexes()?;
+        let summary = segment.summarize(ExpectedSegmentContents::empty(base_offset))?;
+        let effects = markers.take_effects();
+        Ok(CleanedSegments { old, path: path.to_owned(), size, indexes, summary, effects, cuts: *cuts })
     }
 
     fn batch(&self, batch: &Batch<'_>, markers: &mut TxnMarkerTracker, out: &mut BufferedWriter<'_>) -> io::Result<()> {
@@ -224,8 +228,11 @@ impl SegmentRewriter {
         let horizon = batch.delete_horizon();
         let now = self.compaction.now;
         let keep = |record: &RecordView<'_>| {
-            let last = record.key.is_some_and(|key| self.map.get(key).is_none_or(|last| record.offset >= last));
-            last && !(record.value.is_none() && horizon.is_some_and(|horizon| horizon <= self.compaction.expired))
+            let is_latest =
+                record.key.is_some_and(|key| self.map.get(key).is_none_or(|latest| record.offset >= latest));
+            let is_expired_tombstone =
+                record.value.is_none() && horizon.is_some_and(|horizon| horizon <= self.compaction.expired);
+            is_latest && !is_expired_tombstone
         };
 
         // This first pass decides whether the batch must be rewritten at all.
@@ -265,8 +272,10 @@ impl SegmentRewriter {
     ) -> io::Result<()> {
         let CompactionJob { aborted, last_batches, high_watermark, config, now, expired, .. } = &self.compaction;
         let is_marker = EndTxnMarker::read(batch).map_err(invalid)?.is_some();
-        match if is_marker { markers.decide(batch, last_batches, aborted, *expired) } else { TxnMarkerRetention::Keep }
-        {
+        let retention =
+            if is_marker { markers.decide(batch, last_batches, aborted, *expired) } else { TxnMarkerRetention::Keep };
+
+        match retention {
             TxnMarkerRetention::Keep => out.put(batch.as_bytes()),
             TxnMarkerRetention::Remove if batch.next_offset() == *high_watermark => out.put(batch.as_bytes()),
             TxnMarkerRetention::Remove => Ok(()),
@@ -315,11 +324,13 @@ fn each_batch(
     segment.walk_batches(0, |_, batch| {
         pass.advance(batch.size_in_bytes());
 
+        if stop() {
+            result = Err(io::ErrorKind::Interrupted.into());
+            return false;
+        }
+
         // Verify the CRC first. Rewriting a corrupt batch would give it a valid CRC and hide the corruption.
-        result = match stop() {
-            true => Err(io::ErrorKind::Interrupted.into()),
-            false => batch.verify_crc().map_err(invalid).and_then(|()| visit(batch)),
-        };
+        result = batch.verify_crc().map_err(invalid).and_then(|()| visit(batch));
         result.is_ok()
     })?;
     result

@@ -28,9 +28,10 @@ impl MappedFile for EmulatedMappedFile {
         }
 
         let mut bytes = vec![0; len];
-        match self.file.read_at(start, &mut bytes)? == len {
-            true => Ok(bytes.into()),
-            false => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "a slice past the end of a file")),
+        let bytes_read = self.file.read_at(start, &mut bytes)?;
+        if bytes_read != len {
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "a slice past the end of a file"));
         }
+        Ok(bytes.into())
     }
 }

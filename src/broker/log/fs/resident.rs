@@ -41,7 +41,8 @@ impl ResidentMmapRange {
     fn join(&mut self, other: &ResidentMmapRange) -> bool {
         let joins = Weak::ptr_eq(&self.map, &other.map) && other.start <= self.end && self.start <= other.end;
         if joins {
-            (self.start, self.end) = (self.start.min(other.start), self.end.max(other.end));
+            self.start = self.start.min(other.start);
+            self.end = self.end.max(other.end);
         }
         joins
     }

@@ -69,10 +69,10 @@ impl SimulatedWindowsFsState {
 }
 
 fn deny_if(is_denied: bool, path: &Path, reason: &str) -> io::Result<()> {
-    match is_denied {
-        true => Err(io::Error::new(io::ErrorKind::PermissionDenied, format!("{} {reason}", path.display()))),
-        false => Ok(()),
+    if is_denied {
+        return Err(io::Error::new(io::ErrorKind::PermissionDenied, format!("{} {reason}", path.display())));
     }
+    Ok(())
 }
 
 impl SimulatedWindowsFs {
@@ -116,13 +116,15 @@ impl SimulatedWindowsFs {
 
     /// Fails if any file under `dir` is open.
     fn check_closed(&self, state: &SimulatedWindowsFsState, dir: &Path) -> io::Result<()> {
-        self.under.list(dir).unwrap_or_default().into_iter().try_for_each(|entry| {
+        for entry in self.under.list(dir).unwrap_or_default() {
             let path = dir.join(entry.name);
-            match entry.is_dir {
-                true => self.check_closed(state, &path),
-                false => deny_if(state.is_open(self.id(&path)?), &path, "is open, and so keeps its folder in place"),
+            if entry.is_dir {
+                self.check_closed(state, &path)?;
+            } else {
+                deny_if(state.is_open(self.id(&path)?), &path, "is open, and so keeps its folder in place")?;
             }
-        })
+        }
+        Ok(())
     }
 
     fn track_access(&self, state: &mut SimulatedWindowsFsState, id: FileId, usage: FileAccessKind) -> FileAccessGuard {
@@ -134,7 +136,8 @@ impl SimulatedWindowsFs {
 
 impl FileSystem for SimulatedWindowsFs {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
-        let (mut state, path) = (self.state.lock(), self.resolve(path)?);
+        let mut state = self.state.lock();
+        let path = self.resolve(path)?;
         state.check_name(&path)?;
         let truncates_mapped_file =
             mode == OpenMode::Fresh && self.id(&path).is_ok_and(|id| state.has(id, FileAccessKind::Mapped));
@@ -159,7 +162,10 @@ impl FileSystem for SimulatedWindowsFs {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let (mut state, from, to) = (self.state.lock(), self.resolve(from)?, self.resolve(to)?);
+        let mut state = self.state.lock();
+        let from = self.resolve(from)?;
+        let to = self.resolve(to)?;
+
         state.check_scanner(&from)?;
         state.check_name(&from)?;
         self.check_closed(&state, &from)?;
@@ -175,13 +181,15 @@ impl FileSystem for SimulatedWindowsFs {
     }
 
     fn link(&self, file: &Path, name: &Path) -> io::Result<()> {
-        let (state, file) = (self.state.lock(), self.resolve(file)?);
+        let state = self.state.lock();
+        let file = self.resolve(file)?;
         state.check_name(&file)?;
         self.under.link(&file, &self.resolve(name)?)
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        let (mut state, path) = (self.state.lock(), self.resolve(path)?);
+        let mut state = self.state.lock();
+        let path = self.resolve(path)?;
         state.check_scanner(&path)?;
         state.check_name(&path)?;
 
@@ -194,7 +202,8 @@ impl FileSystem for SimulatedWindowsFs {
     }
 
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
-        let (mut state, dir) = (self.state.lock(), self.resolve(dir)?);
+        let mut state = self.state.lock();
+        let dir = self.resolve(dir)?;
         state.check_scanner(&dir)?;
         self.check_closed(&state, &dir)?;
         self.under.remove_dir_all(&dir)
@@ -209,7 +218,8 @@ impl FileSystem for SimulatedWindowsFs {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
-        let (mut state, path) = (self.state.lock(), self.resolve(path)?);
+        let mut state = self.state.lock();
+        let path = self.resolve(path)?;
         state.check_name(&path)?;
         let under = self.under.lock(&path)?;
         Ok(Box::new(SimulatedWindowsFileLock {

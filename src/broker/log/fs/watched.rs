@@ -48,7 +48,7 @@ impl ErrorReportingFs {
 
     /// Runs an operation that may need space for a directory entry.
     fn grow<T>(&self, path: &Path, work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-        grow(self.disk_space.as_deref(), true, (&*self.on_failure, path), work)
+        grow(self.disk_space.as_deref(), true, &*self.on_failure, path, work)
     }
 
     fn watch<T>(&self, path: &Path, result: io::Result<T>) -> io::Result<T> {
@@ -79,7 +79,8 @@ fn report(on_failure: &IoFailureCallback, path: &Path, error: &io::Error) {
 fn grow<T>(
     disk_space: Option<&DiskSpace>,
     may_use_reserve: bool,
-    (on_failure, path): (&IoFailureCallback, &Path),
+    on_failure: &IoFailureCallback,
+    path: &Path,
     mut work: impl FnMut() -> io::Result<T>,
 ) -> io::Result<T> {
     let Some(disk_space) = disk_space else { return work().inspect_err(|error| report(on_failure, path, error)) };
@@ -198,13 +199,18 @@ impl fmt::Debug for ErrorReportingFile {
 impl File for ErrorReportingFile {
     fn write_at(&self, position: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
         let disk_space = self.disk_space.as_deref();
-        let watcher = (&*self.on_failure, &*self.path);
+        let on_failure = &*self.on_failure;
         if !self.is_bulk {
             // Copy `parts`, because a write consumes the slices and may be retried.
-            return grow(disk_space, true, watcher, || self.under.write_at(position, &mut parts.to_vec()));
+            return grow(disk_space, true, on_failure, &self.path, || {
+                self.under.write_at(position, &mut parts.to_vec())
+            });
         }
-        disk_space.map_or(Ok(()), |disk_space| disk_space.admit(parts.iter().map(|part| part.len() as u64).sum()))?;
-        grow(disk_space, false, watcher, || self.under.write_at(position, parts))
+
+        if let Some(disk_space) = disk_space {
+            disk_space.admit(parts.iter().map(|part| part.len() as u64).sum())?;
+        }
+        grow(disk_space, false, on_failure, &self.path, || self.under.write_at(position, parts))
     }
 
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
@@ -220,7 +226,7 @@ impl File for ErrorReportingFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        grow(self.disk_space.as_deref(), true, (&*self.on_failure, &self.path), || self.under.set_len(len))
+        grow(self.disk_space.as_deref(), true, &*self.on_failure, &self.path, || self.under.set_len(len))
     }
 
     fn reserve(&self, len: u64) {

@@ -212,7 +212,8 @@ impl FileSystem for WindowsFs {
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
         let mut entries = self.under.list(dir)?;
         if entries.iter().any(|entry| is_temp_name(&entry.name)) {
-            let (dir, state) = (absolute(dir)?, self.state.lock());
+            let dir = absolute(dir)?;
+            let state = self.state.lock();
             // List again under the lock, because a temporary name may have been removed since the first listing.
             entries = self.under.list(&dir)?;
             entries.retain(|entry| !(is_temp_name(&entry.name) && state.is_open(&dir.join(&entry.name))));
@@ -236,7 +237,9 @@ impl FileSystem for WindowsFs {
         self.with_retries(may_be_in_use, |state| {
             self.close(state, &from)?;
             self.close(state, &to)?;
-            match if from != to && state.is_open(&to) { self.under.stat(&to)? } else { None } {
+
+            let replaced = if from != to && state.is_open(&to) { self.under.stat(&to)? } else { None };
+            match replaced {
                 Some(old) => self.replace(state, &from, &to, old.len)?,
                 None => self.under.rename(&from, &to)?,
             }
@@ -365,8 +368,10 @@ impl FileHandle {
 
             // Check that the file exists, so that a file deleted by another process is not recreated.
             file.id = self.fs.under.stat(&file.path)?.ok_or(io::ErrorKind::NotFound)?.id;
-            let opened = self.fs.under.open(&file.path, if is_writable { OpenMode::Create } else { OpenMode::Read })?;
-            (*self.slot.write(), file.is_writable) = (Some(opened), is_writable);
+            let mode = if is_writable { OpenMode::Create } else { OpenMode::Read };
+            let opened = self.fs.under.open(&file.path, mode)?;
+            *self.slot.write() = Some(opened);
+            file.is_writable = is_writable;
             Ok(())
         })
     }

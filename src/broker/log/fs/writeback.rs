@@ -20,7 +20,7 @@ use std::hash::{Hash, Hasher};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, LazyLock, OnceLock, Weak};
 use std::time::Duration;
 
@@ -172,31 +172,36 @@ fn queue() -> Option<&'static SyncSender<WritebackTask>> {
     static QUEUE: OnceLock<Option<SyncSender<WritebackTask>>> = OnceLock::new();
     let start = || {
         let (sender, tasks) = sync_channel::<WritebackTask>(QUEUE_CAPACITY);
-        let run = move || {
-            // The most recently evicted ranges, newest first.
-            let mut dropped = VecDeque::new();
-            let mut unflushed = 0;
-            for task in tasks {
-                match task {
-                    WritebackTask::Step(writeback) => {
-                        if let Some(writeback) = writeback.upgrade() {
-                            writeback.step(queue(), |range| write_range(&range, &mut unflushed));
-                        }
-                    }
-                    WritebackTask::Drop(path, bytes) => {
-                        dropped.truncate(EVICTION_RETRY_AGES[1]);
-                        dropped.push_front((path, bytes));
-                        let due = [0].iter().chain(&EVICTION_RETRY_AGES).filter_map(|age| dropped.get(*age));
-                        due.for_each(|(path, bytes)| drop_cached_pages(path, bytes));
-                    }
-                }
-            }
-        };
+        let run = move || run_tasks(tasks);
         // This thread is shared by the whole process, and the kernel takes over if it dies, so a panic must not stop
         // any broker.
         Supervisor::default().spawn_thread("writeback", run).ok().map(|_| sender)
     };
     QUEUE.get_or_init(start).as_ref()
+}
+
+/// The main loop of the writeback thread.
+fn run_tasks(tasks: Receiver<WritebackTask>) {
+    // The most recently evicted ranges, newest first.
+    let mut evicted = VecDeque::new();
+    let mut unflushed_bytes = 0;
+
+    for task in tasks {
+        match task {
+            WritebackTask::Step(writeback) => {
+                if let Some(writeback) = writeback.upgrade() {
+                    writeback.step(queue(), |range| write_range(&range, &mut unflushed_bytes));
+                }
+            }
+            WritebackTask::Drop(path, bytes) => {
+                evicted.truncate(EVICTION_RETRY_AGES[1]);
+                evicted.push_front((path, bytes));
+
+                let due = [0].iter().chain(&EVICTION_RETRY_AGES).filter_map(|age| evicted.get(*age));
+                due.for_each(|(path, bytes)| drop_cached_pages(path, bytes));
+            }
+        }
+    }
 }
 
 /// Starts the writeback of a range. `unflushed` counts the bytes written since the disk's write cache was flushed.

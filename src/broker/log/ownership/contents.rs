@@ -120,10 +120,12 @@ pub fn check_available(fs: &dyn FileSystem, dir: &Path, topic_id: Option<Uuid>) 
     let is_link = fs.read_link(dir).map_err(reading())?.is_some();
     let exists = fs.stat(dir).map_err(reading())?.is_some();
 
-    let contents = match exists {
-        true => inspect(fs, dir).map_err(reading())?,
-        false if is_link => LogDirContents::Foreign,
-        false => LogDirContents::Vacant,
+    let contents = if exists {
+        inspect(fs, dir).map_err(reading())?
+    } else if is_link {
+        LogDirContents::Foreign
+    } else {
+        LogDirContents::Vacant
     };
 
     let is_available = match contents {

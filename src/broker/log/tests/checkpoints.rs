@@ -130,9 +130,10 @@ fn a_missing_or_damaged_file_causes_a_full_scan() {
             let (fs, log) = checkpointed_log();
             let expected = observe(&log);
             let path = Path::new("/flights-0").join(name);
-            match is_removed {
-                true => fs.remove_file(&path).unwrap(),
-                false => fs.open(&path, OpenMode::Create).unwrap().write_at(1, &mut [IoSlice::new(b"??")]).unwrap(),
+            if is_removed {
+                fs.remove_file(&path).unwrap();
+            } else {
+                fs.open(&path, OpenMode::Create).unwrap().write_at(1, &mut [IoSlice::new(b"??")]).unwrap();
             }
 
             let (recovered, report) = recover(fs, log.recovery_point());

@@ -317,7 +317,8 @@ fn compaction_takes_several_runs_when_keys_exceed_the_map_size() {
     while let Some((removed, report)) = log.compact(NOW, 500).unwrap() {
         removed.iter().for_each(|removed| removed.delete().unwrap());
         assert!(report.cleaned_to > reached);
-        (runs, reached) = (runs + 1, report.cleaned_to);
+        runs += 1;
+        reached = report.cleaned_to;
     }
     assert!(runs > 2, "{runs}");
     assert_eq!(latest(&log).0, before);

@@ -174,7 +174,8 @@ impl Model {
             Step::Checkpoint => self.checkpointed = self.start,
             Step::Close => {
                 self.log.close(NOW).unwrap();
-                (self.safe, self.checkpointed) = (self.log.recovery_point(), self.start);
+                self.safe = self.log.recovery_point();
+                self.checkpointed = self.start;
                 self.reopen(true);
             }
             Step::Kill => self.reopen(false),

@@ -17,7 +17,7 @@ fn config() -> LogConfig {
 }
 
 /// Appends a record of a producer's transaction.
-fn write(log: &mut Log, id: ProducerId, epoch: ProducerEpoch, sequence: i32, (key, value): (&str, &str)) {
+fn write(log: &mut Log, id: ProducerId, epoch: ProducerEpoch, sequence: i32, key: &str, value: &str) {
     let producer = BatchProducerFields { id, epoch, base_sequence: sequence };
     let mut builder = BatchBuilder::new(BatchOptions { producer, transactional: true, ..BatchOptions::default() });
     builder.append(NOW, Some(key.as_bytes()), Some(value.as_bytes()), std::iter::empty());
@@ -70,7 +70,7 @@ fn read_committed(log: &Log) -> CommittedView {
 fn assert_aborted_record_stays_hidden(config: LogConfig, remove: impl FnOnce(&mut Log)) {
     let fs: SharedFs = Arc::new(MemoryFs::new());
     let (mut log, _) = open(&fs, config);
-    write(&mut log, 7, 0, 0, ("a", "never"));
+    write(&mut log, 7, 0, 0, "a", "never");
     end(&mut log, 7, 0, false);
     close_segment(&mut log, "b");
     let read = log.reader().read(0, 1000, log.last_stable_offset(), true).unwrap();
@@ -109,9 +109,9 @@ fn marker_is_removed_delete_retention_ms_after_its_records() {
     let fs: SharedFs = Arc::new(MemoryFs::new());
     let (mut log, _) = open(&fs, config());
     for epoch in [0, 2] {
-        write(&mut log, 7, epoch, 0, ("a", &epoch.to_string()));
+        write(&mut log, 7, epoch, 0, "a", &epoch.to_string());
         end(&mut log, 7, epoch, true);
-        write(&mut log, 8, epoch, 0, ("b", &epoch.to_string()));
+        write(&mut log, 8, epoch, 0, "b", &epoch.to_string());
         end(&mut log, 8, epoch, epoch == 2);
     }
     close_segment(&mut log, "c");
@@ -137,7 +137,7 @@ fn marker_is_removed_delete_retention_ms_after_its_records() {
 fn the_last_marker_of_a_producer_stays_until_the_producer_expires() {
     let fs: SharedFs = Arc::new(MemoryFs::new());
     let (mut log, _) = open(&fs, config());
-    write(&mut log, 7, 0, 0, ("a", "1"));
+    write(&mut log, 7, 0, 0, "a", "1");
     end(&mut log, 7, 0, true);
     for now in [NOW, NOW + 1, NOW + 5000] {
         close_segment(&mut log, "a");
@@ -159,10 +159,10 @@ fn fill(log: &mut Log, epochs: &mut [ProducerEpoch; 3], count: usize) {
         let value = if committed { format!("{epoch} {}", "v".repeat(n % 40)) } else { "never".to_owned() };
         let other = 1000 * (1 + ProducerId::from(epochs[0])) + n as ProducerId;
         for sequence in 0..2 {
-            write(log, id, epoch, sequence, (&format!("key {}", (n * 7 + sequence as usize * 5) % 17), &value));
+            write(log, id, epoch, sequence, &format!("key {}", (n * 7 + sequence as usize * 5) % 17), &value);
             // Interleave another producer's transaction.
             if sequence == 0 && n % 5 == 0 {
-                write(log, other, 0, 0, (&format!("key {}", n % 17), "never"));
+                write(log, other, 0, 0, &format!("key {}", n % 17), "never");
             }
         }
         end(log, id, epoch, committed);
@@ -196,7 +196,8 @@ fn power_loss_during_compaction_exposes_no_aborted_records() {
         while let Some((removed, _)) = log.compact(now, 320).unwrap() {
             removed.iter().for_each(|removed| removed.delete().unwrap());
             assert_eq!(read_committed(&log).values, before, "run {runs}");
-            (now, runs) = (now + 600, runs + 1);
+            now += 600;
+            runs += 1;
         }
         for at in begin..=fs.operations() {
             let image: SharedFs = Arc::new(fs.crash(at, &mut choices(at as u64)));

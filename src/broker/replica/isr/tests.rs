@@ -23,7 +23,7 @@ fn led(isr: &[NodeId]) -> LeaderAndIsr {
 
 /// Returns the state of broker 1 after becoming leader at offset 100, with a known high watermark of 90.
 fn leading(isr: &[NodeId]) -> LeaderState {
-    LeaderState::new(1, &led(isr), (90, 100), LAG, at(0), ANY).0
+    LeaderState::new(1, &led(isr), 90, 100, LAG, at(0), ANY).0
 }
 
 fn fetch(leadership: &mut LeaderState, node: NodeId, offset: Offset, seconds: u64) -> IsrUpdateOutcome {
@@ -38,7 +38,7 @@ fn nodes(proposal: &Option<IsrProposal>) -> Vec<NodeId> {
 #[test]
 fn sole_replica_commits_immediately() {
     let alone = LeaderAndIsr { replicas: vec![1], isr: vec![1], min_in_sync_replicas: 2, ..led(&[]) };
-    let (mut leadership, effects) = LeaderState::new(1, &alone, (0, 100), LAG, at(0), ANY);
+    let (mut leadership, effects) = LeaderState::new(1, &alone, 0, 100, LAG, at(0), ANY);
     assert!(effects.high_watermark_advanced && leadership.high_watermark() == 100);
     assert!(leadership.handle_append(101, at(0), ANY).high_watermark_advanced && leadership.high_watermark() == 101);
     // The minimum is capped at the number of replicas.
@@ -69,7 +69,7 @@ fn high_watermark_never_decreases() {
 #[test]
 fn high_watermark_does_not_advance_below_min_isr() {
     let few = LeaderAndIsr { min_in_sync_replicas: 2, ..led(&[1]) };
-    let (mut leadership, effects) = LeaderState::new(1, &few, (90, 100), LAG, at(0), ANY);
+    let (mut leadership, effects) = LeaderState::new(1, &few, 90, 100, LAG, at(0), ANY);
     assert!(!effects.high_watermark_advanced && !leadership.handle_append(120, at(0), ANY).high_watermark_advanced);
     assert_eq!(leadership.high_watermark(), 90);
     let enough = LeaderAndIsr { partition_epoch: 11, isr: vec![1, 2], ..few };
@@ -148,7 +148,7 @@ fn a_follower_at_the_high_watermark_is_added_to_the_isr() {
 fn follower_must_reach_the_epoch_start_offset_to_join_the_isr() {
     // Any record from before this leader epoch may already be committed, so a follower that is missing some must not
     // become electable.
-    let (mut leadership, _) = LeaderState::new(1, &led(&[1, 2]), (50, 100), LAG, at(0), ANY);
+    let (mut leadership, _) = LeaderState::new(1, &led(&[1, 2]), 50, 100, LAG, at(0), ANY);
     assert_eq!(fetch(&mut leadership, 3, 60, 1).proposal, None);
     assert_eq!(nodes(&fetch(&mut leadership, 3, 100, 1).proposal), [1, 2, 3]);
 }

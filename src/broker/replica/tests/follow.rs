@@ -397,7 +397,7 @@ async fn a_late_fetch_response_is_ignored() {
     follower.append_fetched(&old, data(stamped(batch("a"), 1, 0)), NOW).unwrap();
     let late = follower.append_fetched(&old, data(stamped(batch("a"), 1, 0)), NOW);
     assert!(matches!(late, Err(FollowerAppendError::Overtaken)));
-    assert!(matches!(follower.truncate_diverging(&old, (0, 0), NOW), Err(FollowerAppendError::Overtaken)));
+    assert!(matches!(follower.truncate_diverging(&old, 0, 0, NOW), Err(FollowerAppendError::Overtaken)));
     assert!(matches!(follower.handle_offset_out_of_range(&old, 0..0, NOW), Err(FollowerAppendError::Overtaken)));
     assert_eq!(values(&follower), ["first", "a"]);
 }
@@ -452,7 +452,7 @@ async fn a_truncation_lowers_the_recovery_point_checkpoint() {
     };
     assert_eq!(written(), 10);
     // The records that the new leader lacks are truncated, and their replacements are not synced.
-    let position = partition.truncate_diverging(&position, (0, 4), NOW).unwrap();
+    let position = partition.truncate_diverging(&position, 0, 4, NOW).unwrap();
     assert_eq!((position.offset, written()), (4, 4));
     partition.append_fetched(&position, data(stamped(batch("b"), 4, 0)), NOW).unwrap();
     broker.manager.checkpoint().unwrap();

@@ -67,7 +67,7 @@ fn truncate(manager: &ReplicaManager, to: Offset) {
     manager.apply(vec![following()]);
     let partition = manager.get(TOPIC, 0).unwrap();
     let position = partition.begin_following(NOW).unwrap();
-    partition.truncate_diverging(&position, (0, to), NOW).unwrap();
+    partition.truncate_diverging(&position, 0, to, NOW).unwrap();
 }
 
 fn saved(fs: &MemoryFs, name: &str) -> Offset {

@@ -275,7 +275,8 @@ impl Trio {
 
     /// Makes another broker the leader, with this ISR, as the controller would.
     fn elect(&mut self, leader: NodeId, isr: &[NodeId]) {
-        (self.leader, self.isr) = (leader, isr.to_vec());
+        self.leader = leader;
+        self.isr = isr.to_vec();
         self.leader_epoch += 1;
         self.partition_epoch += 1;
     }

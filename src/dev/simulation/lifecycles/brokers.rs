@@ -182,8 +182,8 @@ impl World {
         let cleaned_to = follower.with_log(|log| log.cleaned_to());
 
         let next = match leader.fetch_as_replica(state, params, self.clock.monotonic()) {
-            Ok(FetchResult { diverging_epoch: Some(diverging), .. }) => {
-                follower.truncate_diverging(&position, diverging, now)
+            Ok(FetchResult { diverging_epoch: Some((epoch, leader_end)), .. }) => {
+                follower.truncate_diverging(&position, epoch, leader_end, now)
             }
             Ok(FetchResult { records, high_watermark, log_start_offset, .. }) => {
                 follower.append_fetched(&position, LeaderFetchData { records, high_watermark, log_start_offset }, now)

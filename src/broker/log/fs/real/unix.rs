@@ -36,10 +36,11 @@ pub(super) fn set_access(path: &Path, like: Option<&Path>) -> io::Result<()> {
             if has_group { like.mode() } else { like.mode() & !0o070 }
         }
     };
-    match mode == own.mode() {
-        true => Ok(()),
-        false => fs::set_permissions(path, fs::Permissions::from_mode(mode & 0o7777)),
+
+    if mode == current.mode() {
+        return Ok(());
     }
+    fs::set_permissions(path, fs::Permissions::from_mode(mode & 0o7777))
 }
 
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
@@ -133,20 +134,24 @@ const FREE_SPACE_DIVISOR: u64 = 8;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 pub(super) fn reserve(path: &Path, len: u64) {
     let temp_path = crate::fs::with_suffix(path, ".tmp");
-    let make = || {
-        let free = volume(path.parent().unwrap_or(Path::new(".")))?.usable;
-        if len > free / FREE_SPACE_DIVISOR {
-            return Err(io::ErrorKind::StorageFull.into());
-        }
-        let file = fs::File::create_new(&temp_path)?;
-        rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::KEEP_SIZE, 0, len)?;
-        fs::rename(&temp_path, path)
-    };
-    let made: io::Result<()> = make();
-    if made.is_err_and(|error| error.kind() != io::ErrorKind::AlreadyExists) {
+    let created = create_reserved(path, &temp_path, len);
+    if created.is_err_and(|error| error.kind() != io::ErrorKind::AlreadyExists) {
         // The log may have been moved or deleted concurrently. A leftover file is removed when the log is next opened.
         let _ = fs::remove_file(&temp_path);
     }
+}
+
+/// Allocates `len` bytes for an empty file at `temp_path`, and renames it to `path`.
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+fn create_reserved(path: &Path, temp_path: &Path, len: u64) -> io::Result<()> {
+    let free = volume(path.parent().unwrap_or(Path::new(".")))?.usable;
+    if len > free / FREE_SPACE_DIVISOR {
+        return Err(io::ErrorKind::StorageFull.into());
+    }
+
+    let file = fs::File::create_new(temp_path)?;
+    rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::KEEP_SIZE, 0, len)?;
+    fs::rename(temp_path, path)
 }
 
 /// Preallocates space in an open file, but only on ext4, where appends wait for block allocation. On tmpfs,

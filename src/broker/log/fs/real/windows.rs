@@ -109,10 +109,12 @@ fn try_lock(file: &fs::File, flags: u32) -> io::Result<()> {
     position.Anonymous.Anonymous.OffsetHigh = LOCK_OFFSET_HIGH;
     // SAFETY: the file is open and synchronous, so `position` is used only during the call.
     let result = unsafe { LockFileEx(file.as_raw_handle(), flags | LOCKFILE_FAIL_IMMEDIATELY, 0, 1, 0, &mut position) };
-    checked(result).map_err(|error| match error.raw_os_error() == Some(ERROR_LOCK_VIOLATION as i32) {
-        true => io::ErrorKind::WouldBlock.into(),
-        false => error,
-    })
+    match checked(result) {
+        Err(error) if error.raw_os_error() == Some(ERROR_LOCK_VIOLATION as i32) => {
+            Err(io::ErrorKind::WouldBlock.into())
+        }
+        result => result,
+    }
 }
 
 /// Releases a lock immediately. Closing the file also releases the lock, but possibly after a delay.
