@@ -68,7 +68,7 @@ pub struct CompactionJob {
     /// Tombstones and markers are removed if their delete horizon is at or before this time.
     expired: Timestamp,
     /// The log's truncation count. A later truncation may remove records that the job relies on.
-    cuts: u64,
+    truncations: u64,
 }
 
 /// The last batch of an active producer. Compaction keeps this batch to preserve the producer's epoch and sequence
@@ -92,8 +92,8 @@ pub struct CleanedSegments {
     indexes: (Vec<u8>, Vec<u8>),
     summary: ExpectedSegmentContents,
     effects: SegmentCompactionOutcome,
-    /// See [`CompactionJob::cuts`].
-    cuts: u64,
+    /// See [`CompactionJob::truncations`].
+    truncations: u64,
 }
 
 /// The result of a compaction.
@@ -178,7 +178,7 @@ impl Log {
             high_watermark,
             now,
             expired: now,
-            cuts: self.cuts,
+            truncations: self.truncations,
         }))
     }
 
@@ -222,7 +222,7 @@ impl Log {
     /// # Errors
     /// If the swap fails partway, the log rejects writes until it is reopened, which repairs it.
     pub fn install(&mut self, cleaned: CleanedSegments) -> Result<Option<RemovedSegments>, StorageError> {
-        let is_installable = cleaned.cuts == self.cuts && !self.closed && !self.failed;
+        let is_installable = cleaned.truncations == self.truncations && !self.closed && !self.failed;
         let Some(range) = self.position_of(&cleaned.old).filter(|_| is_installable) else {
             let path = &cleaned.path;
             remove_if_exists(self.file_cache.fs().as_ref(), path).map_err(StorageError::io("removing", path))?;
@@ -327,7 +327,7 @@ impl Log {
     /// Records that all groups of `rewrite` are installed, which advances [`Log::cleaned_to`]. Has no effect if the log
     /// has been truncated since the job was created, because other records may have taken the compacted offsets.
     pub fn compacted(&mut self, rewrite: &SegmentRewriter) {
-        if rewrite.compaction.cuts == self.cuts {
+        if rewrite.compaction.truncations == self.truncations {
             self.cleaned_to = self.cleaned_to.max(rewrite.end().min(self.log_end));
         }
     }

@@ -58,7 +58,7 @@ pub struct Log {
     /// detect that, because it trusts a cleanly closed log.
     pub(super) unsynced_removal: bool,
     /// The number of truncations since the log was opened.
-    pub(super) cuts: u64,
+    pub(super) truncations: u64,
     pub(super) last_flush: Timestamp,
     pub(super) failed: bool,
     /// The offset of the last producer snapshot; -1 if there is no valid one.

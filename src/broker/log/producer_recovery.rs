@@ -35,7 +35,7 @@ pub(super) fn load_producers(
     notes: &mut Vec<String>,
 ) -> Result<(ProducerStates, Vec<AbortedTxn>, Offset), StorageError> {
     let recovered = find_producers_from(file_cache, dir, segments, log_end, trust_absence, checkpoint, notes)?;
-    for path in &recovered.bad {
+    for path in &recovered.unusable_files {
         remove_if_exists(file_cache.fs().as_ref(), path).map_err(StorageError::io("removing", path))?;
     }
 
@@ -110,7 +110,7 @@ pub(super) struct RecoveredProducers {
     /// The offset of the snapshot, or -1 if there was none.
     snapshot_at: Offset,
     /// Snapshot files that are corrupt or outside the log's offset range.
-    bad: Vec<PathBuf>,
+    unusable_files: Vec<PathBuf>,
 }
 
 /// Restores the producer state at `log_end` from the latest valid snapshot and the batches after it. With
@@ -143,7 +143,7 @@ fn find_producers_from(
         entries.iter().filter_map(|entry| producer_snapshot::offset_of(&entry.name)).collect();
     snapshots.sort_unstable();
 
-    let mut bad = Vec::new();
+    let mut unusable_files = Vec::new();
     let mut snapshot = None;
     while snapshot.is_none()
         && let Some(offset) = snapshots.pop()
@@ -155,7 +155,7 @@ fn find_producers_from(
             add_history(file_cache, dir, segments, offset, &mut states)?;
             snapshot = Some((offset, states));
         } else {
-            bad.extend(producer_snapshot::files(dir, offset));
+            unusable_files.extend(producer_snapshot::files(dir, offset));
         }
     }
 
@@ -179,7 +179,7 @@ fn find_producers_from(
 
     let count_in_log = indexed.partition_point(|txn| txn.last_offset < log_end);
     keep_indexed_if_damaged(segments, &indexed[..count_in_log], &mut aborted);
-    Ok(RecoveredProducers { states, aborted, indexed, snapshot_at, bad })
+    Ok(RecoveredProducers { states, aborted, indexed, snapshot_at, unusable_files })
 }
 
 /// Reads the producer snapshot at `offset`. If it is corrupt, adds a note and returns `None`.

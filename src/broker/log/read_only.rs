@@ -342,19 +342,19 @@ impl ReadOnlyLogLoader<'_> {
             let (segment, checked) = self.open_checked(*base, path, size)?;
             segments.push(Arc::new(segment));
             let has_gap = next.is_some_and(|next| next > checked.next.max(self.cleaned_to)) && !is_swapped;
-            if (has_gap || checked.bad.is_some()) && sizes.range(base + 1..).any(|(_, size)| *size > 0) {
+            if (has_gap || checked.corruption.is_some()) && sizes.range(base + 1..).any(|(_, size)| *size > 0) {
                 self.unserved_from.get_or_insert(checked.next);
             }
 
-            if let Some(bad) = checked.bad {
+            if let Some(corruption) = checked.corruption {
                 let after = files.len() - index - 1;
                 self.report.truncated_at = Some(checked.next);
-                self.report.dropped_bytes += size - checked.good;
+                self.report.dropped_bytes += size - checked.valid_len;
                 self.note(format!(
-                    "{} is valid up to byte {} of {size}, offset {}: {bad}; the rest and {after} later segments are \
-                     skipped",
+                    "{} is valid up to byte {} of {size}, offset {}: {corruption}; the rest and {after} later \
+                     segments are skipped",
                     path.display(),
-                    checked.good,
+                    checked.valid_len,
                     checked.next,
                 ));
                 break;
@@ -394,15 +394,15 @@ impl ReadOnlyLogLoader<'_> {
         let order = OffsetOrderValidator::resume(base, synced.end_offset);
         let mut pass = segment.start_pass(synced.size);
         let mut checked = check_in_order(&bytes, order, |batch| pass.advance(batch.size_in_bytes()));
-        if set_aside::contains_records(&bytes[checked.good as usize..], checked.next) {
+        if set_aside::contains_records(&bytes[checked.valid_len as usize..], checked.next) {
             self.unserved_from.get_or_insert(checked.next);
         }
 
-        checked.good += synced.size;
+        checked.valid_len += synced.size;
         self.report.segments_scanned += 1;
         self.report.bytes_scanned += bytes.len() as u64;
 
-        segment.publish(checked.good);
+        segment.publish(checked.valid_len);
         self.manifest.apply(&segment, None, true).map_err(reading())?;
         segment.rebuild_indexes().or_else(|_| segment.diagnose()).map_err(reading())?;
         Ok((segment, checked))

@@ -222,7 +222,7 @@ impl LogLoader {
             recovery_point: if clean { log_end } else { recovery_point.min(log_end) },
             // After an unclean shutdown, earlier removals and truncations may still be unsynced.
             unsynced_removal: !clean && !self.is_new,
-            cuts: 0,
+            truncations: 0,
             last_flush: now,
             failed: false,
             snapshot_at: self.snapshot_at,
@@ -472,24 +472,24 @@ impl LogLoader {
 
         let bytes = segment.slice(start.into(), size).map_err(StorageError::io("reading", &path))?;
         let mut pass = segment.start_pass(start.into());
-        let SegmentCheckResult { good, next, bad } = check_in_order(&bytes, order, |batch| {
+        let SegmentCheckResult { valid_len, next, corruption } = check_in_order(&bytes, order, |batch| {
             pass.advance(batch.size_in_bytes());
             epochs.found(batch.partition_leader_epoch(), batch.base_offset());
         });
 
-        let tail = &bytes[good as usize..];
+        let tail = &bytes[valid_len as usize..];
         let set_aside_path =
             set_aside::contains_records(tail, next).then(|| set_aside::copy_tail(self.fs(), &path, tail));
         let set_aside_path = set_aside_path.transpose().map_err(StorageError::io("copying", &path))?;
-        let good = u64::from(start) + good;
+        let valid_len = u64::from(start) + valid_len;
         drop(bytes);
         self.report.segments_scanned += 1;
         self.report.bytes_scanned += size - u64::from(start);
 
-        if let Some(text) = &bad {
+        if let Some(text) = &corruption {
             self.report.truncated_at = Some(next);
-            self.report.dropped_bytes += size - good;
-            self.note(format!("segment {base} was truncated at byte {good}, offset {next}: {text}"));
+            self.report.dropped_bytes += size - valid_len;
+            self.note(format!("segment {base} was truncated at byte {valid_len}, offset {next}: {text}"));
             if let Some(set_aside_path) = &set_aside_path {
                 self.note_set_aside(set_aside_path);
             }
@@ -500,11 +500,11 @@ impl LogLoader {
             let file = self.fs().open(&path, OpenMode::Create).map_err(StorageError::io("opening", &path))?;
             // Sync the truncation immediately. If the recovery point is already at the new end, no later flush would
             // sync it.
-            file.set_len(good).and_then(|()| file.sync()).map_err(StorageError::io("cutting", &path))?;
+            file.set_len(valid_len).and_then(|()| file.sync()).map_err(StorageError::io("cutting", &path))?;
             epochs.truncate_from_end(next);
         }
 
-        segment.publish(good);
+        segment.publish(valid_len);
         self.manifest.apply(&segment, None, start == 0).map_err(StorageError::io("reading", &path))?;
         if !segment.is_damaged() {
             let indexed =
@@ -512,7 +512,7 @@ impl LogLoader {
             indexed.or_else(|_| segment.diagnose()).map_err(StorageError::io("reading", &path))?;
         }
         segment.spill_indexes();
-        Ok((segment, next, bad.is_none()))
+        Ok((segment, next, corruption.is_none()))
     }
 
     /// Removes a segment from the log, and sets its records aside.
@@ -606,11 +606,11 @@ pub(super) fn swapped_range(
 #[derive(Debug)]
 pub(super) struct SegmentCheckResult {
     /// The size of the valid batches in bytes.
-    pub(super) good: u64,
+    pub(super) valid_len: u64,
     /// The offset after the last valid batch.
     pub(super) next: Offset,
     /// The error for the first invalid batch, if any.
-    pub(super) bad: Option<String>,
+    pub(super) corruption: Option<String>,
 }
 
 /// Validates the batches in `bytes`, a segment with base offset `base`, and calls `visit` for each batch before the
@@ -625,22 +625,22 @@ pub(super) fn check_in_order(
     mut order: OffsetOrderValidator,
     mut visit: impl FnMut(&Batch<'_>),
 ) -> SegmentCheckResult {
-    let mut good = 0;
+    let mut valid_len = 0;
     for batch in batches(bytes) {
         let intact = batch.and_then(|batch| batch.verify_crc().map(|()| batch)).map_err(|error| error.to_string());
         let ordered = intact.and_then(|batch| {
-            check_gap(&batch, order.next(), peek_base_offset(&bytes[good as usize + batch.size_in_bytes()..]))?;
+            check_gap(&batch, order.next(), peek_base_offset(&bytes[valid_len as usize + batch.size_in_bytes()..]))?;
             order.take(&batch).map(|()| batch)
         });
         match ordered {
             Ok(batch) => {
                 visit(&batch);
-                good += batch.size_in_bytes() as u64;
+                valid_len += batch.size_in_bytes() as u64;
             }
-            Err(text) => return SegmentCheckResult { good, next: order.next(), bad: Some(text) },
+            Err(text) => return SegmentCheckResult { valid_len, next: order.next(), corruption: Some(text) },
         }
     }
-    SegmentCheckResult { good, next: order.next(), bad: None }
+    SegmentCheckResult { valid_len, next: order.next(), corruption: None }
 }
 
 /// Validates all batches in a segment file. Returns a message with the location and cause of the first corruption, if
@@ -658,8 +658,9 @@ pub fn damage_in(fs: &SharedFs, path: &Path) -> io::Result<Option<String>> {
 
     let bytes = segment.slice(0, len)?;
     let mut pass = segment.start_pass(0);
-    let SegmentCheckResult { good, next, bad } = check(&bytes, base, |batch| pass.advance(batch.size_in_bytes()));
-    Ok(bad.map(|text| format!("damaged at byte {good}, offset {next}: {text}")))
+    let SegmentCheckResult { valid_len, next, corruption } =
+        check(&bytes, base, |batch| pass.advance(batch.size_in_bytes()));
+    Ok(corruption.map(|text| format!("damaged at byte {valid_len}, offset {next}: {text}")))
 }
 
 /// Parses the offset at the beginning of a file name.

@@ -51,7 +51,7 @@ pub struct FlushJob {
 pub struct FlushResult {
     up_to: Offset,
     /// The log's truncation count when the job was created.
-    cuts: u64,
+    truncations: u64,
     /// The leader epochs, if their file had been written but not synced.
     epochs: Option<LeaderEpochs>,
     /// The checkpoint to write, once its records are synced.
@@ -345,7 +345,7 @@ impl Log {
             is_first: self.recovery_point <= self.segments[0].base_offset(),
             synced: FlushResult {
                 up_to,
-                cuts: self.cuts,
+                truncations: self.truncations,
                 epochs: self.epochs.is_only_unsynced().then(|| self.epochs.clone()),
                 checkpoint: None,
                 tail: (up_to == self.log_end).then(|| self.active_segment().summary()).filter(|tail| tail.size > 0),
@@ -368,9 +368,9 @@ impl Log {
         now: Timestamp,
     ) -> Result<(), StorageError> {
         self.failed |= matches!(job_result, Err(StorageError::SyncFailed { .. }));
-        let FlushResult { up_to, cuts, epochs, checkpoint, tail } = job_result?;
+        let FlushResult { up_to, truncations, epochs, checkpoint, tail } = job_result?;
         self.check_synced()?;
-        if cuts != self.cuts {
+        if truncations != self.truncations {
             return Ok(());
         }
 

@@ -107,7 +107,7 @@ impl Log {
         Ok(size)
     }
 
-    fn cut(&mut self, offset: Offset, copy: &Path, keep: u64, now: Timestamp) -> Result<(), StorageError> {
+    fn cut(&mut self, offset: Offset, copy: &Path, size: u64, now: Timestamp) -> Result<(), StorageError> {
         self.invalidate_manifest()?;
         while self.segments.len() > 1 && self.active_segment().base_offset() >= offset {
             let segment = Arc::clone(self.active_segment());
@@ -119,7 +119,7 @@ impl Log {
 
         let old = Arc::clone(self.active_segment());
         let error = || |source| StorageError::Io { what: "cutting", path: old.path(), source };
-        let truncated = self.replace(&old, copy, keep).map_err(error())?;
+        let truncated = self.replace(&old, copy, size).map_err(error())?;
         old.retire();
         let end = truncated.next_offset().map_err(error())?;
         self.segments.pop();
@@ -136,15 +136,15 @@ impl Log {
         self.roll_back_state(end, now)
     }
 
-    /// Replaces a segment's file with `copy`, which contains its first `keep` bytes.
-    fn replace(&self, old: &Segment, copy: &Path, keep: u64) -> std::io::Result<Segment> {
+    /// Replaces a segment's file with `copy`, which contains its first `size` bytes.
+    fn replace(&self, old: &Segment, copy: &Path, size: u64) -> std::io::Result<Segment> {
         let fs = self.file_cache.fs();
         old.detach();
         fs.rename(copy, &segment::path(&self.dir, old.base_offset(), LOG))?;
         fs.sync_dir(&self.dir)?;
 
         let base = old.base_offset();
-        let segment = Segment::open_unindexed(&self.file_cache, &self.dir, base, keep, self.segment_config());
+        let segment = Segment::open_unindexed(&self.file_cache, &self.dir, base, size, self.segment_config());
         segment.set_summary(segment.summarize(ExpectedSegmentContents::empty(base))?, true);
         segment.rebuild_indexes()?;
         segment.spill_indexes();
@@ -211,7 +211,7 @@ impl Log {
     /// and publishes the result to readers.
     fn roll_back_state(&mut self, offset: Offset, now: Timestamp) -> Result<(), StorageError> {
         self.epochs.truncate_from_end(offset);
-        self.cuts += 1;
+        self.truncations += 1;
         self.recovery_point = self.recovery_point.min(offset);
         self.copied_to = self.copied_to.min(offset);
         self.cleaned_to = self.cleaned_to.clamp(self.local_log_start.min(offset), offset);

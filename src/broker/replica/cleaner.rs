@@ -174,7 +174,7 @@ impl ReplicaManager {
         self.sync_manifest(partition);
 
         // Lock the checkpoint first, so that no truncation or removal resets it before this offset is written.
-        let mut kept = self.kept.lock();
+        let mut checkpoints = self.checkpoints.lock();
         let cleaned_to = partition.with_log(|log| {
             log.compacted(&rewrite);
             (!log.is_closed()).then(|| log.cleaned_to())
@@ -182,8 +182,8 @@ impl ReplicaManager {
         let Some(cleaned_to) = cleaned_to else { return Ok(report) };
 
         report.cleaned_to = cleaned_to;
-        kept.cleaned.insert(partition.id().clone(), cleaned_to);
-        self.dir.write_checkpoint(checkpoint::CLEANER, &kept.cleaned)?;
+        checkpoints.cleaned.insert(partition.id().clone(), cleaned_to);
+        self.dir.write_checkpoint(checkpoint::CLEANER, &checkpoints.cleaned)?;
         Ok(report)
     }
 

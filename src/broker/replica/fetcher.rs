@@ -119,7 +119,7 @@ pub(super) struct FetcherManager {
 #[derive(Debug, Default)]
 struct FetcherState {
     /// `None` until the fetchers are started.
-    rules: Option<Arc<FetcherConfig>>,
+    config: Option<Arc<FetcherConfig>>,
     tasks: HashMap<(NodeId, i32), Arc<FetcherHandle>>,
     /// The followed partitions with their leader and leader epoch.
     followed: HashMap<TopicPartition, (NodeId, LeaderEpoch, Arc<Partition>)>,
@@ -151,9 +151,9 @@ impl FetcherHandle {
 
 impl FetcherManager {
     /// Starts fetching all followed partitions, including any added later.
-    pub(super) fn start(&self, rules: FetcherConfig) {
+    pub(super) fn start(&self, config: FetcherConfig) {
         let mut state = self.state.lock();
-        state.rules = Some(Arc::new(rules));
+        state.config = Some(Arc::new(config));
 
         let followed: Vec<_> =
             state.followed.values().map(|(leader, _, partition)| (*leader, partition.clone())).collect();
@@ -208,22 +208,22 @@ impl FetcherState {
 
     /// Sends a change to the task that fetches the partition from `leader`. Starts the task if there is none.
     fn send(&mut self, leader: NodeId, id: &TopicPartition, change: FetcherCommand, lost: &Arc<UnreachableLeaders>) {
-        let Some(rules) = &self.rules else { return };
-        let index = fetcher_index(id, rules.fetchers);
+        let Some(config) = &self.config else { return };
+        let index = fetcher_index(id, config.fetchers);
         let fetcher = self.tasks.entry((leader, index)).or_insert_with(|| {
             let fetcher = Arc::new(FetcherHandle::default());
             let task = FetcherTask {
                 leader,
-                link: rules.leaders.link(leader),
-                rules: rules.clone(),
+                link: config.leaders.link(leader),
+                config: config.clone(),
                 fetcher: fetcher.clone(),
                 lost: lost.clone(),
-                plan: FollowerFetchPlan::new(rules.limits),
+                plan: FollowerFetchPlan::new(config.limits),
                 partitions: HashMap::new(),
                 pauses: FollowerCatchUpThrottle::default(),
                 restarting: HashSet::new(),
             };
-            rules.shutdown.spawn(task.run());
+            config.shutdown.spawn(task.run());
             fetcher
         });
 
@@ -244,7 +244,7 @@ fn fetcher_index(id: &TopicPartition, fetchers: i32) -> i32 {
 struct FetcherTask {
     leader: NodeId,
     link: Arc<dyn LeaderClient>,
-    rules: Arc<FetcherConfig>,
+    config: Arc<FetcherConfig>,
     fetcher: Arc<FetcherHandle>,
     lost: Arc<UnreachableLeaders>,
     plan: FollowerFetchPlan,
@@ -256,7 +256,7 @@ struct FetcherTask {
 
 impl FetcherTask {
     async fn run(mut self) {
-        let shutdown = self.rules.shutdown.clone();
+        let shutdown = self.config.shutdown.clone();
         tokio::select! {
             () = shutdown.begun() => {}
             () = self.fetch_loop() => {}
@@ -269,10 +269,10 @@ impl FetcherTask {
         let mut in_flight: VecDeque<InFlightFetch<'_>> = VecDeque::new();
         loop {
             self.apply_changes().await;
-            let now = self.rules.waits.monotonic();
+            let now = self.config.waits.monotonic();
 
-            let quota = &self.rules.throttles.follower;
-            let clock = &self.rules.clock;
+            let quota = &self.config.throttles.follower;
+            let clock = &self.config.clock;
             self.plan.hold_back(|| quota.free_at(clock.monotonic()).is_some());
 
             // With lagging partitions, a second request would fetch the same records again, because the first response
@@ -280,8 +280,8 @@ impl FetcherTask {
             let can_pipeline = in_flight.len() < MAX_IN_FLIGHT && !in_flight.iter().any(|fetch| fetch.catches_up);
             // `has_more` also clears expired backoffs, which would otherwise make every wait below return immediately.
             if in_flight.is_empty() || (self.plan.has_more(now) && can_pipeline) {
-                let broker_epoch = (self.rules.local_epoch)();
-                match self.plan.request(self.rules.local, broker_epoch, now) {
+                let broker_epoch = (self.config.local_epoch)();
+                match self.plan.request(self.config.local, broker_epoch, now) {
                     Some((sequence, request)) => {
                         let catches_up = self.plan.catches_up();
                         self.fetcher.unanswered_since.lock().get_or_insert(now);
@@ -317,7 +317,7 @@ impl FetcherTask {
     /// Pauses the lagging partitions once this task has spent long enough on them, to leave CPU time for other work.
     fn pause_lagging_partitions(&mut self) {
         if let Some(pause) = self.pauses.due(self.plan.lagging()) {
-            self.plan.pause_lagging(self.rules.waits.monotonic() + pause);
+            self.plan.pause_lagging(self.config.waits.monotonic() + pause);
         }
     }
 
@@ -325,7 +325,7 @@ impl FetcherTask {
     async fn wait_for_work(&self, now: Duration) {
         let backoff_elapsed = async {
             match self.plan.next_resume_time() {
-                Some(deadline) => self.rules.waits.sleep(deadline.saturating_sub(now)).await,
+                Some(deadline) => self.config.waits.sleep(deadline.saturating_sub(now)).await,
                 None => pending().await,
             }
         };
@@ -342,8 +342,8 @@ impl FetcherTask {
         if !self.plan.holds_back() {
             return pending().await;
         }
-        if let Some(deadline) = self.rules.throttles.follower.free_at(self.rules.clock.monotonic()) {
-            self.rules.clock.sleep_until(deadline).await;
+        if let Some(deadline) = self.config.throttles.follower.free_at(self.config.clock.monotonic()) {
+            self.config.clock.sleep_until(deadline).await;
         }
     }
 
@@ -374,9 +374,9 @@ impl FetcherTask {
         self.restarting.remove(&key);
 
         let replica = partition.clone();
-        let now = self.rules.clock.now();
+        let now = self.config.clock.now();
         // This may truncate the log, so it runs on a blocking thread.
-        let result = self.rules.shutdown.blocking(move || replica.begin_following(now)).await;
+        let result = self.config.shutdown.blocking(move || replica.begin_following(now)).await;
 
         match result {
             Some(Ok(position)) => {
@@ -403,7 +403,7 @@ impl FetcherTask {
 
     /// Handles a response. Returns `false` if the remaining in-flight requests must be discarded.
     async fn handle_response(&mut self, sequence: u64, result: Result<FetchResponse, LeaderRequestError>) -> bool {
-        let now = self.rules.waits.monotonic();
+        let now = self.config.waits.monotonic();
         let response = match result {
             Ok(response) => {
                 *self.fetcher.unanswered_since.lock() = None;
@@ -443,8 +443,8 @@ impl FetcherTask {
         }
 
         // The next request reports the new log start offsets, and the leader then acknowledges DeleteRecords.
-        if has_new_log_start && let Some(manager) = self.rules.manager.upgrade() {
-            self.rules.shutdown.blocking(move || manager.save_log_starts_or_warn()).await;
+        if has_new_log_start && let Some(manager) = self.config.manager.upgrade() {
+            self.config.shutdown.blocking(move || manager.save_log_starts_or_warn()).await;
         }
 
         response.error_code.is_none()
@@ -458,7 +458,7 @@ impl FetcherTask {
         requested: FetchPosition,
         data: PartitionData,
     ) {
-        let now = self.rules.clock.now();
+        let now = self.config.clock.now();
         let out_of_range = data.error_code == ErrorCode::OFFSET_OUT_OF_RANGE;
         let result = match data.error_code {
             ErrorCode::NONE if data.diverging_epoch.end_offset >= 0 => {
@@ -529,17 +529,17 @@ impl FetcherTask {
         let bytes = data.records.len();
         let high_watermark = data.high_watermark;
 
-        let append_started = self.rules.waits.monotonic();
+        let append_started = self.config.waits.monotonic();
         let result = partition.append_fetched(&requested, data, now);
 
         if let Ok(position) = &result {
             let lag = high_watermark.saturating_sub(position.offset);
             let is_catching_up = self.plan.record_lag(key, lag, position.offset - requested.offset);
             if lag > 0 && is_catching_up {
-                self.pauses.worked(self.rules.waits.monotonic().saturating_sub(append_started));
+                self.pauses.worked(self.config.waits.monotonic().saturating_sub(append_started));
             }
             if partition.is_throttled_as_follower() {
-                self.rules.throttles.follower.record(bytes, self.rules.clock.monotonic());
+                self.config.throttles.follower.record(bytes, self.config.clock.monotonic());
             }
         }
         result
@@ -547,20 +547,20 @@ impl FetcherTask {
 
     /// Restarts the log after the tiered records, in a separate task so that other partitions are not delayed.
     fn spawn_remote_log_restart(&mut self, key: PartitionKey, partition: &Arc<Partition>, requested: FetchPosition) {
-        let Some(old_records) = self.rules.old_records.clone() else { return };
+        let Some(old_records) = self.config.old_records.clone() else { return };
         if !self.restarting.insert(key) {
             return;
         }
 
         let partition = partition.clone();
         let fetcher = self.fetcher.clone();
-        let rules = self.rules.clone();
+        let config = self.config.clone();
         let link = self.link.clone();
-        let shutdown = self.rules.shutdown.clone();
+        let shutdown = self.config.shutdown.clone();
 
         let work = async move {
             let restart = async {
-                let leader = LeaderOffsetClient { link: &*link, local: rules.local };
+                let leader = LeaderOffsetClient { link: &*link, local: config.local };
                 let pending_upload_offset = if old_records.skips_tiered_records {
                     leader.list_offset(&partition, requested.leader_epoch, EARLIEST_PENDING_UPLOAD).await.ok()
                 } else {
@@ -574,9 +574,9 @@ impl FetcherTask {
                 let start = (old_records.start_behind)(&partition, start_offset).await?;
 
                 let replica = partition.clone();
-                let now = rules.clock.now();
+                let now = config.clock.now();
                 let outcome =
-                    rules.shutdown.blocking(move || replica.restart_after_remote_log(&requested, &start, now)).await;
+                    config.shutdown.blocking(move || replica.restart_after_remote_log(&requested, &start, now)).await;
                 outcome.map_or(Ok(()), |result| result.map(drop).map_err(|error| error.to_string()))
             };
 
@@ -598,14 +598,14 @@ impl FetcherTask {
     }
 
     fn back_off(&mut self, key: PartitionKey) {
-        self.plan.back_off(key, self.rules.waits.monotonic());
+        self.plan.back_off(key, self.config.waits.monotonic());
     }
 
     async fn run_blocking(
         &self,
         work: impl FnOnce() -> Result<FetchPosition, FollowerAppendError> + Send + 'static,
     ) -> Result<FetchPosition, FollowerAppendError> {
-        self.rules.shutdown.blocking(work).await.unwrap_or(Err(FollowerAppendError::Overtaken))
+        self.config.shutdown.blocking(work).await.unwrap_or(Err(FollowerAppendError::Overtaken))
     }
 
     /// Returns the start and end offset of the leader's log.
@@ -614,7 +614,7 @@ impl FetcherTask {
         partition: &Partition,
         leader_epoch: LeaderEpoch,
     ) -> Result<std::ops::Range<Offset>, String> {
-        let leader = LeaderOffsetClient { link: &*self.link, local: self.rules.local };
+        let leader = LeaderOffsetClient { link: &*self.link, local: self.config.local };
         let end = leader.list_offset(partition, leader_epoch, LATEST).await?;
         let start = leader.list_offset(partition, leader_epoch, EARLIEST).await?;
         Ok(start..end)

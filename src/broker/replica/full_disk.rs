@@ -33,13 +33,13 @@ impl DiskStatus {
     }
 
     /// Returns whether `bytes` fit on this broker's disk, as of its last measurement.
-    pub(super) fn has_room_for(&self, bytes: u64) -> bool {
+    pub(super) fn has_space_for(&self, bytes: u64) -> bool {
         let space = self.known.get().and_then(|(disk_space, _)| disk_space.last_measured());
         space.is_none_or(|space| space.free.saturating_sub(space.reserve) > bytes)
     }
 
     /// Returns this broker's disk space tracker if the disk is full.
-    fn own_if_full(&self) -> Option<&DiskSpace> {
+    fn local_if_full(&self) -> Option<&DiskSpace> {
         self.known.get().map(|(disk_space, _)| &**disk_space).filter(|disk_space| disk_space.is_full())
     }
 }
@@ -47,13 +47,13 @@ impl DiskStatus {
 impl Partition {
     /// Checks that this broker's disk has space for a produced batch and, with `acks_all`, that enough in-sync
     /// replicas do too.
-    pub(super) fn check_room(&self, origin: AppendOrigin, acks_all: bool) -> Result<(), PartitionAppendError> {
+    pub(super) fn check_disk_space(&self, origin: AppendOrigin, acks_all: bool) -> Result<(), PartitionAppendError> {
         let disks = &self.shared_state.disks;
         if origin != AppendOrigin::Client {
             return Ok(());
         }
 
-        if let Some(disk_space) = disks.own_if_full().filter(|_| !is_internal(&self.id.topic)) {
+        if let Some(disk_space) = disks.local_if_full().filter(|_| !is_internal(&self.id.topic)) {
             if self.is_in_bucket() {
                 return Err(PartitionAppendError::CacheFull);
             }
@@ -140,7 +140,7 @@ impl ReplicaManager {
 
     /// Unlinks all removed files if the disk is full.
     pub(super) fn empty_trash_if_full(&self) {
-        if self.shared_state.disks.own_if_full().is_some() {
+        if self.shared_state.disks.local_if_full().is_some() {
             self.empty_trash(Timestamp::MAX);
         }
     }

@@ -63,18 +63,18 @@ impl OffsetCheckpoints {
 
 /// Returns a hook that lowers a log's checkpoints before the log is truncated, and prevents them from being raised
 /// until the truncation is done.
-pub(super) fn truncation_hook(dir: &Arc<LogDir>, kept: Arc<Mutex<OffsetCheckpoints>>) -> LogTruncationHook {
+pub(super) fn truncation_hook(dir: &Arc<LogDir>, checkpoints: Arc<Mutex<OffsetCheckpoints>>) -> LogTruncationHook {
     // Use a weak reference, so that a lingering reader does not keep a stopped broker's log dir locked.
     let dir = Arc::downgrade(dir);
     Box::new(move |id, to, cut| {
         let Some(dir) = dir.upgrade() else { return Ok(()) };
-        let mut kept = kept.lock();
+        let mut checkpoints = checkpoints.lock();
 
         // Lowering the log start offset first would make deleted records readable after a crash.
-        kept.lower(&dir, id, to, |name| name != checkpoint::LOG_START)?;
+        checkpoints.lower(&dir, id, to, |name| name != checkpoint::LOG_START)?;
         // Truncation removes whole batches, so the log may end before `to`.
         let Some(end) = cut() else { return Ok(()) };
-        kept.lower(&dir, id, end, |_| true)
+        checkpoints.lower(&dir, id, end, |_| true)
     })
 }
 
@@ -84,7 +84,7 @@ impl ReplicaManager {
     pub(super) fn forget_lost_tail(&self, log: &Log) -> Result<(), StorageError> {
         // Nearly every log ends below its high watermark after a power loss. That checkpoint is clamped on opening.
         let is_selected = |name: &str| [checkpoint::RECOVERY_POINT, checkpoint::CLEANER].contains(&name);
-        self.kept.lock().lower(&self.dir, log.partition(), log.log_end_offset(), is_selected)
+        self.checkpoints.lock().lower(&self.dir, log.partition(), log.log_end_offset(), is_selected)
     }
 
     /// Closes an open partition whose log is being replaced or removed. `move_log` must rename the log's directory.
@@ -117,8 +117,8 @@ impl ReplicaManager {
             self.unidentified.lock().remove(id);
         }
 
-        let mut kept = self.kept.lock();
-        for (name, offsets) in kept.all() {
+        let mut checkpoints = self.checkpoints.lock();
+        for (name, offsets) in checkpoints.all() {
             if ids.iter().any(|id| offsets.contains_key(id)) {
                 let mut remaining = offsets.clone();
                 remaining.retain(|id, _| !ids.contains(id));

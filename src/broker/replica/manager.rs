@@ -76,7 +76,7 @@ pub struct ReplicaManager {
     /// The partitions that have a directory but are not open yet.
     pub(super) closed: Mutex<BTreeSet<TopicPartition>>,
     /// The checkpointed offsets of the partitions that are not open. Lock this before a partition, never after it.
-    pub(super) kept: Arc<Mutex<OffsetCheckpoints>>,
+    pub(super) checkpoints: Arc<Mutex<OffsetCheckpoints>>,
     pub(super) trash: FileDeletionQueue,
     pub(super) cleaner: LogCleaner,
     pub(super) shared_state: Arc<SharedReplicaState>,
@@ -142,21 +142,21 @@ impl ReplicaManager {
 
         let fs = dir.file_cache().fs().clone();
         let read = |name| checkpoint::read(fs.as_ref(), dir.root(), name).unwrap_or_default();
-        let kept = OffsetCheckpoints {
+        let checkpoints = OffsetCheckpoints {
             recovery_points: read(checkpoint::RECOVERY_POINT),
             log_starts: read(checkpoint::LOG_START),
             high_watermarks: read(checkpoint::HIGH_WATERMARK),
             cleaned: read(checkpoint::CLEANER),
         };
 
-        let mut lost_logs = kept.high_watermarks.clone();
+        let mut lost_logs = checkpoints.high_watermarks.clone();
         lost_logs.retain(|id, high_watermark| *high_watermark > 0 && !closed.contains(id));
         let has_lost_logs = log_ends::are_logs_lost(&closed, &lost_logs, dir.was_clean());
 
         let dir = Arc::new(dir);
-        let kept = Arc::new(Mutex::new(kept));
+        let checkpoints = Arc::new(Mutex::new(checkpoints));
         let shared_state = SharedReplicaState::new(clock.clone(), socket_clock, metrics);
-        shared_state.set_truncation_hook(truncation_hook(&dir, kept.clone()));
+        shared_state.set_truncation_hook(truncation_hook(&dir, checkpoints.clone()));
         if dir.is_remote() {
             shared_state.set_bucket(fs);
         }
@@ -173,7 +173,7 @@ impl ReplicaManager {
             open: RwLock::default(),
             openings: PartitionsBeingOpened::default(),
             closed: Mutex::new(closed),
-            kept,
+            checkpoints,
             trash: FileDeletionQueue::default(),
             cleaner: LogCleaner::default(),
             shared_state,
@@ -245,9 +245,9 @@ impl ReplicaManager {
         match self.get(&id.topic, id.partition) {
             Some(partition) => (partition.log_start_offset(), partition.high_watermark()),
             None => {
-                let kept = self.kept.lock();
+                let checkpoints = self.checkpoints.lock();
                 let saved = |offsets: &CheckpointOffsets| offsets.get(id).copied().unwrap_or(0);
-                (saved(&kept.log_starts), saved(&kept.high_watermarks))
+                (saved(&checkpoints.log_starts), saved(&checkpoints.high_watermarks))
             }
         }
     }
@@ -422,7 +422,7 @@ impl ReplicaManager {
 
     /// Saves each log's recovery point, so that recovery after a crash begins there.
     pub fn checkpoint(&self) -> Result<(), StorageError> {
-        let mut checkpoints = self.kept.lock();
+        let mut checkpoints = self.checkpoints.lock();
         for partition in self.all_open() {
             let id = partition.id();
             let (recovery_point, log_start) = partition.with_log(|log| (log.recovery_point(), log.confirm_log_start()));
@@ -457,7 +457,7 @@ impl ReplicaManager {
     }
 
     pub(super) fn save_log_starts(&self) -> Result<CheckpointOffsets, StorageError> {
-        let mut checkpoints = self.kept.lock();
+        let mut checkpoints = self.checkpoints.lock();
         for partition in self.all_open() {
             let saved_start = checkpoints.log_starts.get(partition.id()).copied().unwrap_or(0);
             if saved_start != partition.log_start_offset() {

@@ -81,7 +81,7 @@ impl Partition {
         }
 
         if !records.is_empty() {
-            self.check_room(AppendOrigin::Client, true)?;
+            self.check_disk_space(AppendOrigin::Client, true)?;
         }
         if leadership.isr_size() < leadership.effective_min_isr() {
             return Err(PartitionAppendError::NotEnoughReplicas {

@@ -112,7 +112,7 @@ impl ReplicaManager {
             accept_missing_start(&mut log)?;
         }
 
-        let high_watermark = self.kept.lock().high_watermarks.get(id).copied().unwrap_or(0);
+        let high_watermark = self.checkpoints.lock().high_watermarks.get(id).copied().unwrap_or(0);
         // Records in the object store are committed.
         let high_watermark = high_watermark.max(start.map_or(0, |start| start.offset));
         let shared_state = self.shared_state.clone();

@@ -119,7 +119,7 @@ impl ReplicaManager {
 
         if recent.count() >= MAX_REPAIRS {
             Some("it has already been repaired three times in a day: replace the disk")
-        } else if !self.shared_state.disks.has_room_for(partition.size()) {
+        } else if !self.shared_state.disks.has_space_for(partition.size()) {
             Some("the disk has no room for a second copy: free up space")
         } else {
             None

@@ -227,7 +227,7 @@ impl ReplicaManager {
     }
 
     /// Like [`ReplicaManager::start_fetchers`], with a custom leader connector, such as an in-memory one for tests.
-    pub(super) fn start_fetchers_over(&self, rules: FetcherConfig) {
-        self.fetchers.start(rules);
+    pub(super) fn start_fetchers_over(&self, config: FetcherConfig) {
+        self.fetchers.start(config);
     }
 }

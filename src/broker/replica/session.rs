@@ -87,7 +87,7 @@ struct FollowedPartition {
     /// The partition is not fetched before this time.
     paused_until: Option<Duration>,
     /// The number of backoffs since the partition's last successful fetch.
-    pauses: u32,
+    backoff_count: u32,
     /// Whether the partition is throttled because the quota is exceeded.
     is_held: bool,
     /// How far the partition was behind the high watermark after it last received records.
@@ -121,7 +121,7 @@ pub(super) struct FollowerFetchPlan {
     /// The partitions to remove from the session.
     left: HashSet<PartitionKey, RandomState>,
     /// The paused partitions, keyed by when their pause ends.
-    resting: BTreeMap<Duration, Vec<PartitionKey>>,
+    paused_by_deadline: BTreeMap<Duration, Vec<PartitionKey>>,
     /// The partitions subject to the follower quota.
     throttled: HashSet<PartitionKey>,
     /// The number of partitions currently held back by the quota.
@@ -140,7 +140,7 @@ impl FollowerFetchPlan {
             followed: HashMap::default(),
             changed: Vec::new(),
             left: HashSet::default(),
-            resting: BTreeMap::new(),
+            paused_by_deadline: BTreeMap::new(),
             throttled: HashSet::new(),
             held: 0,
             lagging: HashSet::default(),
@@ -158,7 +158,7 @@ impl FollowerFetchPlan {
             sent_in: 0,
             in_session,
             paused_until: None,
-            pauses: 0,
+            backoff_count: 0,
             is_held: false,
             lag: None,
         };
@@ -228,7 +228,7 @@ impl FollowerFetchPlan {
                 if std::mem::take(&mut followed.in_session) {
                     self.left.insert(key);
                 }
-                self.resting.entry(until).or_default().push(key);
+                self.paused_by_deadline.entry(until).or_default().push(key);
             }
         }
     }
@@ -276,7 +276,7 @@ impl FollowerFetchPlan {
             let with_new_high_watermark =
                 FetchPosition { high_watermark: position.high_watermark, ..followed.position };
             followed.position = position;
-            followed.pauses = 0;
+            followed.backoff_count = 0;
             if with_new_high_watermark != position {
                 self.changed.push(key);
             }
@@ -286,14 +286,15 @@ impl FollowerFetchPlan {
     /// Backs off a partition whose fetch failed.
     pub(super) fn back_off(&mut self, key: PartitionKey, now: Duration) {
         if let Some(followed) = self.followed.get_mut(&key) {
-            let until = now + (INITIAL_BACKOFF * 2u32.saturating_pow(followed.pauses.min(16))).min(self.limits.backoff);
-            followed.pauses += 1;
+            let until =
+                now + (INITIAL_BACKOFF * 2u32.saturating_pow(followed.backoff_count.min(16))).min(self.limits.backoff);
+            followed.backoff_count += 1;
             if std::mem::take(&mut followed.in_session) {
                 self.left.insert(key);
             }
             followed.paused_until = Some(until);
             followed.sent = None;
-            self.resting.entry(until).or_default().push(key);
+            self.paused_by_deadline.entry(until).or_default().push(key);
         }
     }
 
@@ -307,7 +308,7 @@ impl FollowerFetchPlan {
 
     /// Returns when the next pause ends.
     pub(super) fn next_resume_time(&self) -> Option<Duration> {
-        self.resting.keys().next().copied()
+        self.paused_by_deadline.keys().next().copied()
     }
 
     /// Returns whether there are changes to send and a session that allows pipelining another request.
@@ -400,7 +401,7 @@ impl FollowerFetchPlan {
     }
 
     fn resume_due_partitions(&mut self, now: Duration) {
-        while let Some(entry) = self.resting.first_entry().filter(|entry| *entry.key() <= now) {
+        while let Some(entry) = self.paused_by_deadline.first_entry().filter(|entry| *entry.key() <= now) {
             for key in entry.remove() {
                 // The partition may have been followed or paused again since this entry was added.
                 if let Some(followed) = self.followed.get_mut(&key)

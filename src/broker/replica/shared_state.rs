@@ -57,7 +57,7 @@ pub(super) struct SharedReplicaState {
     pub(super) throttles: Arc<ReplicationThrottles>,
     isr_requests: mpsc::UnboundedSender<IsrChangeRequest>,
     isr_receiver: Mutex<Option<mpsc::UnboundedReceiver<IsrChangeRequest>>>,
-    cutting: OnceLock<LogTruncationHook>,
+    truncation_hook: OnceLock<LogTruncationHook>,
     pub(super) clock_check: OnceLock<WallClockTrustCheck>,
     pub(super) metrics: Metrics,
     pub(super) disks: DiskStatus,
@@ -81,7 +81,7 @@ impl SharedReplicaState {
             throttles: Arc::default(),
             isr_requests,
             isr_receiver: Mutex::new(Some(isr_receiver)),
-            cutting: OnceLock::new(),
+            truncation_hook: OnceLock::new(),
             clock_check: OnceLock::new(),
             stalls: DiskStallMonitor::new(socket_clock, metrics.clone()),
             metrics,
@@ -144,8 +144,8 @@ impl SharedReplicaState {
         self.bucket.get()?.remote()
     }
 
-    pub(super) fn set_truncation_hook(&self, cutting: LogTruncationHook) {
-        let _ = self.cutting.set(cutting);
+    pub(super) fn set_truncation_hook(&self, truncation_hook: LogTruncationHook) {
+        let _ = self.truncation_hook.set(truncation_hook);
     }
 
     /// Runs `cut` to truncate a log at `to`, after lowering its checkpoints. Otherwise new records after `to` would be
@@ -166,8 +166,8 @@ impl SharedReplicaState {
             Some(result.as_ref()?.as_ref().ok()?.offset)
         };
 
-        match self.cutting.get() {
-            Some(cutting) => cutting(id, to, &mut run_once)?,
+        match self.truncation_hook.get() {
+            Some(truncation_hook) => truncation_hook(id, to, &mut run_once)?,
             None => _ = run_once(),
         }
         // `cut` did not run, because the broker is shutting down.

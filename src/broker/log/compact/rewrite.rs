@@ -191,7 +191,7 @@ impl SegmentRewriter {
         markers: &mut TxnMarkerTracker,
         stop: CompactionCancelCheck<'_>,
     ) -> io::Result<CleanedSegments> {
-        let CompactionJob { file_cache, config, cuts, .. } = &self.compaction;
+        let CompactionJob { file_cache, config, truncations, .. } = &self.compaction;
         let base_offset = old[0].base_offset();
 
         let file = file_cache.fs().open(path, OpenMode::Fresh)?;
@@ -207,7 +207,7 @@ impl SegmentRewriter {
         let indexes = segment.build_indexes()?;
         let summary = segment.summarize(ExpectedSegmentContents::empty(base_offset))?;
         let effects = markers.take_effects();
-        Ok(CleanedSegments { old, path: path.to_owned(), size, indexes, summary, effects, cuts: *cuts })
+        Ok(CleanedSegments { old, path: path.to_owned(), size, indexes, summary, effects, truncations: *truncations })
     }
 
     fn batch(&self, batch: &Batch<'_>, markers: &mut TxnMarkerTracker, out: &mut BufferedWriter<'_>) -> io::Result<()> {

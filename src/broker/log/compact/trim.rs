@@ -100,7 +100,7 @@ impl Log {
             indexes,
             summary: written.summarize(ExpectedSegmentContents::empty(written.base_offset()))?,
             effects: SegmentCompactionOutcome::default(),
-            cuts: self.cuts,
+            truncations: self.truncations,
         })
     }
 }

@@ -85,7 +85,7 @@ impl Partition {
             return self.reject_as_mirror(&inner.log, options).map(|skipped| (skipped, None));
         }
 
-        self.check_room(options.origin, acks_all)?;
+        self.check_disk_space(options.origin, acks_all)?;
         let in_sync = leadership.isr_size();
         let needed = leadership.effective_min_isr();
         if acks_all && in_sync < needed {
