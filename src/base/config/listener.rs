@@ -315,6 +315,7 @@ pub fn inter_broker(values: &ConfigValues) -> Result<String, String> {
     if let Some(name) = values.get(broker::INTER_BROKER_LISTENER_NAME) {
         return Ok(name.to_ascii_uppercase());
     }
+
     if values.is_set(security::SECURITY_INTER_BROKER_PROTOCOL) {
         let wanted = values.get(security::SECURITY_INTER_BROKER_PROTOCOL);
         let clients = bound(values, ListenerRole::Client)?;

@@ -335,6 +335,7 @@ pub(super) fn unused_security(values: &ConfigValues) -> Option<String> {
         let right = if protocol.has_tls() { "SASL_SSL" } else { "SASL_SSL or SASL_PLAINTEXT" };
         return Some(format!("the client will not authenticate: security.protocol is {protocol} but must be {right}"));
     }
+
     let has_tls =
         [security::SSL_TRUSTSTORE_LOCATION, security::SSL_KEYSTORE_LOCATION].iter().any(|key| values.is_set(*key));
     (has_tls && !protocol.has_tls()).then(|| {

@@ -512,6 +512,7 @@ where
             notices.push(format!("{} for {owner} has no effect: it is internal to Apache Kafka", name.as_ref()));
             continue;
         }
+
         let (def, value) = check(owner, name.as_ref(), text.as_ref())?;
         if let SupportLevel::NoEffect(why) = def.support
             && value != def.default_value()
@@ -523,6 +524,7 @@ where
                 "it applies only when set on a running broker, for example by strandline topics reassign --throttle";
             notices.push(format!("{} for {owner} has no effect in its properties: {why}", def.name));
         }
+
         layer.insert(def.name, value);
     }
 

@@ -173,6 +173,7 @@ impl RemoteSegmentStore {
                 }
                 found => found?,
             };
+
             names.sort_unstable();
             Ok(names)
         })
@@ -182,6 +183,7 @@ impl RemoteSegmentStore {
     async fn list_dirs(&self, prefix: Option<&str>) -> Result<Vec<String>, RemoteStorageError> {
         let path = prefix.map_or_else(|| self.root(), |prefix| self.path(prefix));
         let found = self.objects().list_with_delimiter(Some(&path)).await?;
+
         let mut names = Vec::new();
         for path in found.common_prefixes {
             if path.filename().is_some_and(|name| self.is_first_half(name)) {
@@ -211,12 +213,14 @@ impl RemoteSegmentStore {
         Box::pin(async move {
             loop {
                 let Some(number) = self.state_numbers(partition).await?.into_iter().max() else { return Ok(None) };
+
                 let name = partition.state(number);
                 let bytes = match self.objects().get(&self.path(&name)).await {
                     // The file was superseded and deleted after the listing.
                     Err(Error::NotFound { .. }) => continue,
                     found => found?.bytes().await?,
                 };
+
                 let state = RemoteLogState::decode(&bytes).map_err(|text| CorruptSegment(format!("{name}: {text}")))?;
                 return Ok(Some((number, state)));
             }
@@ -241,6 +245,7 @@ impl RemoteSegmentStore {
                 Err(Error::AlreadyExists { .. } | Error::Precondition { .. }) => return Ok(false),
                 created => created?,
             };
+
             // Check that this is the latest state, because a newer leader may have already used this number and deleted
             // the file.
             let numbers = self.state_numbers(partition).await?;
@@ -251,6 +256,7 @@ impl RemoteSegmentStore {
                 // The previous state is missing, so either the store's volume is gone or the topic was deleted.
                 return self.delete(vec![partition.state(number)]).await.map(|()| false);
             }
+
             let old = numbers.into_iter().filter(|old| old + KEPT_STATES <= number);
             // If this fails, the next write deletes the remaining files.
             let _ = self.delete(old.map(|old| partition.state(old)).collect()).await;
@@ -398,12 +404,14 @@ impl RemoteSegmentStore {
     ) -> Result<BTreeMap<i32, VersionedRemoteLogState>, RemoteStorageError> {
         let indexes = self.partition_indexes(topic_dir).await?.into_iter();
         let names: Vec<_> = indexes.map(|partition| RemotePartitionDir { partition, ..topic_dir.clone() }).collect();
+
         // Use a loop, because a closure that borrows its argument would prevent the future from being `Send`.
         let mut reading = FuturesUnordered::new();
         for name in names {
             let files = self.clone();
             reading.push(async move { (name.partition, files.newest_state(&name).await) });
         }
+
         let mut states = BTreeMap::new();
         while let Some((index, state)) = reading.next().await {
             states.extend(state?.map(|state| (index, state)));
@@ -418,17 +426,20 @@ fn parts(pieces: [Bytes; 2], size: usize) -> Vec<PutPayload> {
     let mut parts = Vec::new();
     let mut part = Vec::new();
     let mut free = size;
+
     for mut piece in pieces {
         while !piece.is_empty() {
             if free == 0 {
                 parts.push(PutPayload::from_iter(std::mem::take(&mut part)));
                 free = size;
             }
+
             let taken = piece.split_to(free.min(piece.len()));
             free -= taken.len();
             part.push(taken);
         }
     }
+
     parts.push(PutPayload::from_iter(part));
     parts
 }

@@ -139,6 +139,7 @@ impl RemoteSegmentStore {
                     states.entry(index).or_insert(state);
                 }
             }
+
             Ok(states)
         })
     }
@@ -158,6 +159,7 @@ impl RemoteSegmentStore {
             let Some(from) = RemotePartitionDir::from_topic_prefix(&origin.folder, name.partition) else {
                 return Ok(RemoteLogState::none());
             };
+
             let end = origin.end_of(name.partition);
             let own = self.newest_state(&from).await?;
             let ancestor = ParentTopicIncarnation {
@@ -167,6 +169,7 @@ impl RemoteSegmentStore {
                 is_fork: origin.is_fork,
                 is_complete: origin.is_complete,
             };
+
             let earlier = match own {
                 _ if origin.is_complete || end == Some(0) => None,
                 Some((_, state)) => Some(state),
@@ -175,6 +178,7 @@ impl RemoteSegmentStore {
             let RemoteLogState { log_start, mut segments, topic, .. } = earlier.unwrap_or_default();
             let end = end.unwrap_or(Offset::MAX);
             segments.retain(|segment| !whole_segments || segment.end <= end);
+
             let mut state = RemoteLogState {
                 log_start: log_start.min(end),
                 segments,
@@ -203,6 +207,7 @@ impl RemoteSegmentStore {
             let generation = self.next_generation(name).await?;
             let mut state = RemoteLogState { generation, ..self.inherited(name, origin, whole_segments).await? };
             let mut number = 0;
+
             loop {
                 if !self.create_state(name, number, &state).await? {
                     match self.newest_state(name).await? {
@@ -210,13 +215,16 @@ impl RemoteSegmentStore {
                         None => continue,
                     }
                 }
+
                 if state.segments.is_empty() {
                     return Ok((number, state));
                 }
+
                 let again = self.inherited(name, origin, whole_segments).await?;
                 if state.segments.iter().all(|segment| again.segments.contains(segment)) {
                     return Ok((number, state));
                 }
+
                 // The origin released some of the objects concurrently and may have deleted them, so write a state
                 // without them.
                 let garbage = state.segments.into_iter().filter(|segment| !again.segments.contains(segment));
@@ -243,10 +251,12 @@ impl RemoteSegmentStore {
             let users = incarnations.iter().filter(|(incarnation, _)| !replaced.contains_key(incarnation));
             let used: BTreeSet<&String> =
                 users.flat_map(|(_, (_, state))| &state.segments).map(|segment| &segment.object).collect();
+
             // Only delete objects owned by a topic with the same name, because references from other topics have not
             // been checked.
             let owned = objects.iter().filter(|object| names::owner_of(object) == Some(&name.topic));
             let unused: Vec<String> = owned.filter(|object| !used.contains(object)).cloned().collect();
+
             let count = unused.len();
             self.delete(unused).await.map(|()| count)
         })
@@ -277,8 +287,10 @@ impl RemoteSegmentStore {
                 return Ok(1);
             }
         }
+
         let incarnations = self.incarnation_states(name).await?;
         let replaced = replaced(&incarnations);
+
         // Collect the chain of replaced incarnations, from newest to oldest.
         let mut ended = vec![name];
         while let Some((earlier, _)) =
@@ -286,6 +298,7 @@ impl RemoteSegmentStore {
         {
             ended.push(earlier);
         }
+
         let mut changed = 0;
         for incarnation in ended.into_iter().rev() {
             let (states, mut objects): (Vec<_>, Vec<_>) =
@@ -294,11 +307,13 @@ impl RemoteSegmentStore {
             if let Some((_, state)) = incarnations.get(incarnation) {
                 objects.extend(state.segments.iter().map(|segment| &segment.object).chain(&state.garbage).cloned());
             }
+
             changed += self.release(name, &objects).await? + states.len();
             // Delete the latest state file last, or an older state would become current again.
             for state in states {
                 self.delete(vec![state]).await?;
             }
+
             let owners = objects.iter().filter_map(|object| object.rsplitn(3, '/').nth(2));
             for topic_dir in owners.map(str::to_owned).chain([incarnation.topic_prefix()]).collect::<BTreeSet<_>>() {
                 if self.list(&topic_dir).await?.is_empty() {
@@ -306,6 +321,7 @@ impl RemoteSegmentStore {
                 }
             }
         }
+
         Ok(changed)
     }
 
@@ -319,6 +335,7 @@ impl RemoteSegmentStore {
                 let name = RemotePartitionDir { cluster_id: cluster_id.to_owned(), topic, topic_id, partition: 0 };
                 while self.delete_incarnation(&name.topic_prefix()).await? > 0 {}
             }
+
             let tables = format!("{TABLES}/{}", cluster_tables_dir(cluster_id));
             let mut table_files = self.list(&tables).await?;
             table_files.retain(|object| names::is_table_file(object));

@@ -154,10 +154,12 @@ impl RemoteLogManager {
     pub fn check(&mut self, local: &LocalLogState) -> bool {
         let last = self.state().and_then(|state| state.segments.last());
         let Some(last) = last.filter(|last| names::epoch_of(&last.object) == Some(self.epoch)) else { return true };
+
         let is_same = |segment: &SegmentInfo| {
             let has_same_time = last.max_timestamp < 0 || segment.max_timestamp == last.max_timestamp;
             segment.end == last.end && (segment.start != last.start || segment.bytes == last.bytes && has_same_time)
         };
+
         let first = local.segments.first().map_or(local.log_end, |first| first.start);
         self.has_diverged = local.log_end > 0 && first < last.end && !local.segments.iter().any(is_same);
         !self.has_diverged
@@ -175,16 +177,19 @@ impl RemoteLogManager {
         if self.is_fenced || self.has_diverged || self.lacking(local).is_some() {
             return None;
         }
+
         let Some((number, state)) = &self.known else { return Some(TieringTask::Load) };
         if local.log_end == 0 && state.end().is_some() {
             // The local log has never had a record, and will be restarted at the end of the remote log.
             return None;
         }
+
         let desired = self.desired_state(state, local, now);
         let has_moved = desired.log_start != state.log_start && !desired.segments.is_empty();
         let is_new = desired.segments != state.segments || has_moved;
         let copy = self.next_copy(&desired, local, now);
         let has_new_garbage = desired.garbage.len() > state.garbage.len();
+
         // The first write in a leader epoch fences earlier leaders.
         let claims = state.leader_epoch != self.epoch && (copy.is_some() || !state.segments.is_empty());
         // Keep the stored configs current, because a restore reads them from the store.
@@ -193,6 +198,7 @@ impl RemoteLogManager {
         if is_new || has_new_garbage || claims || is_reconfigured {
             return Some(TieringTask::Write { number: number + 1, state: desired });
         }
+
         if !self.has_swept && state.leader_epoch == self.epoch {
             return Some(TieringTask::Sweep);
         }
@@ -208,6 +214,7 @@ impl RemoteLogManager {
             (TieringTask::Load, TieringTaskOutcome::Loaded(found)) => {
                 let (number, state) = found.unwrap_or_else(|| (0, RemoteLogState::none()));
                 self.is_fenced = state.leader_epoch > self.epoch;
+
                 // A write may have succeeded even though its response was lost.
                 let has = |object: &str| state.segments.iter().any(|segment| segment.object == object);
                 self.uploaded = self.uploaded.take().filter(|uploaded| !has(&uploaded.object));
@@ -227,6 +234,7 @@ impl RemoteLogManager {
             (TieringTask::Sweep, TieringTaskOutcome::Swept(objects)) => {
                 self.has_swept = true;
                 let Some((_, state)) = &self.known else { return };
+
                 let named = |object: &String| {
                     state.garbage.contains(object) || state.segments.iter().any(|segment| segment.object == *object)
                 };
@@ -252,6 +260,7 @@ impl RemoteLogManager {
         if desired.topic != state.topic {
             desired.configured_at = now.max(state.configured_at.saturating_add(1));
         }
+
         let mut garbage = self.left.clone();
         if state.leader_epoch != self.epoch {
             garbage.extend(desired.end_at(agreed_end(state, local)));
@@ -262,12 +271,14 @@ impl RemoteLogManager {
                 false => garbage.push(uploaded.object.clone()),
             }
         }
+
         if local.tiering.is_some() {
             garbage.extend(desired.advance_log_start(log_start(&desired, local, now)));
         } else {
             garbage.extend(desired.segments.drain(..).map(|segment| segment.object));
             desired.log_start = local.log_start;
         }
+
         desired.garbage.extend(garbage);
         desired
     }
@@ -282,9 +293,11 @@ impl RemoteLogManager {
         if !next.is_closed || next.end > local.last_stable {
             return None;
         }
+
         let newer: u64 = newer.iter().map(|segment| segment.bytes).sum();
         // Producers may send timestamps in the future.
         let age = now.saturating_sub(next.max_timestamp).max(0);
+
         let lag_bytes = tiering.copy_lag_bytes.or(tiering.local_bytes);
         let lag_ms = tiering.copy_lag_ms.or(tiering.local_ms);
         let is_due = lag_bytes.is_some_and(|lag| newer >= lag) || lag_ms.is_some_and(|lag| age >= lag);
@@ -299,10 +312,12 @@ fn log_start(state: &RemoteLogState, local: &LocalLogState, now: Timestamp) -> O
     let only_here = local.segments.iter().filter(|segment| segment.end > copied);
     let only_here = only_here.map(|segment| (segment.end, segment.bytes, segment.max_timestamp));
     let all: Vec<(Offset, u64, Timestamp)> = remote.chain(only_here).collect();
+
     let mut start = state.log_start.max(local.log_start);
     let live = all.iter().filter(|(end, ..)| *end > start);
     let size: u64 = live.map(|(_, bytes, _)| bytes).sum();
     let mut excess = local.retention_bytes.map_or(0, |limit| size.saturating_sub(limit));
+
     for (end, bytes, newest) in &all {
         if *end <= start {
             continue;
@@ -312,9 +327,11 @@ fn log_start(state: &RemoteLogState, local: &LocalLogState, now: Timestamp) -> O
         if *end > local.last_stable || !(has_expired || (excess >= *bytes && *end < local.log_end)) {
             break;
         }
+
         excess = excess.saturating_sub(*bytes);
         start = *end;
     }
+
     start
 }
 
@@ -325,10 +342,12 @@ fn agreed_end(state: &RemoteLogState, local: &LocalLogState) -> Offset {
         let after = local.epochs.partition_point(|entry| entry.start_offset <= offset);
         local.epochs.get(after.wrapping_sub(1)).map(|entry| entry.epoch)
     };
+
     // The logs can only diverge where a local or remote epoch starts.
     let remote_starts = state.segments.iter().flat_map(|segment| segment.epochs.iter().map(|(_, start)| *start));
     let mut starts: Vec<Offset> = remote_starts.chain(local.epochs.iter().map(|entry| entry.start_offset)).collect();
     starts.sort_unstable();
+
     let end = state.end().unwrap_or(0).min(local.log_end);
     let differs = |offset: &Offset| {
         let stored = state.epoch_of(*offset);

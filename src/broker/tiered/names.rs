@@ -114,6 +114,7 @@ fn segment_of(object: &str) -> Option<(Offset, LeaderEpoch)> {
     let last = fields.next()?;
     let epoch = fields.next()?;
     let id = fields.next()?;
+
     let is_segment = first.len() == 20 && first.parse::<Offset>().is_ok() && id.len() == 22;
     Some((last.parse().ok()?, epoch.parse().ok()?)).filter(|_| is_segment)
 }

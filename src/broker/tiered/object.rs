@@ -137,6 +137,7 @@ impl SegmentFooter {
         let footer = &bytes[at..];
         let u32_at = |at: usize| u32::from_be_bytes([footer[at], footer[at + 1], footer[at + 2], footer[at + 3]]);
         let u64_at = |at: usize| u64::from(u32_at(at)) << 32 | u64::from(u32_at(at + 4));
+
         if footer[..8] != *MAGIC {
             return Err(damaged("it does not begin with strandl1"));
         }
@@ -147,6 +148,7 @@ impl SegmentFooter {
         if u64_at(24) != segment.bytes || lengths.iter().sum::<usize>() != at {
             return Err(damaged("its lengths do not match"));
         }
+
         let mut from = 0;
         let [offsets, times, aborted, epochs, producers] = lengths.map(|len| {
             from += len;
@@ -154,6 +156,7 @@ impl SegmentFooter {
         });
         let aborted = transaction_index::decode(&aborted).map_err(|error| damaged(&error.to_string()))?;
         let epochs = LeaderEpochs::decode(&epochs).map_err(|error| damaged(&error.to_string()))?.entries().to_vec();
+
         Ok(SegmentFooter { start: u64_at(8) as Offset, offsets, times, aborted, epochs, producers, crc: u32_at(52) })
     }
 

@@ -100,6 +100,7 @@ impl RemoteLog<'_> {
             }
             None => (0, 0),
         };
+
         let corrupt = |reason| RemoteStorageError::CorruptBatch { object: segment.object.clone(), offset, reason };
         let resumes = at > 0 && before == 0;
         let mut selector = BatchSelector {
@@ -109,6 +110,7 @@ impl RemoteLog<'_> {
             max_bytes,
             min_one,
         };
+
         let mut needs_whole_batch = false;
         while at < segment.bytes {
             let read_end = segment.bytes.min(at + (max_bytes + before).max(INDEX_SLACK_BYTES) as u64);
@@ -116,6 +118,7 @@ impl RemoteLog<'_> {
                 true => self.whole_batch(segment, at).await?,
                 false => self.reader.bytes(segment, at..read_end).await?,
             };
+
             match selector.select(&bytes) {
                 RemoteBatchScanResult::Batches { range, next } => {
                     if !range.is_empty() {
@@ -133,6 +136,7 @@ impl RemoteLog<'_> {
                 RemoteBatchScanResult::Skipped(bytes) => (at, needs_whole_batch) = (at + bytes as u64, false),
             }
         }
+
         Ok(None)
     }
 
@@ -149,6 +153,7 @@ impl RemoteLog<'_> {
         if at >= range.end {
             return Ok(first);
         }
+
         let mut all = BytesMut::from(&first[..]);
         while at < range.end {
             let next = self.reader.bytes(segment, at..range.end).await?;
@@ -188,6 +193,7 @@ impl RemoteLog<'_> {
         for segment in self.state.segments.iter().filter(may_match) {
             let tail = self.reader.tail(segment).await?;
             let mut offset = tail.offset_before(timestamp).max(segment.start).max(start);
+
             while offset < segment.end
                 && let Some(bytes) = self.read_segment(segment, offset, TIME_SEARCH_READ_BYTES, true).await?
             {
@@ -232,6 +238,7 @@ impl RemoteLog<'_> {
         let index = self.state.segments.partition_point(|segment| segment.end < offset);
         let Some(segment) = self.state.segments.get(index) else { return Ok(None) };
         let tail = self.reader.tail(segment).await?;
+
         let mut start = TieredLogStart {
             log_start: self.state.log_start,
             offset: segment.end,
@@ -239,6 +246,7 @@ impl RemoteLog<'_> {
             producers: tail.producers.to_vec(),
             markers: None,
         };
+
         let damaged = |error| CorruptSegment(format!("{}: {error}", segment.object));
         if !segment.object.starts_with(&format!("{name}/")) {
             start.forget_producers().map_err(damaged)?;

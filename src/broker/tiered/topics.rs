@@ -128,6 +128,7 @@ fn find_missing_records(
         let diverged_at = shared.get(index).copied().unwrap_or(Offset::MAX);
         let from = own.get(index).map_or(0, RemoteLogState::reach).max(state.log_start);
         let to = end.min(diverged_at);
+
         if from < to {
             let last = to - 1;
             return Some((format!("has not uploaded the offsets {from} to {last} of {topic}-{index}"), false));
@@ -136,6 +137,7 @@ fn find_missing_records(
             later = Some(format!("lacks the origin's offsets {diverged_at} to {} of {topic}-{index}", end - 1));
         }
     }
+
     let has_own_records =
         own.iter().any(|(index, state)| shared.get(index).is_some_and(|diverged_at| state.reach() > *diverged_at));
     later.map(|later| (later, has_own_records))
@@ -162,6 +164,7 @@ impl RemoteStorageCluster {
             let name = RemotePartitionDir { cluster_id: cluster_id.to_owned(), topic, topic_id, partition: 0 };
             // Skip deleted topics, whose directories remain while other incarnations reference their objects.
             let Some(state) = files.any_state(&name).await?.filter(|state| !state.is_deleted()) else { continue };
+
             if let Some(ancestor) = state.ancestor()
                 && let Some(origin) = RemotePartitionDir::from_topic_prefix(&ancestor.folder, 0)
                 && origin.cluster_id != cluster_id
@@ -169,6 +172,7 @@ impl RemoteStorageCluster {
                 cluster.is_fork |= ancestor.is_fork;
                 cluster.origins.insert(origin.cluster_id);
             }
+
             // A fork made by an earlier release does not record its origin, but shares the origin's topic id.
             let owners = state.segments.iter().filter_map(|segment| segment.object.rsplitn(3, '/').nth(2));
             let mut owners = owners.filter_map(|topic_dir| RemotePartitionDir::from_topic_prefix(topic_dir, 0));
@@ -178,6 +182,7 @@ impl RemoteStorageCluster {
                 cluster.is_fork = true;
                 cluster.origins.insert(origin.cluster_id);
             }
+
             cluster.topics.push((name.topic, topic_id));
         }
         Ok(cluster)
@@ -221,10 +226,12 @@ impl RemoteTopicCatalog {
     ) -> Result<RemoteTopicCatalog, RemoteTopicLookupError> {
         let files = RemoteSegmentStore::new(Store::open(url, options)?);
         let failed = |source| RemoteTopicLookupError::Read { url: url.to_owned(), source };
+
         let mut ids = files.clusters().await.map_err(failed)?;
         if let Some(given) = cluster_id.filter(|given| ids.iter().any(|id| id == given)) {
             ids = vec![given.to_owned()];
         }
+
         let mut clusters = BTreeMap::new();
         for id in &ids {
             let cluster = RemoteStorageCluster::read(&files, id).await.map_err(failed)?;
@@ -232,6 +239,7 @@ impl RemoteTopicCatalog {
                 clusters.insert(id.clone(), cluster);
             }
         }
+
         let known: Vec<String> = clusters.iter().map(|(id, cluster)| cluster.describe(id)).collect();
         let mut forks = BTreeMap::new();
         if clusters.values().any(|cluster| !cluster.is_fork) {
@@ -242,16 +250,19 @@ impl RemoteTopicCatalog {
         } else if cluster_id.is_none() && !known.is_empty() {
             tracing::warn!("{url} has only the segments of {}", known.join(", "));
         }
+
         let is_first = |cluster: &&RemoteStorageCluster| !cluster.origins.iter().any(|id| clusters.contains_key(id));
         if clusters.values().filter(is_first).count() > 1
             || cluster_id.is_some_and(|given| !clusters.is_empty() && !clusters.contains_key(given))
         {
             return Err(RemoteTopicLookupError::Cluster { url: url.to_owned(), known });
         }
+
         let is_last = |id: &&String| !clusters.values().any(|cluster| cluster.origins.contains(*id));
         let Some(cluster_id) = clusters.keys().max_by_key(is_last).cloned() else {
             return Err(RemoteTopicLookupError::Empty(url.to_owned()));
         };
+
         let mut topics: BTreeMap<String, Vec<Uuid>> = BTreeMap::new();
         for (topic, id) in clusters.values().flat_map(|cluster| &cluster.topics) {
             topics.entry(topic.clone()).or_default().push(*id);
@@ -278,6 +289,7 @@ impl RemoteTopicCatalog {
                 }
             }
         }
+
         let is_continued =
             |incarnation: &TopicIncarnation| incarnations.iter().any(|later| incarnation.is_continued_by(later));
         // States from earlier releases have no generation, so break ties by succession and then by the newest record.
@@ -293,6 +305,7 @@ impl RemoteTopicCatalog {
         };
         let newest: Vec<&TopicIncarnation> =
             self.clusters.keys().filter_map(newest_in).filter(|incarnation| !is_continued(incarnation)).collect();
+
         let incarnation = match newest[..] {
             [] => {
                 let forks = self.forks.iter().filter(|(_, fork)| fork.topics.iter().any(|(topic, _)| topic == name));
@@ -310,8 +323,10 @@ impl RemoteTopicCatalog {
                 return Err(RemoteTopicLookupError::Cluster { url: self.files.url(), known: known.collect() });
             }
         };
+
         let partitions = self.files.with_inherited(&incarnation.states).await.map_err(failed)?;
         let notes = self.check_origins(incarnation, &partitions, &incarnations)?;
+
         let latest = incarnation
             .partition_states()
             .max_by_key(|state| (state.configured_at, state.leader_epoch, newest_record(state)));
@@ -336,6 +351,7 @@ impl RemoteTopicCatalog {
         let mut later = incarnation;
         let mut shared = BTreeMap::new();
         let mut notes = Vec::new();
+
         // Bound the loop, because a corrupt store may contain a cycle.
         for _ in 0..incarnations.len() {
             let Some(origin) = incarnations.iter().find(|origin| origin.is_continued_by(later)) else { break };
@@ -345,17 +361,20 @@ impl RemoteTopicCatalog {
                 }
             }
             later = origin;
+
             let other = &origin.name.cluster_id;
             let Some((missing, can_select)) =
                 find_missing_records(partitions, origin, &shared).filter(|_| other != own)
             else {
                 continue;
             };
+
             let restored = format!("{own} (restored from {other})");
             if !can_select {
                 let known = vec![other.clone(), format!("{restored}, which {missing}")];
                 return Err(RemoteTopicLookupError::Cluster { url: self.files.url(), known });
             }
+
             let note = format!(
                 "using cluster {restored}, which {missing} and has its own records: for those of the origin, name \
                  {other} with --cluster-id or cluster_id="
@@ -363,6 +382,7 @@ impl RemoteTopicCatalog {
             tracing::warn!("{note}");
             notes.push(note);
         }
+
         Ok(notes)
     }
 }

@@ -34,17 +34,20 @@ impl JaasLoginModule {
 pub fn parse(text: &str) -> Result<JaasLoginModule, String> {
     let mut words = words(text)?.into_iter();
     let syntax_error = || "it must be CLASS required key=\"value\" ... ;".to_owned();
+
     let class = words.next().ok_or_else(syntax_error)?;
     let flag = words.next().ok_or_else(syntax_error)?.to_ascii_lowercase();
     if !["required", "requisite", "sufficient", "optional"].contains(&flag.as_str()) {
         return Err(syntax_error());
     }
+
     let mut options = Vec::new();
     loop {
         let name = words.next().ok_or("it must end with a semicolon")?;
         if name == ";" {
             break;
         }
+
         let equals = words.next();
         let value = words.next();
         match (equals.as_deref(), value) {
@@ -52,6 +55,7 @@ pub fn parse(text: &str) -> Result<JaasLoginModule, String> {
             _ => return Err(format!("its option {name} must be {name}=\"value\"")),
         }
     }
+
     if words.next().is_some() {
         return Err("it must have one login module".to_owned());
     }
@@ -82,6 +86,7 @@ pub fn modules(file: &str) -> Vec<(String, String)> {
     let mut section = None;
     let mut text = String::new();
     let mut chars = file.chars().peekable();
+
     while let Some(next) = chars.next() {
         match next {
             '/' if chars.next_if_eq(&'/').is_some() => while chars.next_if(|next| *next != '\n').is_some() {},
@@ -107,6 +112,7 @@ pub fn modules(file: &str) -> Vec<(String, String)> {
             other => text.push(other),
         }
     }
+
     modules
 }
 
@@ -115,6 +121,7 @@ pub fn modules(file: &str) -> Vec<(String, String)> {
 fn words(text: &str) -> Result<Vec<String>, String> {
     let mut words = Vec::new();
     let mut chars = text.chars().peekable();
+
     while let Some(first) = chars.next() {
         match first {
             blank if blank.is_whitespace() => {}
@@ -139,6 +146,7 @@ fn words(text: &str) -> Result<Vec<String>, String> {
             }
         }
     }
+
     Ok(words)
 }
 

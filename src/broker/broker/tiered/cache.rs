@@ -121,6 +121,7 @@ impl RemoteSegmentCache {
             chunk.used = now;
             return chunk.loading.clone();
         }
+
         let shared = self.shared.clone();
         let bytes = range.end - range.start;
         let task_key = key.clone();
@@ -134,6 +135,7 @@ impl RemoteSegmentCache {
             }
             loaded
         });
+
         cached.chunks.insert(key, CachedSegmentChunk { loading: loading.clone(), bytes, used: now });
         cached.bytes += bytes;
         cached.make_room(self.shared.limit);
@@ -213,6 +215,7 @@ impl SegmentReader for RemoteSegmentCache {
             {
                 return Ok(bytes);
             }
+
             let chunk = |at: u64| at..segment.bytes.min(at + CHUNK_BYTES);
             let is_sequence =
                 range.start - start > CHUNK_BYTES / 4 || (start > 0 && self.has(object, start - CHUNK_BYTES));
@@ -222,6 +225,7 @@ impl SegmentReader for RemoteSegmentCache {
                     (1..=PREFETCH_CHUNKS).map(|index| start + index * CHUNK_BYTES).take_while(|at| *at < segment.bytes);
                 next.for_each(|at| drop(self.load(object, chunk(at))));
             }
+
             Ok(loading.await.map_err(RemoteStorageError::Shared)?.read(range.start - start..range.end - start)?)
         })
     }

@@ -40,6 +40,7 @@ pub(crate) fn start(partitions: &Arc<LocalPartitions>) {
     let clock = remote_segments.node.clock.clone();
     let shutdown = remote_segments.node.shutdown.clone();
     let mut turn = clock.busy();
+
     shutdown.clone().spawn(async move {
         loop {
             let interval = remote_segments.node.values().get(key::REMOTE_LOG_MANAGER_TASK_INTERVAL_MS);
@@ -49,7 +50,9 @@ pub(crate) fn start(partitions: &Arc<LocalPartitions>) {
                 turn = next => turn,
                 () = shutdown.begun() => return,
             };
+
             remote_segments.examine(&partitions);
+
             let deleting = remote_segments.clone();
             let busy = clock.busy();
             shutdown.spawn(async move {
@@ -84,6 +87,7 @@ pub fn examined(
         let ran = job.run();
         partition.with_log(|log| log.flushed(ran, now))?;
     }
+
     let last_stable = partition.last_stable_offset();
     partition.with_log(|log| {
         let LogConfig { tiered: tiering, retention_ms, retention_bytes, delete, .. } = *log.config();
@@ -122,8 +126,10 @@ impl RemoteSegments {
             // `find` logs its own failures.
             let _ = partitions.find(&id.topic, id.partition).await;
         }
+
         let mut led = partitions.replicas.all_open();
         led.retain(|partition| partition.is_leader() && partition.with_log(|log| log.config().tiered.is_some()));
+
         let turn = Mutex::new(None);
         let mut uploads = Vec::new();
         for partition in &led {
@@ -148,12 +154,14 @@ impl RemoteSegments {
                 remote_segments.node.shutdown.unless_begun(work).await;
             });
         }
+
         for partition in partitions.replicas.all_open() {
             let is_tiered = partition.with_log(|log| log.config().tiered.is_some());
             let must_delete = partition.is_leader() && self.is_to_be_deleted(&partition);
             if !is_tiered && !must_delete {
                 continue;
             }
+
             let remote_segments = self.clone();
             let partitions = partitions.clone();
             let turn = Mutex::new(Some(self.node.clock.busy()));
@@ -178,6 +186,7 @@ impl RemoteSegments {
             };
             tiered.filter_map(|topic| image.topic(topic)).flat_map(led_partitions).collect()
         });
+
         let replicas = &partitions.replicas;
         let unopened = led.into_iter().filter(|(id, _)| replicas.get(&id.topic, id.partition).is_none());
         unopened.filter(|(id, has_origin)| *has_origin || replicas.has(id)).map(|(id, _)| id).collect()
@@ -203,6 +212,7 @@ impl RemoteSegments {
         if !partition.is_leader() {
             return self.refresh_uploaded_offset(partition).await;
         }
+
         let manager = {
             let mut managers = self.managers.lock();
             let new = || Arc::new(tokio::sync::Mutex::new(RemoteLogManager::new(partition.leader_epoch())));
@@ -217,6 +227,7 @@ impl RemoteSegments {
         if manager.epoch() != partition.leader_epoch() {
             *manager = RemoteLogManager::new(partition.leader_epoch());
         }
+
         while partition.is_leader() && manager.epoch() == partition.leader_epoch() {
             let now = self.node.clock.now();
             let local = match self.local_log_state(partition, manager.stored_end(), now).await {
@@ -230,6 +241,7 @@ impl RemoteSegments {
                 }
                 None => return,
             };
+
             if let Some(lacking) = manager.lacking(&local) {
                 let TopicPartition { topic, partition: index } = partition.id();
                 tracing::error!(
@@ -245,10 +257,12 @@ impl RemoteSegments {
                 *manager = RemoteLogManager::new(manager.epoch());
                 return;
             }
+
             let Some(task) = manager.next(&local, now) else { return };
             let outcome = self.run_task(partition, &task, turn).await;
             let has_failed = matches!(outcome, TieringTaskOutcome::Failed(_) | TieringTaskOutcome::Rejected);
             manager.done(&task, outcome);
+
             if task == TieringTask::Load && !manager.check(&local) {
                 tracing::error!(
                     partition = %partition.id(),
@@ -257,6 +271,7 @@ impl RemoteSegments {
                      restore it"
                 );
             }
+
             self.apply(partition, &manager, local.tiering.is_some());
             if has_failed {
                 return;
@@ -305,6 +320,7 @@ impl RemoteSegments {
             (topic_key::RETENTION_BYTES.name(), retention_bytes.and_then(|bytes| i64::try_from(bytes).ok())),
         ];
         let retention = limits.map(|(name, limit)| (name.to_owned(), limit.filter(|_| delete).unwrap_or(-1)));
+
         let topic = self.metadata.read(|image| {
             let topic = &partition.id().topic;
             let known = image.topic(topic);
@@ -323,6 +339,7 @@ impl RemoteSegments {
                 retention: retention.into(),
             }
         });
+
         let partition = partition.clone();
         self.node.shutdown.blocking(move || examined(&partition, topic, stored_end, now)).await
     }
@@ -339,6 +356,7 @@ impl RemoteSegments {
             tracing::warn!(partition = %id, %error, "could not {what} in the object store yet");
             TieringTaskOutcome::Failed(None)
         };
+
         // The semaphore is never closed.
         let _permit = self.copies.acquire().await;
         match task {
@@ -397,6 +415,7 @@ impl RemoteSegments {
         if number <= 1 {
             self.checkpoint.confirm().await?;
         }
+
         let is_created = self.files.create_state(name, number, state).await?;
         if is_created {
             self.checkpoint.note(name.topic_id, &name.states(), number);
@@ -426,6 +445,7 @@ impl RemoteSegments {
         let Some(job) = partition.with_log(|log| log.copy_job(from)) else {
             return Err((None, "the segment is gone".to_owned()));
         };
+
         // Verify the store first. If a segment went to the wrong store and the correct store then returned, its state
         // would reference a missing object.
         self.checkpoint.confirm().await.map_err(|error| (None, error.to_string()))?;
@@ -438,6 +458,7 @@ impl RemoteSegments {
         });
         let stopping = || Err("the broker is stopping".to_owned());
         let object = reading.await.unwrap_or_else(stopping).map_err(|error| (None, error))?;
+
         let clock = &self.node.clock;
         let pace = |bytes: usize| async move {
             while let Some(at) = self.traffic.free_at(RemoteTransferDirection::Copy, clock.monotonic()) {
@@ -448,11 +469,13 @@ impl RemoteSegments {
             }
             self.traffic.record(RemoteTransferDirection::Copy, bytes, clock.monotonic());
         };
+
         let copied = async {
             self.files.upload(&object, pace).await?;
             self.files.compare(&object).await
         };
         let copied = copied.await;
+
         self.traffic.count(
             &object.segment.object,
             RemoteTransferDirection::Copy,

@@ -41,6 +41,7 @@ impl RemoteTopicDeletions {
     fn change(&self, change: impl FnOnce(&mut BTreeSet<String>)) {
         let mut directories = self.directories.lock();
         change(&mut directories);
+
         let text: String = directories.iter().map(|directory| format!("{directory}\n")).collect();
         if let Err(error) = replace_file(self.fs.as_ref(), &self.path, text.as_bytes(), FsyncMode::Synced) {
             tracing::warn!(path = %self.path.display(), %error, "could not save the names of deleted topics");
@@ -56,6 +57,7 @@ impl RemoteSegments {
                 .topic_prefix()
         };
         self.deleted.change(|directories| directories.extend(topics.iter().cloned().map(directory)));
+
         for (_, topic_id) in topics {
             self.managers.lock().retain(|(id, _), _| *id != topic_id);
             self.states.remove(topic_id);
@@ -87,6 +89,7 @@ impl RemoteSegments {
                 }
             }
         }
+
         if !emptied.is_empty() {
             self.deleted.change(|directories| directories.retain(|prefix| !emptied.contains(prefix)));
         }

@@ -60,7 +60,9 @@ impl RemoteSegments {
         if !may_be_missing_records || partition.with_log(|log| log.config().tiered.is_none()) {
             return Ok(());
         }
+
         let Some(start) = self.start(partition.id(), partition.topic_id(), epoch).await? else { return Ok(()) };
+
         let working = partition.clone();
         let now = self.node.clock.now();
         let continued = self.node.shutdown.blocking(move || working.resume_after_remote_log(&start, now)).await;
@@ -93,6 +95,7 @@ impl RemoteSegments {
     ) -> Result<Option<TieredLogStart>, ErrorCode> {
         let key = (topic_id, id.partition);
         let clock = &self.node.socket_clock;
+
         let (deadline, start) = {
             let mut starts = self.starts.lock();
             if let Some((_, start)) = starts.found.get(&key).filter(|(found_in, _)| *found_in == epoch) {
@@ -105,6 +108,7 @@ impl RemoteSegments {
             // once.
             (starts.pending.values().map(|(deadline, _)| *deadline).fold(own, Duration::min), start)
         };
+
         tokio::select! {
             biased;
             start = start => start.map_err(|_| ErrorCode::KAFKA_STORAGE_ERROR),
@@ -122,6 +126,7 @@ impl RemoteSegments {
         let key = (name.topic_id, name.partition);
         loading::spawn(&self.node.shutdown, async move {
             let start = this.read_start(&name, epoch).await;
+
             let mut starts = this.starts.lock();
             starts.pending.remove(&(key, epoch));
             match &start {
@@ -142,6 +147,7 @@ impl RemoteSegments {
         epoch: LeaderEpoch,
     ) -> Result<Option<TieredLogStart>, RemoteStorageError> {
         let Some((_, state)) = self.states.newest(name).await? else { return Ok(None) };
+
         // Even if retention has deleted all segments, their offsets must not be reused.
         let Some(end) = state.end() else {
             return Ok((state.log_start > 0).then(|| TieredLogStart::empty(state.log_start)));

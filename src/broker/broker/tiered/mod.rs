@@ -93,6 +93,7 @@ pub(super) fn check_topics(image: &MetadataImage, fs: &dyn FileSystem, root: &Pa
     if tiered.peek().is_none() {
         return Ok(());
     }
+
     let starts = checkpoint::read(fs, root, checkpoint::LOG_START).unwrap_or_default();
     for topic in tiered {
         let name = topic.name.as_str();
@@ -102,11 +103,13 @@ pub(super) fn check_topics(image: &MetadataImage, fs: &dyn FileSystem, root: &Pa
             let first = files.iter().filter_map(|file| strandline_log::ownership::segment_base(&file.name)).min();
             first.unwrap_or(0) <= starts.get(&id).copied().unwrap_or(0)
         };
+
         if !image.origin_of(name).is_some_and(|origin| origin.is_complete)
             || !(0..).zip(&topic.partitions).all(is_local)
         {
             return Err(format!("topic {name} is tiered, and may have remote records in an object store: {NEEDED}"));
         }
+
         tracing::warn!(
             "topic {name} keeps all records on the brokers without retention, because this cluster has no tiered storage: \
              {NEEDED}, or give the topic remote.storage.enable=false and remote.log.delete.on.disable=true"
@@ -133,8 +136,10 @@ impl RemoteSegments {
         let values = node.values();
         let size = |value: i64| u64::try_from(value).unwrap_or(0);
         let count = |value: i32| usize::try_from(value).unwrap_or(1);
+
         let traffic = Arc::new(RemoteStorageTraffic::default());
         traffic.configure(&values);
+
         // A data directory in an object store keeps this cache on its cache disk, and cannot evict it.
         let cache_disk = node.bucket.as_ref().and_then(|bucket| bucket.volume(&dir).ok());
         let max_cache_bytes = cache_disk.map_or(u64::MAX, |volume| volume.usable / 4);
@@ -144,6 +149,7 @@ impl RemoteSegments {
         );
         let place = (fs.clone(), dir.clone());
         let cache = RemoteSegmentCache::new(files.clone(), place, limits, node.shutdown.clone(), traffic.clone());
+
         RemoteSegments {
             cache,
             traffic,

@@ -51,11 +51,13 @@ impl RemoteSegments {
         if self.traffic.free_at(RemoteTransferDirection::Read, self.node.clock.monotonic()).is_some() {
             return Ok(RemoteRecords::default());
         }
+
         let read = tokio::select! {
             biased;
             read = self.read(partition, wanted) => read,
             () = self.node.socket_clock.sleep(self.fetch_wait()) => return Ok(RemoteRecords::default()),
         };
+
         match read {
             Ok(Some(found)) => {
                 self.traffic.record(RemoteTransferDirection::Read, found.records.len(), self.node.clock.monotonic());
@@ -66,6 +68,7 @@ impl RemoteSegments {
                 let id = partition.id();
                 let offset = wanted.offset;
                 tracing::warn!(partition = %id, offset, %error, "could not read from the object store");
+
                 let RemoteStorageError::CorruptBatch { object, .. } = &error else {
                     return Err(ErrorCode::KAFKA_STORAGE_ERROR);
                 };
@@ -122,11 +125,14 @@ impl RemoteSegments {
         if offset < state.log_start {
             return Ok(None);
         }
+
         let log = RemoteLog { state, reader: &self.cache };
         let Some(records) = log.read(offset, max_bytes, true).await? else { return Ok(None) };
+
         let last = batches(&records).filter_map(Result::ok).last().map_or(offset, |last| last.next_offset());
         let current = state.segments.partition_point(|segment| segment.end < last);
         self.cache.prepare_next(&state.segments[current..], offset..last, max_bytes);
+
         let mut aborted = Vec::new();
         if read_committed {
             aborted = log.aborted(offset, last).await?;
@@ -137,6 +143,7 @@ impl RemoteSegments {
                 }
             }
         }
+
         Ok(Some(RemoteRecords { records, aborted }))
     }
 
@@ -183,6 +190,7 @@ impl RemoteSegments {
             // The stored log start offset lags behind DeleteRecords.
             let log_start = partition.log_start_offset().max(state.log_start);
             let mut record = log.find_time(timestamp, 0).await?;
+
             let has_deleted_match = record.is_some_and(|record| record.offset < log_start);
             if has_deleted_match {
                 record = log.find_time(timestamp, log_start).await?;
@@ -218,11 +226,13 @@ impl RemoteSegments {
         if start >= end {
             return Ok(0);
         }
+
         let size = |segment: &RemoteSegment| {
             let share = (segment.end.min(end) - segment.start) as f64 / (segment.end - segment.start) as f64;
             (segment.bytes as f64 * share) as i64
         };
         let is_remote = |segment: &&RemoteSegment| segment.end > start && segment.start < end;
+
         let sum = |state: Arc<RemoteLogState>| ready(Ok(state.segments.iter().filter(is_remote).map(size).sum()));
         self.for_list_offsets(partition, deadline, sum).await
     }

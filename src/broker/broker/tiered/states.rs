@@ -78,6 +78,7 @@ impl RemoteLogStateCache {
         if let Some(known) = known.filter(|known| is_enough(known)) {
             return Ok(known);
         }
+
         if let Some(earlier) = loading {
             // This load started before the call, so it may have missed a newer state.
             let state = earlier.await.map_err(RemoteStorageError::Shared)?;
@@ -85,6 +86,7 @@ impl RemoteLogStateCache {
                 return Ok(state);
             }
         }
+
         self.load(partition).await.map_err(RemoteStorageError::Shared)
     }
 
@@ -95,6 +97,7 @@ impl RemoteLogStateCache {
         let this = self.clone();
         let name = self.name(partition.id(), partition.topic_id());
         let before = entry.known.clone();
+
         let read = async move {
             let found = this.newest(&name).await;
             let state = found.map(|found| Arc::new(found.map_or_else(RemoteLogState::default, |(_, state)| state)));
@@ -108,6 +111,7 @@ impl RemoteLogStateCache {
             }
             state
         };
+
         entry.loading.get_or_insert_with(|| loading::spawn(&self.node.shutdown, read)).clone()
     }
 
@@ -121,8 +125,10 @@ impl RemoteLogStateCache {
         if let Some(found) = self.checkpoint.checked(name.topic_id, &directory, self.files.newest_state(name)).await? {
             return Ok(Some(found));
         }
+
         let origin = |image: &MetadataImage| image.origin_of(&image.topic_by_id(name.topic_id)?.name);
         let Some(origin) = self.metadata.read(origin) else { return Ok(None) };
+
         // A restored topic needs these records. If they were missing from its first state, all later states would omit
         // them too.
         let needed = origin.end_of(name.partition).filter(|end| *end > 0 && !origin.is_complete && !origin.is_fork);
@@ -138,6 +144,7 @@ impl RemoteLogStateCache {
                 name.partition
             )));
         }
+
         let (number, state) = self.files.adopt(name, &origin, false).await?;
         self.checkpoint.note(name.topic_id, &directory, number);
         Ok(Some((number, state)))

@@ -54,6 +54,7 @@ impl RemoteStorageTraffic {
             number: u32::try_from(number).unwrap_or(1),
             length: Duration::from_secs(u64::try_from(seconds).unwrap_or(1)),
         };
+
         let limits = [
             (
                 RemoteTransferDirection::Copy,

@@ -75,11 +75,13 @@ impl RemoteSegmentCache {
     ) -> Result<Option<Bytes>, RemoteStorageError> {
         let len = MAX_READ_BYTES.min(range.end - range.start);
         let mut guard = ResumableRemoteRead { cache: self, segment, position: range.start, is_done: false };
+
         let prefetched = match self.shared.ahead.take(&segment.object, range.start) {
             // If the prefetch failed, the read is retried below.
             Some(result) => result.await.ok(),
             None => None,
         };
+
         let read = match prefetched {
             Some(mut bytes) => {
                 bytes.truncate(len as usize);
@@ -87,6 +89,7 @@ impl RemoteSegmentCache {
             }
             None => self.shared.read_to_memory(&segment.object, range.start, len).await,
         };
+
         guard.is_done = true;
         read
     }
@@ -99,6 +102,7 @@ impl RemoteSegmentCache {
         if len == 0 || self.has(&segment.object, position - position % CHUNK_BYTES) {
             return;
         }
+
         let Some(sender) = self.shared.ahead.begin(&segment.object, position, len) else { return };
         let shared = self.shared.clone();
         let object = segment.object.clone();

@@ -39,9 +39,11 @@ impl RemoteSegmentPrefetcher {
         if begun.reads.iter().any(|read| read.position == position && read.object == object) {
             return None;
         }
+
         let (sender, result) = oneshot::channel();
         begun.reads.push_back(PendingSegmentPrefetch { object: object.to_owned(), position, len, result });
         begun.bytes += len;
+
         while begun.bytes > MAX_PREFETCH_BYTES
             && let Some(oldest) = begun.reads.pop_front()
         {
