@@ -112,19 +112,19 @@ fn unescape(chars: &[char], line: usize) -> Result<String, ConfigError> {
     let mut units: Vec<u16> = Vec::with_capacity(chars.len());
     let push = |units: &mut Vec<u16>, c: char| units.extend_from_slice(c.encode_utf16(&mut [0; 2]));
 
-    let mut rest = chars.iter().copied();
-    while let Some(c) = rest.next() {
+    let mut remaining = chars.iter().copied();
+    while let Some(c) = remaining.next() {
         if c != '\\' {
             push(&mut units, c);
             continue;
         }
-        match rest.next() {
+        match remaining.next() {
             Some('t') => push(&mut units, '\t'),
             Some('n') => push(&mut units, '\n'),
             Some('r') => push(&mut units, '\r'),
             Some('f') => push(&mut units, '\u{c}'),
             Some('u') => {
-                let digits: String = rest.by_ref().take(4).collect();
+                let digits: String = remaining.by_ref().take(4).collect();
                 match u16::from_str_radix(&digits, 16) {
                     Ok(unit) if digits.len() == 4 && !digits.starts_with('+') => units.push(unit),
                     _ => {

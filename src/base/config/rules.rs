@@ -278,9 +278,9 @@ pub fn idempotence(values: &ConfigValues) -> bool {
 /// Returns how long after `send` a record expires, in milliseconds: the configured value, or if it is not set, at least
 /// the time of one attempt.
 pub fn delivery_timeout_ms(values: &ConfigValues) -> i64 {
-    let one_try = values.get(client::producer::LINGER_MS).saturating_add(values.get(client::REQUEST_TIMEOUT_MS));
+    let one_attempt = values.get(client::producer::LINGER_MS).saturating_add(values.get(client::REQUEST_TIMEOUT_MS));
     let timeout = values.get(client::producer::DELIVERY_TIMEOUT_MS);
-    if values.is_set(client::producer::DELIVERY_TIMEOUT_MS) { timeout } else { timeout.max(one_try) }
+    if values.is_set(client::producer::DELIVERY_TIMEOUT_MS) { timeout } else { timeout.max(one_attempt) }
 }
 
 fn idempotence_conflict(values: &ConfigValues) -> Option<String> {
@@ -332,22 +332,24 @@ pub(super) fn unused_security(values: &ConfigValues) -> Option<String> {
     let protocol = SecurityProtocol::named(&values.get(client::SECURITY_PROTOCOL))?;
     let has_login = values.is_set(security::SASL_USERNAME) || values.is_set(security::SASL_JAAS_CONFIG);
     if has_login && !protocol.has_login() {
-        let right = if protocol.has_tls() { "SASL_SSL" } else { "SASL_SSL or SASL_PLAINTEXT" };
-        return Some(format!("the client will not authenticate: security.protocol is {protocol} but must be {right}"));
+        let expected = if protocol.has_tls() { "SASL_SSL" } else { "SASL_SSL or SASL_PLAINTEXT" };
+        return Some(format!(
+            "the client will not authenticate: security.protocol is {protocol} but must be {expected}"
+        ));
     }
 
     let has_tls =
         [security::SSL_TRUSTSTORE_LOCATION, security::SSL_KEYSTORE_LOCATION].iter().any(|key| values.is_set(*key));
     (has_tls && !protocol.has_tls()).then(|| {
-        let right = if protocol.has_login() { "SASL_SSL" } else { "SSL" };
-        format!("connections are not encrypted: security.protocol is {protocol} but must be {right} for TLS")
+        let expected = if protocol.has_login() { "SASL_SSL" } else { "SSL" };
+        format!("connections are not encrypted: security.protocol is {protocol} but must be {expected} for TLS")
     })
 }
 
 fn consumer_rules(values: &ConfigValues) -> Option<String> {
-    let beat = values.get(client::consumer::HEARTBEAT_INTERVAL_MS);
+    let heartbeat = values.get(client::consumer::HEARTBEAT_INTERVAL_MS);
     let session = values.get(client::consumer::SESSION_TIMEOUT_MS);
-    (beat >= session).then(|| {
-        format!("heartbeat.interval.ms is {beat} and session.timeout.ms is {session}: the first must be smaller")
+    (heartbeat >= session).then(|| {
+        format!("heartbeat.interval.ms is {heartbeat} and session.timeout.ms is {session}: the first must be smaller")
     })
 }

@@ -203,9 +203,9 @@ impl KeyDef {
             ConfigType::Boolean if trimmed.eq_ignore_ascii_case("true") => Value::Bool(true),
             ConfigType::Boolean if trimmed.eq_ignore_ascii_case("false") => Value::Bool(false),
             ConfigType::Boolean => return Err("it must be true or false".to_owned()),
-            ConfigType::Short => whole(trimmed, i64::from(i16::MIN), i64::from(i16::MAX), self)?,
-            ConfigType::Int => whole(trimmed, i64::from(i32::MIN), i64::from(i32::MAX), self)?,
-            ConfigType::Long => whole(trimmed, i64::MIN, i64::MAX, self)?,
+            ConfigType::Short => parse_integer(trimmed, i64::from(i16::MIN), i64::from(i16::MAX), self)?,
+            ConfigType::Int => parse_integer(trimmed, i64::from(i32::MIN), i64::from(i32::MAX), self)?,
+            ConfigType::Long => parse_integer(trimmed, i64::MIN, i64::MAX, self)?,
             ConfigType::Double => match trimmed.parse::<f64>() {
                 Ok(number) if number.is_finite() => Value::Double(number),
                 _ => return Err("it must be a number".to_owned()),
@@ -223,7 +223,7 @@ impl KeyDef {
     }
 }
 
-fn whole(text: &str, min: i64, max: i64, def: &KeyDef) -> Result<Value, String> {
+fn parse_integer(text: &str, min: i64, max: i64, def: &KeyDef) -> Result<Value, String> {
     match text.parse::<i64>() {
         Ok(number) if (min..=max).contains(&number) => Ok(Value::Long(number)),
         _ => {
@@ -312,10 +312,11 @@ impl ValidRange {
 
 /// Returns whether `text` is a valid list of throttled replicas. Empty items are ignored, as in Apache Kafka.
 fn throttled_replicas(text: &str) -> bool {
-    let number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    let pair = |word: &str| word.split_once(':').is_some_and(|(partition, broker)| number(partition) && number(broker));
+    let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    let is_pair =
+        |word: &str| word.split_once(':').is_some_and(|(partition, broker)| is_number(partition) && is_number(broker));
     let words = split_list(text);
-    words.concat() == "*" || words.iter().all(|word| word.is_empty() || pair(word))
+    words.concat() == "*" || words.iter().all(|word| word.is_empty() || is_pair(word))
 }
 
 /// The replicas in a list of `partition:broker` pairs.

@@ -582,11 +582,11 @@ pub fn check(owner: &ConfigOwner, name: &str, text: &str) -> Result<(&'static Ke
 }
 
 fn is_default(def: &KeyDef, value: &Value) -> bool {
-    let texts =
+    let is_text_type =
         matches!(def.config_type, ConfigType::String | ConfigType::List | ConfigType::Class | ConfigType::Password);
     match (value, def.default_value()) {
         (Value::Text(text), Value::Null) => text.is_empty(),
-        (Value::Text(text), Value::Text(default)) if texts => text.eq_ignore_ascii_case(&default),
+        (Value::Text(text), Value::Text(default)) if is_text_type => text.eq_ignore_ascii_case(&default),
         (value, default) => *value == default,
     }
 }

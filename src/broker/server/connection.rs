@@ -225,20 +225,20 @@ async fn process_requests<P: RequestPipeline>(
                 permit.touch(last_request_at);
 
                 let request_bytes = frame.len();
-                let overlap = P::classify(*listener, &frame);
-                if !pipeline.may_begin(overlap) {
+                let class = P::classify(*listener, &frame);
+                if !pipeline.may_begin(class) {
                     let reply = broker.handle_deferred(connection, frame, last_request_at);
-                    pipeline.push(InFlightRequest::Working(RunningRequest::new(reply, request_bytes, overlap, false)));
+                    pipeline.push(InFlightRequest::Working(RunningRequest::new(reply, request_bytes, class, false)));
                     continue;
                 }
 
-                let has_more = overlap == RequestConcurrencyClass::Produce && reader.has_more();
+                let has_more = class == RequestConcurrencyClass::Produce && reader.has_more();
                 let burst = burst.or_else(|| has_more.then(|| (connection.begin_burst(), 0)));
-                let mut work = RunningRequest::new(broker.handle(connection, frame), request_bytes, overlap, pipeline.is_empty());
+                let mut request = RunningRequest::new(broker.handle(connection, frame), request_bytes, class, pipeline.is_empty());
                 // Poll the request once here, so that appends happen in request order.
                 let first_poll = match burst {
-                    Some(_) => work.poll_without_waker(),
-                    None => poll_fn(|context| Poll::Ready(work.poll(context))).await,
+                    Some(_) => request.poll_without_waker(),
+                    None => poll_fn(|context| Poll::Ready(request.poll(context))).await,
                 };
 
                 let burst = burst.map(|(burst, burst_bytes)| (burst, burst_bytes + request_bytes));
@@ -251,7 +251,7 @@ async fn process_requests<P: RequestPipeline>(
                         throttle = throttle_time.map(|duration| clock.sleep(duration));
                     }
                     Poll::Ready(reply) => pipeline.push(InFlightRequest::Done(reply)),
-                    Poll::Pending => pipeline.push(InFlightRequest::Working(work)),
+                    Poll::Pending => pipeline.push(InFlightRequest::Working(request)),
                 }
             }
             // No further request is readable, so close the burst instead of waiting for one.

@@ -120,10 +120,11 @@ impl RemoteSegmentStore {
     /// [`RemoteStorageError`].
     pub fn with_inherited<'a>(
         &'a self,
-        own: &'a BTreeMap<i32, VersionedRemoteLogState>,
+        own_states: &'a BTreeMap<i32, VersionedRemoteLogState>,
     ) -> BoxFuture<'a, Result<BTreeMap<i32, RemoteLogState>, RemoteStorageError>> {
         Box::pin(async move {
-            let mut states: BTreeMap<_, _> = own.iter().map(|(index, (_, state))| (*index, state.clone())).collect();
+            let mut states: BTreeMap<_, _> =
+                own_states.iter().map(|(index, (_, state))| (*index, state.clone())).collect();
             let count = states.values().map(|state| state.topic.partitions).max().unwrap_or(0);
             let next = |incarnation_states: &BTreeMap<i32, VersionedRemoteLogState>| {
                 let ancestor = incarnation_states.values().find_map(|(_, state)| state.ancestor())?;
@@ -156,26 +157,26 @@ impl RemoteSegmentStore {
         whole_segments: bool,
     ) -> BoxFuture<'a, Result<RemoteLogState, RemoteStorageError>> {
         Box::pin(async move {
-            let Some(from) = RemotePartitionDir::from_topic_prefix(&origin.folder, name.partition) else {
+            let Some(origin_dir) = RemotePartitionDir::from_topic_prefix(&origin.folder, name.partition) else {
                 return Ok(RemoteLogState::none());
             };
 
             let end = origin.end_of(name.partition);
-            let own = self.newest_state(&from).await?;
+            let newest = self.newest_state(&origin_dir).await?;
             let ancestor = ParentTopicIncarnation {
                 folder: origin.folder.clone(),
-                state: own.as_ref().map(|(number, _)| *number),
+                state: newest.as_ref().map(|(number, _)| *number),
                 end,
                 is_fork: origin.is_fork,
                 is_complete: origin.is_complete,
             };
 
-            let earlier = match own {
+            let origin_state = match newest {
                 _ if origin.is_complete || end == Some(0) => None,
                 Some((_, state)) => Some(state),
-                None => self.with_inherited(&self.partitions(&from).await?).await?.remove(&name.partition),
+                None => self.with_inherited(&self.partitions(&origin_dir).await?).await?.remove(&name.partition),
             };
-            let RemoteLogState { log_start, mut segments, topic, .. } = earlier.unwrap_or_default();
+            let RemoteLogState { log_start, mut segments, topic, .. } = origin_state.unwrap_or_default();
             let end = end.unwrap_or(Offset::MAX);
             segments.retain(|segment| !whole_segments || segment.end <= end);
 
@@ -220,14 +221,14 @@ impl RemoteSegmentStore {
                     return Ok((number, state));
                 }
 
-                let again = self.inherited(name, origin, whole_segments).await?;
-                if state.segments.iter().all(|segment| again.segments.contains(segment)) {
+                let current = self.inherited(name, origin, whole_segments).await?;
+                if state.segments.iter().all(|segment| current.segments.contains(segment)) {
                     return Ok((number, state));
                 }
 
                 // The origin released some of the objects concurrently and may have deleted them, so write a state
                 // without them.
-                let garbage = state.segments.into_iter().filter(|segment| !again.segments.contains(segment));
+                let garbage = state.segments.into_iter().filter(|segment| !current.segments.contains(segment));
                 state =
                     RemoteLogState { generation, garbage: garbage.map(|segment| segment.object).collect(), ..again };
                 number += 1;
@@ -248,14 +249,14 @@ impl RemoteSegmentStore {
         Box::pin(async move {
             let incarnations = self.incarnation_states(name).await?;
             let replaced = replaced(&incarnations);
-            let users = incarnations.iter().filter(|(incarnation, _)| !replaced.contains_key(incarnation));
-            let used: BTreeSet<&String> =
-                users.flat_map(|(_, (_, state))| &state.segments).map(|segment| &segment.object).collect();
+            let live_incarnations = incarnations.iter().filter(|(incarnation, _)| !replaced.contains_key(incarnation));
+            let referenced: BTreeSet<&String> =
+                live_incarnations.flat_map(|(_, (_, state))| &state.segments).map(|segment| &segment.object).collect();
 
             // Only delete objects owned by a topic with the same name, because references from other topics have not
             // been checked.
             let owned = objects.iter().filter(|object| names::owner_of(object) == Some(&name.topic));
-            let unused: Vec<String> = owned.filter(|object| !used.contains(object)).cloned().collect();
+            let unreferenced: Vec<String> = owned.filter(|object| !referenced.contains(object)).cloned().collect();
 
             let count = unused.len();
             self.delete(unused).await.map(|()| count)
@@ -270,10 +271,10 @@ impl RemoteSegmentStore {
     /// [`RemoteStorageError`].
     pub fn delete_incarnation<'a>(&'a self, topic_dir: &'a str) -> BoxFuture<'a, Result<usize, RemoteStorageError>> {
         Box::pin(async move {
-            let Some(any) = RemotePartitionDir::from_topic_prefix(topic_dir, 0) else { return Ok(0) };
+            let Some(first_partition) = RemotePartitionDir::from_topic_prefix(topic_dir, 0) else { return Ok(0) };
             let mut changed = 0;
-            for partition in self.partition_indexes(&any).await? {
-                changed += self.delete_partition(&RemotePartitionDir { partition, ..any.clone() }).await?;
+            for partition in self.partition_indexes(&first_partition).await? {
+                changed += self.delete_partition(&RemotePartitionDir { partition, ..first_partition.clone() }).await?;
             }
             self.remove_empty_dirs(topic_dir).await;
             Ok(changed)
@@ -292,15 +293,15 @@ impl RemoteSegmentStore {
         let replaced = replaced(&incarnations);
 
         // Collect the chain of replaced incarnations, from newest to oldest.
-        let mut ended = vec![name];
+        let mut chain = vec![name];
         while let Some((earlier, _)) =
-            replaced.iter().find(|(earlier, later)| ended.contains(later) && !ended.contains(earlier))
+            replaced.iter().find(|(earlier, later)| chain.contains(later) && !chain.contains(earlier))
         {
-            ended.push(earlier);
+            chain.push(earlier);
         }
 
         let mut changed = 0;
-        for incarnation in ended.into_iter().rev() {
+        for incarnation in chain.into_iter().rev() {
             let (states, mut objects): (Vec<_>, Vec<_>) =
                 self.list(&incarnation.to_string()).await?.into_iter().partition(|object| names::is_state(object));
             objects.retain(|object| names::is_segment(object));

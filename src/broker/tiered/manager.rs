@@ -103,7 +103,7 @@ pub struct RemoteLogManager {
     /// A segment that has been uploaded but is not yet listed in a state file.
     uploaded: Option<RemoteSegment>,
     /// Orphaned objects, from failed uploads or found by the sweep.
-    left: Vec<String>,
+    orphans: Vec<String>,
     /// Whether the sweep for objects orphaned by earlier leaders has run.
     has_swept: bool,
     /// Whether a leader with a newer epoch has written a state.
@@ -119,7 +119,7 @@ impl RemoteLogManager {
             epoch,
             known: None,
             uploaded: None,
-            left: Vec::new(),
+            orphans: Vec::new(),
             has_swept: false,
             is_fenced: false,
             has_diverged: false,
@@ -155,13 +155,13 @@ impl RemoteLogManager {
         let last = self.state().and_then(|state| state.segments.last());
         let Some(last) = last.filter(|last| names::epoch_of(&last.object) == Some(self.epoch)) else { return true };
 
-        let is_same = |segment: &SegmentInfo| {
+        let matches_last = |segment: &SegmentInfo| {
             let has_same_time = last.max_timestamp < 0 || segment.max_timestamp == last.max_timestamp;
             segment.end == last.end && (segment.start != last.start || segment.bytes == last.bytes && has_same_time)
         };
 
         let first = local.segments.first().map_or(local.log_end, |first| first.start);
-        self.has_diverged = local.log_end > 0 && first < last.end && !local.segments.iter().any(is_same);
+        self.has_diverged = local.log_end > 0 && first < last.end && !local.segments.iter().any(matches_last);
         !self.has_diverged
     }
 
@@ -185,17 +185,17 @@ impl RemoteLogManager {
         }
 
         let desired = self.desired_state(state, local, now);
-        let has_moved = desired.log_start != state.log_start && !desired.segments.is_empty();
-        let is_new = desired.segments != state.segments || has_moved;
-        let copy = self.next_copy(&desired, local, now);
+        let has_new_log_start = desired.log_start != state.log_start && !desired.segments.is_empty();
+        let has_log_changed = desired.segments != state.segments || has_new_log_start;
+        let copy_from = self.next_copy(&desired, local, now);
         let has_new_garbage = desired.garbage.len() > state.garbage.len();
 
         // The first write in a leader epoch fences earlier leaders.
-        let claims = state.leader_epoch != self.epoch && (copy.is_some() || !state.segments.is_empty());
+        let must_fence = state.leader_epoch != self.epoch && (copy_from.is_some() || !state.segments.is_empty());
         // Keep the stored configs current, because a restore reads them from the store.
         let is_stored = *number > 0 || state.origin.is_some() || !state.segments.is_empty();
         let is_reconfigured = is_stored && desired.topic != state.topic;
-        if is_new || has_new_garbage || claims || is_reconfigured {
+        if has_log_changed || has_new_garbage || must_fence || is_reconfigured {
             return Some(TieringTask::Write { number: number + 1, state: desired });
         }
 
@@ -205,7 +205,7 @@ impl RemoteLogManager {
         if !state.garbage.is_empty() {
             return Some(TieringTask::Delete(state.garbage.clone()));
         }
-        copy.map(TieringTask::Copy)
+        copy_from.map(TieringTask::Copy)
     }
 
     /// Applies the outcome of the last task.
@@ -216,14 +216,14 @@ impl RemoteLogManager {
                 self.is_fenced = state.leader_epoch > self.epoch;
 
                 // A write may have succeeded even though its response was lost.
-                let has = |object: &str| state.segments.iter().any(|segment| segment.object == object);
-                self.uploaded = self.uploaded.take().filter(|uploaded| !has(&uploaded.object));
-                self.left.retain(|object| !state.garbage.contains(object));
+                let is_listed = |object: &str| state.segments.iter().any(|segment| segment.object == object);
+                self.uploaded = self.uploaded.take().filter(|uploaded| !is_listed(&uploaded.object));
+                self.orphans.retain(|object| !state.garbage.contains(object));
                 self.known = Some((number, state));
             }
             (TieringTask::Write { number, state }, TieringTaskOutcome::Written) => {
                 self.uploaded = None;
-                self.left.clear();
+                self.orphans.clear();
                 self.known = Some((*number, state.clone()));
             }
             // Start over, because the last upload may have gone to a different store. If it is in this store, the next
@@ -235,11 +235,11 @@ impl RemoteLogManager {
                 self.has_swept = true;
                 let Some((_, state)) = &self.known else { return };
 
-                let named = |object: &String| {
+                let is_referenced = |object: &String| {
                     state.garbage.contains(object) || state.segments.iter().any(|segment| segment.object == *object)
                 };
                 let is_old = |object: &String| names::epoch_of(object).is_some_and(|epoch| epoch <= self.epoch);
-                self.left.extend(objects.into_iter().filter(|object| is_old(object) && !named(object)));
+                self.orphans.extend(objects.into_iter().filter(|object| is_old(object) && !is_referenced(object)));
             }
             (TieringTask::Delete(objects), TieringTaskOutcome::Deleted) => {
                 if let Some((_, state)) = &mut self.known {
@@ -249,7 +249,7 @@ impl RemoteLogManager {
                 }
             }
             (TieringTask::Copy(_), TieringTaskOutcome::Copied(segment)) => self.uploaded = Some(segment),
-            (TieringTask::Copy(_), TieringTaskOutcome::Failed(Some(object))) => self.left.push(object),
+            (TieringTask::Copy(_), TieringTaskOutcome::Failed(Some(object))) => self.orphans.push(object),
             _ => {}
         }
     }
@@ -261,7 +261,7 @@ impl RemoteLogManager {
             desired.configured_at = now.max(state.configured_at.saturating_add(1));
         }
 
-        let mut garbage = self.left.clone();
+        let mut garbage = self.orphans.clone();
         if state.leader_epoch != self.epoch {
             garbage.extend(desired.end_at(agreed_end(state, local)));
         }
@@ -307,22 +307,22 @@ impl RemoteLogManager {
 
 /// Returns the log start offset after applying time-based and size-based retention to the remote and local segments.
 fn log_start(state: &RemoteLogState, local: &LocalLogState, now: Timestamp) -> Offset {
-    let copied = state.end().unwrap_or(0);
+    let remote_end = state.end().unwrap_or(0);
     let remote = state.segments.iter().map(|segment| (segment.end, segment.bytes, segment.max_timestamp));
-    let only_here = local.segments.iter().filter(|segment| segment.end > copied);
-    let only_here = only_here.map(|segment| (segment.end, segment.bytes, segment.max_timestamp));
-    let all: Vec<(Offset, u64, Timestamp)> = remote.chain(only_here).collect();
+    let local_only = local.segments.iter().filter(|segment| segment.end > remote_end);
+    let local_only = local_only.map(|segment| (segment.end, segment.bytes, segment.max_timestamp));
+    let segments: Vec<(Offset, u64, Timestamp)> = remote.chain(local_only).collect();
 
     let mut start = state.log_start.max(local.log_start);
-    let live = all.iter().filter(|(end, ..)| *end > start);
-    let size: u64 = live.map(|(_, bytes, _)| bytes).sum();
-    let mut excess = local.retention_bytes.map_or(0, |limit| size.saturating_sub(limit));
+    let live = segments.iter().filter(|(end, ..)| *end > start);
+    let live_bytes: u64 = live.map(|(_, bytes, _)| bytes).sum();
+    let mut excess = local.retention_bytes.map_or(0, |limit| live_bytes.saturating_sub(limit));
 
-    for (end, bytes, newest) in &all {
+    for (end, bytes, max_timestamp) in &segments {
         if *end <= start {
             continue;
         }
-        let is_old = local.retention_ms.is_some_and(|limit| now.saturating_sub(*newest) > limit);
+        let is_old = local.retention_ms.is_some_and(|limit| now.saturating_sub(*max_timestamp) > limit);
         let has_expired = is_old && *end <= local.expirable_to;
         if *end > local.last_stable || !(has_expired || (excess >= *bytes && *end < local.log_end)) {
             break;

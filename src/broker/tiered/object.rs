@@ -133,8 +133,8 @@ impl SegmentFooter {
     /// Fails if the bytes are corrupt or do not belong to `segment`.
     pub fn parse(segment: &RemoteSegment, bytes: &Bytes) -> Result<SegmentFooter, CorruptSegment> {
         let damaged = |what: &str| CorruptSegment(format!("{} has no valid footer: {what}", segment.object));
-        let at = bytes.len().checked_sub(FOOTER_LEN).ok_or_else(|| damaged("it is too short"))?;
-        let footer = &bytes[at..];
+        let sections_len = bytes.len().checked_sub(FOOTER_LEN).ok_or_else(|| damaged("it is too short"))?;
+        let footer = &bytes[sections_len..];
         let u32_at = |at: usize| u32::from_be_bytes([footer[at], footer[at + 1], footer[at + 2], footer[at + 3]]);
         let u64_at = |at: usize| u64::from(u32_at(at)) << 32 | u64::from(u32_at(at + 4));
 

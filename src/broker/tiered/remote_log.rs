@@ -102,38 +102,40 @@ impl RemoteLog<'_> {
         };
 
         let corrupt = |reason| RemoteStorageError::CorruptBatch { object: segment.object.clone(), offset, reason };
-        let resumes = at > 0 && before == 0;
+        let is_resuming = position > 0 && slack_bytes == 0;
         let mut selector = BatchSelector {
             offsets: offset..segment.end,
             object_end: names::end_of(&segment.object).unwrap_or(Offset::MAX),
-            previous_end: if resumes { offset } else { 0 },
+            previous_end: if is_resuming { offset } else { 0 },
             max_bytes,
             min_one,
         };
 
         let mut needs_whole_batch = false;
-        while at < segment.bytes {
-            let read_end = segment.bytes.min(at + (max_bytes + before).max(INDEX_SLACK_BYTES) as u64);
+        while position < segment.bytes {
+            let read_end = segment.bytes.min(position + (max_bytes + slack_bytes).max(INDEX_SLACK_BYTES) as u64);
             let bytes = match needs_whole_batch {
-                true => self.whole_batch(segment, at).await?,
-                false => self.reader.bytes(segment, at..read_end).await?,
+                true => self.whole_batch(segment, position).await?,
+                false => self.reader.bytes(segment, position..read_end).await?,
             };
 
             match selector.select(&bytes) {
                 RemoteBatchScanResult::Batches { range, next } => {
                     if !range.is_empty() {
-                        self.reader.stopped(segment, next, at + range.end as u64);
+                        self.reader.stopped(segment, next, position + range.end as u64);
                     }
                     return Ok(Some(bytes.slice(range)));
                 }
                 RemoteBatchScanResult::Corrupt(reason) => return Err(corrupt(reason)),
                 RemoteBatchScanResult::End => return Ok(None),
                 RemoteBatchScanResult::Skipped(0) if needs_whole_batch => {
-                    return Err(corrupt(format!("it has no valid batch at byte {at}")));
+                    return Err(corrupt(format!("it has no valid batch at byte {position}")));
                 }
                 // The first batch extends past these bytes, so read it in full.
                 RemoteBatchScanResult::Skipped(0) => needs_whole_batch = true,
-                RemoteBatchScanResult::Skipped(bytes) => (at, needs_whole_batch) = (at + bytes as u64, false),
+                RemoteBatchScanResult::Skipped(bytes) => {
+                    (position, needs_whole_batch) = (position + bytes as u64, false)
+                }
             }
         }
 
@@ -141,26 +143,26 @@ impl RemoteLog<'_> {
     }
 
     /// Returns the batch at a position.
-    async fn whole_batch(&self, segment: &RemoteSegment, at: u64) -> Result<Bytes, RemoteStorageError> {
-        let header = self.read_exact(segment, at..segment.bytes.min(at + LOG_OVERHEAD as u64)).await?;
+    async fn whole_batch(&self, segment: &RemoteSegment, position: u64) -> Result<Bytes, RemoteStorageError> {
+        let header = self.read_exact(segment, position..segment.bytes.min(position + LOG_OVERHEAD as u64)).await?;
         let length = header.get(8..12).and_then(|length| length.try_into().ok()).map_or(0, u32::from_be_bytes);
-        self.read_exact(segment, at..segment.bytes.min(at + LOG_OVERHEAD as u64 + u64::from(length))).await
+        self.read_exact(segment, position..segment.bytes.min(position + LOG_OVERHEAD as u64 + u64::from(length))).await
     }
 
     async fn read_exact(&self, segment: &RemoteSegment, range: Range<u64>) -> Result<Bytes, RemoteStorageError> {
         let first = self.reader.bytes(segment, range.clone()).await?;
-        let mut at = range.start + first.len() as u64;
-        if at >= range.end {
+        let mut position = range.start + first.len() as u64;
+        if position >= range.end {
             return Ok(first);
         }
 
-        let mut all = BytesMut::from(&first[..]);
-        while at < range.end {
-            let next = self.reader.bytes(segment, at..range.end).await?;
-            at += next.len() as u64;
-            all.extend_from_slice(&next);
+        let mut joined = BytesMut::from(&first[..]);
+        while position < range.end {
+            let next = self.reader.bytes(segment, position..range.end).await?;
+            position += next.len() as u64;
+            joined.extend_from_slice(&next);
         }
-        Ok(all.freeze())
+        Ok(joined.freeze())
     }
 
     /// Returns the aborted transactions with records in `from..to`.

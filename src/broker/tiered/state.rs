@@ -175,18 +175,18 @@ impl RemoteLogState {
     /// Advances the log start offset and removes the segments that end at or before it. Returns their object names.
     pub(super) fn advance_log_start(&mut self, log_start: Offset) -> Vec<String> {
         self.log_start = self.log_start.max(log_start);
-        let gone = self.segments.partition_point(|segment| segment.end <= self.log_start);
-        self.segments.drain(..gone).map(|segment| segment.object).collect()
+        let expired_count = self.segments.partition_point(|segment| segment.end <= self.log_start);
+        self.segments.drain(..expired_count).map(|segment| segment.object).collect()
     }
 
     /// Truncates the remote log at `offset`. Returns the object names of the segments that were removed entirely.
     pub fn end_at(&mut self, offset: Offset) -> Vec<String> {
         let kept = self.segments.partition_point(|segment| segment.start < offset);
-        let gone = self.segments.drain(kept..).map(|segment| segment.object).collect();
+        let removed = self.segments.drain(kept..).map(|segment| segment.object).collect();
         if let Some(last) = self.segments.last_mut() {
             last.end = last.end.min(offset);
             last.epochs.retain(|(_, start)| *start < offset);
         }
-        gone
+        removed
     }
 }

@@ -113,33 +113,34 @@ impl TopicIncarnation {
     }
 }
 
-/// Finds the remote records that only `origin` has, compared with a restored incarnation whose states are `own`.
+/// Finds the remote records that only `origin` has, compared with a restored incarnation whose states are `restored`.
 /// `shared` contains the offset at which each partition diverged. Returns a description of those records, if any, and
 /// whether the restored incarnation can be selected regardless.
 fn find_missing_records(
-    own: &BTreeMap<i32, RemoteLogState>,
+    restored: &BTreeMap<i32, RemoteLogState>,
     origin: &TopicIncarnation,
     shared: &BTreeMap<i32, Offset>,
 ) -> Option<(String, bool)> {
     let topic = &origin.name.topic;
-    let mut later = None;
+    let mut diverged_records = None;
     for (index, (_, state)) in &origin.states {
         let Some(end) = state.end() else { continue };
         let diverged_at = shared.get(index).copied().unwrap_or(Offset::MAX);
-        let from = own.get(index).map_or(0, RemoteLogState::reach).max(state.log_start);
+        let from = restored.get(index).map_or(0, RemoteLogState::reach).max(state.log_start);
         let to = end.min(diverged_at);
 
         if from < to {
             let last = to - 1;
             return Some((format!("has not uploaded the offsets {from} to {last} of {topic}-{index}"), false));
         }
-        if end > diverged_at && later.is_none() {
-            later = Some(format!("lacks the origin's offsets {diverged_at} to {} of {topic}-{index}", end - 1));
+        if end > diverged_at && diverged_records.is_none() {
+            diverged_records =
+                Some(format!("lacks the origin's offsets {diverged_at} to {} of {topic}-{index}", end - 1));
         }
     }
 
     let has_own_records =
-        own.iter().any(|(index, state)| shared.get(index).is_some_and(|diverged_at| state.reach() > *diverged_at));
+        restored.iter().any(|(index, state)| shared.get(index).is_some_and(|diverged_at| state.reach() > *diverged_at));
     later.map(|later| (later, has_own_records))
 }
 
@@ -228,8 +229,8 @@ impl RemoteTopicCatalog {
         let failed = |source| RemoteTopicLookupError::Read { url: url.to_owned(), source };
 
         let mut ids = files.clusters().await.map_err(failed)?;
-        if let Some(given) = cluster_id.filter(|given| ids.iter().any(|id| id == given)) {
-            ids = vec![given.to_owned()];
+        if let Some(requested) = cluster_id.filter(|requested| ids.iter().any(|id| id == requested)) {
+            ids = vec![requested.to_owned()];
         }
 
         let mut clusters = BTreeMap::new();
@@ -251,8 +252,8 @@ impl RemoteTopicCatalog {
             tracing::warn!("{url} has only the segments of {}", known.join(", "));
         }
 
-        let is_first = |cluster: &&RemoteStorageCluster| !cluster.origins.iter().any(|id| clusters.contains_key(id));
-        if clusters.values().filter(is_first).count() > 1
+        let is_original = |cluster: &&RemoteStorageCluster| !cluster.origins.iter().any(|id| clusters.contains_key(id));
+        if clusters.values().filter(is_original).count() > 1
             || cluster_id.is_some_and(|given| !clusters.is_empty() && !clusters.contains_key(given))
         {
             return Err(RemoteTopicLookupError::Cluster { url: url.to_owned(), known });
@@ -347,9 +348,9 @@ impl RemoteTopicCatalog {
         partitions: &BTreeMap<i32, RemoteLogState>,
         incarnations: &[TopicIncarnation],
     ) -> Result<Vec<String>, RemoteTopicLookupError> {
-        let own = &incarnation.name.cluster_id;
+        let cluster_id = &incarnation.name.cluster_id;
         let mut later = incarnation;
-        let mut shared = BTreeMap::new();
+        let mut shared_ends = BTreeMap::new();
         let mut notes = Vec::new();
 
         // Bound the loop, because a corrupt store may contain a cycle.
@@ -357,21 +358,21 @@ impl RemoteTopicCatalog {
             let Some(origin) = incarnations.iter().find(|origin| origin.is_continued_by(later)) else { break };
             for (index, (_, state)) in &later.states {
                 if let Some(end) = state.ancestor().and_then(|ancestor| ancestor.end) {
-                    shared.entry(*index).and_modify(|known: &mut Offset| *known = end.min(*known)).or_insert(end);
+                    shared_ends.entry(*index).and_modify(|known: &mut Offset| *known = end.min(*known)).or_insert(end);
                 }
             }
             later = origin;
 
-            let other = &origin.name.cluster_id;
+            let origin_id = &origin.name.cluster_id;
             let Some((missing, can_select)) =
-                find_missing_records(partitions, origin, &shared).filter(|_| other != own)
+                find_missing_records(partitions, origin, &shared_ends).filter(|_| origin_id != cluster_id)
             else {
                 continue;
             };
 
-            let restored = format!("{own} (restored from {other})");
+            let restored = format!("{cluster_id} (restored from {origin_id})");
             if !can_select {
-                let known = vec![other.clone(), format!("{restored}, which {missing}")];
+                let known = vec![origin_id.clone(), format!("{restored}, which {missing}")];
                 return Err(RemoteTopicLookupError::Cluster { url: self.files.url(), known });
             }
 

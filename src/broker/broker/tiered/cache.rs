@@ -72,14 +72,14 @@ struct CachedSegmentChunks {
 struct CachedSegmentChunk {
     loading: SharedRemoteReadFuture<Arc<OnDiskSegmentChunk>>,
     bytes: u64,
-    used: u64,
+    last_used: u64,
 }
 
 impl CachedSegmentChunks {
     /// Evicts the least recently used chunks until the cache is within `limit`. Reads in progress can still finish.
     fn make_room(&mut self, limit: u64) {
         while self.bytes > limit && self.chunks.len() > 1 {
-            let oldest = self.chunks.iter().min_by_key(|(_, chunk)| chunk.used).map(|(key, _)| key.clone());
+            let oldest = self.chunks.iter().min_by_key(|(_, chunk)| chunk.last_used).map(|(key, _)| key.clone());
             let Some(chunk) = oldest.and_then(|key| self.chunks.remove(&key)) else { return };
             self.bytes -= chunk.bytes;
         }
@@ -118,7 +118,7 @@ impl RemoteSegmentCache {
         cached.tick += 1;
         let now = cached.tick;
         if let Some(chunk) = cached.chunks.get_mut(&key) {
-            chunk.used = now;
+            chunk.last_used = now;
             return chunk.loading.clone();
         }
 
@@ -136,7 +136,7 @@ impl RemoteSegmentCache {
             loaded
         });
 
-        cached.chunks.insert(key, CachedSegmentChunk { loading: loading.clone(), bytes, used: now });
+        cached.chunks.insert(key, CachedSegmentChunk { loading: loading.clone(), bytes, last_used: now });
         cached.bytes += bytes;
         cached.make_room(self.shared.limit);
         loading

@@ -84,8 +84,8 @@ pub fn examined(
     let segments = partition.with_log(|log| log.segment_infos(now))?;
     let has_work = segments.iter().any(|segment| segment.is_closed && Some(segment.end) > stored_end);
     if !has_work && let Some(job) = partition.with_log(|log| log.flush_closed_job()) {
-        let ran = job.run();
-        partition.with_log(|log| log.flushed(ran, now))?;
+        let result = job.run();
+        partition.with_log(|log| log.flushed(result, now))?;
     }
 
     let last_stable = partition.last_stable_offset();
@@ -207,7 +207,7 @@ impl RemoteSegments {
         partitions: &LocalPartitions,
         partition: &Arc<Partition>,
         turn: &Mutex<Option<ClockWorkGuard>>,
-        pass: TieringTrigger,
+        trigger: TieringTrigger,
     ) {
         if !partition.is_leader() {
             return self.refresh_uploaded_offset(partition).await;
@@ -220,7 +220,7 @@ impl RemoteSegments {
         };
         let mut manager = match manager.try_lock() {
             Ok(manager) => manager,
-            Err(_) if pass == TieringTrigger::Final => manager.lock().await,
+            Err(_) if trigger == TieringTrigger::Final => manager.lock().await,
             // The previous round is still running.
             Err(_) => return,
         };
@@ -231,7 +231,7 @@ impl RemoteSegments {
         while partition.is_leader() && manager.epoch() == partition.leader_epoch() {
             let now = self.node.clock.now();
             let local = match self.local_log_state(partition, manager.stored_end(), now).await {
-                Some(Ok(local)) if pass == TieringTrigger::Final => {
+                Some(Ok(local)) if trigger == TieringTrigger::Final => {
                     LocalLogState { retention_ms: None, retention_bytes: None, ..local }
                 }
                 Some(Ok(local)) => LocalLogState { expirable_to: partitions.replicas.removable(partition), ..local },
@@ -293,8 +293,8 @@ impl RemoteSegments {
     async fn refresh_uploaded_offset(&self, partition: &Arc<Partition>) {
         let now = self.node.clock.now();
         let Some(needed) = partition.with_log(|log| log.needs_copied_to(now)) else { return };
-        let enough = |state: &RemoteLogState| state.end().is_some_and(|end| end >= needed);
-        match self.states.get(partition, enough).await {
+        let is_sufficient = |state: &RemoteLogState| state.end().is_some_and(|end| end >= needed);
+        match self.states.get(partition, is_sufficient).await {
             Ok(state) => partition.with_log(|log| log.set_copied_to(state.end().unwrap_or(0))),
             Err(error) => {
                 tracing::warn!(
@@ -461,8 +461,8 @@ impl RemoteSegments {
 
         let clock = &self.node.clock;
         let pace = |bytes: usize| async move {
-            while let Some(at) = self.traffic.free_at(RemoteTransferDirection::Copy, clock.monotonic()) {
-                let next = clock.turn(at.saturating_sub(clock.monotonic()));
+            while let Some(free_at) = self.traffic.free_at(RemoteTransferDirection::Copy, clock.monotonic()) {
+                let next = clock.turn(free_at.saturating_sub(clock.monotonic()));
                 drop(turn.lock().take());
                 let next = next.await;
                 *turn.lock() = Some(next);

@@ -47,14 +47,14 @@ impl RemoteSegments {
     /// # Errors
     /// OFFSET_OUT_OF_RANGE if the offset has been deleted from the store, KAFKA_STORAGE_ERROR if the store cannot be
     /// read, or CORRUPT_MESSAGE if the batch is damaged.
-    pub(crate) async fn fetch(&self, partition: &Partition, wanted: RemoteFetch) -> Result<RemoteRecords, ErrorCode> {
+    pub(crate) async fn fetch(&self, partition: &Partition, request: RemoteFetch) -> Result<RemoteRecords, ErrorCode> {
         if self.traffic.free_at(RemoteTransferDirection::Read, self.node.clock.monotonic()).is_some() {
             return Ok(RemoteRecords::default());
         }
 
         let read = tokio::select! {
             biased;
-            read = self.read(partition, wanted) => read,
+            read = self.read(partition, request) => read,
             () = self.node.socket_clock.sleep(self.fetch_wait()) => return Ok(RemoteRecords::default()),
         };
 
@@ -66,7 +66,7 @@ impl RemoteSegments {
             Ok(None) => Err(ErrorCode::OFFSET_OUT_OF_RANGE),
             Err(error) => {
                 let id = partition.id();
-                let offset = wanted.offset;
+                let offset = request.offset;
                 tracing::warn!(partition = %id, offset, %error, "could not read from the object store");
 
                 let RemoteStorageError::CorruptBatch { object, .. } = &error else {
@@ -101,15 +101,15 @@ impl RemoteSegments {
     async fn read(
         &self,
         partition: &Partition,
-        wanted: RemoteFetch,
+        request: RemoteFetch,
     ) -> Result<Option<RemoteRecords>, RemoteStorageError> {
-        let state = self.state_up_to(partition, wanted.offset.saturating_add(1)).await?;
-        match self.read_in(&state, partition, wanted).await {
+        let state = self.state_up_to(partition, request.offset.saturating_add(1)).await?;
+        match self.read_in(&state, partition, request).await {
             // Retention may have deleted the segment since this replica read the state.
             Err(error) if error.is_missing() => {
                 self.states.get(partition, |_| false).await?;
-                let state = self.state_up_to(partition, wanted.offset.saturating_add(1)).await?;
-                self.read_in(&state, partition, wanted).await
+                let state = self.state_up_to(partition, request.offset.saturating_add(1)).await?;
+                self.read_in(&state, partition, request).await
             }
             read => read,
         }
@@ -119,9 +119,9 @@ impl RemoteSegments {
         &self,
         state: &Arc<RemoteLogState>,
         partition: &Partition,
-        wanted: RemoteFetch,
+        request: RemoteFetch,
     ) -> Result<Option<RemoteRecords>, RemoteStorageError> {
-        let RemoteFetch { offset, max_bytes, read_committed } = wanted;
+        let RemoteFetch { offset, max_bytes, read_committed } = request;
         if offset < state.log_start {
             return Ok(None);
         }
@@ -129,15 +129,16 @@ impl RemoteSegments {
         let log = RemoteLog { state, reader: &self.cache };
         let Some(records) = log.read(offset, max_bytes, true).await? else { return Ok(None) };
 
-        let last = batches(&records).filter_map(Result::ok).last().map_or(offset, |last| last.next_offset());
-        let current = state.segments.partition_point(|segment| segment.end < last);
-        self.cache.prepare_next(&state.segments[current..], offset..last, max_bytes);
+        let end_offset =
+            batches(&records).filter_map(Result::ok).last().map_or(offset, |end_offset| end_offset.next_offset());
+        let current = state.segments.partition_point(|segment| segment.end < end_offset);
+        self.cache.prepare_next(&state.segments[current..], offset..end_offset, max_bytes);
 
         let mut aborted = Vec::new();
         if read_committed {
-            aborted = log.aborted(offset, last).await?;
+            aborted = log.aborted(offset, end_offset).await?;
             // An abort marker may be in a segment that has not been uploaded yet.
-            for txn in partition.log_reader().aborted_transactions(offset, last) {
+            for txn in partition.log_reader().aborted_transactions(offset, end_offset) {
                 if !aborted.iter().any(|known| known.last_offset == txn.last_offset) {
                     aborted.push(txn);
                 }

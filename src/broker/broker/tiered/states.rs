@@ -67,22 +67,22 @@ impl RemoteLogStateCache {
         self.entries.lock().retain(|(id, _), _| *id != topic_id);
     }
 
-    /// Returns a partition's cached state if `is_enough` accepts it. Otherwise, loads the newest state from the store.
+    /// Returns a partition's cached state if `is_sufficient` accepts it. Otherwise, loads the newest state from the store.
     pub(super) async fn get(
         self: &Arc<Self>,
         partition: &Partition,
-        is_enough: impl Fn(&RemoteLogState) -> bool,
+        is_sufficient: impl Fn(&RemoteLogState) -> bool,
     ) -> Result<Arc<RemoteLogState>, RemoteStorageError> {
         let CachedRemoteLogState { known, loading } =
             self.entries.lock().get(&key_of(partition)).cloned().unwrap_or_default();
-        if let Some(known) = known.filter(|known| is_enough(known)) {
+        if let Some(known) = known.filter(|known| is_sufficient(known)) {
             return Ok(known);
         }
 
         if let Some(earlier) = loading {
             // This load started before the call, so it may have missed a newer state.
             let state = earlier.await.map_err(RemoteStorageError::Shared)?;
-            if is_enough(&state) {
+            if is_sufficient(&state) {
                 return Ok(state);
             }
         }
@@ -96,7 +96,7 @@ impl RemoteLogStateCache {
         let entry = entries.entry(key).or_default();
         let this = self.clone();
         let name = self.name(partition.id(), partition.topic_id());
-        let before = entry.known.clone();
+        let known_before = entry.known.clone();
 
         let read = async move {
             let found = this.newest(&name).await;
@@ -104,7 +104,7 @@ impl RemoteLogStateCache {
             if let Some(entry) = this.entries.lock().get_mut(&key) {
                 entry.loading = None;
                 // Keep any state that this broker set during the load, because it is newer.
-                let is_unchanged = entry.known.as_ref().map(Arc::as_ptr) == before.as_ref().map(Arc::as_ptr);
+                let is_unchanged = entry.known.as_ref().map(Arc::as_ptr) == known_before.as_ref().map(Arc::as_ptr);
                 if let (Ok(state), true) = (&state, is_unchanged) {
                     entry.known = Some(state.clone());
                 }

@@ -41,7 +41,7 @@ impl RemoteReadMemoryBudget {
 /// Bytes that hold their share of the memory budget until dropped.
 struct BytesWithMemoryPermit {
     bytes: Bytes,
-    _room: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl AsRef<[u8]> for BytesWithMemoryPermit {
@@ -124,7 +124,7 @@ impl RemoteSegmentCacheInner {
     async fn read_to_memory(&self, object: &str, position: u64, len: u64) -> Result<Option<Bytes>, RemoteStorageError> {
         let Some(permit) = self.memory.take(len) else { return Ok(None) };
         let bytes = self.request(object, position..position + len).await?;
-        Ok(Some(Bytes::from_owner(BytesWithMemoryPermit { bytes, _room: permit })))
+        Ok(Some(Bytes::from_owner(BytesWithMemoryPermit { bytes, _permit: permit })))
     }
 }
 
@@ -137,7 +137,7 @@ mod tests {
         let memory = RemoteReadMemoryBudget::default();
         let bytes = Bytes::from_static(b"records");
         let held =
-            Bytes::from_owner(BytesWithMemoryPermit { bytes, _room: memory.take(MAX_MEMORY_BYTES as u64).unwrap() });
+            Bytes::from_owner(BytesWithMemoryPermit { bytes, _permit: memory.take(MAX_MEMORY_BYTES as u64).unwrap() });
         let slice = held.slice(3..);
         drop(held);
         assert!(memory.take(1).is_none());

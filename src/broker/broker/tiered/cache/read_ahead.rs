@@ -14,7 +14,7 @@ const MAX_PREFETCH_BYTES: u64 = 32 << 20;
 /// The prefetches that no reader has claimed yet.
 #[derive(Debug, Default)]
 pub(super) struct RemoteSegmentPrefetcher {
-    begun: Mutex<PrefetchQueue>,
+    queue: Mutex<PrefetchQueue>,
 }
 
 #[derive(Debug, Default)]
@@ -35,19 +35,19 @@ struct PendingSegmentPrefetch {
 impl RemoteSegmentPrefetcher {
     /// Registers a prefetch. Returns the sender for its result, or `None` if the same prefetch is already registered.
     pub(super) fn begin(&self, object: &str, position: u64, len: u64) -> Option<oneshot::Sender<Bytes>> {
-        let mut begun = self.begun.lock();
-        if begun.reads.iter().any(|read| read.position == position && read.object == object) {
+        let mut queue = self.queue.lock();
+        if queue.reads.iter().any(|read| read.position == position && read.object == object) {
             return None;
         }
 
         let (sender, result) = oneshot::channel();
-        begun.reads.push_back(PendingSegmentPrefetch { object: object.to_owned(), position, len, result });
-        begun.bytes += len;
+        queue.reads.push_back(PendingSegmentPrefetch { object: object.to_owned(), position, len, result });
+        queue.bytes += len;
 
-        while begun.bytes > MAX_PREFETCH_BYTES
-            && let Some(oldest) = begun.reads.pop_front()
+        while queue.bytes > MAX_PREFETCH_BYTES
+            && let Some(oldest) = queue.reads.pop_front()
         {
-            begun.bytes -= oldest.len;
+            queue.bytes -= oldest.len;
         }
         Some(sender)
     }
@@ -55,10 +55,10 @@ impl RemoteSegmentPrefetcher {
     /// Claims the prefetch at a position, and returns the receiver for its result. The receiver fails if the read
     /// failed.
     pub(super) fn take(&self, object: &str, position: u64) -> Option<oneshot::Receiver<Bytes>> {
-        let mut begun = self.begun.lock();
-        let index = begun.reads.iter().position(|read| read.position == position && read.object == object)?;
-        let read = begun.reads.remove(index)?;
-        begun.bytes -= read.len;
+        let mut queue = self.queue.lock();
+        let index = queue.reads.iter().position(|read| read.position == position && read.object == object)?;
+        let read = queue.reads.remove(index)?;
+        queue.bytes -= read.len;
         Some(read.result)
     }
 }
@@ -104,7 +104,7 @@ mod tests {
             }
         });
 
-        let queue = ahead.begun.lock();
+        let queue = ahead.queue.lock();
         assert_eq!(queue.reads.len(), 4);
         assert_eq!(queue.bytes, MAX_PREFETCH_BYTES);
     }
