@@ -189,12 +189,12 @@ where
         // Python clients use underscores instead of dots.
         let name = &*name.as_ref().replace('_', ".");
         let text = text.as_ref();
-        let other_definitions = || KINDS.iter().filter_map(|kind| find(*kind, name));
-        if let Some(def) =
-            find(scope, name).or_else(|| other_definitions().next().filter(|_| scope == ConfigScope::Client))
-        {
+        let other_definition = KINDS.iter().find_map(|kind| find(*kind, name));
+        let definition = find(scope, name).or(other_definition.filter(|_| scope == ConfigScope::Client));
+
+        if let Some(def) = definition {
             adopted.pairs.push((def.name, translate_value(name, def, text).into_owned()));
-        } else if other_definitions().next().is_some() {
+        } else if other_definition.is_some() {
             ignore(name, "they are for another kind of client");
         } else if let Some((_, harmless, instead)) = REJECTED.iter().find(|(known, ..)| *known == name) {
             if !harmless.iter().any(|value| value.eq_ignore_ascii_case(text.trim())) {

@@ -75,8 +75,9 @@ pub use values::{ConfigSource, ConfigValues, DescribedConfig, DescribedSynonym, 
 fn tables(scope: ConfigScope) -> &'static [&'static [&'static KeyDef]] {
     static TABLES: OnceLock<HashMap<ConfigScope, Vec<&'static [&'static KeyDef]>>> = OnceLock::new();
     let tables = TABLES.get_or_init(|| {
-        let every = [client::TABLE, client::REST, security::CLIENT_TABLE, security::CLIENT_REST];
-        let with = |own: [&'static [&'static KeyDef]; 2]| every.into_iter().chain(own).collect();
+        let common = [client::TABLE, client::REST, security::CLIENT_TABLE, security::CLIENT_REST];
+        let with_common = |specific: [&'static [&'static KeyDef]; 2]| common.into_iter().chain(specific).collect();
+
         HashMap::from([
             (
                 ConfigScope::Broker,
@@ -93,10 +94,10 @@ fn tables(scope: ConfigScope) -> &'static [&'static [&'static KeyDef]] {
             (ConfigScope::Topic, vec![topic::TABLE]),
             (ConfigScope::Group, vec![group::TABLE, share::GROUP, streams::GROUP]),
             (ConfigScope::ClientMetrics, vec![client_metrics::TABLE]),
-            (ConfigScope::Client, every.to_vec()),
-            (ConfigScope::Producer, with([client::producer::TABLE, client::producer::REST])),
-            (ConfigScope::Consumer, with([client::consumer::TABLE, client::consumer::REST])),
-            (ConfigScope::Admin, with([client::admin::TABLE, client::admin::REST])),
+            (ConfigScope::Client, common.to_vec()),
+            (ConfigScope::Producer, with_common([client::producer::TABLE, client::producer::REST])),
+            (ConfigScope::Consumer, with_common([client::consumer::TABLE, client::consumer::REST])),
+            (ConfigScope::Admin, with_common([client::admin::TABLE, client::admin::REST])),
         ])
     });
     tables.get(&scope).map_or(&[], Vec::as_slice)
@@ -111,24 +112,26 @@ pub fn all(scope: ConfigScope) -> impl Iterator<Item = &'static KeyDef> {
 pub fn find(scope: ConfigScope, name: &str) -> Option<&'static KeyDef> {
     static INDEX: OnceLock<HashMap<(ConfigScope, &'static str), &'static KeyDef>> = OnceLock::new();
     let index = INDEX.get_or_init(|| {
-        let own = [ConfigScope::Broker, ConfigScope::Topic, ConfigScope::Group, ConfigScope::ClientMetrics];
-        let scopes = own.into_iter().chain([
-            ConfigScope::Client,
-            ConfigScope::Producer,
-            ConfigScope::Consumer,
-            ConfigScope::Admin,
-        ]);
-        let mut index: HashMap<_, _> =
-            scopes.flat_map(|scope| all(scope).map(move |def| ((scope, def.name), def))).collect();
-        for scope in [ConfigScope::Client, ConfigScope::Producer, ConfigScope::Consumer, ConfigScope::Admin] {
-            for (other, key) in names::others() {
+        let server_scopes = [ConfigScope::Broker, ConfigScope::Topic, ConfigScope::Group, ConfigScope::ClientMetrics];
+        let client_scopes = [ConfigScope::Client, ConfigScope::Producer, ConfigScope::Consumer, ConfigScope::Admin];
+
+        let mut index = HashMap::new();
+        for scope in server_scopes.into_iter().chain(client_scopes) {
+            for def in all(scope) {
+                index.insert((scope, def.name), def);
+            }
+        }
+
+        for scope in client_scopes {
+            for (alias, key) in names::others() {
                 if let Some(def) = index.get(&(scope, key)).copied() {
-                    index.insert((scope, other), def);
+                    index.insert((scope, alias), def);
                 }
             }
         }
         index
     });
+
     // The index has `'static` names. Looking up a borrowed name works because the map is covariant in its key.
     let index: &HashMap<(ConfigScope, &str), &'static KeyDef> = index;
     index.get(&(scope, name)).copied()
@@ -140,11 +143,12 @@ pub fn nearest(scope: ConfigScope, name: &str) -> Option<&'static str> {
     if name.len() > 200 {
         return None;
     }
+
     let dotted = name.to_ascii_lowercase().replace(['_', '-'], ".");
     // Skip the edit distance if the lengths differ too much, because a malicious request may contain many names.
-    let might_be = |near: &str| dotted.len().abs_diff(near.len()) <= near.len() / 3 || !dotted.is_ascii();
+    let has_similar_len = |near: &str| dotted.len().abs_diff(near.len()) <= near.len() / 3 || !dotted.is_ascii();
     all(scope)
-        .filter(|def| might_be(def.name))
+        .filter(|def| has_similar_len(def.name))
         .map(|def| (strsim::levenshtein(&dotted, def.name), def.name))
         .min()
         .filter(|(edits, near)| *edits <= near.len() / 3)

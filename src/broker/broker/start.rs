@@ -594,7 +594,7 @@ fn local_partitions(
     let store_checkpoint = object_store
         .map(|store| Arc::new(ObjectStoreCheckpoint::read(fs.clone(), root, store.clone(), metadata.clone())));
     let remote_segments = segment_store.cloned().zip(store_checkpoint.clone()).map(|(store, checkpoint)| {
-        Arc::new(RemoteSegments::new(node.clone(), metadata.clone(), (store, checkpoint), (fs, root.to_owned())))
+        Arc::new(RemoteSegments::new(node.clone(), metadata.clone(), store, checkpoint, fs, root.to_owned()))
     });
 
     Ok(Arc::new(LocalPartitions { node, metadata, replicas, disk_space, remote_segments, store_checkpoint }))

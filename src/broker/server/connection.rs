@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
 use strandline_broker::{Broker, ClientIdentity, Connection, Listener, ProduceCoalescingGuard, ResponseAction};
-use strandline_common::clock::SharedClock;
+use strandline_common::clock::{SharedClock, SleepFuture};
 use strandline_common::shutdown::Shutdown;
 use strandline_common::transport::BoxStream;
 use strandline_protocol::Str;
@@ -210,9 +210,7 @@ async fn process_requests<P: RequestPipeline>(
                 let throttle_time = writer.send_reply(stream, reply, &mut pipeline).await?;
                 throttle = throttle_time.map(|duration| clock.sleep(duration)).or(throttle);
             }
-            () = async { match throttle.as_mut() { Some(timer) => timer.await, None => std::future::pending().await } } => {
-                throttle = None;
-            }
+            () = expired(&mut throttle) => throttle = None,
             frame = reader.next(stream), if throttle.is_none() && pipeline.may_read() => {
                 let burst = open_burst.take();
                 let Ok(Some(frame)) = frame else {
@@ -256,7 +254,7 @@ async fn process_requests<P: RequestPipeline>(
             }
             // No further request is readable, so close the burst instead of waiting for one.
             () = std::future::ready(()), if open_burst.is_some() => open_burst = None,
-            () = async { match idle_timer.as_mut() { Some(timer) => timer.await, None => std::future::pending().await } } => {
+            () = expired(&mut idle_timer) => {
                 // Re-arming the timer only when it fires is cheaper than resetting it for every request.
                 let max_idle = max_idle.unwrap_or_default();
                 let idle = clock.monotonic().saturating_sub(last_request_at);
@@ -272,18 +270,34 @@ async fn process_requests<P: RequestPipeline>(
         }
     }
 
-    // No new requests are read, but those in progress still get their responses.
-    let drain = Box::pin(async {
+    Box::pin(drain(&writer, stream, &mut pipeline)).await
+}
+
+/// Waits for a timer, or forever if there is none.
+async fn expired(timer: &mut Option<SleepFuture>) {
+    match timer {
+        Some(timer) => timer.await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Sends the responses to the requests in progress, for at most [`DRAIN_TIMEOUT`]. No new requests are read.
+async fn drain(
+    writer: &ResponseWriter<'_>,
+    stream: &mut BoxStream,
+    pipeline: &mut impl RequestPipeline,
+) -> Result<(), ConnectionCloseReason> {
+    let send_all = async {
         while !pipeline.is_empty() {
-            let reply = next_reply(&mut pipeline).await;
-            writer.send_reply(stream, reply, &mut pipeline).await?;
+            let reply = next_reply(&mut *pipeline).await;
+            writer.send_reply(stream, reply, &mut *pipeline).await?;
         }
         Ok(())
-    });
+    };
 
     tokio::select! {
-        result = drain => result,
-        () = clock.sleep(DRAIN_TIMEOUT) => Ok(()),
+        result = send_all => result,
+        () = writer.clock.sleep(DRAIN_TIMEOUT) => Ok(()),
     }
 }
 

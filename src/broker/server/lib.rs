@@ -203,10 +203,10 @@ impl Server {
                 Ok(accepted) => accepted,
                 Err(reason) => {
                     warn!(address = %self.address, %reason, "could not accept a connection");
-                    tokio::select! {
-                        () = clock.sleep(ACCEPT_BACKOFF) => continue,
-                        () = shutdown.begun() => return,
+                    if shutdown.unless_begun(clock.sleep(ACCEPT_BACKOFF)).await.is_none() {
+                        return;
                     }
+                    continue;
                 }
             };
 
@@ -221,10 +221,7 @@ impl Server {
 
             let stream = ClosableStream::new(stream);
             permit.set_closer(stream.handle());
-            let mut reader = FrameReader::new(memory_pool.clone());
-            if self.security.tls.is_some() {
-                reader.set_low_watermark(low_watermark::ReceiveLowWatermark::new(stream.handle()));
-            }
+            let reader = self.frame_reader(&stream, memory_pool.clone());
 
             let session = ConnectionContext {
                 broker: broker.clone(),
@@ -240,13 +237,19 @@ impl Server {
             shutdown.spawn(connection::serve(session, Box::new(stream), peer));
 
             let pause = if is_client { broker.access().count_connection() } else { Duration::ZERO };
-            if !pause.is_zero() {
-                tokio::select! {
-                    () = clock.sleep(pause) => {}
-                    () = shutdown.begun() => return,
-                }
+            if !pause.is_zero() && shutdown.unless_begun(clock.sleep(pause)).await.is_none() {
+                return;
             }
         }
+    }
+
+    /// Creates the frame reader for a new connection.
+    fn frame_reader(&self, stream: &ClosableStream, memory_pool: RequestMemoryPool) -> FrameReader {
+        let mut reader = FrameReader::new(memory_pool);
+        if self.security.tls.is_some() {
+            reader.set_low_watermark(low_watermark::ReceiveLowWatermark::new(stream.handle()));
+        }
+        reader
     }
 }
 

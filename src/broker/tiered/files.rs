@@ -128,22 +128,29 @@ impl RemoteSegmentStore {
     }
 
     fn path(&self, name: &str) -> Path {
-        name.split('/').fold(self.root(), |path, part| {
-            match part.split_at_checked(MAX_NAME_LEN - 1).filter(|_| part.len() > MAX_NAME_LEN && self.is_local_dir()) {
-                Some((first, rest)) => path.join(format!("{first}{SPLIT_MARKER}")).join(rest),
-                None => path.join(part),
-            }
-        })
+        let mut path = self.root();
+        for part in name.split('/') {
+            let is_too_long = part.len() > MAX_NAME_LEN && self.is_local_dir();
+            path = match part.split_at_checked(MAX_NAME_LEN - 1) {
+                Some((first, second)) if is_too_long => path.join(format!("{first}{SPLIT_MARKER}")).join(second),
+                _ => path.join(part),
+            };
+        }
+        path
     }
 
     fn name(&self, path: &Path) -> String {
         let parts = path.parts().skip(self.root().parts().count());
         let mut name = String::new();
-        let mut is_split = true;
+        let mut needs_separator = false;
         for part in parts {
-            name.push_str(if is_split { "" } else { "/" });
-            is_split = self.is_first_half(part.as_ref());
+            if needs_separator {
+                name.push('/');
+            }
+
+            let is_split = self.is_first_half(part.as_ref());
             name.push_str(if is_split { part.as_ref().trim_end_matches(SPLIT_MARKER) } else { part.as_ref() });
+            needs_separator = !is_split;
         }
         name
     }
@@ -254,7 +261,8 @@ impl RemoteSegmentStore {
             }
             if number > 1 && !numbers.contains(&(number - 1)) {
                 // The previous state is missing, so either the store's volume is gone or the topic was deleted.
-                return self.delete(vec![partition.state(number)]).await.map(|()| false);
+                self.delete(vec![partition.state(number)]).await?;
+                return Ok(false);
             }
 
             let old = numbers.into_iter().filter(|old| old + KEPT_STATES <= number);
@@ -311,12 +319,13 @@ impl RemoteSegmentStore {
         Box::pin(async move {
             let crc = self.store.checksum(&self.path(&segment.object), segment.bytes, &self.buffers).await?;
             let tail = self.tail(segment).await?;
-            match tail.crc == crc && self.size(&segment.object).await? == segment.bytes + segment.tail {
-                true => Ok(()),
-                false => {
-                    Err(CorruptSegment(format!("{} differs from the segment that was uploaded", segment.object)).into())
-                }
+
+            let is_intact = tail.crc == crc && self.size(&segment.object).await? == segment.bytes + segment.tail;
+            if !is_intact {
+                let message = format!("{} differs from the segment that was uploaded", segment.object);
+                return Err(CorruptSegment(message).into());
             }
+            Ok(())
         })
     }
 
@@ -332,12 +341,12 @@ impl RemoteSegmentStore {
         Box::pin(async move {
             let expected = range.end - range.start;
             let bytes = store::read(&*self.objects(), &self.path(object), range, &self.buffers).await?;
-            match bytes.len() as u64 == expected {
-                true => Ok(bytes),
-                false => {
-                    Err(CorruptSegment(format!("{object} has {} bytes: it must have {expected}", bytes.len())).into())
-                }
+
+            if bytes.len() as u64 != expected {
+                let message = format!("{object} has {} bytes: it must have {expected}", bytes.len());
+                return Err(CorruptSegment(message).into());
             }
+            Ok(bytes)
         })
     }
 

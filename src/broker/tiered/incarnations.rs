@@ -50,13 +50,26 @@ pub(super) fn is_continued_by(topic_dir: &str, number: Option<u64>, later: &Remo
 fn replaced(
     incarnations: &BTreeMap<RemotePartitionDir, VersionedRemoteLogState>,
 ) -> BTreeMap<&RemotePartitionDir, &RemotePartitionDir> {
-    let successor = |name: &RemotePartitionDir, number: u64| {
-        let replaces = |(later, (_, state)): &(&RemotePartitionDir, &VersionedRemoteLogState)| {
-            later.cluster_id == name.cluster_id && is_continued_by(&name.topic_prefix(), Some(number), state)
-        };
-        incarnations.iter().find(replaces).map(|(later, _)| later)
-    };
-    incarnations.iter().filter_map(|(name, (number, _))| Some((name, successor(name, *number)?))).collect()
+    let mut successors = BTreeMap::new();
+    for (name, (number, _)) in incarnations {
+        let topic_dir = name.topic_prefix();
+        let successor = incarnations.iter().find(|(later, (_, state))| {
+            later.cluster_id == name.cluster_id && is_continued_by(&topic_dir, Some(*number), state)
+        });
+        if let Some((later, _)) = successor {
+            successors.insert(name, later);
+        }
+    }
+    successors
+}
+
+/// Returns the incarnation from which a restored incarnation inherits the states that it has not written itself.
+fn inherits_from(states: &BTreeMap<i32, VersionedRemoteLogState>) -> Option<RemotePartitionDir> {
+    let ancestor = states.values().find_map(|(_, state)| state.ancestor())?;
+    if ancestor.is_complete || ancestor.is_fork {
+        return None;
+    }
+    RemotePartitionDir::from_topic_prefix(&ancestor.folder, 0)
 }
 
 impl RemoteSegmentStore {
@@ -68,12 +81,11 @@ impl RemoteSegmentStore {
     ) -> Result<Vec<RemotePartitionDir>, RemoteStorageError> {
         let mut found = Vec::new();
         for cluster_id in clusters {
-            let ids = self.topics(&cluster_id).await?.into_iter().filter(|(topic, _)| *topic == name.topic);
-            found.extend(ids.map(|(_, topic_id)| RemotePartitionDir {
-                cluster_id: cluster_id.clone(),
-                topic_id,
-                ..name.clone()
-            }));
+            for (topic, topic_id) in self.topics(&cluster_id).await? {
+                if topic == name.topic {
+                    found.push(RemotePartitionDir { cluster_id: cluster_id.clone(), topic_id, ..name.clone() });
+                }
+            }
         }
         Ok(found)
     }
@@ -125,19 +137,21 @@ impl RemoteSegmentStore {
         Box::pin(async move {
             let mut states: BTreeMap<_, _> =
                 own_states.iter().map(|(index, (_, state))| (*index, state.clone())).collect();
-            let count = states.values().map(|state| state.topic.partitions).max().unwrap_or(0);
-            let next = |incarnation_states: &BTreeMap<i32, VersionedRemoteLogState>| {
-                let ancestor = incarnation_states.values().find_map(|(_, state)| state.ancestor())?;
-                RemotePartitionDir::from_topic_prefix(&ancestor.folder, 0)
-                    .filter(|_| !ancestor.is_complete && !ancestor.is_fork)
-            };
-            let mut origin = next(own);
+            let partition_count = states.values().map(|state| state.topic.partitions).max().unwrap_or(0);
+
+            let mut origin = inherits_from(own_states);
             for _ in 0..MAX_ANCESTORS {
-                let Some(name) = origin.filter(|_| (0..count).any(|index| !states.contains_key(&index))) else { break };
-                let earlier = self.partitions(&name).await?;
-                origin = next(&earlier);
-                for (index, (_, state)) in earlier.into_iter().filter(|(_, (_, state))| !state.is_deleted()) {
-                    states.entry(index).or_insert(state);
+                let Some(origin_dir) = origin else { break };
+                if (0..partition_count).all(|index| states.contains_key(&index)) {
+                    break;
+                }
+
+                let origin_states = self.partitions(&origin_dir).await?;
+                origin = inherits_from(&origin_states);
+                for (index, (_, state)) in origin_states {
+                    if !state.is_deleted() {
+                        states.entry(index).or_insert(state);
+                    }
                 }
             }
 
@@ -228,9 +242,9 @@ impl RemoteSegmentStore {
 
                 // The origin released some of the objects concurrently and may have deleted them, so write a state
                 // without them.
-                let garbage = state.segments.into_iter().filter(|segment| !current.segments.contains(segment));
-                state =
-                    RemoteLogState { generation, garbage: garbage.map(|segment| segment.object).collect(), ..again };
+                let released = state.segments.into_iter().filter(|segment| !current.segments.contains(segment));
+                let garbage = released.map(|segment| segment.object).collect();
+                state = RemoteLogState { generation, garbage, ..current };
                 number += 1;
             }
         })
@@ -258,8 +272,9 @@ impl RemoteSegmentStore {
             let owned = objects.iter().filter(|object| names::owner_of(object) == Some(&name.topic));
             let unreferenced: Vec<String> = owned.filter(|object| !referenced.contains(object)).cloned().collect();
 
-            let count = unused.len();
-            self.delete(unused).await.map(|()| count)
+            let count = unreferenced.len();
+            self.delete(unreferenced).await?;
+            Ok(count)
         })
     }
 
@@ -302,8 +317,9 @@ impl RemoteSegmentStore {
 
         let mut changed = 0;
         for incarnation in chain.into_iter().rev() {
+            let listed = self.list(&incarnation.to_string()).await?;
             let (states, mut objects): (Vec<_>, Vec<_>) =
-                self.list(&incarnation.to_string()).await?.into_iter().partition(|object| names::is_state(object));
+                listed.into_iter().partition(|object| names::is_state(object));
             objects.retain(|object| names::is_segment(object));
             if let Some((_, state)) = incarnations.get(incarnation) {
                 objects.extend(state.segments.iter().map(|segment| &segment.object).chain(&state.garbage).cloned());

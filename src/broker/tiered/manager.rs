@@ -160,8 +160,8 @@ impl RemoteLogManager {
             segment.end == last.end && (segment.start != last.start || segment.bytes == last.bytes && has_same_time)
         };
 
-        let first = local.segments.first().map_or(local.log_end, |first| first.start);
-        self.has_diverged = local.log_end > 0 && first < last.end && !local.segments.iter().any(matches_last);
+        let local_start = local.segments.first().map_or(local.log_end, |first| first.start);
+        self.has_diverged = local.log_end > 0 && local_start < last.end && !local.segments.iter().any(matches_last);
         !self.has_diverged
     }
 
@@ -266,9 +266,11 @@ impl RemoteLogManager {
             garbage.extend(desired.end_at(agreed_end(state, local)));
         }
         if let Some(uploaded) = &self.uploaded {
-            match desired.end().is_none_or(|end| end <= uploaded.start) {
-                true => desired.segments.push(uploaded.clone()),
-                false => garbage.push(uploaded.object.clone()),
+            let extends_remote_log = desired.end().is_none_or(|end| end <= uploaded.start);
+            if extends_remote_log {
+                desired.segments.push(uploaded.clone());
+            } else {
+                garbage.push(uploaded.object.clone());
             }
         }
 
@@ -294,14 +296,17 @@ impl RemoteLogManager {
             return None;
         }
 
-        let newer: u64 = newer.iter().map(|segment| segment.bytes).sum();
-        // Producers may send timestamps in the future.
-        let age = now.saturating_sub(next.max_timestamp).max(0);
-
         let lag_bytes = tiering.copy_lag_bytes.or(tiering.local_bytes);
         let lag_ms = tiering.copy_lag_ms.or(tiering.local_ms);
-        let is_due = lag_bytes.is_some_and(|lag| newer >= lag) || lag_ms.is_some_and(|lag| age >= lag);
-        (is_due || (lag_bytes.is_none() && lag_ms.is_none())).then_some(from)
+        if lag_bytes.is_none() && lag_ms.is_none() {
+            return Some(from);
+        }
+
+        let newer_bytes: u64 = newer.iter().map(|segment| segment.bytes).sum();
+        // Producers may send timestamps in the future.
+        let age_ms = now.saturating_sub(next.max_timestamp).max(0);
+        let is_due = lag_bytes.is_some_and(|lag| newer_bytes >= lag) || lag_ms.is_some_and(|lag| age_ms >= lag);
+        is_due.then_some(from)
     }
 }
 
@@ -324,7 +329,8 @@ fn log_start(state: &RemoteLogState, local: &LocalLogState, now: Timestamp) -> O
         }
         let is_old = local.retention_ms.is_some_and(|limit| now.saturating_sub(*max_timestamp) > limit);
         let has_expired = is_old && *end <= local.expirable_to;
-        if *end > local.last_stable || !(has_expired || (excess >= *bytes && *end < local.log_end)) {
+        let exceeds_size_limit = excess >= *bytes && *end < local.log_end;
+        if *end > local.last_stable || !(has_expired || exceeds_size_limit) {
             break;
         }
 

@@ -53,61 +53,100 @@ impl SegmentUploadPayload {
     /// # Errors
     /// A batch is damaged.
     pub fn new(object: String, closed: &ClosedSegment) -> Result<SegmentUploadPayload, CorruptSegment> {
-        let mut offsets = Vec::new();
-        let mut times = Vec::new();
-        let mut position = 0u64;
-        let mut indexed = 0u64;
-        let mut max = time_index::TimeIndexEntry { timestamp: -1, offset: closed.start };
-        let mut last_time = -1;
-        let mut crc = 0;
-        for batch in batches(&closed.batches) {
-            let corrupt = |what: String| CorruptSegment(format!("the segment is damaged at byte {position}: {what}"));
-            let batch = batch.map_err(|error| corrupt(error.to_string()))?;
-            batch.verify_crc().map_err(|error| corrupt(error.to_string()))?;
-            // Checksum the batch while it is still in the CPU cache.
-            crc = crc32c::crc32c_append(crc, batch.as_bytes());
-            if batch.max_timestamp() > max.timestamp {
-                max = time_index::TimeIndexEntry { timestamp: batch.max_timestamp(), offset: batch.last_offset() };
-            }
-            if position >= indexed + INDEX_INTERVAL {
-                indexed = position;
-                let position = u32::try_from(position).map_err(|_| corrupt("it is longer than 4 GiB".to_owned()))?;
-                let entry = offset_index::OffsetIndexEntry { offset: batch.last_offset(), position };
-                offsets.extend_from_slice(&offset_index::encode(closed.start, entry));
-                if max.timestamp > last_time {
-                    last_time = max.timestamp;
-                    times.extend_from_slice(&time_index::encode(closed.start, max));
-                }
-            }
-            position += batch.size_in_bytes() as u64;
-        }
-        let aborted: Vec<u8> = closed.aborted.iter().flat_map(AbortedTxn::encode).collect();
-        let epochs = LeaderEpochs::from_entries(&closed.epochs);
-        let parts = [&offsets, &times, &aborted, epochs.encode().as_bytes(), &closed.producers].map(<[u8]>::to_vec);
-        let mut tail = BytesMut::with_capacity(parts.iter().map(Vec::len).sum::<usize>() + FOOTER_LEN);
-        parts.iter().for_each(|part| tail.put_slice(part));
-        tail.put_slice(MAGIC);
-        tail.put_i64(closed.start);
-        tail.put_i64(closed.end);
-        tail.put_u64(closed.batches.len() as u64);
-        parts.iter().for_each(|part| tail.put_u32(part.len() as u32));
-        tail.put_u32(crc);
-        tail.put_u32(crc32c::crc32c(&tail));
-        let starts_in_segment = |entry: &&LeaderEpochEntry| entry.start_offset < closed.end;
-        let mut in_segment = epochs;
-        in_segment.truncate_from_start(closed.start);
+        let indexes = SegmentIndexes::build(closed)?;
+        let mut epochs = LeaderEpochs::from_entries(&closed.epochs);
+        let tail = encode_tail(closed, &indexes, &epochs);
+
+        epochs.truncate_from_start(closed.start);
+        let segment_epochs = epochs.entries().iter().filter(|entry| entry.start_offset < closed.end);
+
         let segment = RemoteSegment {
             object,
             start: closed.start,
             end: closed.end,
             bytes: closed.batches.len() as u64,
             tail: tail.len() as u64,
-            max_timestamp: max.timestamp,
+            max_timestamp: indexes.max_timestamp,
             aborted_from: closed.aborted.iter().map(|txn| txn.first_offset).min(),
-            epochs: in_segment.entries().iter().filter(starts_in_segment).map(|e| (e.epoch, e.start_offset)).collect(),
+            epochs: segment_epochs.map(|entry| (entry.epoch, entry.start_offset)).collect(),
         };
-        Ok(SegmentUploadPayload { segment, batches: closed.batches.clone(), tail: tail.freeze() })
+        Ok(SegmentUploadPayload { segment, batches: closed.batches.clone(), tail })
     }
+}
+
+/// The encoded indexes of a segment, and the totals from the same pass over its batches.
+struct SegmentIndexes {
+    offsets: Vec<u8>,
+    times: Vec<u8>,
+    max_timestamp: Timestamp,
+    /// The CRC-32C of the batches.
+    crc: u32,
+}
+
+impl SegmentIndexes {
+    /// Indexes a segment's batches, verifying the CRC of each.
+    fn build(closed: &ClosedSegment) -> Result<SegmentIndexes, CorruptSegment> {
+        let mut offsets = Vec::new();
+        let mut times = Vec::new();
+        let mut newest = time_index::TimeIndexEntry { timestamp: -1, offset: closed.start };
+        let mut crc = 0;
+
+        let mut position = 0u64;
+        let mut indexed_position = 0u64;
+        let mut indexed_timestamp = -1;
+        for batch in batches(&closed.batches) {
+            let corrupt = |what: String| CorruptSegment(format!("the segment is damaged at byte {position}: {what}"));
+            let batch = batch.map_err(|error| corrupt(error.to_string()))?;
+            batch.verify_crc().map_err(|error| corrupt(error.to_string()))?;
+
+            // Checksum the batch while it is still in the CPU cache.
+            crc = crc32c::crc32c_append(crc, batch.as_bytes());
+            if batch.max_timestamp() > newest.timestamp {
+                newest = time_index::TimeIndexEntry { timestamp: batch.max_timestamp(), offset: batch.last_offset() };
+            }
+
+            if position >= indexed_position + INDEX_INTERVAL {
+                indexed_position = position;
+                let position = u32::try_from(position).map_err(|_| corrupt("it is longer than 4 GiB".to_owned()))?;
+                let entry = offset_index::OffsetIndexEntry { offset: batch.last_offset(), position };
+                offsets.extend_from_slice(&offset_index::encode(closed.start, entry));
+
+                if newest.timestamp > indexed_timestamp {
+                    indexed_timestamp = newest.timestamp;
+                    times.extend_from_slice(&time_index::encode(closed.start, newest));
+                }
+            }
+            position += batch.size_in_bytes() as u64;
+        }
+
+        Ok(SegmentIndexes { offsets, times, max_timestamp: newest.timestamp, crc })
+    }
+}
+
+/// Encodes the five sections after the batches, followed by the footer.
+fn encode_tail(closed: &ClosedSegment, indexes: &SegmentIndexes, epochs: &LeaderEpochs) -> Bytes {
+    let aborted: Vec<u8> = closed.aborted.iter().flat_map(AbortedTxn::encode).collect();
+    let epochs = epochs.encode();
+    let sections: [&[u8]; 5] = [&indexes.offsets, &indexes.times, &aborted, epochs.as_bytes(), &closed.producers];
+    let sections_len: usize = sections.iter().map(|section| section.len()).sum();
+
+    let mut tail = BytesMut::with_capacity(sections_len + FOOTER_LEN);
+    for section in sections {
+        tail.put_slice(section);
+    }
+
+    tail.put_slice(MAGIC);
+    tail.put_i64(closed.start);
+    tail.put_i64(closed.end);
+    tail.put_u64(closed.batches.len() as u64);
+    for section in sections {
+        tail.put_u32(section.len() as u32);
+    }
+    tail.put_u32(indexes.crc);
+
+    let tail_crc = crc32c::crc32c(&tail);
+    tail.put_u32(tail_crc);
+    tail.freeze()
 }
 
 /// The indexes and metadata that follow a remote segment's batches.
@@ -145,15 +184,12 @@ impl SegmentFooter {
             return Err(damaged("its CRC does not match"));
         }
         let lengths = [32, 36, 40, 44, 48].map(|at| u32_at(at) as usize);
-        if u64_at(24) != segment.bytes || lengths.iter().sum::<usize>() != at {
+        if u64_at(24) != segment.bytes || lengths.iter().sum::<usize>() != sections_len {
             return Err(damaged("its lengths do not match"));
         }
 
-        let mut from = 0;
-        let [offsets, times, aborted, epochs, producers] = lengths.map(|len| {
-            from += len;
-            bytes.slice(from - len..from)
-        });
+        let mut remaining = bytes.clone();
+        let [offsets, times, aborted, epochs, producers] = lengths.map(|len| remaining.split_to(len));
         let aborted = transaction_index::decode(&aborted).map_err(|error| damaged(&error.to_string()))?;
         let epochs = LeaderEpochs::decode(&epochs).map_err(|error| damaged(&error.to_string()))?.entries().to_vec();
 

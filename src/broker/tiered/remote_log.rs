@@ -93,10 +93,11 @@ impl RemoteLog<'_> {
         max_bytes: usize,
         min_one: bool,
     ) -> Result<Option<Bytes>, RemoteStorageError> {
-        let (mut at, before) = match self.reader.position(segment, offset) {
-            Some(position) => (position, 0),
+        let (mut position, slack_bytes) = match self.reader.position(segment, offset) {
+            Some(exact) => (exact, 0),
             None if offset > segment.start => {
-                (self.reader.tail(segment).await?.position_before(offset), INDEX_SLACK_BYTES)
+                let tail = self.reader.tail(segment).await?;
+                (tail.position_before(offset), INDEX_SLACK_BYTES)
             }
             None => (0, 0),
         };
@@ -113,10 +114,12 @@ impl RemoteLog<'_> {
 
         let mut needs_whole_batch = false;
         while position < segment.bytes {
-            let read_end = segment.bytes.min(position + (max_bytes + slack_bytes).max(INDEX_SLACK_BYTES) as u64);
-            let bytes = match needs_whole_batch {
-                true => self.whole_batch(segment, position).await?,
-                false => self.reader.bytes(segment, position..read_end).await?,
+            let read_len = (max_bytes + slack_bytes).max(INDEX_SLACK_BYTES) as u64;
+            let read_end = segment.bytes.min(position + read_len);
+            let bytes = if needs_whole_batch {
+                self.whole_batch(segment, position).await?
+            } else {
+                self.reader.bytes(segment, position..read_end).await?
             };
 
             match selector.select(&bytes) {
@@ -133,8 +136,9 @@ impl RemoteLog<'_> {
                 }
                 // The first batch extends past these bytes, so read it in full.
                 RemoteBatchScanResult::Skipped(0) => needs_whole_batch = true,
-                RemoteBatchScanResult::Skipped(bytes) => {
-                    (position, needs_whole_batch) = (position + bytes as u64, false)
+                RemoteBatchScanResult::Skipped(skipped_bytes) => {
+                    position += skipped_bytes as u64;
+                    needs_whole_batch = false;
                 }
             }
         }
@@ -144,9 +148,12 @@ impl RemoteLog<'_> {
 
     /// Returns the batch at a position.
     async fn whole_batch(&self, segment: &RemoteSegment, position: u64) -> Result<Bytes, RemoteStorageError> {
-        let header = self.read_exact(segment, position..segment.bytes.min(position + LOG_OVERHEAD as u64)).await?;
+        let header_end = position + LOG_OVERHEAD as u64;
+        let header = self.read_exact(segment, position..segment.bytes.min(header_end)).await?;
         let length = header.get(8..12).and_then(|length| length.try_into().ok()).map_or(0, u32::from_be_bytes);
-        self.read_exact(segment, position..segment.bytes.min(position + LOG_OVERHEAD as u64 + u64::from(length))).await
+
+        let batch_end = header_end + u64::from(length);
+        self.read_exact(segment, position..segment.bytes.min(batch_end)).await
     }
 
     async fn read_exact(&self, segment: &RemoteSegment, range: Range<u64>) -> Result<Bytes, RemoteStorageError> {

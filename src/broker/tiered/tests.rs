@@ -107,10 +107,10 @@ impl Simulation {
         let outcome = match &task {
             _ if fault == 1 => TieringTaskOutcome::Failed(None),
             TieringTask::Load => TieringTaskOutcome::Loaded(self.store.newest()),
-            TieringTask::Write { number, state } => match self.store.create(*number, state) {
-                true => TieringTaskOutcome::Written,
-                false => TieringTaskOutcome::Rejected,
-            },
+            TieringTask::Write { number, state } => {
+                let is_created = self.store.create(*number, state);
+                if is_created { TieringTaskOutcome::Written } else { TieringTaskOutcome::Rejected }
+            }
             TieringTask::Sweep => TieringTaskOutcome::Swept(self.store.objects.iter().cloned().collect()),
             TieringTask::Delete(objects) => {
                 self.store.objects.retain(|object| !objects.contains(object));

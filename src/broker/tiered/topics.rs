@@ -111,6 +111,24 @@ impl TopicIncarnation {
             is_continued_by(&topic_dir, self.states.get(index).map(|(number, _)| *number), state)
         })
     }
+
+    /// Returns whether any of `incarnations` continues this one.
+    fn has_successor_in(&self, incarnations: &[TopicIncarnation]) -> bool {
+        incarnations.iter().any(|later| self.is_continued_by(later))
+    }
+}
+
+/// Returns a cluster's newest incarnation of a topic.
+fn newest_in_cluster<'a>(incarnations: &'a [TopicIncarnation], cluster_id: &str) -> Option<&'a TopicIncarnation> {
+    let in_cluster = incarnations.iter().filter(|incarnation| incarnation.name.cluster_id == cluster_id);
+
+    // States from earlier releases have no generation, so break ties by succession and then by the newest record.
+    in_cluster.max_by_key(|incarnation| {
+        let generation = incarnation.partition_states().map(|state| state.generation).max();
+        let is_last = !incarnation.has_successor_in(incarnations);
+        let max_timestamp = incarnation.partition_states().filter_map(newest_record).max();
+        (generation, is_last, max_timestamp)
+    })
 }
 
 /// Finds the remote records that only `origin` has, compared with a restored incarnation whose states are `restored`.
@@ -141,7 +159,7 @@ fn find_missing_records(
 
     let has_own_records =
         restored.iter().any(|(index, state)| shared.get(index).is_some_and(|diverged_at| state.reach() > *diverged_at));
-    later.map(|later| (later, has_own_records))
+    diverged_records.map(|description| (description, has_own_records))
 }
 
 /// Returns the largest timestamp of a partition.
@@ -253,9 +271,9 @@ impl RemoteTopicCatalog {
         }
 
         let is_original = |cluster: &&RemoteStorageCluster| !cluster.origins.iter().any(|id| clusters.contains_key(id));
-        if clusters.values().filter(is_original).count() > 1
-            || cluster_id.is_some_and(|given| !clusters.is_empty() && !clusters.contains_key(given))
-        {
+        let is_ambiguous = clusters.values().filter(is_original).count() > 1;
+        let is_unknown = cluster_id.is_some_and(|requested| !clusters.is_empty() && !clusters.contains_key(requested));
+        if is_ambiguous || is_unknown {
             return Err(RemoteTopicLookupError::Cluster { url: url.to_owned(), known });
         }
 
@@ -283,47 +301,15 @@ impl RemoteTopicCatalog {
         for (cluster_id, cluster) in &self.clusters {
             for (topic, topic_id) in cluster.topics.iter().filter(|(topic, _)| topic == name).cloned() {
                 let name = RemotePartitionDir { cluster_id: cluster_id.clone(), topic, topic_id, partition: 0 };
-                let incarnation =
-                    TopicIncarnation { states: self.files.partitions(&name).await.map_err(failed)?, name };
+                let states = self.files.partitions(&name).await.map_err(failed)?;
+                let incarnation = TopicIncarnation { name, states };
                 if !incarnation.states.is_empty() && !incarnation.partition_states().any(RemoteLogState::is_deleted) {
                     incarnations.push(incarnation);
                 }
             }
         }
 
-        let is_continued =
-            |incarnation: &TopicIncarnation| incarnations.iter().any(|later| incarnation.is_continued_by(later));
-        // States from earlier releases have no generation, so break ties by succession and then by the newest record.
-        let rank = |incarnation: &TopicIncarnation| {
-            let generation = incarnation.partition_states().map(|state| state.generation).max();
-            (generation, !is_continued(incarnation), incarnation.partition_states().filter_map(newest_record).max())
-        };
-        let newest_in = |cluster_id: &String| {
-            incarnations
-                .iter()
-                .filter(|incarnation| incarnation.name.cluster_id == *cluster_id)
-                .max_by_key(|incarnation| rank(incarnation))
-        };
-        let newest: Vec<&TopicIncarnation> =
-            self.clusters.keys().filter_map(newest_in).filter(|incarnation| !is_continued(incarnation)).collect();
-
-        let incarnation = match newest[..] {
-            [] => {
-                let forks = self.forks.iter().filter(|(_, fork)| fork.topics.iter().any(|(topic, _)| topic == name));
-                let known: Vec<String> = forks.map(|(id, fork)| fork.describe(id)).collect();
-                return if known.is_empty() {
-                    Ok(None)
-                } else {
-                    Err(RemoteTopicLookupError::Cluster { url: self.files.url(), known })
-                };
-            }
-            [only] => only,
-            _ => {
-                let has = |id: &String| newest.iter().any(|incarnation| incarnation.name.cluster_id == *id);
-                let known = self.clusters.iter().filter(|(id, _)| has(id)).map(|(id, cluster)| cluster.describe(id));
-                return Err(RemoteTopicLookupError::Cluster { url: self.files.url(), known: known.collect() });
-            }
-        };
+        let Some(incarnation) = self.select_current(name, &incarnations)? else { return Ok(None) };
 
         let partitions = self.files.with_inherited(&incarnation.states).await.map_err(failed)?;
         let notes = self.check_origins(incarnation, &partitions, &incarnations)?;
@@ -338,6 +324,38 @@ impl RemoteTopicCatalog {
             partitions,
             notes,
         }))
+    }
+
+    /// Selects the current incarnation of the topic `name`. Fails if the user must choose a cluster.
+    fn select_current<'a>(
+        &self,
+        name: &str,
+        incarnations: &'a [TopicIncarnation],
+    ) -> Result<Option<&'a TopicIncarnation>, RemoteTopicLookupError> {
+        let candidates: Vec<&TopicIncarnation> = self
+            .clusters
+            .keys()
+            .filter_map(|cluster_id| newest_in_cluster(incarnations, cluster_id))
+            .filter(|incarnation| !incarnation.has_successor_in(incarnations))
+            .collect();
+
+        let known: Vec<String> = match candidates[..] {
+            [only] => return Ok(Some(only)),
+            [] => {
+                let forks = self.forks.iter().filter(|(_, fork)| fork.topics.iter().any(|(topic, _)| topic == name));
+                forks.map(|(id, fork)| fork.describe(id)).collect()
+            }
+            _ => {
+                let has_candidate = |id: &String| candidates.iter().any(|candidate| candidate.name.cluster_id == *id);
+                let clusters = self.clusters.iter().filter(|(id, _)| has_candidate(id));
+                clusters.map(|(id, cluster)| cluster.describe(id)).collect()
+            }
+        };
+
+        if known.is_empty() {
+            return Ok(None);
+        }
+        Err(RemoteTopicLookupError::Cluster { url: self.files.url(), known })
     }
 
     /// Checks that selecting an incarnation does not hide records from its origins in other clusters. Returns any
@@ -364,11 +382,10 @@ impl RemoteTopicCatalog {
             later = origin;
 
             let origin_id = &origin.name.cluster_id;
-            let Some((missing, can_select)) =
-                find_missing_records(partitions, origin, &shared_ends).filter(|_| origin_id != cluster_id)
-            else {
+            if origin_id == cluster_id {
                 continue;
-            };
+            }
+            let Some((missing, can_select)) = find_missing_records(partitions, origin, &shared_ends) else { continue };
 
             let restored = format!("{cluster_id} (restored from {origin_id})");
             if !can_select {
@@ -378,7 +395,7 @@ impl RemoteTopicCatalog {
 
             let note = format!(
                 "using cluster {restored}, which {missing} and has its own records: for those of the origin, name \
-                 {other} with --cluster-id or cluster_id="
+                 {origin_id} with --cluster-id or cluster_id="
             );
             tracing::warn!("{note}");
             notes.push(note);

@@ -5,6 +5,9 @@
 //! org.apache.kafka.common.security.plain.PlainLoginModule required username="app" password="..." ;
 //! ```
 
+use std::iter::Peekable;
+use std::str::Chars;
+
 use super::Secret;
 
 /// A login module.
@@ -89,20 +92,9 @@ pub fn modules(file: &str) -> Vec<(String, String)> {
 
     while let Some(next) = chars.next() {
         match next {
-            '/' if chars.next_if_eq(&'/').is_some() => while chars.next_if(|next| *next != '\n').is_some() {},
-            '/' if chars.next_if_eq(&'*').is_some() => {
-                while chars.next().is_some_and(|next| next != '*' || chars.next_if_eq(&'/').is_none()) {}
-            }
-            quote @ ('"' | '\'') => {
-                text.push(quote);
-                while let Some(next) = chars.next() {
-                    text.push(next);
-                    text.extend(chars.next_if(|_| next == '\\'));
-                    if next == quote {
-                        break;
-                    }
-                }
-            }
+            '/' if chars.next_if_eq(&'/').is_some() => skip_line_comment(&mut chars),
+            '/' if chars.next_if_eq(&'*').is_some() => skip_block_comment(&mut chars),
+            quote @ ('"' | '\'') => copy_quoted(&mut chars, quote, &mut text),
             '{' => section = Some(std::mem::take(&mut text).trim().to_owned()),
             '}' => section = None,
             ';' => {
@@ -114,6 +106,34 @@ pub fn modules(file: &str) -> Vec<(String, String)> {
     }
 
     modules
+}
+
+/// Advances to the end of the line.
+fn skip_line_comment(chars: &mut Peekable<Chars<'_>>) {
+    while chars.next_if(|next| *next != '\n').is_some() {}
+}
+
+/// Advances past the next `*/`.
+fn skip_block_comment(chars: &mut Peekable<Chars<'_>>) {
+    while let Some(next) = chars.next() {
+        if next == '*' && chars.next_if_eq(&'/').is_some() {
+            return;
+        }
+    }
+}
+
+/// Copies a string whose opening `quote` was just read into `text`, including its quotes and escapes.
+fn copy_quoted(chars: &mut Peekable<Chars<'_>>, quote: char, text: &mut String) {
+    text.push(quote);
+    while let Some(next) = chars.next() {
+        text.push(next);
+        if next == quote {
+            return;
+        }
+        if next == '\\' {
+            text.extend(chars.next());
+        }
+    }
 }
 
 /// Tokenizes `text`. Whitespace separates tokens, `=` and `;` are tokens of their own, and a quoted string is one

@@ -90,8 +90,10 @@ impl RemoteSegmentCache {
     /// Creates an empty cache in a directory, and removes any files left by a crash.
     pub(super) fn new(
         files: RemoteSegmentStore,
-        (fs, dir): (SharedFs, PathBuf),
-        (limit, readers): (u64, usize),
+        fs: SharedFs,
+        dir: PathBuf,
+        limit: u64,
+        readers: usize,
         shutdown: Shutdown,
         traffic: Arc<RemoteStorageTraffic>,
     ) -> RemoteSegmentCache {
@@ -147,9 +149,12 @@ impl RemoteSegmentCache {
     pub(super) fn prepare_next(&self, segments: &[RemoteSegment], read: Range<Offset>, max_bytes: usize) {
         let [segment, later @ ..] = segments else { return };
         if self.shared.files.is_local_dir() {
-            let is_sequence = read.start == segment.start || self.position(segment, read.start).is_some();
+            let is_sequential = read.start == segment.start || self.position(segment, read.start).is_some();
+            if !is_sequential {
+                return;
+            }
+
             match (self.position(segment, read.end), later.first()) {
-                _ if !is_sequence => {}
                 (Some(position), _) if position < segment.bytes => self.read_ahead(segment, position, max_bytes),
                 (_, Some(next)) if read.end == segment.end => self.read_ahead(next, 0, max_bytes),
                 _ => {}
@@ -216,25 +221,28 @@ impl SegmentReader for RemoteSegmentCache {
                 return Ok(bytes);
             }
 
-            let chunk = |at: u64| at..segment.bytes.min(at + CHUNK_BYTES);
-            let is_sequence =
+            let chunk_at = |position: u64| position..segment.bytes.min(position + CHUNK_BYTES);
+            let is_sequential =
                 range.start - start > CHUNK_BYTES / 4 || (start > 0 && self.has(object, start - CHUNK_BYTES));
-            let loading = self.load(object, chunk(start));
-            if is_sequence {
-                let next =
-                    (1..=PREFETCH_CHUNKS).map(|index| start + index * CHUNK_BYTES).take_while(|at| *at < segment.bytes);
-                next.for_each(|at| drop(self.load(object, chunk(at))));
+            let loading = self.load(object, chunk_at(start));
+
+            if is_sequential {
+                let next_starts = (1..=PREFETCH_CHUNKS).map(|index| start + index * CHUNK_BYTES);
+                for position in next_starts.take_while(|position| *position < segment.bytes) {
+                    drop(self.load(object, chunk_at(position)));
+                }
             }
 
-            Ok(loading.await.map_err(RemoteStorageError::Shared)?.read(range.start - start..range.end - start)?)
+            let chunk = loading.await.map_err(RemoteStorageError::Shared)?;
+            Ok(chunk.read(range.start - start..range.end - start)?)
         })
     }
 
     fn tail<'a>(&'a self, segment: &'a RemoteSegment) -> BoxFuture<'a, Result<Arc<SegmentFooter>, RemoteStorageError>> {
         Box::pin(async move {
             let range = segment.bytes..segment.bytes + segment.tail;
-            let bytes =
-                self.load(&segment.object, range).await.map_err(RemoteStorageError::Shared)?.read(0..segment.tail)?;
+            let chunk = self.load(&segment.object, range).await.map_err(RemoteStorageError::Shared)?;
+            let bytes = chunk.read(0..segment.tail)?;
             Ok(Arc::new(SegmentFooter::parse(segment, &bytes)?))
         })
     }
@@ -263,9 +271,9 @@ mod tests {
         std::fs::write(remote.path().join("segment"), content).unwrap();
         let store = Store::open(remote.path().to_str().unwrap(), &ObjectStoreOptions::default()).unwrap();
         let disk: SharedFs = Arc::new(RealFs);
-        let location = (disk, local.path().to_owned());
+        let files = RemoteSegmentStore::new(store);
         let cache =
-            RemoteSegmentCache::new(RemoteSegmentStore::new(store), location, (4, 2), Shutdown::new(), Arc::default());
+            RemoteSegmentCache::new(files, disk, local.path().to_owned(), 4, 2, Shutdown::new(), Arc::default());
 
         let mut loads = Vec::new();
         for position in (0..16_u64).chain(0..16) {

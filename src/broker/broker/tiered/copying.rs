@@ -4,6 +4,8 @@
 //! previous task is still running is skipped, so a slow store delays only the partitions that are waiting for it. The
 //! work holds a turn of the clock, except while it waits for its quota.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +15,7 @@ use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_config::{broker as key, topic as topic_key};
 use strandline_log::{LogConfig, StorageError};
 use strandline_metadata::image::TopicImage;
-use strandline_metadata::{ResourceType, plan};
+use strandline_metadata::{MetadataImage, ResourceType, plan};
 use strandline_replica::Partition;
 use strandline_tiered::object::SegmentUploadPayload;
 use strandline_tiered::state::RemoteTopicMetadata;
@@ -119,6 +121,39 @@ pub fn apply_to_log(partition: &Partition, manager: &RemoteLogManager) {
     }
 }
 
+/// Tells the operator how to recover from offsets that are in neither the store nor the local log.
+fn log_lacking_offsets(id: &TopicPartition, lacking: &Range<Offset>) {
+    let TopicPartition { topic, partition: index } = id;
+    tracing::error!(
+        partition = %id,
+        "the object store lacks the offsets {} to {}, which are no longer on this disk, so no segment is \
+         uploaded or deleted: mount the store's volume, or correct object.store.url. If they are \
+         permanently lost, run `strandline topics delete-records {topic} --partition {index} --before {}`",
+        lacking.start,
+        lacking.end - 1,
+        lacking.end
+    );
+}
+
+/// Returns the metadata that a state file stores, so that the topic can be recreated from the store.
+fn topic_metadata(image: &MetadataImage, topic: &str, retention: BTreeMap<String, i64>) -> RemoteTopicMetadata {
+    let mut configs = image.configs(ResourceType::Topic, topic).cloned().unwrap_or_default();
+    configs.retain(|name, _| !strandline_config::mirror::is_own_key(name));
+    // Omit this config, because each partition's state stores its own part of these offsets.
+    if image.origin_of(topic).is_some_and(|origin| origin.ends.is_some()) {
+        configs.remove(topic_key::REMOTE_LOG_RESTORE_FROM.name());
+    }
+
+    let topic_image = image.topic(topic);
+    let first_partition = topic_image.and_then(|topic| topic.partitions.first());
+    RemoteTopicMetadata {
+        partitions: topic_image.map_or(0, |topic| i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX)),
+        replicas: first_partition.map_or(1, |partition| i32::try_from(partition.replicas.len()).unwrap_or(1)),
+        configs,
+        retention,
+    }
+}
+
 impl RemoteSegments {
     /// Uploads the segments that are due, and deletes the objects of deleted topics.
     pub(crate) async fn drain(&self, partitions: &LocalPartitions) {
@@ -196,10 +231,10 @@ impl RemoteSegments {
     fn is_to_be_deleted(&self, partition: &Partition) -> bool {
         let topic = &partition.id().topic;
         let key = topic_key::REMOTE_LOG_DELETE_ON_DISABLE;
-        let configured =
-            |image: &strandline_metadata::MetadataImage| image.configs(ResourceType::Topic, topic).is_some();
-        self.metadata
-            .read(|image| configured(image) && plan::topic_values(image, &self.node.values(), topic).0.get(key))
+        self.metadata.read(|image| {
+            let has_configs = image.configs(ResourceType::Topic, topic).is_some();
+            has_configs && plan::topic_values(image, &self.node.values(), topic).0.get(key)
+        })
     }
 
     async fn work_on(
@@ -243,16 +278,7 @@ impl RemoteSegments {
             };
 
             if let Some(lacking) = manager.lacking(&local) {
-                let TopicPartition { topic, partition: index } = partition.id();
-                tracing::error!(
-                    partition = %partition.id(),
-                    "the object store lacks the offsets {} to {}, which are no longer on this disk, so no segment is \
-                     uploaded or deleted: mount the store's volume, or correct object.store.url. If they are \
-                     permanently lost, run `strandline topics delete-records {topic} --partition {index} --before {}`",
-                    lacking.start,
-                    lacking.end - 1,
-                    lacking.end
-                );
+                log_lacking_offsets(partition.id(), &lacking);
                 // Reset the manager, so that the next round rereads the store.
                 *manager = RemoteLogManager::new(manager.epoch());
                 return;
@@ -321,24 +347,7 @@ impl RemoteSegments {
         ];
         let retention = limits.map(|(name, limit)| (name.to_owned(), limit.filter(|_| delete).unwrap_or(-1)));
 
-        let topic = self.metadata.read(|image| {
-            let topic = &partition.id().topic;
-            let known = image.topic(topic);
-            let mut configs = image.configs(ResourceType::Topic, topic).cloned().unwrap_or_default();
-            configs.retain(|name, _| !strandline_config::mirror::is_own_key(name));
-            // Omit this config, because each partition's state stores its own part of these offsets.
-            if image.origin_of(topic).is_some_and(|origin| origin.ends.is_some()) {
-                configs.remove(topic_key::REMOTE_LOG_RESTORE_FROM.name());
-            }
-            RemoteTopicMetadata {
-                partitions: known.map_or(0, |known| i32::try_from(known.partitions.len()).unwrap_or(i32::MAX)),
-                replicas: known
-                    .and_then(|known| known.partitions.first())
-                    .map_or(1, |first| i32::try_from(first.replicas.len()).unwrap_or(1)),
-                configs,
-                retention: retention.into(),
-            }
-        });
+        let topic = self.metadata.read(|image| topic_metadata(image, &partition.id().topic, retention.into()));
 
         let partition = partition.clone();
         self.node.shutdown.blocking(move || examined(&partition, topic, stored_end, now)).await
@@ -378,11 +387,8 @@ impl RemoteSegments {
             },
             TieringTask::Delete(objects) => {
                 let deleted = self.files.release(&name, objects).await;
-                self.traffic.count(
-                    &name.to_string(),
-                    RemoteTransferDirection::Delete,
-                    deleted.as_ref().map(|_| 0).map_err(drop),
-                );
+                let transferred = deleted.as_ref().map(|_| 0).map_err(drop);
+                self.traffic.count(&name.to_string(), RemoteTransferDirection::Delete, transferred);
                 match deleted {
                     Ok(_) => TieringTaskOutcome::Deleted,
                     Err(error) => failed("delete remote segments", &error),
@@ -425,13 +431,12 @@ impl RemoteSegments {
 
     /// Returns a partition's newest state with its number, or an initial state numbered 0 if there is none.
     async fn load(&self, name: &RemotePartitionDir) -> Result<(u64, RemoteLogState), RemoteStorageError> {
-        match self.states.newest(name).await? {
-            Some(found) => Ok(found),
-            None => Ok((
-                0,
-                RemoteLogState { generation: self.files.next_generation(name).await?, ..RemoteLogState::none() },
-            )),
+        if let Some(newest) = self.states.newest(name).await? {
+            return Ok(newest);
         }
+
+        let generation = self.files.next_generation(name).await?;
+        Ok((0, RemoteLogState { generation, ..RemoteLogState::none() }))
     }
 
     /// Uploads the closed segment whose records start at offset `from`, and verifies the upload. An error may include
@@ -449,6 +454,7 @@ impl RemoteSegments {
         // Verify the store first. If a segment went to the wrong store and the correct store then returned, its state
         // would reference a missing object.
         self.checkpoint.confirm().await.map_err(|error| (None, error.to_string()))?;
+
         let name = self.states.name(partition.id(), partition.topic_id());
         let epoch = partition.leader_epoch();
         let reading = self.node.shutdown.blocking(move || {
@@ -476,11 +482,8 @@ impl RemoteSegments {
         };
         let copied = copied.await;
 
-        self.traffic.count(
-            &object.segment.object,
-            RemoteTransferDirection::Copy,
-            copied.as_ref().map(|()| object.batches.len()).map_err(drop),
-        );
+        let transferred = copied.as_ref().map(|()| object.batches.len()).map_err(drop);
+        self.traffic.count(&object.segment.object, RemoteTransferDirection::Copy, transferred);
         copied.map_err(|error| (Some(object.segment.object.clone()), error.to_string()))?;
         Ok(object.segment)
     }

@@ -101,12 +101,20 @@ impl RemoteSegments {
             if let Some((_, start)) = starts.found.get(&key).filter(|(found_in, _)| *found_in == epoch) {
                 return Ok(start.clone());
             }
-            let begin =
-                || (clock.monotonic() + self.fetch_wait(), self.load_start(self.states.name(id, topic_id), epoch));
-            let (own, start) = starts.pending.entry((key, epoch)).or_insert_with(begin).clone();
+
+            let (own_deadline, start) = starts
+                .pending
+                .entry((key, epoch))
+                .or_insert_with(|| {
+                    let deadline = clock.monotonic() + self.fetch_wait();
+                    (deadline, self.load_start(self.states.name(id, topic_id), epoch))
+                })
+                .clone();
+
             // Use the earliest pending deadline, so that a request for many partitions waits for a slow store only
             // once.
-            (starts.pending.values().map(|(deadline, _)| *deadline).fold(own, Duration::min), start)
+            let deadlines = starts.pending.values().map(|(deadline, _)| *deadline);
+            (deadlines.fold(own_deadline, Duration::min), start)
         };
 
         tokio::select! {

@@ -104,9 +104,8 @@ pub(super) fn check_topics(image: &MetadataImage, fs: &dyn FileSystem, root: &Pa
             first.unwrap_or(0) <= starts.get(&id).copied().unwrap_or(0)
         };
 
-        if !image.origin_of(name).is_some_and(|origin| origin.is_complete)
-            || !(0..).zip(&topic.partitions).all(is_local)
-        {
+        let is_self_contained = image.origin_of(name).is_some_and(|origin| origin.is_complete);
+        if !is_self_contained || !(0..).zip(&topic.partitions).all(is_local) {
             return Err(format!("topic {name} is tiered, and may have remote records in an object store: {NEEDED}"));
         }
 
@@ -129,8 +128,10 @@ impl RemoteSegments {
     pub(super) fn new(
         node: Arc<LocalNode>,
         metadata: Arc<ClusterMetadata>,
-        (store, checkpoint): (Store, Arc<ObjectStoreCheckpoint>),
-        (fs, dir): (SharedFs, std::path::PathBuf),
+        store: Store,
+        checkpoint: Arc<ObjectStoreCheckpoint>,
+        fs: SharedFs,
+        dir: std::path::PathBuf,
     ) -> RemoteSegments {
         let files = RemoteSegmentStore::new(store);
         let values = node.values();
@@ -143,12 +144,17 @@ impl RemoteSegments {
         // A data directory in an object store keeps this cache on its cache disk, and cannot evict it.
         let cache_disk = node.bucket.as_ref().and_then(|bucket| bucket.volume(&dir).ok());
         let max_cache_bytes = cache_disk.map_or(u64::MAX, |volume| volume.usable / 4);
-        let limits = (
-            size(values.get(key::REMOTE_LOG_INDEX_FILE_CACHE_TOTAL_SIZE_BYTES)).min(max_cache_bytes),
-            count(values.get(key::REMOTE_LOG_READER_THREADS)),
+        let cache_bytes = size(values.get(key::REMOTE_LOG_INDEX_FILE_CACHE_TOTAL_SIZE_BYTES)).min(max_cache_bytes);
+        let readers = count(values.get(key::REMOTE_LOG_READER_THREADS));
+        let cache = RemoteSegmentCache::new(
+            files.clone(),
+            fs.clone(),
+            dir.clone(),
+            cache_bytes,
+            readers,
+            node.shutdown.clone(),
+            traffic.clone(),
         );
-        let place = (fs.clone(), dir.clone());
-        let cache = RemoteSegmentCache::new(files.clone(), place, limits, node.shutdown.clone(), traffic.clone());
 
         RemoteSegments {
             cache,

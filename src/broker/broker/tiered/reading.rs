@@ -92,10 +92,10 @@ impl RemoteSegments {
     async fn state_up_to(&self, partition: &Partition, end: Offset) -> Result<Arc<RemoteLogState>, RemoteStorageError> {
         let covers_end = |state: &RemoteLogState| state.reach().max(partition.log_start_offset()) >= end;
         let state = self.states.get(partition, covers_end).await?;
-        match covers_end(&state) {
-            true => Ok(state),
-            false => Err(RemoteStorageError::Behind(format!("{} ends at offset {}", self.files.url(), state.reach()))),
+        if !covers_end(&state) {
+            return Err(RemoteStorageError::Behind(format!("{} ends at offset {}", self.files.url(), state.reach())));
         }
+        Ok(state)
     }
 
     async fn read(
@@ -129,8 +129,8 @@ impl RemoteSegments {
         let log = RemoteLog { state, reader: &self.cache };
         let Some(records) = log.read(offset, max_bytes, true).await? else { return Ok(None) };
 
-        let end_offset =
-            batches(&records).filter_map(Result::ok).last().map_or(offset, |end_offset| end_offset.next_offset());
+        let last_batch = batches(&records).filter_map(Result::ok).last();
+        let end_offset = last_batch.map_or(offset, |batch| batch.next_offset());
         let current = state.segments.partition_point(|segment| segment.end < end_offset);
         self.cache.prepare_next(&state.segments[current..], offset..end_offset, max_bytes);
 

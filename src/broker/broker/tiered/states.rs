@@ -92,7 +92,8 @@ impl RemoteLogStateCache {
 
     /// Starts loading a partition's state, unless a load is already in progress.
     fn load(self: &Arc<Self>, partition: &Partition) -> SharedRemoteReadFuture<Arc<RemoteLogState>> {
-        let (key, mut entries) = (key_of(partition), self.entries.lock());
+        let key = key_of(partition);
+        let mut entries = self.entries.lock();
         let entry = entries.entry(key).or_default();
         let this = self.clone();
         let name = self.name(partition.id(), partition.topic_id());
@@ -105,7 +106,7 @@ impl RemoteLogStateCache {
                 entry.loading = None;
                 // Keep any state that this broker set during the load, because it is newer.
                 let is_unchanged = entry.known.as_ref().map(Arc::as_ptr) == known_before.as_ref().map(Arc::as_ptr);
-                if let (Ok(state), true) = (&state, is_unchanged) {
+                if is_unchanged && let Ok(state) = &state {
                     entry.known = Some(state.clone());
                 }
             }

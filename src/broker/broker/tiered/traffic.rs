@@ -55,29 +55,25 @@ impl RemoteStorageTraffic {
             length: Duration::from_secs(u64::try_from(seconds).unwrap_or(1)),
         };
 
-        let limits = [
-            (
-                RemoteTransferDirection::Copy,
-                values.get(key::REMOTE_LOG_MANAGER_COPY_MAX_BYTES_PER_SECOND),
-                windows(
-                    values.get(key::REMOTE_LOG_MANAGER_COPY_QUOTA_WINDOW_NUM),
-                    values.get(key::REMOTE_LOG_MANAGER_COPY_QUOTA_WINDOW_SIZE_SECONDS),
-                ),
-            ),
-            (
-                RemoteTransferDirection::Read,
-                values.get(key::REMOTE_LOG_MANAGER_FETCH_MAX_BYTES_PER_SECOND),
-                windows(
-                    values.get(key::REMOTE_LOG_MANAGER_FETCH_QUOTA_WINDOW_NUM),
-                    values.get(key::REMOTE_LOG_MANAGER_FETCH_QUOTA_WINDOW_SIZE_SECONDS),
-                ),
-            ),
-        ];
-        for (direction, rate, windows) in limits {
-            let mut quota = self.quota(direction).lock();
-            quota.set_rate(u64::try_from(rate).unwrap_or(u64::MAX));
-            quota.set_windows(windows);
-        }
+        let copy_windows = windows(
+            values.get(key::REMOTE_LOG_MANAGER_COPY_QUOTA_WINDOW_NUM),
+            values.get(key::REMOTE_LOG_MANAGER_COPY_QUOTA_WINDOW_SIZE_SECONDS),
+        );
+        let copy_rate = values.get(key::REMOTE_LOG_MANAGER_COPY_MAX_BYTES_PER_SECOND);
+        self.set_quota(RemoteTransferDirection::Copy, copy_rate, copy_windows);
+
+        let fetch_windows = windows(
+            values.get(key::REMOTE_LOG_MANAGER_FETCH_QUOTA_WINDOW_NUM),
+            values.get(key::REMOTE_LOG_MANAGER_FETCH_QUOTA_WINDOW_SIZE_SECONDS),
+        );
+        let fetch_rate = values.get(key::REMOTE_LOG_MANAGER_FETCH_MAX_BYTES_PER_SECOND);
+        self.set_quota(RemoteTransferDirection::Read, fetch_rate, fetch_windows);
+    }
+
+    fn set_quota(&self, direction: RemoteTransferDirection, bytes_per_second: i64, windows: QuotaWindows) {
+        let mut quota = self.quota(direction).lock();
+        quota.set_rate(u64::try_from(bytes_per_second).unwrap_or(u64::MAX));
+        quota.set_windows(windows);
     }
 
     /// Counts one request, with its byte count or as a failure. The topic is parsed from the object or directory name.
