@@ -29,6 +29,7 @@ pub(super) fn records_batch(records: &[MetadataRecord], now: Timestamp) -> Resul
         let value = record.encode().map_err(|error| ControllerError::Encode { offset, problem: error.to_string() })?;
         builder.append(now, None, Some(&value), std::iter::empty());
     }
+
     let batch = builder.build().map_err(|source| ControllerError::Batch { offset: -1, source })?;
     if batch.len() > MAX_BATCH {
         return Err(ControllerError::TooLarge { size: batch.len(), limit: MAX_BATCH });
@@ -54,6 +55,7 @@ pub(super) fn stamped(
         EntryPayload::Proposal(proposal) if proposal.term == entry.log_id.leader_id.term => proposal.batch.clone(),
         EntryPayload::Proposal(_) | EntryPayload::Records(_) => no_op(now)?,
     };
+
     entry.batch = stamp(&unstamped, offset, entry.epoch())?;
     entry.content = match entry.content {
         EntryPayload::Proposal(proposal) if proposal.term == entry.log_id.leader_id.term => {
@@ -131,6 +133,7 @@ pub(super) fn records(bytes: &[u8]) -> Result<Vec<MetadataRecord>, ControllerErr
     if batch.is_control() {
         return Ok(Vec::new());
     }
+
     let body = batch.body(MAX_BATCH).map_err(batch_error)?;
     let mut records = Vec::new();
     for record in body.iter() {

@@ -82,6 +82,7 @@ pub fn write_metadata(
     let last = log_id(INITIAL_SNAPSHOT.epoch, 0);
     let membership = StoredMembership::new(Some(last), membership(&[nodes.keys().copied().collect()], nodes));
     let bytes = snapshot::encode(INITIAL_SNAPSHOT, &image.records(), last, &membership, now)?;
+
     let written =
         fs.create_dir_all(&dir).and_then(|()| replace_file(fs, &dir.join(INITIAL_SNAPSHOT.name()), &bytes, durability));
     written.map_err(|source| ControllerError::Snapshot { name: INITIAL_SNAPSHOT.name(), source })
@@ -107,6 +108,7 @@ pub fn has_lost_metadata(fs: &dyn FileSystem, root: &Path) -> Result<bool, Stora
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         entries => entries.map_err(StorageError::io("listing", dir)),
     };
+
     let dir = root.join(&dir_name);
     let mut files = list(&dir)?;
     files.retain(|entry| ownership::is_log_entry(&dir, entry));
@@ -119,15 +121,18 @@ pub fn has_lost_metadata(fs: &dyn FileSystem, root: &Path) -> Result<bool, Stora
             return Ok(false);
         }
     }
+
     // The controller repairs these cases itself, and the node keeps its directory ID.
     let is_under_repair = VoterGenerations::read(fs, &dir, &QuorumNode::default())?.is_stale();
     if is_under_repair || RaftCommitPosition::read(fs, &from_kafka::own_dir(fs, &dir)?).end > 0 {
         return Ok(false);
     }
+
     let entries = list(root)?;
     if entries.iter().any(|entry| ownership::split_suffix(&entry.name) == Some((&dir_name, LogDirSuffix::Stray))) {
         return Ok(true);
     }
+
     // Partitions are only assigned through the metadata, so any partition implies that a metadata log existed. A
     // checkpoint is weaker evidence: a node that never received an entry also writes one, but its metadata directory is
     // then not empty.
@@ -160,12 +165,14 @@ impl ControllerCore {
             }
             return;
         }
+
         // Voters wait in ID order, so a voter creates the cluster only if the lower IDs have not.
         let rank = self.voters.iter().filter(|voter| voter.id < self.node.id).count();
         let wait = self.timing.election.1 * 2 * u32::try_from(rank).unwrap_or(1);
         if !wait.is_zero() {
             self.clock.sleep(wait).await;
         }
+
         if let Err(error) = self.initialize().await {
             tracing::error!(%error, "could not initialize the metadata quorum");
         }

@@ -99,6 +99,7 @@ impl ControllerCore {
         if self.votes_alone() {
             return Some(now);
         }
+
         let others = self.other_voters();
         let mut times: Vec<Duration> = others.iter().filter_map(|voter| self.peers.answered_at(voter.id)).collect();
         times.sort_unstable_by(|a, b| b.cmp(a));
@@ -118,6 +119,7 @@ impl Controller {
         let (now, applied) = (core.clock.monotonic(), position(*core.state.applied.borrow()));
         let majority_responded_at = core.majority_responded_at(now).unwrap_or_default();
         let ids: Vec<NodeId> = core.raft().server_metrics().borrow().membership_config.voter_ids().collect();
+
         let mut heard = core.heard.lock();
         heard.record_applied(applied);
         QuorumContactTracker {

@@ -152,6 +152,7 @@ pub(super) fn put_membership(
 ) -> Result<(), ControllerError> {
     let version = KRaftVersionRecord { k_raft_version: 1, ..Default::default() };
     put(batch, ControlRecordType::KRaftVersion, &encode(&version)?, now);
+
     let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
     let record = |(id, voter): (&NodeId, &QuorumNode)| VoterRecord { voter_id: *id, ..voter_record(voter) };
     let configs = membership.get_joint_config().iter();
@@ -163,6 +164,7 @@ pub(super) fn put_membership(
         }),
         ..Default::default()
     };
+
     put(batch, ControlRecordType::KRaftVoters, &encode(&message)?, now);
     Ok(())
 }
@@ -174,6 +176,7 @@ pub(super) fn read_membership(value: &[u8], offset: Offset) -> Result<Option<Mem
     let nodes: BTreeMap<NodeId, QuorumNode> = message.voters.into_iter().chain(quorum.observers).map(voter).collect();
     let configs: Vec<BTreeSet<NodeId>> =
         quorum.configs.into_iter().map(|config| config.voters.into_iter().collect()).collect();
+
     if configs.iter().flatten().any(|id| !nodes.contains_key(id)) {
         let problem = "the record has a voter without an address".to_owned();
         return Err(ControllerError::Mismatch { offset, problem });
@@ -225,6 +228,7 @@ pub(super) fn read_snapshot_header(value: &[u8]) -> Result<Option<(LogId, Option
     let header: SnapshotHeaderRecord = decode(value, 0)?;
     let Some(position) = header.position else { return Ok(None) };
     let id = |term: LeaderEpoch, index: i64| u64::try_from(index).ok().map(|index| log_id(term, index));
+
     let last = id(position.term, position.index).ok_or_else(|| ControllerError::Mismatch {
         offset: 0,
         problem: format!("the last entry of a snapshot has index {}: it must be at least 0", position.index),

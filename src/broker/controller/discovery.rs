@@ -79,6 +79,7 @@ impl ControllerCore {
                 }
                 Err(_) => {}
             }
+
             requests.push(self.hello_after((elapsed / 4).clamp(MIN_BACKOFF, MAX_BACKOFF), node));
         }
     }

@@ -37,10 +37,12 @@ pub(super) fn own_log(dir: &LogDir, found: Log, now: Timestamp) -> Result<Log, S
     let Some(text) = read_file(fs.as_ref(), &path, 64).map_err(StorageError::io("reading", &path))? else {
         return Ok(found);
     };
+
     let end = String::from_utf8_lossy(&text).trim().parse().unwrap_or(Offset::MAX);
     if found.log_end_offset() <= end {
         return open(dir, &found, now);
     }
+
     let earlier = with_suffix(&own, &format!("-{end}"));
     ownership::move_log(fs.as_ref(), &own, &earlier).map_err(StorageError::io("renaming", &own))?;
     tracing::warn!(kept = %earlier.display(), "Apache Kafka has run on this data dir again: continuing from its metadata");

@@ -79,12 +79,14 @@ impl Controller {
             if let Err(code) = self.validate_route(&request.way, SenderRole::Candidate).await {
                 return error_response(code);
             }
+
             let staleness = &self.core.peers.staleness;
             staleness.merge(&request.generations);
             let request = match wire::read_vote_request(&request) {
                 Ok(request) => request,
                 Err(error) => return error_response(malformed_request(&error)),
             };
+
             let ballot = election::ballot(&request);
             let is_rival = self
                 .core
@@ -95,6 +97,7 @@ impl Controller {
                 .zip(ballot)
                 .is_some_and(|(own, rival)| own.rejects_rival(rival));
             let policy = staleness.policy();
+
             if ballot.is_none() || is_rival || !policy.allows(request.last_log_id) {
                 // `own_state` waits for the disk, so it includes a vote that is still being persisted.
                 let Some(mut state) = self.core.own_state().await else {
@@ -113,6 +116,7 @@ impl Controller {
                     ..wire::encode_vote_response(&state)
                 };
             }
+
             match self.core.raft().vote(request).await {
                 Ok(response) => {
                     if response.vote_granted {
@@ -132,11 +136,13 @@ impl Controller {
             if let Err(code) = self.validate_route(&request.way, SenderRole::Leader).await {
                 return error_response(code);
             }
+
             let leader = request.way.sender_id;
             let request = match wire::read_append(&request) {
                 Ok(request) => request,
                 Err(error) => return error_response(malformed_request(&error)),
             };
+
             let committed = request.leader_commit;
             if self.core.accepts_leader(&request.vote) {
                 // Record the contact first: openraft only responds after persisting the entries, and a slow disk must
@@ -146,6 +152,7 @@ impl Controller {
                     return wire::encode_append_response(&AppendEntriesResponse::Success);
                 }
             }
+
             match self.core.raft().append_entries(request).await {
                 Ok(response) => {
                     if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
@@ -167,11 +174,13 @@ impl Controller {
             if let Err(code) = self.validate_route(&request.way, SenderRole::Leader).await {
                 return error_response(code);
             }
+
             let leader = request.way.sender_id;
             let request = match wire::read_snapshot(&request) {
                 Ok(request) => request,
                 Err(error) => return error_response(malformed_request(&error)),
             };
+
             let vote = request.vote;
             match self.core.raft().install_snapshot(request).await {
                 Ok(response) => {

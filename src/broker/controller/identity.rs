@@ -193,6 +193,7 @@ pub(super) async fn watch(core: Arc<ControllerCore>) {
     if !core.is_only_voter().await {
         core.set_in_doubt(false);
     }
+
     // The rival seen in the previous check and the rival last logged, each as (node, rival's term, this node's term).
     let mut last = None;
     let mut logged = None;
@@ -201,6 +202,7 @@ pub(super) async fn watch(core: Arc<ControllerCore>) {
         let rival = if term.is_some() { core.find_rival().await } else { None };
         let rival = rival.filter(|_| core.leading_term() == term && !core.peers.has_resigned());
         let seen = rival.as_ref().map(|rival| (rival.node.clone(), rival.term, term));
+
         match &rival {
             Some(rival) if seen == last && (rival.size, core.node.id) > (core.size(), rival.node.id) => {
                 return core.yield_to_rival(rival);
@@ -215,10 +217,12 @@ pub(super) async fn watch(core: Arc<ControllerCore>) {
             Some(rival) => core.identity.queue_stranger(rival.node.host.clone(), rival.node.port),
             None => {}
         }
+
         if rival.is_none_or(|rival| rival.size < core.size()) && (term.is_some() || !core.votes_alone()) {
             core.set_in_doubt(false);
         }
         last = seen;
+
         if core.identity.named.is_empty() {
             core.identity.has_strangers.notified().await;
         }

@@ -115,6 +115,7 @@ impl ControllerCore {
         let known: Vec<QuorumNode> =
             metrics.membership_config.nodes().map(|(_, voter)| self.peers.located(voter)).collect();
         let leader = || known.iter().find(|voter| Some(voter.id) == metrics.current_leader).cloned();
+
         let first = match next {
             QuorumJoinTarget::Leader => leader().or_else(|| self.joining.reported_leader()),
             QuorumJoinTarget::Reported => self.joining.reported_leader(),
@@ -123,9 +124,11 @@ impl ControllerCore {
         if let Some(first) = first.filter(|first| first.id != us) {
             return Some(first);
         }
+
         let voters = known.into_iter().filter(|node| metrics.membership_config.voter_ids().any(|id| id == node.id));
         let all = self.voters.iter().cloned().chain(self.joining.servers.iter().cloned()).chain(voters);
         let all: Vec<QuorumNode> = all.filter(|voter| voter.id != us && !voter.host.is_empty()).collect();
+
         let turn = self.joining.turn.fetch_add(1, Ordering::Relaxed);
         all.get(turn % all.len().max(1)).cloned()
     }
@@ -143,13 +146,16 @@ impl ControllerCore {
         if self.is_of_smaller_quorum(to).await {
             return Err(transient("it belongs to another quorum".to_owned()));
         }
+
         let response = tokio::select! {
             response = self.peers.hello(to, true, wants_vote) => response.map_err(transient)?,
             () = self.clock.sleep(HELLO_TIMEOUT) => return Err(transient("no answer".to_owned())),
         };
+
         let leader = reported_leader(&response).filter(|leader| leader.id != self.node.id);
         let has_leader = leader.is_some();
         self.set_reported_leader(leader);
+
         match response.error_code {
             ErrorCode::NONE => Ok(true),
             ErrorCode::NOT_CONTROLLER if has_leader => Ok(false),
@@ -171,12 +177,14 @@ pub(super) async fn join(core: Arc<ControllerCore>) {
     let mut backoff = JOIN_BACKOFF.0;
     let mut logged = String::new();
     let mut wants_vote = core.joining.wants_vote || core.joining.wants_first_vote;
+
     loop {
         metrics.mark_unchanged();
         let role = core.quorum_role();
         // An initial voter requests promotion only once, so that it does not undo its own later removal.
         wants_vote &= core.joining.wants_vote || matches!(role, QuorumRole::Observes);
         let silent = core.clock.monotonic().saturating_sub(*core.last_contact.lock()) >= LEADER_SILENCE_TIMEOUT;
+
         let pause = match role {
             QuorumRole::Leads => {
                 let updated = core.complete_voter_change().await.and(core.update_address().await);
@@ -213,6 +221,7 @@ pub(super) async fn join(core: Arc<ControllerCore>) {
                 },
             }),
         };
+
         tokio::select! {
             () = async { core.clock.sleep(pause.unwrap_or_default()).await }, if pause.is_some() => {}
             changed = metrics.changed() => if changed.is_err() {
@@ -324,11 +333,13 @@ impl ControllerCore {
         if sender == self.node {
             return Ok(());
         }
+
         if id < 0 || id == self.node.id {
             let message =
                 format!("a joining node has the id {id}: it must be at least 0, and not that of {}", self.node);
             return Err(ApiError::new(ErrorCode::INVALID_REQUEST, message));
         }
+
         // Do not promote a drained node: the drain removed it from the voters on purpose.
         let wants_vote = wants_vote && (self.voter(id).is_some() || !self.state.image.read().is_drained(id));
         if let Some(known) = self.voter(id) {
@@ -342,6 +353,7 @@ impl ControllerCore {
             }
             self.remove_voter(id, old).await?;
         }
+
         self.add_observer(sender.clone()).await?;
         if wants_vote {
             let core = self.clone();

@@ -147,6 +147,7 @@ impl MetadataLog {
         if dir.topic_id(&id)? != Some(Uuid::METADATA_TOPIC) {
             log.set_topic_id(Uuid::METADATA_TOPIC)?;
         }
+
         let mut log = from_kafka::own_log(dir, log, now)?;
         let fs = dir.file_cache().fs().clone();
         let newest = snapshot::newest(fs.as_ref(), log.dir())?;
@@ -156,6 +157,7 @@ impl MetadataLog {
             // The whole log was in the snapshot and was removed.
             log.truncate_fully_and_start_at(id.offset, now)?;
         }
+
         let mut journal = MetadataLog {
             committed: RaftCommitPosition::read(fs.as_ref(), log.dir()),
             saved_committed: None,
@@ -173,6 +175,7 @@ impl MetadataLog {
             snapshot: None,
             snapshot_time: now,
         };
+
         let restored = journal.restore(dir, newest, node, now).map_err(|error| journal.classify(error))?;
         Ok((journal, restored))
     }
@@ -207,6 +210,7 @@ impl MetadataLog {
                 content.position.iter().flat_map(|(_, membership)| membership.nodes().map(|(_, member)| member));
             members.chain(&content.initial_voters).find(|voter| voter.id == node.id).cloned()
         });
+
         let restored = match content {
             Some((id, snapshot::SnapshotContent { image, position: Some((last, membership)), .. })) => {
                 self.voters = membership.voter_ids().collect();
@@ -243,6 +247,7 @@ impl MetadataLog {
                 self.adopt(dir, id, image, node, now)
             }
         };
+
         restored.map(|restored| RestoredMetadataState { own, ..restored })
     }
 
@@ -271,19 +276,23 @@ impl MetadataLog {
         // ignores.
         let mut written_by_kafka = false;
         let mut cursor = reader.batches(end..Offset::MAX);
+
         while let Some(batch) = cursor.next_batch()? {
             batch.verify_crc().map_err(|source| ControllerError::Batch { offset: end, source })?;
             let body = batch.body(batches::MAX_BATCH);
             let body = body.map_err(|source| ControllerError::Batch { offset: end, source })?;
+
             for record in body.iter().filter(|_| !batch.is_control()) {
                 let record = record.map_err(|source| ControllerError::Batch { offset: end, source })?;
                 if let Some(value) = record.value.filter(|_| record.offset >= end) {
                     snapshot::apply(&mut image, value, record.offset)?;
                 }
             }
+
             end = batch.next_offset();
             written_by_kafka |= batch.is_control();
         }
+
         let epoch = self.log.leader_epochs().latest().unwrap_or(0).max(id.epoch);
         written_by_kafka |= image.records().iter().any(|record| matches!(record, MetadataRecord::Other { .. }));
         if written_by_kafka {
@@ -291,11 +300,13 @@ impl MetadataLog {
             let skipped = image.set_next_producer_id(from_kafka::first_producer_id(now));
             skipped.map_err(|source| ControllerError::Image { offset: end, source })?;
         }
+
         let last = log_id(epoch, 0);
         let voters = membership(&[BTreeSet::from([node.id])], BTreeMap::from([(node.id, node.clone())]));
         let membership = StoredMembership::new(Some(last), voters);
         self.voters = vec![node.id];
         (self.first, self.purged) = (1, Some(last));
+
         let id = SnapshotId { offset: end, epoch };
         let bytes = snapshot::encode(id, &image.records(), last, &membership, now)?;
         self.log.flush(now)?;
@@ -304,6 +315,7 @@ impl MetadataLog {
         if written_by_kafka {
             from_kafka::complete(self.fs.as_ref(), self.log.dir(), end)?;
         }
+
         self.since_snapshot = 0;
         self.clean_up(true, now)?;
         tracing::info!(name = id.name(), "took over the metadata log of a single controller");
@@ -318,6 +330,7 @@ impl MetadataLog {
                 let problem = format!("the batch here begins at offset {}", batch.base_offset());
                 return Err(ControllerError::Mismatch { offset, problem });
             }
+
             let term = batch.partition_leader_epoch();
             // Copied, so that later damage to the mapped file cannot change a cached entry.
             let entry = batches::entry(Bytes::copy_from_slice(batch.as_bytes()), self.next_index())?;
@@ -334,6 +347,7 @@ impl MetadataLog {
         self.slots.push_back(slot);
         self.recent_bytes += entry.batch.len();
         self.recent.push_back(entry);
+
         while self.recent_bytes > RECENT.0 || self.recent.len() > RECENT.1 {
             let Some(entry) = self.recent.pop_front() else { break };
             self.recent_bytes -= entry.batch.len();
@@ -371,6 +385,7 @@ impl MetadataLog {
             let next = self.slots.get(slot_index + 1).map(|slot| slot.offset);
             return self.slots.get(slot_index).map(|_| next.unwrap_or(self.log.log_end_offset()));
         }
+
         let saved = self.snapshot.as_ref().filter(|saved| saved.last.index == index);
         match saved {
             Some(saved) => Some(saved.id.offset),
@@ -397,6 +412,7 @@ impl MetadataLog {
         let mut remaining_bytes = bytes;
         let recent_from = self.next_index() - self.recent.len() as u64;
         let reader = self.log.reader();
+
         while index < range.end && (found.is_empty() || remaining_bytes > 0) {
             if index >= recent_from {
                 let entry = &self.recent[(index - recent_from) as usize];
@@ -405,6 +421,7 @@ impl MetadataLog {
                 index += 1;
                 continue;
             }
+
             let offset = self.slots[(index - self.first) as usize].offset;
             let read = reader.read(offset, READ_CHUNK_BYTES.min(remaining_bytes), Offset::MAX, true)?.records;
             let mut position = 0;
@@ -414,12 +431,14 @@ impl MetadataLog {
                 found.push(batches::entry(Bytes::copy_from_slice(&read[position..position + size]), index)?);
                 (position, index) = (position + size, index + 1);
             }
+
             if position == 0 {
                 let problem = format!("could not read entry {index}");
                 return Err(ControllerError::Mismatch { offset, problem });
             }
             remaining_bytes = remaining_bytes.saturating_sub(position);
         }
+
         Ok(found)
     }
 
@@ -433,6 +452,7 @@ impl MetadataLog {
                 let problem = format!("the next entry has index {index}: it must be {expected}");
                 return Err(ControllerError::Mismatch { offset, problem });
             }
+
             let entry = batches::stamped(entry, offset, (self.node, &self.voters), now)?;
             let batch = parse(&entry.batch, offset)?;
             let base_offset = batch.base_offset();
@@ -442,9 +462,11 @@ impl MetadataLog {
                 let problem = format!("the batch of entry {} is at offset {base_offset}, epoch {term}", entry.log_id);
                 return Err(ControllerError::Mismatch { offset, problem });
             }
+
             ready.push((RaftEntryPosition { offset, term }, entry));
             offset = next;
         }
+
         let bytes = match ready.as_slice() {
             [(_, entry)] => entry.batch.clone(),
             many => {
@@ -453,6 +475,7 @@ impl MetadataLog {
                 all.freeze()
             }
         };
+
         let appended = self.log.append_as_follower(bytes, now)?;
         self.since_snapshot += appended.size as u64;
         ready.into_iter().for_each(|(slot, entry)| self.index_entry(slot, entry));
@@ -515,9 +538,11 @@ impl MetadataLog {
     pub(super) fn truncate(&mut self, since: LogId, now: Timestamp) -> Result<(), ControllerError> {
         let keep = usize::try_from(since.index.saturating_sub(self.first)).unwrap_or(usize::MAX);
         let Some(slot) = self.slots.get(keep).copied() else { return Ok(()) };
+
         self.report_loss(slot.offset);
         self.log.truncate_to(slot.offset, now)?;
         self.slots.truncate(keep);
+
         let end = self.next_index();
         while self.recent.back().is_some_and(|entry| entry.log_id.index >= end) {
             self.recent.pop_back();
@@ -532,9 +557,11 @@ impl MetadataLog {
         if self.purged.is_some_and(|purged| purged >= upto) {
             return Ok(());
         }
+
         let purged_count = usize::try_from((upto.index + 1).saturating_sub(self.first)).unwrap_or(usize::MAX);
         self.slots.drain(..purged_count.min(self.slots.len()));
         (self.first, self.purged) = (upto.index + 1, Some(upto));
+
         while self.recent.front().is_some_and(|entry| entry.log_id.index < self.first) {
             self.recent.pop_front();
         }
@@ -555,6 +582,7 @@ impl MetadataLog {
         if !self.awaits_snapshot() {
             return self.clean_up(false, now);
         }
+
         let saved = self.snapshot.as_ref().map(|saved| (saved.last, saved.id.offset));
         (self.first, self.purged) = saved.map_or((0, None), |(last, _)| (last.index + 1, Some(last)));
         self.scan(saved.map_or(0, |(_, offset)| offset))
@@ -586,6 +614,7 @@ impl MetadataLog {
         if self.snapshot.as_ref().is_some_and(|saved| saved.last > last) {
             return;
         }
+
         let unwritten = match written {
             Ok(()) => {
                 tracing::info!(name = id.name(), bytes = bytes.len(), "wrote a metadata snapshot");
@@ -596,6 +625,7 @@ impl MetadataLog {
                 Some(bytes.clone())
             }
         };
+
         self.snapshot = Some(LatestSnapshot { id, last, membership, unwritten });
         if let Err(error) = self.clean_up(true, now) {
             tracing::warn!(%error, "could not delete metadata log segments before a snapshot");
@@ -631,9 +661,11 @@ impl MetadataLog {
             }
             return snapshot::remove_older(self.fs.as_ref(), self.log.dir(), id);
         }
+
         if roll {
             self.log.roll(now)?;
         }
+
         let needed = self.slots.front().map_or(id.offset, |slot| slot.offset.min(id.offset));
         if needed > self.log.log_start_offset() {
             self.log.delete_records(needed);

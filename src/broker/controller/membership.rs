@@ -129,6 +129,7 @@ impl ControllerCore {
                 let message = format!("node {} is a voter already", voter.id);
                 return Err(ApiError::new(ErrorCode::DUPLICATE_VOTER, message));
             }
+
             let id = voter.id;
             self.add_observer(voter).await?;
             let caught_up = async {
@@ -149,6 +150,7 @@ impl ControllerCore {
                 let message = format!("node {id} did not catch up with the metadata log in time");
                 return Err(ApiError::new(ErrorCode::REQUEST_TIMED_OUT, message));
             }
+
             let _guard = self.begin_change().await?;
             self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await
         })
@@ -158,6 +160,7 @@ impl ControllerCore {
         Box::pin(async move {
             let _guard = self.begin_change().await?;
             self.peers.learn(observer.id, &observer.host, observer.port);
+
             let membership = self.raft().server_metrics().borrow().membership_config.clone();
             let id = observer.id;
             match membership.nodes().find(|(known, _)| **known == id) {
@@ -184,10 +187,12 @@ impl ControllerCore {
             let membership = self.raft().server_metrics().borrow().membership_config.clone();
             let voter = membership.voter_ids().find(|voter| *voter == id);
             let voter = voter.and_then(|id| membership.membership().get_node(&id));
+
             if !voter.is_some_and(|voter| voter.matches_directory(directory_id)) {
                 let message = format!("there is no voter {id} with the directory {directory_id}");
                 return Err(ApiError::new(ErrorCode::VOTER_NOT_FOUND, message));
             }
+
             self.change(ChangeMembers::RemoveVoters(BTreeSet::from([id]))).await
         })
     }
@@ -196,6 +201,7 @@ impl ControllerCore {
         Box::pin(async move {
             let _guard = self.begin_change().await?;
             let membership = self.raft().server_metrics().borrow().membership_config.clone();
+
             if membership.voter_ids().any(|voter| voter == id) {
                 let message =
                     format!("controller {id} cannot be unregistered, because it is a voter: remove its vote first");
@@ -212,6 +218,7 @@ impl ControllerCore {
                     format!("no controller {id} is registered"),
                 ));
             }
+
             self.change(ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await
         })
     }
@@ -243,9 +250,11 @@ impl Controller {
         let metrics = core.raft().metrics().borrow().clone();
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
+
         let now = core.store.clock.now();
         let (journal, end) = (core.store.journal.lock(), core.state.end());
         let log_end = journal.end();
+
         let replica_status = |(id, voter): (&NodeId, &QuorumNode)| {
             let matching = metrics.replication.as_ref().and_then(|all| all.get(id).copied()).flatten();
             let is_us = *id == core.node.id;
@@ -258,6 +267,7 @@ impl Controller {
                 last_caught_up: if is_us { now } else { answered.caught_up },
             }
         };
+
         QuorumStatus {
             leader: metrics.current_leader.unwrap_or(-1),
             epoch: epoch(metrics.current_term),

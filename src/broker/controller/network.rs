@@ -294,6 +294,7 @@ impl QuorumPeers {
         self.note_response(id);
         let at = self.clock.now();
         let since = self.clock.monotonic();
+
         let mut answered = self.answered.write();
         let known = answered.entry(id).or_insert(FollowerContactTimes { at, caught_up: -1, since });
         (known.at, known.since) = (at, since);
@@ -453,10 +454,12 @@ impl RaftNetwork<RaftTypeConfig> for PeerConnection {
         self.peers.check_leads()?;
         let message = wire::encode_append(self.peers.route_to(&self.target), &request);
         let to = self.peers.located(&self.target);
+
         let sending: QuorumResponseFuture<'_, QuorumAppendResponse> = match to.host.is_empty() {
             true => Box::pin(self.peers.relay.call(to.id, message, self.peers.clock.monotonic())),
             false => self.peers.network.append(&to, message),
         };
+
         let response = self.peers.ask(&to, sending).await?;
         accepted(response.error_code)?;
         if response.has_disconnected_broker {
@@ -480,14 +483,17 @@ impl RaftNetwork<RaftTypeConfig> for PeerConnection {
         let id = request.meta.snapshot_id.clone();
         let offset = request.offset;
         let message = wire::encode_snapshot(self.peers.route_to(&self.target), request).map_err(unreachable)?;
+
         let to = self.peers.located(&self.target);
         let sending: QuorumResponseFuture<'_, QuorumSnapshotResponse> = match to.host.is_empty() {
             true => Box::pin(self.peers.relay.call(to.id, message, self.peers.clock.monotonic())),
             false => self.peers.network.snapshot(&to, message),
         };
+
         let response = self.peers.ask(&to, sending).await?;
         accepted(response.error_code)?;
         self.peers.note_response(to.id);
+
         if response.mismatch {
             let expect = SnapshotSegmentId { id: id.clone(), offset: 0 };
             let got = SnapshotSegmentId { id, offset };
@@ -502,6 +508,7 @@ impl RaftNetwork<RaftTypeConfig> for PeerConnection {
         if let Some(granted) = self.peers.granted(self.target.id, &request) {
             return Ok(granted);
         }
+
         let mut waits = waits();
         loop {
             let message = self.peers.vote_request(&self.target, &request);

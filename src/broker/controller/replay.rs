@@ -17,10 +17,12 @@ pub fn replay_metadata(dir: &LogDir, node: &QuorumNode, now: Timestamp) -> Resul
         MetadataLog::open(dir, node, now, SnapshotThresholds { bytes: u64::MAX, interval_ms: 0 })?;
     let mut image = restored.image;
     let first = restored.last.map_or(0, |last| last.index + 1);
+
     for entry in journal.entries(first..u64::MAX, usize::MAX)? {
         if matches!(entry.content, EntryPayload::Blank | EntryPayload::Membership(_)) {
             continue;
         }
+
         let base_offset = batches::parse(&entry.batch, -1)?.base_offset();
         for (offset, record) in (base_offset..).zip(MetadataLog::records_of(&entry)?.iter()) {
             image.apply(record).map_err(|source| ControllerError::Image { offset, source })?;

@@ -41,6 +41,7 @@ pub(super) async fn start_raft(
         let synced = in_place(|| store.journal.lock().sync(store.clock.now()));
         synced.inspect_err(|error| drop(store.failed(error)))?;
     }
+
     let machine = MetadataStateMachine { state: state.clone(), store: store.clone() };
     let starting =
         Raft::new(node, config.clone(), PeerConnectionFactory(peers.clone()), RaftLogStore(store.clone()), machine);
@@ -54,15 +55,18 @@ impl ControllerCore {
         if self.store.failure.lock().is_none() || self.tasks.has_begun() {
             return Ok(());
         }
+
         // If a task panicked, this was already logged.
         let _ = self.raft().shutdown().await;
         *self.store.failure.lock() = None;
         in_place(|| self.store.journal.lock().repair(self.store.clock.now())).inspect_err(|error| {
             self.store.failed(error);
         })?;
+
         if self.store.is_damaged.swap(false, Ordering::Relaxed) {
             self.replace_damaged_files().await.inspect_err(|error| drop(self.store.failed(error)))?;
         }
+
         let raft = start_raft(self.node.id, &self.config, &self.peers, &self.store, &self.state).await?;
         *self.raft.write() = raft;
         self.raft_restarted.send_replace(());
@@ -88,6 +92,7 @@ impl ControllerCore {
         if self.peers.staleness.is_stale() {
             return Ok(());
         }
+
         let raft = self.raft();
         let us = self.node.id;
         let sole_voter_elected = raft.with_raft_state(move |state| {
@@ -102,6 +107,7 @@ impl ControllerCore {
             Some(true) => {}
             Some(false) => raft.trigger().elect().await.map_err(|error| quorum_stopped_error(&self.store, &error))?,
         }
+
         let mut applied = self.state.applied.subscribe();
         let mut metrics = raft.metrics();
         while self.active_term().is_none() {

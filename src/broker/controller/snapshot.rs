@@ -82,6 +82,7 @@ pub(super) fn encode(
     control::put(&mut batch, ControlRecordType::SnapshotHeader, &control::snapshot_header(last, membership, now)?, now);
     control::put_membership(&mut batch, membership.membership(), now)?;
     out.put(batch)?;
+
     let mut batch = out.begin(false);
     for (offset, record) in (0..).zip(records) {
         let value = record.encode().map_err(|error| ControllerError::Encode { offset, problem: error.to_string() })?;
@@ -94,6 +95,7 @@ pub(super) fn encode(
     if !batch.is_empty() {
         out.put(batch)?;
     }
+
     let mut footer = out.begin(true);
     control::put(&mut footer, ControlRecordType::SnapshotFooter, &[0, 0, 0], now);
     out.put(footer)?;
@@ -111,6 +113,7 @@ pub(super) fn encode_bootstrap(
     control::put(&mut batch, ControlRecordType::SnapshotHeader, &control::founding_header(now)?, now);
     control::put_initial_voters(&mut batch, voters, now)?;
     out.put(batch)?;
+
     let mut batch = out.begin(false);
     for (offset, record) in (0..).zip(records) {
         let value = record.encode().map_err(|error| ControllerError::Encode { offset, problem: error.to_string() })?;
@@ -119,6 +122,7 @@ pub(super) fn encode_bootstrap(
     if !batch.is_empty() {
         out.put(batch)?;
     }
+
     let mut footer = out.begin(true);
     control::put(&mut footer, ControlRecordType::SnapshotFooter, &[0, 0, 0], now);
     out.put(footer)?;
@@ -154,11 +158,13 @@ pub(super) fn decode(bytes: &[u8]) -> Result<SnapshotContent, ControllerError> {
     let (mut header, mut voters): (_, Option<Membership>) = (None, None);
     let mut initial_voters = Vec::new();
     let mut offset = 0;
+
     for batch in batches(bytes) {
         let fail = |source| ControllerError::Batch { offset, source };
         let batch = batch.map_err(fail)?;
         batch.verify_crc().map_err(fail)?;
         let body = batch.body(MAX_BATCH).map_err(fail)?;
+
         for record in body.iter() {
             let record = record.map_err(fail)?;
             let Some(value) = record.value else { continue };
@@ -166,6 +172,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<SnapshotContent, ControllerError> {
                 apply(&mut image, value, record.offset)?;
                 continue;
             }
+
             match record.key.and_then(ControlRecordType::from_key) {
                 Some(ControlRecordType::SnapshotHeader) => header = control::read_snapshot_header(value)?,
                 Some(ControlRecordType::KRaftVoters) => {
@@ -177,6 +184,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<SnapshotContent, ControllerError> {
         }
         offset = batch.next_offset();
     }
+
     let position = match (header, voters) {
         (Some((last, membership_log_id)), Some(voters)) => {
             Some((last, StoredMembership::new(membership_log_id, voters)))
@@ -216,6 +224,7 @@ pub(super) fn newest(fs: &dyn FileSystem, dir: &Path) -> Result<Option<(Snapshot
         }
         newest = newest.max(SnapshotId::from_name(&entry.name));
     }
+
     let Some(id) = newest else { return Ok(None) };
     Ok(read(fs, dir, id)?.map(|bytes| (id, bytes)))
 }

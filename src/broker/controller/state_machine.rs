@@ -132,6 +132,7 @@ impl AppliedMetadataState {
                 }
             }
         }
+
         let mut progress = self.progress.lock();
         (progress.last, progress.end) = (Some(entry.log_id), end);
         Ok(outcome)
@@ -170,6 +171,7 @@ impl RaftStateMachine<RaftTypeConfig> for MetadataStateMachine {
             outcomes.push(outcome.map_err(|error| StorageIOError::apply(entry.log_id, self.store.failed(&error)))?);
             last = Some(entry.log_id);
         }
+
         if last.is_some() {
             self.state.applied.send_replace(last);
             let end = self.state.end();
@@ -200,6 +202,7 @@ impl RaftStateMachine<RaftTypeConfig> for MetadataStateMachine {
     ) -> Result<(), RaftStorageError> {
         let bytes = snapshot.into_bytes();
         let meta = meta.clone();
+
         let read = {
             let meta = meta.clone();
             let bytes = bytes.clone();
@@ -212,12 +215,14 @@ impl RaftStateMachine<RaftTypeConfig> for MetadataStateMachine {
         let installed = self.store.work(read).await;
         let (id, image, last, membership) = installed
             .map_err(|error| StorageIOError::write_snapshot(Some(meta.signature()), self.store.failed(&error)))?;
+
         {
             let mut current_image = self.state.image.write();
             *current_image = image;
             *self.state.progress.lock() = RaftApplyProgress { last: Some(last), membership, end: id.offset };
             self.state.publish(&MetadataUpdate::Snapshot);
         }
+
         self.state.applied.send_replace(Some(last));
         self.store.installed.notify_waiters();
         tracing::info!(name = id.name(), bytes = bytes.len(), "installed a metadata snapshot of the leader");
@@ -275,11 +280,13 @@ impl RaftSnapshotBuilder<RaftTypeConfig> for SnapshotBuilder {
         let RaftApplyProgress { last, membership, end } = self.progress.clone();
         let records = std::mem::take(&mut self.records);
         let now = self.now;
+
         let build = move |store: &SharedMetadataLog| {
             // openraft only requests a snapshot after an entry was applied.
             let last = last.unwrap_or_default();
             let id = SnapshotId { offset: end, epoch: epoch(last.leader_id.term) };
             let bytes = Bytes::from(snapshot::encode(id, &records, last, &membership, now)?);
+
             // Sync the log before writing the snapshot. The journal is unlocked during both the sync and the write.
             let job = store.journal.lock().flush_job();
             let flushed = match job {
@@ -289,8 +296,10 @@ impl RaftSnapshotBuilder<RaftTypeConfig> for SnapshotBuilder {
                 }
                 None => Ok(()),
             };
+
             let written = flushed.and_then(|()| snapshot::write(store.fs.as_ref(), &store.dir, id, &bytes));
             store.journal.lock().saved(id, last, membership.clone(), &bytes, written, now);
+
             let meta = SnapshotMeta { last_log_id: Some(last), last_membership: membership, snapshot_id: id.name() };
             Ok(Snapshot { meta, snapshot: Box::new(SnapshotBytes::new(bytes.to_vec())) })
         };

@@ -234,6 +234,7 @@ impl RaftLogStorage<RaftTypeConfig> for RaftLogStore {
                 () = self.0.tasks.begun() => {}
             }
         }
+
         let append = move |store: &SharedMetadataLog| {
             let now = store.clock.now();
             let job = {
@@ -252,6 +253,7 @@ impl RaftLogStorage<RaftTypeConfig> for RaftLogStore {
                 None => Ok(()),
             }
         };
+
         self.change(append).await?;
         self.until_stored().await?;
         callback.log_io_completed(Ok(()));

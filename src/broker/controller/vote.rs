@@ -30,11 +30,13 @@ pub(super) fn read(fs: &dyn FileSystem, dir: &Path, us: NodeId) -> Result<Option
     let path = dir.join(FILE);
     let bytes = read_file(fs, &path, MAX_LEN).map_err(|error| failed(&path, error.to_string()))?;
     let Some(bytes) = bytes else { return Ok(None) };
+
     let damaged = |problem| ControllerError::Damaged { path: path.clone(), problem, removable: vec![path.clone()] };
     let state: Value = serde_json::from_slice(&bytes).map_err(|error| damaged(error.to_string()))?;
     let number = |name: &str| state.get(name).and_then(Value::as_i64).and_then(|number| i32::try_from(number).ok());
     let term = number("leaderEpoch").and_then(|epoch| u64::try_from(epoch).ok());
     let term = term.ok_or_else(|| damaged("leaderEpoch must be a number of at least 0".to_owned()))?;
+
     let leader = number("leaderId").unwrap_or(-1);
     let voted = number("votedId").unwrap_or(-1);
     Ok(Some(match (leader, voted) {
@@ -64,6 +66,7 @@ pub(super) fn write(
     let voted_for = vote.leader_id.voted_for.unwrap_or(-1);
     let (leader, voted) = if vote.committed { (voted_for, -1) } else { (-1, voted_for) };
     let directory = if vote.committed { Uuid::ZERO } else { directory };
+
     let state = json!({
         "leaderId": leader,
         "leaderEpoch": epoch(vote.leader_id.term),

@@ -124,6 +124,7 @@ pub(super) fn read_append(
             message.way.sender_id, message.vote.term
         )));
     }
+
     let previous = read_ids(&message.previous)?;
     let mut index = previous.map_or(0, |id| id.index + 1);
     let bytes = &message.entries.0;
@@ -134,6 +135,7 @@ pub(super) fn read_append(
         entries.push(read_entry(bytes.slice(at..at + size), index)?);
         (at, index) = (at + size, index + 1);
     }
+
     Ok(AppendEntriesRequest { vote, prev_log_id: previous, leader_commit: read_ids(&message.committed)?, entries })
 }
 
@@ -145,11 +147,13 @@ fn read_entry(bytes: bytes::Bytes, index: u64) -> Result<LogEntry, ControllerErr
     batch
         .validate(batches::MAX_BATCH, &mut scratch)
         .map_err(|source| ControllerError::Batch { offset: batch.base_offset(), source })?;
+
     if batch.base_offset() < 0 || batch.partition_leader_epoch() < 0 {
         let offset = batch.base_offset();
         let epoch = batch.partition_leader_epoch();
         return Err(invalid(format!("a batch has offset {offset} and epoch {epoch}: both must be at least 0")));
     }
+
     let mut entry = batches::entry(bytes, index)?;
     if let EntryPayload::Records(records @ None) = &mut entry.content {
         *records = Some(batches::records(&entry.batch)?.into());

@@ -113,9 +113,11 @@ impl Acls {
             PatternType::Literal => denied.name == WILDCARD || denied.name == name,
             PatternType::Prefixed => name.starts_with(&denied.name),
         };
+
         if denied.iter().any(|acl| acl.pattern == PatternType::Literal && acl.name == WILDCARD) {
             return AclDecision::Denied;
         }
+
         let mut allowed = self.entries.values().filter(|acl| acl.permission == Permission::Allow && applies(acl));
         match allowed.any(|acl| !denied.iter().any(|denied| covers(denied, &acl.name))) {
             true => AclDecision::Allowed,
@@ -141,6 +143,7 @@ impl Acls {
     pub(super) fn add(&mut self, record: &AccessControlEntryRecord) -> bool {
         let Some(acl) = read(record) else { return false };
         self.remove(record.id);
+
         if acl.pattern == PatternType::Prefixed {
             *self.prefix_lengths.entry(acl.name.len()).or_default() += 1;
         }
@@ -161,6 +164,7 @@ impl Acls {
                 self.prefix_lengths.remove(&acl.name.len());
             }
         }
+
         if let Some(names) = self.by_name.get_mut(&(acl.kind, acl.pattern))
             && let Some(ids) = names.get_mut(&acl.name)
         {

@@ -31,6 +31,7 @@ impl MetadataImage {
     ) -> Result<MetadataImage, MetadataImageError> {
         let mut copy = MetadataImage::default();
         let mut excluded: HashSet<Uuid> = HashSet::new();
+
         for mut record in self.records() {
             match &mut record {
                 MetadataRecord::RegisterBroker(_) => continue,
@@ -59,6 +60,7 @@ impl MetadataImage {
                 }
                 _ => {}
             }
+
             copy.apply(&record)?;
         }
         Ok(copy)
@@ -108,11 +110,13 @@ fn reset_partition(partition: &mut PartitionRecord, placed: Option<Vec<NodeId>>,
         Some(placed) => partition.replicas = placed,
         None => partition.replicas.retain(|id| !partition.removing_replicas.contains(id)),
     }
+
     partition.isr.clone_from(&partition.replicas);
     if !partition.replicas.contains(&partition.leader) {
         partition.leader = partition.replicas.first().copied().unwrap_or(-1);
     }
     partition.leader_epoch = partition.leader_epoch.max(latest.unwrap_or(0));
+
     partition.directories = vec![Uuid::ZERO; partition.replicas.len()];
     partition.new_replicas.clear();
     partition.adding_replicas.clear();

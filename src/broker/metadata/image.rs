@@ -462,6 +462,7 @@ impl MetadataImage {
             last_known_eligible: record.last_known_elr.clone().unwrap_or_default(),
             assignment_epochs: record.new_replicas.iter().map(|new| (new.broker_id, new.assignment_epoch)).collect(),
         };
+
         // A record for an existing partition replaces it. New partitions must arrive in index order.
         match usize::try_from(record.partition_id) {
             Ok(index) if index == topic.partitions.len() => {
@@ -482,6 +483,7 @@ impl MetadataImage {
         let index = usize::try_from(record.partition_id).unwrap_or(usize::MAX);
         let missing = no_partition("PartitionChangeRecord", topic, record.partition_id);
         let partition = topic.partitions.get_mut(index).ok_or(missing)?;
+
         if let Some(isr) = &record.isr {
             partition.isr = isr.clone();
         }
@@ -491,9 +493,11 @@ impl MetadataImage {
             }
             partition.replicas = replicas.clone();
         }
+
         partition
             .assignment_epochs
             .retain(|node, _| partition.replicas.contains(node) && !partition.isr.contains(node));
+
         if let Some(directories) = &record.directories {
             partition.directories = directories.clone();
         }
@@ -509,9 +513,11 @@ impl MetadataImage {
         if let Some(last) = &record.last_known_elr {
             partition.last_known_eligible = last.clone();
         }
+
         if record.leader_recovery_state != -1 {
             partition.recovering = record.leader_recovery_state == RECOVERING;
         }
+
         // -2 means "unchanged".
         if record.leader != -2 {
             partition.leader = record.leader;
@@ -529,6 +535,7 @@ impl MetadataImage {
             }
             return;
         };
+
         let key = (kind, record.resource_name.to_string());
         match &record.value {
             Some(value) => {
@@ -563,6 +570,7 @@ impl MetadataImage {
                 .map(|known| (known.name.to_string(), known.min_supported_version, known.max_supported_version))
                 .collect(),
         };
+
         self.broker_epoch = self.broker_epoch.max(record.broker_epoch);
         self.brokers.insert(record.broker_id, image);
     }

@@ -83,11 +83,13 @@ impl ClientQuotasImage {
         if self.entities.is_empty() {
             return None;
         }
+
         let part = |kind: &str, name: Option<&str>| (kind.to_owned(), name.map(str::to_owned));
         let users = [Some(Some(user)), Some(None), None];
         let candidates = users.into_iter().flat_map(|user| {
             [Some(Some(client_id)), Some(None), None].into_iter().map(move |client_id| (user, client_id))
         });
+
         candidates.filter(|names| *names != (None, None)).find_map(|(user, client_id)| {
             let user = user.map(|name| part(USER, name));
             let entity = user.into_iter().chain(client_id.map(|name| part(CLIENT_ID, name))).collect::<QuotaEntity>();
@@ -114,6 +116,7 @@ impl ClientQuotasImage {
             (part.entity_type.to_string(), part.entity_name.as_ref().map(|name| name.to_string()))
         };
         let entity: QuotaEntity = record.entity.iter().map(part).collect();
+
         if !record.remove {
             self.entities.entry(entity).or_default().insert(record.key.to_string(), record.value.to_bits());
             return;
@@ -155,6 +158,7 @@ pub fn alter_quotas(change: &QuotaChange) -> MetadataRecordsResult {
     if entity.is_empty() || entity.len() != change.entity.len() {
         return reject("the entity of a quota must have a user, a client-id, one of each, or an ip".to_owned());
     }
+
     if let Some(kind) = entity.keys().find(|kind| ![USER, CLIENT_ID, IP].contains(&kind.as_str())) {
         return reject(format!("the entity of a quota has the type {kind:?}: it must be {USER}, {CLIENT_ID} or {IP}"));
     }
@@ -164,6 +168,7 @@ pub fn alter_quotas(change: &QuotaChange) -> MetadataRecordsResult {
     if entity.contains_key(IP) && entity.len() > 1 {
         return reject(format!("the entity of a quota has an {IP} and another type: an {IP} must be alone"));
     }
+
     let keys = if entity.contains_key(IP) { &ADDRESS_KEYS[..] } else { &CLIENT_KEYS[..] };
     if let Some(Some(name)) = entity.get_mut(IP) {
         match name.parse::<IpAddr>() {
@@ -172,6 +177,7 @@ pub fn alter_quotas(change: &QuotaChange) -> MetadataRecordsResult {
             Err(_) => return reject(format!("the {IP} of a quota is {name:?}: it must be an address like 192.0.2.1")),
         }
     }
+
     let mut changed = HashSet::new();
     let mut records = Vec::new();
     for (key, value) in &change.values {
@@ -183,6 +189,7 @@ pub fn alter_quotas(change: &QuotaChange) -> MetadataRecordsResult {
             let number = if *is_whole { "whole number" } else { "number" };
             return reject(format!("{key} is {value}: it must be a {number} above 0"));
         }
+
         if !changed.insert(key) {
             return reject(format!("{key} is changed twice for one entity"));
         }

@@ -21,6 +21,7 @@ impl MetadataImage {
         let mut records: Vec<MetadataRecord> = first.into_iter().chain(others).map(feature).collect();
         records.extend(self.disabled.iter().map(|name| feature((name, &0))));
         records.extend(self.brokers().map(broker));
+
         let mut topics: Vec<&TopicImage> = self.topics().collect();
         topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         for topic in topics {
@@ -28,6 +29,7 @@ impl MetadataImage {
             records.push(MetadataRecord::Topic(made));
             records.extend((0..).zip(&topic.partitions).map(|(index, found)| partition(topic, index, found)));
         }
+
         let mut configs: Vec<_> = self.configs.iter().collect();
         configs.sort_unstable();
         for ((kind, name), values) in configs {
@@ -40,6 +42,7 @@ impl MetadataImage {
                 })
             }));
         }
+
         let users = self.scram_users();
         records.extend(users.map(|(user, mechanism, credential)| credential_record(user, mechanism, credential)));
         records.extend(self.delegation_tokens().iter().map(|token| MetadataRecord::DelegationToken(token.record())));

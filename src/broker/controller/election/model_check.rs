@@ -116,6 +116,7 @@ impl ModelCheckerQuorumState {
                 world.deliver(message);
             })
         };
+
         let mut successors: Vec<ModelCheckerQuorumState> = (0..self.messages.len()).map(deliver).collect();
         for (id, node) in VOTERS.into_iter().zip(&self.nodes) {
             successors.extend(node.may_begin.then(|| after(&|world| world.begin(id))));
@@ -169,6 +170,7 @@ impl ModelCheckerQuorumState {
             | ModelCheckerRaftMessage::Event(owner, CandidacyEvent::PreVote(..)) => *owner != id || !is_campaigning,
             _ => true,
         });
+
         for effect in effects {
             match effect {
                 CandidacyEffect::End(attempt) => {
@@ -206,6 +208,7 @@ impl ModelCheckerQuorumState {
                 return self.handle(id, CandidacyEvent::State(Some(state)));
             }
         };
+
         if self.node(id).candidacy.is_some() {
             self.messages.push(ModelCheckerRaftMessage::Event(id, event));
         }
@@ -217,12 +220,14 @@ impl ModelCheckerQuorumState {
         let reuses_votes = self.reuses_votes;
         let node = self.node(id);
         (node.term, node.voted_for, node.has_leader) = (node.term + 1, Some(id), false);
+
         let ballot = CandidateVoteRequest { term: node.term, candidate: id, last: node.state().last };
         let others = VOTERS.into_iter().filter(|voter| *voter != id);
         let has_majority = node
             .candidacy
             .as_ref()
             .is_some_and(|candidacy| reuses_votes || others.clone().any(|voter| candidacy.has_granted(voter, ballot)));
+
         if has_majority {
             node.has_leader = true;
             node.log[length(&node.log)] = u8::try_from(node.term).unwrap();
@@ -251,6 +256,7 @@ fn explore(first: ModelCheckerQuorumState) -> Result<usize, String> {
     let mut seen = HashSet::new();
     let mut leaders = 0;
     let mut open = vec![first];
+
     while let Some(world) = open.pop() {
         if let Some(fault) = world.violation() {
             return Err(format!("{fault}: {world:?}"));

@@ -186,10 +186,12 @@ pub fn unregister_broker(image: &MetadataImage, id: NodeId) -> MetadataRecordsRe
     let Some(broker) = image.broker(id) else {
         return Err(ApiError::new(ErrorCode::BROKER_ID_NOT_REGISTERED, format!("no broker {id} is registered")));
     };
+
     let mut records: Vec<_> = failover::lose(image, id, true).collect();
     let name = id.to_string();
     let keys = image.configs(ResourceType::Broker, &name).into_iter().flat_map(|configs| configs.keys());
     records.extend(keys.map(|key| config_record(ResourceType::Broker, &name, key, None)));
+
     let gone = UnregisterBrokerRecord { broker_id: id, broker_epoch: broker.epoch };
     records.push(MetadataRecord::UnregisterBroker(gone));
     Ok(records)

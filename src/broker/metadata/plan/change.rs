@@ -168,12 +168,14 @@ impl<'a> PartitionChangeBuilder<'a> {
         if self.adding.is_empty() && self.removing.is_empty() {
             return;
         }
+
         let staying = |nodes: &[NodeId]| -> Vec<NodeId> {
             nodes.iter().copied().filter(|node| !self.removing.contains(node)).collect()
         };
         let replicas = staying(&self.replicas);
         let isr = staying(&self.isr);
         let added = staying(&self.adding);
+
         let awaited = if added.len() < self.removing.len() { &replicas } else { &added };
         if !isr.is_empty() && awaited.iter().all(|node| isr.contains(node)) {
             (self.replicas, self.isr) = (replicas, isr);
@@ -191,6 +193,7 @@ impl<'a> PartitionChangeBuilder<'a> {
             self.eligible.clear();
             return;
         }
+
         let lost = self.departing_broker.filter(|_| self.lost);
         let mut eligible: Vec<NodeId> = self.previous.isr.iter().chain(&self.previous.eligible).copied().collect();
         eligible.retain(|node| self.replicas.contains(node) && !self.isr.contains(node) && Some(*node) != lost);
@@ -211,6 +214,7 @@ impl<'a> PartitionChangeBuilder<'a> {
         if let Some(leader) = [self.previous.leader].iter().find(valid).or_else(|| self.replicas.iter().find(valid)) {
             return (*leader, false);
         }
+
         let is_unknown = self.isr.is_empty() && self.eligible.is_empty();
         let last = self.previous.last_known_eligible.iter().filter(|_| elr_enabled && is_unknown && self.unclean);
         // A sole replica can be elected without comparing logs.
@@ -230,6 +234,7 @@ impl<'a> PartitionChangeBuilder<'a> {
         if record.isr.as_ref().is_some_and(is_empty) && (last.len() != 1 || last.first() != Some(&previous.leader)) {
             return Some(vec![previous.leader]);
         }
+
         let leads = record.leader >= 0 || (previous.leader != NO_LEADER && record.leader != NO_LEADER);
         (leads && !last.is_empty()).then(Vec::new)
     }

@@ -99,6 +99,7 @@ pub fn altered(
         ResourceType::Group => group_values(image, broker, name),
         ResourceType::ClientMetrics => client_metrics_values(image, broker, name),
     };
+
     let owner = owner(kind, name);
     let mut wanted = explicit(image, kind, name);
     let mut altered = HashSet::with_capacity(changes.len());
@@ -122,6 +123,7 @@ pub fn replace_configs(
     if kind == ResourceType::Topic {
         existing(image, name)?;
     }
+
     let current = explicit(image, kind, name);
     check(broker, (kind, name), &current, &wanted)?;
     if kind == ResourceType::Topic {
@@ -139,6 +141,7 @@ pub fn replace_configs(
             return Err(ApiError::new(ErrorCode::INVALID_CONFIG, message));
         }
     }
+
     let min_changes = current.get(MIN_IN_SYNC) != wanted.get(MIN_IN_SYNC);
     if min_changes && is_elr_enabled(image) && kind == ResourceType::Broker {
         let reject = |message: &str| Err(ApiError::new(ErrorCode::INVALID_CONFIG, message));
@@ -148,6 +151,7 @@ pub fn replace_configs(
             (true, Some(_)) => {}
         }
     }
+
     let removed = current.keys().filter(|key| !wanted.contains_key(*key)).map(|key| (key, None));
     let set =
         wanted.iter().filter(|(key, value)| current.get(*key) != Some(value)).map(|(key, value)| (key, Some(value)));
@@ -229,6 +233,7 @@ fn check(
         }
         ResourceType::Broker => broker.with_stored(broker_source(name), configs).1,
     };
+
     let wanted = problems(wanted);
     if wanted.is_empty() {
         return Ok(());

@@ -195,6 +195,7 @@ pub fn elect_leader(
     let Some((topic, partition)) = found else {
         return Err(ApiError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("there is no partition {name}")));
     };
+
     let preferred = partition.replicas.first().copied().unwrap_or(NO_LEADER);
     let is_not_needed = match election_type {
         ElectionType::Preferred => partition.leader == preferred,
@@ -204,6 +205,7 @@ pub fn elect_leader(
         let message = format!("{name} is led by {} already", partition.leader);
         return Err(ApiError::new(ErrorCode::ELECTION_NOT_NEEDED, message));
     }
+
     let record = match election_type {
         ElectionType::Preferred => {
             let leader = first_ready(image, &[preferred], &partition.isr).ok_or_else(|| {

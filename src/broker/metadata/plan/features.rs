@@ -192,6 +192,7 @@ pub fn update_features(
             let message = format!("Invalid update version {level} for feature {name}. {reason}");
             ApiError::new(ErrorCode::INVALID_UPDATE_VERSION, message)
         })?;
+
         if level_of(image, name) != *level || unset(image).any(|(unset, _)| unset == name) {
             records.push(level_record(name, *level));
         }
@@ -216,6 +217,7 @@ fn may_update(image: &MetadataImage, node: NodeId, update: &FeatureUpdate) -> Re
     if *level < 0 {
         return reject("A feature version cannot be less than 0.");
     }
+
     let supported = supported_features(image);
     let local_range = supported.iter().find(|(known, ..)| known == name);
     is_supported(*level, || format!("Local controller {node}"), local_range.map(|(_, min, max)| (*min, *max)))?;
@@ -223,6 +225,7 @@ fn may_update(image: &MetadataImage, node: NodeId, update: &FeatureUpdate) -> Re
         let broker_range = broker.features.iter().find(|(known, ..)| known == name);
         is_supported(*level, || format!("Broker {}", broker.id), broker_range.map(|(_, min, max)| (*min, *max)))?;
     }
+
     let current = level_of(image, name);
     if *level < current && *upgrade_type == UpgradeType::Upgrade {
         return reject(
@@ -232,6 +235,7 @@ fn may_update(image: &MetadataImage, node: NodeId, update: &FeatureUpdate) -> Re
     if *level > current && *upgrade_type != UpgradeType::Upgrade {
         return reject("Can't downgrade to a newer version.");
     }
+
     if local_range.is_none() {
         return Err(format!("Feature {name} not found."));
     }
@@ -261,6 +265,7 @@ fn unify_min_isr(image: &MetadataImage, min_in_sync_replicas: i32) -> impl Itera
     let has_minimum =
         |name: &str| image.configs(ResourceType::Broker, name).is_some_and(|configs| configs.contains_key(MIN_IN_SYNC));
     let min = min_in_sync_replicas.to_string();
+
     let all = (!has_minimum("")).then(|| config_record(ResourceType::Broker, "", MIN_IN_SYNC, Some(&min)));
     let mut own: Vec<&str> =
         image.configured(ResourceType::Broker).filter(|name| !name.is_empty() && has_minimum(name)).collect();

@@ -35,6 +35,7 @@ fn shortage_of(image: &MetadataImage, topic: &str, partition: &PartitionImage) -
     if full.is_empty() || is_internal(topic) {
         return None;
     }
+
     let needed = min_in_sync(image, topic).min(partition.replicas.len()).max(1);
     Some(DiskFullReplicas { has_enough: partition.isr.iter().filter(|id| !full.contains(id)).count() >= needed, full })
 }
@@ -52,6 +53,7 @@ pub fn report_room(image: &MetadataImage, id: NodeId, is_full: bool) -> Vec<Meta
             ..Default::default()
         })];
     }
+
     let topics = image.topics().filter(|_| is_full);
     let partitions = topics.flat_map(|topic| (0..topic.partitions.len()).map(move |index| (topic, index)));
     let own = partitions.filter(|(topic, index)| topic.partitions[*index].isr.contains(&id));
@@ -66,6 +68,7 @@ fn hand_over(image: &MetadataImage, topic: &TopicImage, index: usize) -> Option<
         change.isr.retain(|id| !full.contains(id));
         return change.finish();
     }
+
     let leader =
         first_ready(image, &partition.replicas, &partition.isr).filter(|_| full.contains(&partition.leader))?;
     Some(PartitionChangeRecord { leader, ..change_of(topic, index) })

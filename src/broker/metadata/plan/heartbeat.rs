@@ -57,6 +57,7 @@ pub fn heartbeat(
         let message = format!("broker {id} is registered at epoch {}, not at {}", broker.epoch, beat.epoch);
         return Err(ApiError::new(ErrorCode::STALE_BROKER_EPOCH, message));
     }
+
     let status = |is_fenced, may_stop| BrokerStatus { is_fenced, may_stop };
     if broker.fenced {
         // A broker that was cleared to shut down must register again to be unfenced, because this heartbeat may be a
@@ -65,6 +66,7 @@ pub fn heartbeat(
         let records = if may_lead { failover::unfence_broker(image, id) } else { Vec::new() };
         return Ok((status(!may_lead, beat.want_shut_down), records));
     }
+
     if beat.want_shut_down {
         if leads(image, id) && !broker.in_controlled_shutdown {
             return Ok((status(false, false), begin_shutdown(image, broker)));
@@ -76,6 +78,7 @@ pub fn heartbeat(
         }
         return Ok((status(true, true), records));
     }
+
     let records = if beat.want_fence { failover::fence_broker(image, id) } else { Vec::new() };
     Ok((status(beat.want_fence, false), records))
 }

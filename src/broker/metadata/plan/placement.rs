@@ -26,6 +26,7 @@ fn replicas(row: &[(NodeId, Option<&str>)], racks: usize, turn: usize, factor: u
     let first = turn % row.len();
     let round = turn / row.len();
     let mut chosen = vec![row[first]];
+
     // The first pass picks one broker from each other rack, and the second pass fills the remaining slots.
     let followers = (0..2 * size).map(|step| match size {
         1 => row[first],
@@ -41,6 +42,7 @@ fn replicas(row: &[(NodeId, Option<&str>)], racks: usize, turn: usize, factor: u
             chosen.push(follower);
         }
     }
+
     chosen.into_iter().map(|(node, _)| node).collect()
 }
 

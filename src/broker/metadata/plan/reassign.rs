@@ -47,6 +47,7 @@ pub fn reassign(image: &MetadataImage, request: &ReassignmentTarget) -> Metadata
     let index = usize::try_from(request.partition).map_err(|_| unknown())?;
     let partition = topic.partitions.get(index).ok_or_else(unknown)?;
     let mut change = PartitionChangeBuilder::new(image, topic, index).ok_or_else(unknown)?;
+
     match &request.target {
         Some(target) => {
             check_replicas(image, target, &partition.replicas)?;
@@ -57,6 +58,7 @@ pub fn reassign(image: &MetadataImage, request: &ReassignmentTarget) -> Metadata
         }
         None => revert(&mut change, partition, &name)?,
     }
+
     Ok(change.finish().map(MetadataRecord::PartitionChange).into_iter().collect())
 }
 
@@ -65,6 +67,7 @@ fn begin(change: &mut PartitionChangeBuilder<'_>, partition: &PartitionImage, ta
     removing.sort_unstable();
     let mut adding: Vec<NodeId> = target.iter().copied().filter(|node| !partition.replicas.contains(node)).collect();
     adding.sort_unstable();
+
     change.replicas = target.iter().chain(&removing).copied().collect();
     change.removing = removing;
     // If the target introduces no new replicas, keep the existing `adding` list.
@@ -79,6 +82,7 @@ fn revert(change: &mut PartitionChangeBuilder<'_>, partition: &PartitionImage, n
         let message = format!("{name} is not being reassigned");
         return Err(ApiError::new(ErrorCode::NO_REASSIGNMENT_IN_PROGRESS, message));
     }
+
     let stays = |node: &NodeId| !partition.adding.contains(node);
     change.replicas.retain(stays);
     change.isr.retain(stays);
@@ -90,6 +94,7 @@ fn revert(change: &mut PartitionChangeBuilder<'_>, partition: &PartitionImage, n
         );
         return Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
     }
+
     change.adding.clear();
     change.removing.clear();
     Ok(())

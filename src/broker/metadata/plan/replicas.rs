@@ -16,19 +16,23 @@ pub fn add_replicas(image: &MetadataImage, topic: &str, factor: usize) -> Vec<Me
     let Some(found) = image.topic(topic) else { return Vec::new() };
     let brokers: Vec<&BrokerImage> =
         image.brokers().filter(|broker| broker.is_active() && !image.is_cordoned(broker.id)).collect();
+
     // Replicas that a reassignment removes do not count.
     let goal = |partition: &PartitionImage| -> Vec<NodeId> {
         partition.replicas.iter().copied().filter(|node| !partition.removing.contains(node)).collect()
     };
+
     let mut held: BTreeMap<NodeId, usize> = BTreeMap::new();
     for node in found.partitions.iter().flat_map(goal) {
         *held.entry(node).or_default() += 1;
     }
+
     let mut preferred: BTreeMap<NodeId, usize> = BTreeMap::new();
     let mut records = Vec::new();
     for (index, partition) in (0..).zip(&found.partitions) {
         let mut target = goal(partition);
         let had = target.len();
+
         while target.len() < factor {
             let racks: Vec<_> =
                 target.iter().map(|node| image.broker(*node).and_then(|broker| broker.rack.as_deref())).collect();
@@ -41,6 +45,7 @@ pub fn add_replicas(image: &MetadataImage, topic: &str, factor: usize) -> Vec<Me
             *held.entry(best.id).or_default() += 1;
             target.push(best.id);
         }
+
         if target.len() > had {
             let first = (0..target.len()).min_by_key(|at| preferred.get(&target[*at]).copied().unwrap_or(0));
             target.swap(0, first.unwrap_or(0));
@@ -53,6 +58,7 @@ pub fn add_replicas(image: &MetadataImage, topic: &str, factor: usize) -> Vec<Me
             // This is rejected only if a broker or partition does not exist.
             records.extend(reassign(image, &request).unwrap_or_default());
         }
+
         if let Some(first) = target.first() {
             *preferred.entry(*first).or_default() += 1;
         }

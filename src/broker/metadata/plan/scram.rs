@@ -48,6 +48,7 @@ pub fn alter_scram(
 ) -> (AlterScramResults, Vec<MetadataRecord>) {
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     changes.iter().for_each(|change| *counts.entry(change.user.clone()).or_default() += 1);
+
     let mut results = AlterScramResults::new();
     let mut records = Vec::new();
     for change in changes {
@@ -75,6 +76,7 @@ fn record(image: &MetadataImage, change: ScramCredentialChange) -> Result<Metada
     }
     let hash = scram_hash(mechanism)
         .ok_or_else(|| ApiError::new(ErrorCode::UNSUPPORTED_SASL_MECHANISM, "Unknown SCRAM mechanism"))?;
+
     let name = Str::from(user.as_str());
     let Some(NewScramCredential { salt, salted, iterations }) = new else {
         return match image.scram(hash, &user) {
@@ -85,6 +87,7 @@ fn record(image: &MetadataImage, change: ScramCredentialChange) -> Result<Metada
             }
         };
     };
+
     let allowed = u32::try_from(iterations).ok().filter(|count| *count >= MIN_ITERATIONS);
     let Some(count) = allowed else { return Err(unacceptable("Too few iterations")) };
     if iterations > MAX_ITERATIONS {
@@ -93,6 +96,7 @@ fn record(image: &MetadataImage, change: ScramCredentialChange) -> Result<Metada
     if salt.is_empty() || salted.is_empty() {
         return Err(unacceptable("The salt and the salted password must not be empty"));
     }
+
     let credential = StoredScramCredential::of_salted(hash, &salted, salt, count);
     Ok(credential_record(&user, mechanism, &credential))
 }

@@ -56,6 +56,7 @@ impl CreateTopic {
 pub fn create_topic(image: &MetadataImage, request: &CreateTopic, broker: &Arc<ConfigValues>) -> MetadataRecordsResult {
     topic_name::validate(&request.name)
         .map_err(|why| ApiError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, format!("Topic name is invalid: {why}")))?;
+
     if image.topic(&request.name).is_some() {
         return Err(ApiError::new(
             ErrorCode::TOPIC_ALREADY_EXISTS,
@@ -71,6 +72,7 @@ pub fn create_topic(image: &MetadataImage, request: &CreateTopic, broker: &Arc<C
         );
         return Err(ApiError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message));
     }
+
     let assignments = assign(image, request, broker)?;
     let values = ConfigValues::topic(&request.name, broker.clone(), &request.configs)?;
     if mirror::mirrored_cluster(&values).is_some() && !supported_by_all(image, MIRROR_FEATURE.0, KNOWS_MIRRORING) {
@@ -78,6 +80,7 @@ pub fn create_topic(image: &MetadataImage, request: &CreateTopic, broker: &Arc<C
             "mirror.state needs a newer release on some brokers, which would accept writes: upgrade them first";
         return Err(ApiError::new(ErrorCode::INVALID_CONFIG, message));
     }
+
     // A restored topic's records keep their original leader epochs, so new records must use later epochs.
     let origin = values.get(topic::REMOTE_LOG_RESTORE_FROM).as_deref().and_then(tiered::TopicOrigin::parse);
     let first_epoch = origin.as_ref().map_or(0, |origin| origin.epoch);
@@ -94,6 +97,7 @@ pub fn create_topic(image: &MetadataImage, request: &CreateTopic, broker: &Arc<C
     let config =
         |(key, value): (&String, &String)| configs::config_record(ResourceType::Topic, &request.name, key, Some(value));
     records.extend(request.configs.iter().map(config));
+
     for (index, replicas) in assignments.into_iter().enumerate() {
         let mut record = partition(image, id, index, replicas)?;
         if let MetadataRecord::Partition(partition) = &mut record {
@@ -118,6 +122,7 @@ pub fn create_partitions(
 ) -> MetadataRecordsResult {
     let unknown = || ApiError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("there is no topic '{name}'"));
     let topic = image.topic(name).ok_or_else(unknown)?;
+
     let current = topic.partitions.len();
     let wanted = usize::try_from(count).unwrap_or(0);
     if wanted <= current {
@@ -128,6 +133,7 @@ pub fn create_partitions(
         let message = format!("{problem}: the new number of partitions of topic '{name}' must be more than {current}");
         return Err(ApiError::new(ErrorCode::INVALID_PARTITIONS, message));
     }
+
     let new = wanted - current;
     check_partition_limit(new)?;
     let replicas = match assignments {
@@ -165,6 +171,7 @@ pub(super) fn partition(
         );
         return Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
     };
+
     Ok(MetadataRecord::Partition(PartitionRecord {
         partition_id: i32::try_from(index).unwrap_or(i32::MAX),
         topic_id,
@@ -211,6 +218,7 @@ fn assign(image: &MetadataImage, request: &CreateTopic, broker: &ConfigValues) -
         );
         ApiError::new(ErrorCode::INVALID_PARTITIONS, message)
     })?;
+
     let factor = match request.replication_factor {
         -1 => broker.get(broker_key::DEFAULT_REPLICATION_FACTOR),
         factor => i32::from(factor),
@@ -222,6 +230,7 @@ fn assign(image: &MetadataImage, request: &CreateTopic, broker: &ConfigValues) -
         );
         ApiError::new(ErrorCode::INVALID_REPLICATION_FACTOR, message)
     })?;
+
     check_partition_limit(partitions)?;
     spread(image, partitions, factor)
 }
@@ -236,6 +245,7 @@ fn spread(image: &MetadataImage, count: usize, factor: usize) -> Result<Vec<Vec<
         let brokers = image.brokers().filter(|broker| broker.is_active() == is_active && !image.is_cordoned(broker.id));
         brokers.map(|broker| (broker.id, broker.rack.as_deref())).collect()
     };
+
     let active = in_state(true);
     let down = in_state(false);
     let registered = active.len() + down.len();
@@ -257,6 +267,7 @@ fn spread(image: &MetadataImage, count: usize, factor: usize) -> Result<Vec<Vec<
         );
         return Err(ApiError::new(ErrorCode::INVALID_REPLICATION_FACTOR, message));
     }
+
     let first = image.partitions();
     let mut placed = placement::place(&active, first, count, factor.min(active.len()));
     if factor > active.len() {
