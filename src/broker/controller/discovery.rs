@@ -45,13 +45,13 @@ impl ControllerCore {
     pub(super) async fn find_leader(&self, excluded: Option<NodeId>) -> JoinedLeader {
         let started_at = self.clock.monotonic();
         let mut discovered = self.known_controllers();
-        let mut asked = HashSet::new();
+        let mut contacted = HashSet::new();
         let mut logged = HashSet::new();
         let mut requests = FuturesUnordered::new();
 
         loop {
             for node in discovered.drain(..) {
-                if Some(node.id) != excluded && asked.insert(route(&node)) {
+                if Some(node.id) != excluded && contacted.insert(route(&node)) {
                     requests.push(self.hello_after(Duration::ZERO, node));
                 }
             }

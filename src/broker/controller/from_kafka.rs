@@ -32,8 +32,8 @@ pub(super) fn own_dir(fs: &dyn FileSystem, dir: &Path) -> Result<PathBuf, Storag
 /// `found` itself.
 pub(super) fn own_log(dir: &LogDir, found: Log, now: Timestamp) -> Result<Log, StorageError> {
     let fs = dir.file_cache().fs();
-    let own = found.dir().join(OWN_DIR);
-    let path = own.join(KAFKA_END);
+    let own_path = found.dir().join(OWN_DIR);
+    let path = own_path.join(KAFKA_END);
     let Some(text) = read_file(fs.as_ref(), &path, 64).map_err(StorageError::io("reading", &path))? else {
         return Ok(found);
     };
@@ -43,8 +43,8 @@ pub(super) fn own_log(dir: &LogDir, found: Log, now: Timestamp) -> Result<Log, S
         return open(dir, &found, now);
     }
 
-    let earlier = with_suffix(&own, &format!("-{end}"));
-    ownership::move_log(fs.as_ref(), &own, &earlier).map_err(StorageError::io("renaming", &own))?;
+    let earlier = with_suffix(&own_path, &format!("-{end}"));
+    ownership::move_log(fs.as_ref(), &own_path, &earlier).map_err(StorageError::io("renaming", &own_path))?;
     tracing::warn!(kept = %earlier.display(), "Apache Kafka has run on this data dir again: continuing from its metadata");
     Ok(found)
 }

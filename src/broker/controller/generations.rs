@@ -99,8 +99,8 @@ impl VoterGenerations {
         for voter in reported {
             let key = (voter.node_id, voter.directory_id);
             let known = self.known.get(&key).copied();
-            let has_room = known.is_some() || key == self.us || self.known.len() < MAX_ENTRIES;
-            if has_room && voter.generation > known.unwrap_or(0) {
+            let has_capacity = known.is_some() || key == self.us || self.known.len() < MAX_ENTRIES;
+            if has_capacity && voter.generation > known.unwrap_or(0) {
                 self.known.insert(key, voter.generation);
                 self.is_stale |= key == self.us;
                 has_changed = true;

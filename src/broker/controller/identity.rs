@@ -114,15 +114,15 @@ impl ControllerCore {
             node.port = leader.sender_port;
         }
         node.directory_id = leader.sender_directory_id;
-        let Some((_, answer)) = self.peers.ask_all(vec![node]).await.pop() else { return false };
+        let Some((_, response)) = self.peers.ask_all(vec![node]).await.pop() else { return false };
 
         let (voters, applied_end) = self.size();
         let own_last_entry = self.raft().data_metrics().borrow().last_log;
-        let has_later_entry = wire::read_ids(&answer.last_entry).is_ok_and(|entry| entry > own_last_entry);
-        answer.error_code.is_none()
-            && answer.directory_id == leader.sender_directory_id
-            && answer.voters > voters / 2
-            && answer.log_end_offset >= applied_end
+        let has_later_entry = wire::read_ids(&response.last_entry).is_ok_and(|entry| entry > own_last_entry);
+        response.error_code.is_none()
+            && response.directory_id == leader.sender_directory_id
+            && response.voters > voters / 2
+            && response.log_end_offset >= applied_end
             && has_later_entry
     }
 
@@ -132,9 +132,9 @@ impl ControllerCore {
         if self.voter(self.node.id).is_none() || voters.is_empty() {
             return false;
         }
-        self.peers.ask_all(vec![other.clone()]).await.iter().any(|(_, answer)| {
-            let is_known = voters.iter().any(|voter| voter.directory_id == answer.directory_id);
-            !is_known && (1..self.size().0).contains(&answer.voters)
+        self.peers.ask_all(vec![other.clone()]).await.iter().any(|(_, response)| {
+            let is_known = voters.iter().any(|voter| voter.directory_id == response.directory_id);
+            !is_known && (1..self.size().0).contains(&response.voters)
         })
     }
 
@@ -195,7 +195,7 @@ pub(super) async fn watch(core: Arc<ControllerCore>) {
     }
 
     // The rival seen in the previous check and the rival last logged, each as (node, rival's term, this node's term).
-    let mut last = None;
+    let mut previously_seen = None;
     let mut logged = None;
     loop {
         let term = core.leading_term().filter(|_| core.leadership.borrow().is_us || core.identity.is_in_doubt());
@@ -204,10 +204,10 @@ pub(super) async fn watch(core: Arc<ControllerCore>) {
         let seen = rival.as_ref().map(|rival| (rival.node.clone(), rival.term, term));
 
         match &rival {
-            Some(rival) if seen == last && (rival.size, core.node.id) > (core.size(), rival.node.id) => {
+            Some(rival) if seen == previously_seen && (rival.size, core.node.id) > (core.size(), rival.node.id) => {
                 return core.yield_to_rival(rival);
             }
-            Some(rival) if seen == last && seen != logged => {
+            Some(rival) if seen == previously_seen && seen != logged => {
                 let second = &rival.node;
                 tracing::error!(
                     "{second} leads a second cluster under this cluster's id: it must stop, and join this one"
@@ -221,7 +221,7 @@ pub(super) async fn watch(core: Arc<ControllerCore>) {
         if rival.is_none_or(|rival| rival.size < core.size()) && (term.is_some() || !core.votes_alone()) {
             core.set_in_doubt(false);
         }
-        last = seen;
+        previously_seen = seen;
 
         if core.identity.named.is_empty() {
             core.identity.has_strangers.notified().await;

@@ -116,21 +116,21 @@ impl ControllerCore {
             metrics.membership_config.nodes().map(|(_, voter)| self.peers.located(voter)).collect();
         let leader = || known.iter().find(|voter| Some(voter.id) == metrics.current_leader).cloned();
 
-        let first = match next {
+        let preferred = match next {
             QuorumJoinTarget::Leader => leader().or_else(|| self.joining.reported_leader()),
             QuorumJoinTarget::Reported => self.joining.reported_leader(),
             QuorumJoinTarget::InTurn => None,
         };
-        if let Some(first) = first.filter(|first| first.id != us) {
-            return Some(first);
+        if let Some(preferred) = preferred.filter(|preferred| preferred.id != us) {
+            return Some(preferred);
         }
 
         let voters = known.into_iter().filter(|node| metrics.membership_config.voter_ids().any(|id| id == node.id));
-        let all = self.voters.iter().cloned().chain(self.joining.servers.iter().cloned()).chain(voters);
-        let all: Vec<QuorumNode> = all.filter(|voter| voter.id != us && !voter.host.is_empty()).collect();
+        let candidates = self.voters.iter().cloned().chain(self.joining.servers.iter().cloned()).chain(voters);
+        let candidates: Vec<QuorumNode> = candidates.filter(|voter| voter.id != us && !voter.host.is_empty()).collect();
 
         let turn = self.joining.turn.fetch_add(1, Ordering::Relaxed);
-        all.get(turn % all.len().max(1)).cloned()
+        candidates.get(turn % candidates.len().max(1)).cloned()
     }
 
     /// Records the leader according to another node's response.

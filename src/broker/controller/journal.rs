@@ -407,17 +407,17 @@ impl MetadataLog {
 
     fn read_entries(&self, range: Range<u64>, bytes: usize) -> Result<Vec<LogEntry>, ControllerError> {
         let range = range.start.max(self.first)..range.end.min(self.next_index());
-        let mut found = Vec::new();
+        let mut entries = Vec::new();
         let mut index = range.start;
         let mut remaining_bytes = bytes;
         let recent_from = self.next_index() - self.recent.len() as u64;
         let reader = self.log.reader();
 
-        while index < range.end && (found.is_empty() || remaining_bytes > 0) {
+        while index < range.end && (entries.is_empty() || remaining_bytes > 0) {
             if index >= recent_from {
                 let entry = &self.recent[(index - recent_from) as usize];
                 remaining_bytes = remaining_bytes.saturating_sub(entry.batch.len());
-                found.push(entry.clone());
+                entries.push(entry.clone());
                 index += 1;
                 continue;
             }
@@ -428,7 +428,7 @@ impl MetadataLog {
             while position < read.len() && index < range.end {
                 let size = self.slots[(index - self.first) as usize].verify(&read[position..])?;
                 // Copied, so that the memory map can be released after the read.
-                found.push(batches::entry(Bytes::copy_from_slice(&read[position..position + size]), index)?);
+                entries.push(batches::entry(Bytes::copy_from_slice(&read[position..position + size]), index)?);
                 (position, index) = (position + size, index + 1);
             }
 
@@ -439,13 +439,13 @@ impl MetadataLog {
             remaining_bytes = remaining_bytes.saturating_sub(position);
         }
 
-        Ok(found)
+        Ok(entries)
     }
 
     /// Appends entries. The first one must follow the last entry of the log.
     pub(super) fn append(&mut self, entries: Vec<LogEntry>, now: Timestamp) -> Result<(), ControllerError> {
         let mut offset = self.log.log_end_offset();
-        let mut ready = Vec::with_capacity(entries.len());
+        let mut stamped = Vec::with_capacity(entries.len());
         for (expected, entry) in (self.next_index()..).zip(entries) {
             let index = entry.log_id.index;
             if index != expected {
@@ -463,11 +463,11 @@ impl MetadataLog {
                 return Err(ControllerError::Mismatch { offset, problem });
             }
 
-            ready.push((RaftEntryPosition { offset, term }, entry));
+            stamped.push((RaftEntryPosition { offset, term }, entry));
             offset = next;
         }
 
-        let bytes = match ready.as_slice() {
+        let bytes = match stamped.as_slice() {
             [(_, entry)] => entry.batch.clone(),
             many => {
                 let mut all = BytesMut::new();
@@ -478,7 +478,7 @@ impl MetadataLog {
 
         let appended = self.log.append_as_follower(bytes, now)?;
         self.since_snapshot += appended.size as u64;
-        ready.into_iter().for_each(|(slot, entry)| self.index_entry(slot, entry));
+        stamped.into_iter().for_each(|(slot, entry)| self.index_entry(slot, entry));
         Ok(())
     }
 

@@ -312,20 +312,20 @@ impl QuorumPeers {
     }
 
     /// Sends a request to a controller, and logs when it becomes unreachable and when it responds again.
-    async fn ask<R>(&self, to: &QuorumNode, asking: QuorumResponseFuture<'_, R>) -> Result<R, Unreachable> {
+    async fn ask<R>(&self, to: &QuorumNode, request: QuorumResponseFuture<'_, R>) -> Result<R, Unreachable> {
         self.note_request(to.id);
-        let result = asking.await;
+        let result = request.await;
         if to.host.is_empty() || self.observers.lock().contains(&to.id) {
             self.log_observer_contact(to, result.as_ref().err());
             return result.map_err(unreachable);
         }
 
         match result {
-            Ok(answer) => {
+            Ok(response) => {
                 if self.lost.lock().remove(&to.id) {
                     tracing::info!(%to, "connected to a controller again");
                 }
-                Ok(answer)
+                Ok(response)
             }
             Err(reason) => {
                 if self.lost.lock().insert(to.id) {

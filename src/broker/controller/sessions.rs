@@ -55,11 +55,11 @@ impl BrokerSessions {
         }
     }
 
-    /// Extends all sessions after this controller was suspended for `late`, because heartbeats from that period have
+    /// Extends all sessions after this controller was suspended for `pause`, because heartbeats from that period have
     /// not been read yet. The extension does not count as a heartbeat, and is capped at one full timeout from `now`.
-    pub fn extend_after_pause(&mut self, late: Duration, now: Duration) {
+    pub fn extend_after_pause(&mut self, pause: Duration, now: Duration) {
         let latest = now + self.timeout;
-        self.alive.values_mut().for_each(|session| session.ends = (session.ends + late).min(latest));
+        self.alive.values_mut().for_each(|session| session.ends = (session.ends + pause).min(latest));
     }
 
     /// Records a heartbeat.

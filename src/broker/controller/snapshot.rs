@@ -77,29 +77,29 @@ pub(super) fn encode(
     membership: &StoredMembership,
     now: Timestamp,
 ) -> Result<Vec<u8>, ControllerError> {
-    let mut out = SnapshotBatchWriter { id, next: 0, bytes: Vec::new() };
-    let mut batch = out.begin(true);
+    let mut writer = SnapshotBatchWriter { id, next: 0, bytes: Vec::new() };
+    let mut batch = writer.begin(true);
     control::put(&mut batch, ControlRecordType::SnapshotHeader, &control::snapshot_header(last, membership, now)?, now);
     control::put_membership(&mut batch, membership.membership(), now)?;
-    out.put(batch)?;
+    writer.put(batch)?;
 
-    let mut batch = out.begin(false);
+    let mut batch = writer.begin(false);
     for (offset, record) in (0..).zip(records) {
         let value = record.encode().map_err(|error| ControllerError::Encode { offset, problem: error.to_string() })?;
         if !batch.is_empty() && batch.uncompressed_size() + value.len() > BATCH_BYTES {
-            out.put(batch)?;
-            batch = out.begin(false);
+            writer.put(batch)?;
+            batch = writer.begin(false);
         }
         batch.append(now, None, Some(&value), std::iter::empty());
     }
     if !batch.is_empty() {
-        out.put(batch)?;
+        writer.put(batch)?;
     }
 
-    let mut footer = out.begin(true);
+    let mut footer = writer.begin(true);
     control::put(&mut footer, ControlRecordType::SnapshotFooter, &[0, 0, 0], now);
-    out.put(footer)?;
-    Ok(out.bytes)
+    writer.put(footer)?;
+    Ok(writer.bytes)
 }
 
 /// Encodes the bootstrap snapshot of an empty log, with the initial voters and any extra bootstrap `records`.
@@ -108,25 +108,25 @@ pub(super) fn encode_bootstrap(
     records: &[MetadataRecord],
     now: Timestamp,
 ) -> Result<Vec<u8>, ControllerError> {
-    let mut out = SnapshotBatchWriter { id: FOUNDING, next: 0, bytes: Vec::new() };
-    let mut batch = out.begin(true);
+    let mut writer = SnapshotBatchWriter { id: FOUNDING, next: 0, bytes: Vec::new() };
+    let mut batch = writer.begin(true);
     control::put(&mut batch, ControlRecordType::SnapshotHeader, &control::founding_header(now)?, now);
     control::put_initial_voters(&mut batch, voters, now)?;
-    out.put(batch)?;
+    writer.put(batch)?;
 
-    let mut batch = out.begin(false);
+    let mut batch = writer.begin(false);
     for (offset, record) in (0..).zip(records) {
         let value = record.encode().map_err(|error| ControllerError::Encode { offset, problem: error.to_string() })?;
         batch.append(now, None, Some(&value), std::iter::empty());
     }
     if !batch.is_empty() {
-        out.put(batch)?;
+        writer.put(batch)?;
     }
 
-    let mut footer = out.begin(true);
+    let mut footer = writer.begin(true);
     control::put(&mut footer, ControlRecordType::SnapshotFooter, &[0, 0, 0], now);
-    out.put(footer)?;
-    Ok(out.bytes)
+    writer.put(footer)?;
+    Ok(writer.bytes)
 }
 
 /// Writes consecutive batches.
@@ -160,13 +160,13 @@ pub(super) fn decode(bytes: &[u8]) -> Result<SnapshotContent, ControllerError> {
     let mut offset = 0;
 
     for batch in batches(bytes) {
-        let fail = |source| ControllerError::Batch { offset, source };
-        let batch = batch.map_err(fail)?;
-        batch.verify_crc().map_err(fail)?;
-        let body = batch.body(MAX_BATCH).map_err(fail)?;
+        let batch_error = |source| ControllerError::Batch { offset, source };
+        let batch = batch.map_err(batch_error)?;
+        batch.verify_crc().map_err(batch_error)?;
+        let body = batch.body(MAX_BATCH).map_err(batch_error)?;
 
         for record in body.iter() {
-            let record = record.map_err(fail)?;
+            let record = record.map_err(batch_error)?;
             let Some(value) = record.value else { continue };
             if !batch.is_control() {
                 apply(&mut image, value, record.offset)?;

@@ -122,14 +122,14 @@ pub(super) fn load(
 
 /// Exchanges and persists voter generations until the controller stops. `saved` is the state currently on disk.
 pub(super) async fn watch(core: Arc<ControllerCore>, mut saved: VoterGenerations) {
-    let tracker = &core.peers.staleness;
+    let detector = &core.peers.staleness;
     let mut applied = core.state.applied.subscribe();
 
     // `is_only_voter` also waits until openraft has published the voters.
-    if !core.is_only_voter().await && tracker.policy() == VoteGrantPolicy::Abstain {
+    if !core.is_only_voter().await && detector.policy() == VoteGrantPolicy::Abstain {
         core.poll_voters(core.other_voters()).await;
     }
-    tracker.state.lock().has_asked_peers = true;
+    detector.state.lock().has_asked_peers = true;
 
     let mut has_advanced = false;
     let mut was_stale = false;
@@ -137,7 +137,7 @@ pub(super) async fn watch(core: Arc<ControllerCore>, mut saved: VoterGenerations
     // The voters that do not know this node's generation yet.
     let mut uninformed = Vec::new();
     loop {
-        let is_stale = tracker.is_stale();
+        let is_stale = detector.is_stale();
         if is_stale != std::mem::replace(&mut was_stale, is_stale) {
             core.log_staleness(is_stale);
         }
@@ -159,7 +159,7 @@ pub(super) async fn watch(core: Arc<ControllerCore>, mut saved: VoterGenerations
         if is_stale {
             core.request_entries();
             let policy = core.policy_while_stale().await;
-            tracker.state.lock().policy_if_stale = policy;
+            detector.state.lock().policy_if_stale = policy;
         }
         uninformed.retain(|voter| core.is_voter(voter.id, voter.directory_id));
         uninformed = core.poll_voters(uninformed).await.silent;
@@ -167,7 +167,7 @@ pub(super) async fn watch(core: Arc<ControllerCore>, mut saved: VoterGenerations
         let must_retry = must_advance || has_failed || !uninformed.is_empty();
         tokio::select! {
             biased;
-            () = tracker.changed.notified() => {}
+            () = detector.changed.notified() => {}
             _ = applied.changed(), if !has_advanced && !is_stale && !has_failed => {}
             () = async { core.clock.sleep(RETRY_INTERVAL).await }, if must_retry => {}
         }

@@ -203,7 +203,7 @@ impl RaftStateMachine<RaftTypeConfig> for MetadataStateMachine {
         let bytes = snapshot.into_bytes();
         let meta = meta.clone();
 
-        let read = {
+        let install = {
             let meta = meta.clone();
             let bytes = bytes.clone();
             move |store: &SharedMetadataLog| {
@@ -212,7 +212,7 @@ impl RaftStateMachine<RaftTypeConfig> for MetadataStateMachine {
                 Ok((id, image, last, membership))
             }
         };
-        let installed = self.store.work(read).await;
+        let installed = self.store.work(install).await;
         let (id, image, last, membership) = installed
             .map_err(|error| StorageIOError::write_snapshot(Some(meta.signature()), self.store.failed(&error)))?;
 

@@ -80,8 +80,8 @@ impl SharedMetadataLog {
             return job(self);
         }
         let store = self.clone();
-        let done = self.tasks.blocking(move || job(&store)).await;
-        done.unwrap_or_else(|| Err(ControllerError::Ended("its runtime is gone".to_owned())))
+        let result = self.tasks.blocking(move || job(&store)).await;
+        result.unwrap_or_else(|| Err(ControllerError::Ended("its runtime is gone".to_owned())))
     }
 
     /// Runs a disk operation that blocks openraft. `syncs` is the number of syncs it performs, which tests use to
@@ -107,9 +107,9 @@ impl SharedMetadataLog {
         self: &Arc<Self>,
         job: impl FnOnce(&SharedMetadataLog) -> Result<T, ControllerError> + Send + 'static,
     ) -> Result<T, ControllerError> {
-        let done = self.work(job).await;
+        let result = self.work(job).await;
         self.tasks.finish().await;
-        done
+        result
     }
 
     /// Returns whether the committed offset is saved on every append. This requires synced entries, and is skipped on
@@ -157,8 +157,8 @@ impl RaftLogStore {
         &self,
         change: impl FnOnce(&SharedMetadataLog) -> Result<(), ControllerError> + Send + 'static,
     ) -> Result<(), RaftStorageError> {
-        let done = self.0.work_awaited(1, change).await;
-        done.map_err(|error| StorageIOError::write_logs(self.0.failed(&error)).into())
+        let result = self.0.work_awaited(1, change).await;
+        result.map_err(|error| StorageIOError::write_logs(self.0.failed(&error)).into())
     }
 }
 
@@ -204,8 +204,8 @@ impl RaftLogStorage<RaftTypeConfig> for RaftLogStore {
             let durability = if store.durable { FsyncMode::Synced } else { FsyncMode::Lazy };
             vote::write(store.fs.as_ref(), &store.dir, &vote, directory, durability)
         };
-        let done = self.0.work_awaited(2, write).await;
-        done.map_err(|error| StorageIOError::write_vote(self.0.failed(&error)).into())
+        let result = self.0.work_awaited(2, write).await;
+        result.map_err(|error| StorageIOError::write_vote(self.0.failed(&error)).into())
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, RaftStorageError> {

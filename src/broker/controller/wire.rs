@@ -129,10 +129,10 @@ pub(super) fn read_append(
     let mut index = previous.map_or(0, |id| id.index + 1);
     let bytes = &message.entries.0;
     let mut entries = Vec::new();
-    let mut at = 0;
-    while at < bytes.len() {
-        let size = batches::parse(&bytes[at..], -1)?.size_in_bytes();
-        entries.push(read_entry(bytes.slice(at..at + size), index)?);
+    let mut position = 0;
+    while position < bytes.len() {
+        let size = batches::parse(&bytes[position..], -1)?.size_in_bytes();
+        entries.push(read_entry(bytes.slice(position..position + size), index)?);
         (at, index) = (at + size, index + 1);
     }
 

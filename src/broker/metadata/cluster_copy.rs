@@ -53,10 +53,10 @@ impl MetadataImage {
                 MetadataRecord::Partition(partition) if excluded.contains(&partition.topic_id) => continue,
                 MetadataRecord::Partition(partition) => {
                     let known = self.topic_by_id(partition.topic_id);
-                    let latest = known.and_then(|topic| epoch(&topic.name, partition.partition_id));
-                    let placed =
+                    let latest_epoch = known.and_then(|topic| epoch(&topic.name, partition.partition_id));
+                    let assignment =
                         replicas.zip(known).map(|(replicas, topic)| replicas(&topic.name, partition.partition_id));
-                    reset_partition(partition, placed, latest);
+                    reset_partition(partition, assignment, latest_epoch);
                 }
                 _ => {}
             }
@@ -105,9 +105,13 @@ impl MetadataImage {
 }
 
 /// Completes any reassignment, puts all replicas in the ISR, and ensures that the partition has a leader.
-fn reset_partition(partition: &mut PartitionRecord, placed: Option<Vec<NodeId>>, latest: Option<LeaderEpoch>) {
-    match placed {
-        Some(placed) => partition.replicas = placed,
+fn reset_partition(
+    partition: &mut PartitionRecord,
+    assignment: Option<Vec<NodeId>>,
+    latest_epoch: Option<LeaderEpoch>,
+) {
+    match assignment {
+        Some(assignment) => partition.replicas = assignment,
         None => partition.replicas.retain(|id| !partition.removing_replicas.contains(id)),
     }
 
@@ -115,7 +119,7 @@ fn reset_partition(partition: &mut PartitionRecord, placed: Option<Vec<NodeId>>,
     if !partition.replicas.contains(&partition.leader) {
         partition.leader = partition.replicas.first().copied().unwrap_or(-1);
     }
-    partition.leader_epoch = partition.leader_epoch.max(latest.unwrap_or(0));
+    partition.leader_epoch = partition.leader_epoch.max(latest_epoch.unwrap_or(0));
 
     partition.directories = vec![Uuid::ZERO; partition.replicas.len()];
     partition.new_replicas.clear();

@@ -25,9 +25,11 @@ impl MetadataImage {
         let mut topics: Vec<&TopicImage> = self.topics().collect();
         topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         for topic in topics {
-            let made = TopicRecord { name: Str::from(topic.name.as_str()), topic_id: topic.id };
-            records.push(MetadataRecord::Topic(made));
-            records.extend((0..).zip(&topic.partitions).map(|(index, found)| partition(topic, index, found)));
+            let record = TopicRecord { name: Str::from(topic.name.as_str()), topic_id: topic.id };
+            records.push(MetadataRecord::Topic(record));
+            records.extend(
+                (0..).zip(&topic.partitions).map(|(index, partition_image)| partition(topic, index, partition_image)),
+            );
         }
 
         let mut configs: Vec<_> = self.configs.iter().collect();

@@ -152,9 +152,9 @@ impl ControllerCore {
             self.raft().server_metrics().borrow().membership_config.membership().get_joint_config().clone();
         let (candidacy, effects) = CandidateStateMachine::begin(self.node.id, voter_sets, voter_state(own_state));
         *self.peers.candidacy.lock() = Some(candidacy);
-        let attempt = self.campaign(effects, timeout).await;
+        let outcome = self.campaign(effects, timeout).await;
         *self.peers.candidacy.lock() = None;
-        attempt
+        outcome
     }
 
     /// Executes the effects of this node's candidacy until it ends or times out.
@@ -167,8 +167,8 @@ impl ControllerCore {
 
         loop {
             for effect in effects.drain(..) {
-                if let CandidacyEffect::End(attempt) = effect {
-                    return attempt;
+                if let CandidacyEffect::End(outcome) = effect {
+                    return outcome;
                 }
                 if !is_campaigning && !matches!(effect, CandidacyEffect::RequestPreVote(_)) {
                     // Unlike pre-votes, the remaining phases wait for disks, so they need a longer deadline.

@@ -192,8 +192,8 @@ pub fn unregister_broker(image: &MetadataImage, id: NodeId) -> MetadataRecordsRe
     let keys = image.configs(ResourceType::Broker, &name).into_iter().flat_map(|configs| configs.keys());
     records.extend(keys.map(|key| config_record(ResourceType::Broker, &name, key, None)));
 
-    let gone = UnregisterBrokerRecord { broker_id: id, broker_epoch: broker.epoch };
-    records.push(MetadataRecord::UnregisterBroker(gone));
+    let record = UnregisterBrokerRecord { broker_id: id, broker_epoch: broker.epoch };
+    records.push(MetadataRecord::UnregisterBroker(record));
     Ok(records)
 }
 

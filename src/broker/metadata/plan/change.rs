@@ -210,8 +210,10 @@ impl<'a> PartitionChangeBuilder<'a> {
         };
         let has_all_records =
             |node: &NodeId| self.isr.contains(node) || self.isr.is_empty() && self.eligible.contains(node);
-        let valid = |node: &&NodeId| has_all_records(node) && is_available(node);
-        if let Some(leader) = [self.previous.leader].iter().find(valid).or_else(|| self.replicas.iter().find(valid)) {
+        let can_lead = |node: &&NodeId| has_all_records(node) && is_available(node);
+        if let Some(leader) =
+            [self.previous.leader].iter().find(can_lead).or_else(|| self.replicas.iter().find(can_lead))
+        {
             return (*leader, false);
         }
 

@@ -37,12 +37,12 @@ impl From<ConfigError> for ApiError {
 /// Returns the effective configs of broker `id`: its static properties, overridden by the cluster-wide and then the
 /// per-broker dynamic configs. Also returns an error for each invalid stored entry, which is ignored.
 pub fn broker_values(image: &MetadataImage, properties: &ConfigValues, id: NodeId) -> (ConfigValues, Vec<ConfigError>) {
-    let none = ResourceConfigMap::new();
-    let all = image.configs(ResourceType::Broker, "").unwrap_or(&none);
-    let own = image.configs(ResourceType::Broker, &id.to_string()).unwrap_or(&none);
-    let (values, mut errors) = properties.with_stored(ConfigSource::DynamicDefaultBroker, all);
-    let (values, own_errors) = values.with_stored(ConfigSource::DynamicBroker, own);
-    errors.extend(own_errors);
+    let empty = ResourceConfigMap::new();
+    let cluster_wide = image.configs(ResourceType::Broker, "").unwrap_or(&empty);
+    let per_broker = image.configs(ResourceType::Broker, &id.to_string()).unwrap_or(&empty);
+    let (values, mut errors) = properties.with_stored(ConfigSource::DynamicDefaultBroker, cluster_wide);
+    let (values, per_broker_errors) = values.with_stored(ConfigSource::DynamicBroker, per_broker);
+    errors.extend(per_broker_errors);
     (values, errors)
 }
 

@@ -266,11 +266,13 @@ fn unify_min_isr(image: &MetadataImage, min_in_sync_replicas: i32) -> impl Itera
         |name: &str| image.configs(ResourceType::Broker, name).is_some_and(|configs| configs.contains_key(MIN_IN_SYNC));
     let min = min_in_sync_replicas.to_string();
 
-    let all = (!has_minimum("")).then(|| config_record(ResourceType::Broker, "", MIN_IN_SYNC, Some(&min)));
-    let mut own: Vec<&str> =
+    let cluster_wide = (!has_minimum("")).then(|| config_record(ResourceType::Broker, "", MIN_IN_SYNC, Some(&min)));
+    let mut overridden: Vec<&str> =
         image.configured(ResourceType::Broker).filter(|name| !name.is_empty() && has_minimum(name)).collect();
-    own.sort_unstable();
-    all.into_iter().chain(own.into_iter().map(|name| config_record(ResourceType::Broker, name, MIN_IN_SYNC, None)))
+    overridden.sort_unstable();
+    cluster_wide
+        .into_iter()
+        .chain(overridden.into_iter().map(|name| config_record(ResourceType::Broker, name, MIN_IN_SYNC, None)))
 }
 
 fn level_record(name: &str, level: i16) -> MetadataRecord {

@@ -56,8 +56,8 @@ pub fn report_room(image: &MetadataImage, id: NodeId, is_full: bool) -> Vec<Meta
 
     let topics = image.topics().filter(|_| is_full);
     let partitions = topics.flat_map(|topic| (0..topic.partitions.len()).map(move |index| (topic, index)));
-    let own = partitions.filter(|(topic, index)| topic.partitions[*index].isr.contains(&id));
-    own.filter_map(|(topic, index)| hand_over(image, topic, index)).map(MetadataRecord::PartitionChange).collect()
+    let in_sync = partitions.filter(|(topic, index)| topic.partitions[*index].isr.contains(&id));
+    in_sync.filter_map(|(topic, index)| hand_over(image, topic, index)).map(MetadataRecord::PartitionChange).collect()
 }
 
 fn hand_over(image: &MetadataImage, topic: &TopicImage, index: usize) -> Option<PartitionChangeRecord> {

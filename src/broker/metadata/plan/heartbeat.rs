@@ -47,14 +47,14 @@ pub struct BrokerStatus {
 /// BROKER_ID_NOT_REGISTERED; STALE_BROKER_EPOCH if the broker has registered again since this process started.
 pub fn heartbeat(
     image: &MetadataImage,
-    beat: &BrokerHeartbeatState,
+    request: &BrokerHeartbeatState,
 ) -> Result<(BrokerStatus, Vec<MetadataRecord>), ApiError> {
-    let id = beat.id;
+    let id = request.id;
     let Some(broker) = image.broker(id) else {
         return Err(ApiError::new(ErrorCode::BROKER_ID_NOT_REGISTERED, format!("no broker {id} is registered")));
     };
-    if broker.epoch != beat.epoch {
-        let message = format!("broker {id} is registered at epoch {}, not at {}", broker.epoch, beat.epoch);
+    if broker.epoch != request.epoch {
+        let message = format!("broker {id} is registered at epoch {}, not at {}", broker.epoch, request.epoch);
         return Err(ApiError::new(ErrorCode::STALE_BROKER_EPOCH, message));
     }
 
@@ -62,12 +62,13 @@ pub fn heartbeat(
     if broker.fenced {
         // A broker that was cleared to shut down must register again to be unfenced, because this heartbeat may be a
         // delayed one.
-        let may_lead = beat.is_caught_up && !beat.want_fence && !beat.want_shut_down && !broker.in_controlled_shutdown;
+        let may_lead =
+            request.is_caught_up && !request.want_fence && !request.want_shut_down && !broker.in_controlled_shutdown;
         let records = if may_lead { failover::unfence_broker(image, id) } else { Vec::new() };
-        return Ok((status(!may_lead, beat.want_shut_down), records));
+        return Ok((status(!may_lead, request.want_shut_down), records));
     }
 
-    if beat.want_shut_down {
+    if request.want_shut_down {
         if leads(image, id) && !broker.in_controlled_shutdown {
             return Ok((status(false, false), begin_shutdown(image, broker)));
         }
@@ -79,8 +80,8 @@ pub fn heartbeat(
         return Ok((status(true, true), records));
     }
 
-    let records = if beat.want_fence { failover::fence_broker(image, id) } else { Vec::new() };
-    Ok((status(beat.want_fence, false), records))
+    let records = if request.want_fence { failover::fence_broker(image, id) } else { Vec::new() };
+    Ok((status(request.want_fence, false), records))
 }
 
 /// Starts a controlled shutdown: marks the broker as shutting down, and hands over its partitions (`failover::leave`).

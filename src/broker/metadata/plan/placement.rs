@@ -14,23 +14,23 @@ use strandline_common::ids::NodeId;
 /// Returns `factor` replicas, leader first, for each of `count` partitions. `factor` must not exceed the number of
 /// `brokers`.
 pub(super) fn place(brokers: &[(NodeId, Option<&str>)], start: usize, count: usize, factor: usize) -> Vec<Vec<NodeId>> {
-    let row = interleave_racks(brokers);
-    let mut racks: Vec<Option<&str>> = row.iter().map(|(_, rack)| *rack).collect();
+    let brokers = interleave_racks(brokers);
+    let mut racks: Vec<Option<&str>> = brokers.iter().map(|(_, rack)| *rack).collect();
     racks.sort_unstable();
     racks.dedup();
-    (start..start + count).map(|turn| replicas(&row, racks.len(), turn, factor)).collect()
+    (start..start + count).map(|turn| replicas(&brokers, racks.len(), turn, factor)).collect()
 }
 
-fn replicas(row: &[(NodeId, Option<&str>)], racks: usize, turn: usize, factor: usize) -> Vec<NodeId> {
-    let size = row.len();
-    let first = turn % row.len();
-    let round = turn / row.len();
-    let mut chosen = vec![row[first]];
+fn replicas(brokers: &[(NodeId, Option<&str>)], racks: usize, turn: usize, factor: usize) -> Vec<NodeId> {
+    let size = brokers.len();
+    let first = turn % brokers.len();
+    let round = turn / brokers.len();
+    let mut chosen = vec![brokers[first]];
 
     // The first pass picks one broker from each other rack, and the second pass fills the remaining slots.
     let followers = (0..2 * size).map(|step| match size {
-        1 => row[first],
-        _ => row[(first + 1 + (round + step) % (size - 1)) % size],
+        1 => brokers[first],
+        _ => brokers[(first + 1 + (round + step) % (size - 1)) % size],
     });
     for follower in followers {
         if chosen.len() >= factor {

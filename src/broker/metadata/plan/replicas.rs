@@ -13,25 +13,25 @@ use crate::records::MetadataRecord;
 /// New replicas go to racks that the partition does not use yet, then to the brokers with the fewest replicas of the
 /// topic. Preferred leaders are spread too, because a topic created on a single broker has all its leaders there.
 pub fn add_replicas(image: &MetadataImage, topic: &str, factor: usize) -> Vec<MetadataRecord> {
-    let Some(found) = image.topic(topic) else { return Vec::new() };
+    let Some(topic_image) = image.topic(topic) else { return Vec::new() };
     let brokers: Vec<&BrokerImage> =
         image.brokers().filter(|broker| broker.is_active() && !image.is_cordoned(broker.id)).collect();
 
     // Replicas that a reassignment removes do not count.
-    let goal = |partition: &PartitionImage| -> Vec<NodeId> {
+    let kept_replicas = |partition: &PartitionImage| -> Vec<NodeId> {
         partition.replicas.iter().copied().filter(|node| !partition.removing.contains(node)).collect()
     };
 
-    let mut held: BTreeMap<NodeId, usize> = BTreeMap::new();
-    for node in found.partitions.iter().flat_map(goal) {
-        *held.entry(node).or_default() += 1;
+    let mut replica_counts: BTreeMap<NodeId, usize> = BTreeMap::new();
+    for node in topic_image.partitions.iter().flat_map(kept_replicas) {
+        *replica_counts.entry(node).or_default() += 1;
     }
 
-    let mut preferred: BTreeMap<NodeId, usize> = BTreeMap::new();
+    let mut leader_counts: BTreeMap<NodeId, usize> = BTreeMap::new();
     let mut records = Vec::new();
-    for (index, partition) in (0..).zip(&found.partitions) {
-        let mut target = goal(partition);
-        let had = target.len();
+    for (index, partition) in (0..).zip(&topic_image.partitions) {
+        let mut target = kept_replicas(partition);
+        let initial_len = target.len();
 
         while target.len() < factor {
             let racks: Vec<_> =
@@ -39,15 +39,15 @@ pub fn add_replicas(image: &MetadataImage, topic: &str, factor: usize) -> Vec<Me
             let others = brokers.iter().filter(|broker| !target.contains(&broker.id));
             let best = others.min_by_key(|broker| {
                 let same_rack = racks.contains(&broker.rack.as_deref());
-                (same_rack, held.get(&broker.id).copied().unwrap_or(0), broker.id)
+                (same_rack, replica_counts.get(&broker.id).copied().unwrap_or(0), broker.id)
             });
             let Some(best) = best else { break };
-            *held.entry(best.id).or_default() += 1;
+            *replica_counts.entry(best.id).or_default() += 1;
             target.push(best.id);
         }
 
-        if target.len() > had {
-            let first = (0..target.len()).min_by_key(|at| preferred.get(&target[*at]).copied().unwrap_or(0));
+        if target.len() > initial_len {
+            let first = (0..target.len()).min_by_key(|at| leader_counts.get(&target[*at]).copied().unwrap_or(0));
             target.swap(0, first.unwrap_or(0));
             let request = ReassignmentTarget {
                 topic: topic.to_owned(),
@@ -60,7 +60,7 @@ pub fn add_replicas(image: &MetadataImage, topic: &str, factor: usize) -> Vec<Me
         }
 
         if let Some(first) = target.first() {
-            *preferred.entry(*first).or_default() += 1;
+            *leader_counts.entry(*first).or_default() += 1;
         }
     }
     records
