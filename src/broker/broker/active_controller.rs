@@ -181,13 +181,14 @@ impl ActiveController {
     pub(super) async fn recover_partitions(&self, broker: (NodeId, i64), ends: Option<Vec<ReportedReplicaLogEnd>>) {
         let now = self.node.socket_clock.monotonic();
         let log_ends = self.log_ends.clone();
-        self.metadata.read(|image| log_ends.lock().report(image, broker, ends.as_deref().unwrap_or_default(), now));
+        let (id, epoch) = broker;
+        self.metadata.read(|image| log_ends.lock().report(image, id, epoch, ends.as_deref().unwrap_or_default(), now));
 
         let session_timeout =
             Duration::from_millis(self.node.values().get(key::BROKER_SESSION_TIMEOUT_MS).unsigned_abs());
         let elect = move |image: &MetadataImage| match ends {
-            Some(_) => log_ends.lock().elect(image, broker.0, session_timeout, now),
-            None => plan::elect_last_leader(image, broker.0),
+            Some(_) => log_ends.lock().elect(image, id, session_timeout, now),
+            None => plan::elect_last_leader(image, id),
         };
         if self.metadata.read(|image| elect(image).is_empty()) {
             return;

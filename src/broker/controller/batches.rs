@@ -88,10 +88,7 @@ pub(super) fn entry(bytes: Bytes, index: u64) -> Result<LogEntry, ControllerErro
     let batch = parse(&bytes, -1)?;
     let base_offset = batch.base_offset();
     let id: LogId = log_id(batch.partition_leader_epoch(), index);
-    let content = match batch.is_control() {
-        false => EntryPayload::Records(None),
-        true => control_content(&batch, base_offset)?,
-    };
+    let content = if batch.is_control() { control_content(&batch, base_offset)? } else { EntryPayload::Records(None) };
     Ok(LogEntry { log_id: id, content, batch: bytes })
 }
 

@@ -71,8 +71,11 @@ fn position(last: Option<LogId>) -> u64 {
 impl ControllerCore {
     /// Records an accepted request from leader `id`, whose last committed entry is `committed`.
     pub(super) fn note_leader(&self, id: NodeId, committed: Option<LogId>) {
-        let (now, applied) = (self.clock.monotonic(), position(*self.state.applied.borrow()));
-        self.heard.lock().record_request(committed.is_some().then(|| position(committed)), applied, now);
+        let now = self.clock.monotonic();
+        let applied = position(*self.state.applied.borrow());
+        let committed = committed.is_some().then(|| position(committed));
+        self.heard.lock().record_request(committed, applied, now);
+
         self.peers.forget_silences();
         *self.last_leader_contact.lock() = Some((id, now));
         self.record_contact();
@@ -116,7 +119,8 @@ impl Controller {
     /// Returns the current state of this node's contact with the quorum.
     pub fn contact(&self) -> QuorumContactTracker {
         let core = &self.core;
-        let (now, applied) = (core.clock.monotonic(), position(*core.state.applied.borrow()));
+        let now = core.clock.monotonic();
+        let applied = position(*core.state.applied.borrow());
         let majority_responded_at = core.majority_responded_at(now).unwrap_or_default();
         let ids: Vec<NodeId> = core.raft().server_metrics().borrow().membership_config.voter_ids().collect();
 

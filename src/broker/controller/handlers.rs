@@ -88,14 +88,10 @@ impl Controller {
             };
 
             let ballot = election::ballot(&request);
-            let is_rival = self
-                .core
-                .peers
-                .candidacy
-                .lock()
-                .as_ref()
-                .zip(ballot)
-                .is_some_and(|(own, rival)| own.rejects_rival(rival));
+            let is_rival = {
+                let candidacy = self.core.peers.candidacy.lock();
+                candidacy.as_ref().zip(ballot).is_some_and(|(own, rival)| own.rejects_rival(rival))
+            };
             let policy = staleness.policy();
 
             if ballot.is_none() || is_rival || !policy.allows(request.last_log_id) {

@@ -140,33 +140,48 @@ impl ControllerCore {
 
     /// Asks non-followers for their leader, then queries those leaders. Returns the rival with the largest quorum.
     async fn find_rival(&self) -> Option<ForeignQuorumLeader> {
-        let followers: Vec<QuorumNode> =
-            self.other_voters().into_iter().filter(|voter| self.is_responsive(voter.id)).collect();
-        let follows = |node: &QuorumNode| {
+        let leaders = self.reported_leaders(self.nodes_to_query()).await;
+        let responses = self.peers.ask_all(leaders).await;
+
+        let rivals = responses.into_iter().filter_map(|(node, response)| self.as_rival(node, &response));
+        rivals.max_by_key(|rival| rival.size)
+    }
+
+    /// Returns the configured nodes that do not follow this leader, and drains the queued strangers.
+    fn nodes_to_query(&self) -> Vec<QuorumNode> {
+        let mut followers = self.other_voters();
+        followers.retain(|voter| self.is_responsive(voter.id));
+        let is_follower = |node: &QuorumNode| {
             let mut located = followers.iter().map(|voter| self.peers.located(voter));
-            located.any(|voter| (&voter.host, voter.port) == (&node.host, node.port))
+            located.any(|voter| voter.host == node.host && voter.port == node.port)
         };
-        let strangers = std::mem::take(&mut *self.identity.strangers.lock()).into_iter().map(server);
-        let nodes = self.identity.named.iter().cloned().chain(strangers).filter(|node| !follows(node)).collect();
-        let leader_of = |(_, answer): &(QuorumNode, QuorumHelloResponse)| {
-            (answer.error_code.is_none() && answer.leader_id >= 0)
-                .then(|| (answer.leader_id, answer.leader_host.to_string(), answer.leader_port))
-        };
-        let leaders: BTreeSet<_> = self.peers.ask_all(nodes).await.iter().filter_map(leader_of).collect();
+
+        let strangers = std::mem::take(&mut *self.identity.strangers.lock());
+        let nodes = self.identity.named.iter().cloned().chain(strangers.into_iter().map(server));
+        nodes.filter(|node| !is_follower(node)).collect()
+    }
+
+    /// Returns the distinct leaders that `nodes` report, except for this node.
+    async fn reported_leaders(&self, nodes: Vec<QuorumNode>) -> Vec<QuorumNode> {
+        let mut reported = BTreeSet::new();
+        for (_, response) in self.peers.ask_all(nodes).await {
+            if response.error_code.is_none() && response.leader_id >= 0 {
+                reported.insert((response.leader_id, response.leader_host.to_string(), response.leader_port));
+            }
+        }
+
         let leaders =
-            leaders.into_iter().map(|(id, host, port)| QuorumNode { id, host, port, ..QuorumNode::default() });
-        let leaders = leaders.filter(|leader| (&leader.host, leader.port) != (&self.node.host, self.node.port));
-        let rival = |(node, answer): (QuorumNode, QuorumHelloResponse)| {
-            let is_rival = answer.error_code.is_none()
-                && answer.leader_id == node.id
-                && !self.is_voter(node.id, answer.directory_id);
-            is_rival.then_some(ForeignQuorumLeader {
-                node,
-                term: answer.term,
-                size: (answer.voters, answer.log_end_offset),
-            })
-        };
-        self.peers.ask_all(leaders.collect()).await.into_iter().filter_map(rival).max_by_key(|rival| rival.size)
+            reported.into_iter().map(|(id, host, port)| QuorumNode { id, host, port, ..QuorumNode::default() });
+        leaders.filter(|leader| leader.host != self.node.host || leader.port != self.node.port).collect()
+    }
+
+    /// Returns `node` as a rival if it claims to lead, but is not a voter in this quorum.
+    fn as_rival(&self, node: QuorumNode, response: &QuorumHelloResponse) -> Option<ForeignQuorumLeader> {
+        let claims_to_lead = response.error_code.is_none() && response.leader_id == node.id;
+        if !claims_to_lead || self.is_voter(node.id, response.directory_id) {
+            return None;
+        }
+        Some(ForeignQuorumLeader { node, term: response.term, size: (response.voters, response.log_end_offset) })
     }
 
     fn set_in_doubt(&self, is_in_doubt: bool) {

@@ -25,7 +25,7 @@ use strandline_protocol::{ErrorCode, Str};
 
 use super::discovery::reported_leader;
 use super::types::QuorumNode;
-use super::{Controller, ControllerCore, wire};
+use super::{Controller, ControllerCore, QuorumLeadership, wire};
 
 /// How long to wait for a hello response before trying another node.
 pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
@@ -168,58 +168,86 @@ impl ControllerCore {
     }
 }
 
+/// The progress of this node's attempts to join.
+struct JoinAttempts {
+    has_joined: bool,
+    target: QuorumJoinTarget,
+    backoff: Duration,
+    /// The last problem that was logged as an error.
+    logged_problem: String,
+}
+
+impl JoinAttempts {
+    fn new() -> JoinAttempts {
+        JoinAttempts {
+            has_joined: false,
+            target: QuorumJoinTarget::Leader,
+            backoff: JOIN_BACKOFF.0,
+            logged_problem: String::new(),
+        }
+    }
+
+    /// Sends a hello to the next node, and returns how long to wait before the next attempt.
+    async fn attempt(&mut self, core: &ControllerCore, wants_vote: bool) -> Duration {
+        let Some(to) = core.next_node(self.target) else { return LEADER_SILENCE_TIMEOUT };
+
+        match core.send_hello(&to, wants_vote).await {
+            Ok(true) => {
+                self.has_joined = true;
+                self.target = QuorumJoinTarget::Leader;
+                self.backoff = JOIN_BACKOFF.0;
+                LEADER_SILENCE_TIMEOUT
+            }
+            Ok(false) if self.target != QuorumJoinTarget::Reported => {
+                self.target = QuorumJoinTarget::Reported;
+                Duration::ZERO
+            }
+            // The nodes disagree about the leader because an election is in progress.
+            Ok(false) => self.back_off(),
+            Err(QuorumJoinRejection { problem, is_lasting }) => {
+                tracing::debug!(node = core.node.id, to = %to, problem, "not a member of the quorum yet");
+                // Log each problem once, because it may persist for a long time.
+                if is_lasting && problem != self.logged_problem {
+                    tracing::error!(node = core.node.id, to = %to, problem, "the quorum does not accept this node");
+                    self.logged_problem = problem;
+                }
+                self.back_off()
+            }
+        }
+    }
+
+    /// Switches to round-robin order, and returns the doubled backoff.
+    fn back_off(&mut self) -> Duration {
+        self.target = QuorumJoinTarget::InTurn;
+        self.backoff = (self.backoff * 2).min(JOIN_BACKOFF.1);
+        self.backoff
+    }
+}
+
 /// Registers this node with the current leader, until the controller stops.
 pub(super) async fn join(core: Arc<ControllerCore>) {
     let mut raft_restarted = core.raft_restarted.subscribe();
     let mut metrics = core.raft().server_metrics();
-    let mut has_joined = false;
-    let mut next = QuorumJoinTarget::Leader;
-    let mut backoff = JOIN_BACKOFF.0;
-    let mut logged = String::new();
+    let mut attempts = JoinAttempts::new();
     let mut wants_vote = core.joining.wants_vote || core.joining.wants_first_vote;
 
     loop {
         metrics.mark_unchanged();
         let role = core.quorum_role();
+        let is_observer = matches!(role, QuorumRole::Observes);
         // An initial voter requests promotion only once, so that it does not undo its own later removal.
-        wants_vote &= core.joining.wants_vote || matches!(role, QuorumRole::Observes);
-        let silent = core.clock.monotonic().saturating_sub(*core.last_contact.lock()) >= LEADER_SILENCE_TIMEOUT;
+        wants_vote &= core.joining.wants_vote || is_observer;
+        let silence = core.clock.monotonic().saturating_sub(*core.last_contact.lock());
+        let is_settled = attempts.has_joined && silence < LEADER_SILENCE_TIMEOUT && !wants_vote;
 
         let pause = match role {
             QuorumRole::Leads => {
                 let updated = core.complete_voter_change().await.and(core.update_address().await);
                 updated.is_err().then_some(JOIN_BACKOFF.1)
             }
-            QuorumRole::Votes if has_joined => None,
-            QuorumRole::Observes if has_joined && !silent && !wants_vote => Some(LEADER_SILENCE_TIMEOUT),
-            _ => Some(match core.next_node(next) {
-                None => LEADER_SILENCE_TIMEOUT,
-                Some(to) => match core.send_hello(&to, wants_vote && matches!(role, QuorumRole::Observes)).await {
-                    Ok(true) => {
-                        (has_joined, next, backoff) = (true, QuorumJoinTarget::Leader, JOIN_BACKOFF.0);
-                        LEADER_SILENCE_TIMEOUT
-                    }
-                    Ok(false) if next != QuorumJoinTarget::Reported => {
-                        next = QuorumJoinTarget::Reported;
-                        Duration::ZERO
-                    }
-                    // The nodes disagree about the leader because an election is in progress.
-                    Ok(false) => {
-                        (next, backoff) = (QuorumJoinTarget::InTurn, (backoff * 2).min(JOIN_BACKOFF.1));
-                        backoff
-                    }
-                    Err(QuorumJoinRejection { problem, is_lasting }) => {
-                        tracing::debug!(node = core.node.id, to = %to, problem, "not a member of the quorum yet");
-                        // Log each problem once, because it may persist for a long time.
-                        if is_lasting && problem != logged {
-                            tracing::error!(node = core.node.id, to = %to, problem, "the quorum does not accept this node");
-                            logged = problem;
-                        }
-                        (next, backoff) = (QuorumJoinTarget::InTurn, (backoff * 2).min(JOIN_BACKOFF.1));
-                        backoff
-                    }
-                },
-            }),
+            QuorumRole::Votes if attempts.has_joined => None,
+            QuorumRole::Observes if is_settled => Some(LEADER_SILENCE_TIMEOUT),
+            _ => Some(attempts.attempt(&core, wants_vote && is_observer).await),
         };
 
         tokio::select! {
@@ -251,73 +279,13 @@ impl Controller {
     /// Handles a hello request. The leader adds the node to the quorum.
     pub fn handle_hello(&self, request: QuorumHelloRequest) -> BoxFuture<'_, QuorumHelloResponse> {
         Box::pin(async move {
-            let core = &self.core;
-            let way = &request.way;
-            let leadership = core.leadership.borrow().clone();
-            let leader = if leadership.is_us { Some(core.node.clone()) } else { leadership.leader.clone() };
-            let (voters, log_end_offset) = core.size();
-            let last_entry = core.raft().data_metrics().borrow().last_log;
-            let mut response = QuorumHelloResponse {
-                last_entry: last_entry.as_ref().map(wire::encode_id),
-                directory_id: core.node.directory_id,
-                voters,
-                log_end_offset,
-                term: leadership.epoch,
-                // A hung write holds the journal lock, so take the lock only if nothing has been applied yet.
-                has_entries: log_end_offset > 0
-                    || core.peers.staleness.is_stale()
-                    || !core.store.journal.lock().is_pristine(),
-                ..QuorumHelloResponse::default()
-            };
-            if let Some(leader) = leader {
-                (response.leader_id, response.leader_port) = (leader.id, leader.port);
-                response.leader_host = Str::from(leader.host);
-            }
-            let result = match &core.cluster_id {
-                Some(ours) if **ours != *request.cluster_id => {
-                    let message = format!(
-                        "node {} belongs to cluster {}: this is cluster {ours}",
-                        way.sender_id, request.cluster_id
-                    );
-                    Err(ApiError::new(ErrorCode::INCONSISTENT_CLUSTER_ID, message))
-                }
-                _ if request.is_disconnected => {
-                    core.reachability.lock().note_disconnected_broker(core.clock.monotonic());
-                    Ok(())
-                }
-                _ if request.joins && request.wants_fetch && core.voter(way.sender_id).is_none() => {
-                    response.accepts_fetch = true;
-                    core.peers.forget_address(way.sender_id);
-                    let sender = QuorumNode {
-                        id: way.sender_id,
-                        directory_id: way.sender_directory_id,
-                        ..QuorumNode::default()
-                    };
-                    core.admit_node(sender, false).await
-                }
-                _ if request.joins => {
-                    // The voters of a restored cluster have no addresses in its log yet.
-                    if core.is_voter(way.sender_id, way.sender_directory_id) {
-                        core.peers.learn(way.sender_id, &way.sender_host, way.sender_port);
-                    }
-                    let id = way.sender_id;
-                    let directory_id = way.sender_directory_id;
-                    let sender =
-                        QuorumNode { id, directory_id, host: way.sender_host.to_string(), port: way.sender_port };
-                    core.admit_node(sender, request.wants_vote).await
-                }
-                _ => {
-                    if leadership.is_us && !core.is_voter(way.sender_id, way.sender_directory_id) {
-                        core.identity.note_stranger(way);
-                    }
-                    if leadership.is_us && request.is_stale {
-                        core.append_no_op();
-                    }
-                    Ok(())
-                }
-            };
+            let leadership = self.core.leadership.borrow().clone();
+            let mut response = self.core.hello_response(&leadership);
+
+            let result = self.core.process_hello(&request, leadership.is_us, &mut response).await;
             if let Err(error) = result {
-                (response.error_code, response.error_message) = (error.code, Some(Str::from(error.message)));
+                response.error_code = error.code;
+                response.error_message = Some(Str::from(error.message));
             }
             response
         })
@@ -325,6 +293,81 @@ impl Controller {
 }
 
 impl ControllerCore {
+    /// Describes this node, its log and its leader.
+    fn hello_response(&self, leadership: &QuorumLeadership) -> QuorumHelloResponse {
+        let (voters, log_end_offset) = self.size();
+        let last_entry = self.raft().data_metrics().borrow().last_log;
+        // A hung write holds the journal lock, so take the lock only if nothing has been applied yet.
+        let has_entries =
+            log_end_offset > 0 || self.peers.staleness.is_stale() || !self.store.journal.lock().is_pristine();
+
+        let mut response = QuorumHelloResponse {
+            last_entry: last_entry.as_ref().map(wire::encode_id),
+            directory_id: self.node.directory_id,
+            voters,
+            log_end_offset,
+            term: leadership.epoch,
+            has_entries,
+            ..QuorumHelloResponse::default()
+        };
+
+        let leader = if leadership.is_us { Some(self.node.clone()) } else { leadership.leader.clone() };
+        if let Some(leader) = leader {
+            response.leader_id = leader.id;
+            response.leader_host = Str::from(leader.host);
+            response.leader_port = leader.port;
+        }
+        response
+    }
+
+    /// Acts on a hello request, which is a disconnection report, a request to join, or a query.
+    async fn process_hello(
+        self: &Arc<Self>,
+        request: &QuorumHelloRequest,
+        is_leader: bool,
+        response: &mut QuorumHelloResponse,
+    ) -> Result<(), ApiError> {
+        let way = &request.way;
+        let id = way.sender_id;
+        let directory_id = way.sender_directory_id;
+
+        if let Some(ours) = &self.cluster_id
+            && **ours != *request.cluster_id
+        {
+            let message = format!("node {id} belongs to cluster {}: this is cluster {ours}", request.cluster_id);
+            return Err(ApiError::new(ErrorCode::INCONSISTENT_CLUSTER_ID, message));
+        }
+
+        if request.is_disconnected {
+            self.reachability.lock().note_disconnected_broker(self.clock.monotonic());
+            return Ok(());
+        }
+
+        if request.joins && request.wants_fetch && self.voter(id).is_none() {
+            response.accepts_fetch = true;
+            self.peers.forget_address(id);
+            let sender = QuorumNode { id, directory_id, ..QuorumNode::default() };
+            return self.admit_node(sender, false).await;
+        }
+
+        if request.joins {
+            // The voters of a restored cluster have no addresses in its log yet.
+            if self.is_voter(id, directory_id) {
+                self.peers.learn(id, &way.sender_host, way.sender_port);
+            }
+            let sender = QuorumNode { id, directory_id, host: way.sender_host.to_string(), port: way.sender_port };
+            return self.admit_node(sender, request.wants_vote).await;
+        }
+
+        if is_leader && !self.is_voter(id, directory_id) {
+            self.identity.note_stranger(way);
+        }
+        if is_leader && request.is_stale {
+            self.append_no_op();
+        }
+        Ok(())
+    }
+
     /// Adds a node as an observer, and promotes it to voter if `wants_vote` is set.
     async fn admit_node(self: &Arc<Self>, sender: QuorumNode, wants_vote: bool) -> Result<(), ApiError> {
         self.active_term().ok_or_else(|| self.not_controller())?;

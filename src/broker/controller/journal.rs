@@ -24,7 +24,9 @@
 //! log that it covers, and deletes the replaced entries only after syncing the snapshot, so a power loss never loses
 //! both.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+mod restore;
+
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::path::PathBuf;
 
@@ -40,7 +42,7 @@ use super::batches::{self, parse};
 use super::committed::{self, RaftCommitPosition};
 use super::error::ControllerError;
 use super::snapshot::{self, SnapshotId};
-use super::types::{EntryPayload, LogEntry, LogId, QuorumNode, StoredMembership, Vote, log_id, membership};
+use super::types::{EntryPayload, LogEntry, LogId, QuorumNode, StoredMembership, Vote, log_id};
 use super::{SnapshotThresholds, from_kafka, verify, vote};
 
 /// The maximum size of one log read, in bytes.
@@ -196,132 +198,6 @@ impl MetadataLog {
         Ok(has_voted && vote::read(self.fs.as_ref(), self.log.dir(), self.node)?.is_none())
     }
 
-    fn restore(
-        &mut self,
-        dir: &LogDir,
-        newest: Option<(SnapshotId, Bytes)>,
-        node: &QuorumNode,
-        now: Timestamp,
-    ) -> Result<RestoredMetadataState, ControllerError> {
-        let content =
-            newest.map(|(id, bytes)| Ok::<_, ControllerError>((id, snapshot::decode(&bytes)?))).transpose()?;
-        let own = content.as_ref().and_then(|(_, content)| {
-            let members =
-                content.position.iter().flat_map(|(_, membership)| membership.nodes().map(|(_, member)| member));
-            members.chain(&content.initial_voters).find(|voter| voter.id == node.id).cloned()
-        });
-
-        let restored = match content {
-            Some((id, snapshot::SnapshotContent { image, position: Some((last, membership)), .. })) => {
-                self.voters = membership.voter_ids().collect();
-                (self.first, self.purged) = (last.index + 1, Some(last));
-                self.snapshot = Some(LatestSnapshot { id, last, membership: membership.clone(), unwritten: None });
-                self.scan(id.offset)?;
-                Ok(RestoredMetadataState {
-                    image,
-                    last: Some(last),
-                    membership,
-                    end: id.offset,
-                    ..RestoredMetadataState::default()
-                })
-            }
-            None if self.log.log_end_offset() == 0 => Ok(RestoredMetadataState::default()),
-            Some((snapshot::FOUNDING, content)) if self.log.log_end_offset() == 0 => {
-                let bootstrap_records = content.image.records();
-                Ok(RestoredMetadataState {
-                    initial_voters: content.initial_voters,
-                    bootstrap_records,
-                    ..RestoredMetadataState::default()
-                })
-            }
-            // The snapshot from formatting the log dir may still exist.
-            None | Some((snapshot::FOUNDING, _)) if self.begins_with_voters()? => {
-                self.scan(0)?;
-                Ok(RestoredMetadataState::default())
-            }
-            content => {
-                let (id, image) = match content {
-                    Some((id, content)) => (id, content.image),
-                    None => (SnapshotId { offset: self.log.log_start_offset(), epoch: 0 }, MetadataImage::default()),
-                };
-                self.adopt(dir, id, image, node, now)
-            }
-        };
-
-        restored.map(|restored| RestoredMetadataState { own, ..restored })
-    }
-
-    /// Returns whether the log begins with a membership entry that Strandline wrote.
-    fn begins_with_voters(&self) -> Result<bool, ControllerError> {
-        if self.log.log_start_offset() > 0 {
-            return Ok(false);
-        }
-        let read = self.log.reader().read(0, 1, Offset::MAX, true)?;
-        Ok(batches::membership_of(&read.records)?.is_some())
-    }
-
-    /// Upgrades a log without entry indexes: replays everything after snapshot `id`, and writes a new snapshot that
-    /// includes the indexes.
-    fn adopt(
-        &mut self,
-        dir: &LogDir,
-        id: SnapshotId,
-        mut image: MetadataImage,
-        node: &QuorumNode,
-        now: Timestamp,
-    ) -> Result<RestoredMetadataState, ControllerError> {
-        let mut end = id.offset.max(self.log.log_start_offset());
-        let reader = self.log.reader();
-        // A log without entry indexes was written by Kafka if it has control batches or record types that Strandline
-        // ignores.
-        let mut written_by_kafka = false;
-        let mut cursor = reader.batches(end..Offset::MAX);
-
-        while let Some(batch) = cursor.next_batch()? {
-            batch.verify_crc().map_err(|source| ControllerError::Batch { offset: end, source })?;
-            let body = batch.body(batches::MAX_BATCH);
-            let body = body.map_err(|source| ControllerError::Batch { offset: end, source })?;
-
-            for record in body.iter().filter(|_| !batch.is_control()) {
-                let record = record.map_err(|source| ControllerError::Batch { offset: end, source })?;
-                if let Some(value) = record.value.filter(|_| record.offset >= end) {
-                    snapshot::apply(&mut image, value, record.offset)?;
-                }
-            }
-
-            end = batch.next_offset();
-            written_by_kafka |= batch.is_control();
-        }
-
-        let epoch = self.log.leader_epochs().latest().unwrap_or(0).max(id.epoch);
-        written_by_kafka |= image.records().iter().any(|record| matches!(record, MetadataRecord::Other { .. }));
-        if written_by_kafka {
-            self.log = from_kafka::continue_beside(dir, &mut self.log, end, now)?;
-            let skipped = image.set_next_producer_id(from_kafka::first_producer_id(now));
-            skipped.map_err(|source| ControllerError::Image { offset: end, source })?;
-        }
-
-        let last = log_id(epoch, 0);
-        let voters = membership(&[BTreeSet::from([node.id])], BTreeMap::from([(node.id, node.clone())]));
-        let membership = StoredMembership::new(Some(last), voters);
-        self.voters = vec![node.id];
-        (self.first, self.purged) = (1, Some(last));
-
-        let id = SnapshotId { offset: end, epoch };
-        let bytes = snapshot::encode(id, &image.records(), last, &membership, now)?;
-        self.log.flush(now)?;
-        snapshot::write(self.fs.as_ref(), self.log.dir(), id, &bytes)?;
-        self.snapshot = Some(LatestSnapshot { id, last, membership: membership.clone(), unwritten: None });
-        if written_by_kafka {
-            from_kafka::complete(self.fs.as_ref(), self.log.dir(), end)?;
-        }
-
-        self.since_snapshot = 0;
-        self.clean_up(true, now)?;
-        tracing::info!(name = id.name(), "took over the metadata log of a single controller");
-        Ok(RestoredMetadataState { image, last: Some(last), membership, end, ..RestoredMetadataState::default() })
-    }
-
     /// Indexes the term and offset of each batch, starting at `offset`.
     fn scan(&mut self, mut offset: Offset) -> Result<(), ControllerError> {
         let mut cursor = self.log.reader().batches(offset..Offset::MAX);
@@ -429,7 +305,8 @@ impl MetadataLog {
                 let size = self.slots[(index - self.first) as usize].verify(&read[position..])?;
                 // Copied, so that the memory map can be released after the read.
                 entries.push(batches::entry(Bytes::copy_from_slice(&read[position..position + size]), index)?);
-                (position, index) = (position + size, index + 1);
+                position += size;
+                index += 1;
             }
 
             if position == 0 {
@@ -470,15 +347,19 @@ impl MetadataLog {
         let bytes = match stamped.as_slice() {
             [(_, entry)] => entry.batch.clone(),
             many => {
-                let mut all = BytesMut::new();
-                many.iter().for_each(|(_, entry)| all.extend_from_slice(&entry.batch));
-                all.freeze()
+                let mut joined = BytesMut::new();
+                for (_, entry) in many {
+                    joined.extend_from_slice(&entry.batch);
+                }
+                joined.freeze()
             }
         };
 
         let appended = self.log.append_as_follower(bytes, now)?;
         self.since_snapshot += appended.size as u64;
-        stamped.into_iter().for_each(|(slot, entry)| self.index_entry(slot, entry));
+        for (slot, entry) in stamped {
+            self.index_entry(slot, entry);
+        }
         Ok(())
     }
 
@@ -560,7 +441,8 @@ impl MetadataLog {
 
         let purged_count = usize::try_from((upto.index + 1).saturating_sub(self.first)).unwrap_or(usize::MAX);
         self.slots.drain(..purged_count.min(self.slots.len()));
-        (self.first, self.purged) = (upto.index + 1, Some(upto));
+        self.first = upto.index + 1;
+        self.purged = Some(upto);
 
         while self.recent.front().is_some_and(|entry| entry.log_id.index < self.first) {
             self.recent.pop_front();
@@ -584,7 +466,8 @@ impl MetadataLog {
         }
 
         let saved = self.snapshot.as_ref().map(|saved| (saved.last, saved.id.offset));
-        (self.first, self.purged) = saved.map_or((0, None), |(last, _)| (last.index + 1, Some(last)));
+        self.first = saved.map_or(0, |(last, _)| last.index + 1);
+        self.purged = saved.map(|(last, _)| last);
         self.scan(saved.map_or(0, |(_, offset)| offset))
     }
 
@@ -598,7 +481,8 @@ impl MetadataLog {
 
     /// Resets the snapshot time and size counters. Called when a snapshot starts, whether or not it succeeds.
     pub(super) fn snapshot_begins(&mut self, now: Timestamp) {
-        (self.snapshot_time, self.since_snapshot) = (now, 0);
+        self.snapshot_time = now;
+        self.since_snapshot = 0;
     }
 
     /// Records a snapshot that this node created. If it could not be written to disk, the log still has all entries.

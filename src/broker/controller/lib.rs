@@ -75,7 +75,6 @@ use std::collections::HashMap;
 use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -84,7 +83,7 @@ use openraft::Config;
 use openraft::error::{ClientWriteError, Fatal};
 use openraft::raft::ClientWriteResponse;
 use parking_lot::{Mutex, RwLock};
-use strandline_common::blocking::{DiskMutex, in_place};
+use strandline_common::blocking::in_place;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{NodeId, Offset, Uuid};
 use strandline_common::os::host_name;
@@ -96,6 +95,7 @@ use strandline_protocol::ErrorCode;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use contact::LeaderContactState;
+use generations::VoterGenerations;
 use identity::QuorumIdentity;
 use joining::QuorumJoinState;
 use journal::MetadataLog;
@@ -255,21 +255,8 @@ impl Controller {
             let bootstrap = || bootstrap().into_iter().chain(restored_records).collect();
 
             let tasks = Shutdown::new();
-            let store = Arc::new(SharedMetadataLog {
-                fs: dir.file_cache().fs().clone(),
-                dir: journal.dir(),
-                journal: DiskMutex::new(journal),
-                clock,
-                durable,
-                tasks: tasks.clone(),
-                installed: Notify::new(),
-                failure: Mutex::new(None),
-                is_damaged: AtomicBool::new(false),
-                voters: voters.clone(),
-                awaited: AtomicU64::new(0),
-                #[cfg(test)]
-                delay: Mutex::default(),
-            });
+            let fs = dir.file_cache().fs().clone();
+            let store = Arc::new(SharedMetadataLog::new(fs, journal, clock, durable, tasks.clone(), voters.clone()));
             let state = Arc::new(AppliedMetadataState::new(restored));
 
             let staleness = StaleVoterDetector::new(generations.clone(), is_new);
@@ -308,28 +295,38 @@ impl Controller {
                 tasks,
             });
 
-            core.spawn(leadership::watch_quorum(core.clone()));
-            core.spawn(leadership::send_heartbeats(core.clone()));
-            core.spawn(election::run_election_timer(core.clone()));
-            if !fetches {
-                core.spawn(joining::join(core.clone()));
-            }
-            core.spawn(staleness::watch(core.clone(), generations));
-
-            if is_new && is_initial_voter {
-                core.bootstrap_quorum().await?;
-            }
-            core.lead_alone().await?;
-            core.bootstrap().await.map_err(|refusal| quorum_stopped_error(&core.store, &refusal))?;
-            core.publish_leadership();
-            core.spawn(identity::watch(core.clone()));
-
-            let controller = Arc::new(Controller { core: core.clone() });
-            if fetches {
-                core.spawn(fetching::follow_leaders(core.clone(), Arc::downgrade(&controller)));
-            }
-            Ok(controller)
+            Controller::launch(core, generations, is_new && is_initial_voter).await
         })
+    }
+
+    /// Spawns the controller's tasks, and elects this node if it is the only voter. `may_create_cluster` is set for an
+    /// initial voter with an empty log.
+    async fn launch(
+        core: Arc<ControllerCore>,
+        generations: VoterGenerations,
+        may_create_cluster: bool,
+    ) -> Result<Arc<Controller>, ControllerError> {
+        core.spawn(leadership::watch_quorum(core.clone()));
+        core.spawn(leadership::send_heartbeats(core.clone()));
+        core.spawn(election::run_election_timer(core.clone()));
+        if !core.peers.fetches {
+            core.spawn(joining::join(core.clone()));
+        }
+        core.spawn(staleness::watch(core.clone(), generations));
+
+        if may_create_cluster {
+            core.bootstrap_quorum().await?;
+        }
+        core.lead_alone().await?;
+        core.bootstrap().await.map_err(|refusal| quorum_stopped_error(&core.store, &refusal))?;
+        core.publish_leadership();
+        core.spawn(identity::watch(core.clone()));
+
+        let controller = Arc::new(Controller { core: core.clone() });
+        if core.peers.fetches {
+            core.spawn(fetching::follow_leaders(core.clone(), Arc::downgrade(&controller)));
+        }
+        Ok(controller)
     }
 
     /// Calls `reader` with the image that this node has applied. `reader` must be quick, because it blocks changes.

@@ -114,7 +114,9 @@ impl ControllerCore {
     /// Takes the membership lock. Fails if this node is not the active leader, or an earlier change removed it from the
     /// voters.
     async fn begin_change(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, ApiError> {
-        let (guard, us) = (self.membership_lock.lock().await, self.node.id);
+        let guard = self.membership_lock.lock().await;
+
+        let us = self.node.id;
         let raft = self.raft();
         let is_voter =
             raft.with_raft_state(move |state| state.membership_state.effective().voter_ids().any(|id| id == us));
@@ -132,18 +134,9 @@ impl ControllerCore {
 
             let id = voter.id;
             self.add_observer(voter).await?;
-            let caught_up = async {
-                let mut metrics = self.raft().metrics();
-                let target = metrics.borrow().last_log_index;
-                let has_caught_up = metrics.wait_for(|metrics| {
-                    let progress = metrics.replication.as_ref();
-                    let matching = progress.and_then(|progress| progress.get(&id).copied()).flatten();
-                    progress.is_none() || matching.map(|matching| matching.index) >= target
-                });
-                has_caught_up.await.is_ok()
-            };
+
             let has_caught_up = tokio::select! {
-                has_caught_up = caught_up => has_caught_up,
+                has_caught_up = self.wait_for_catch_up(id) => has_caught_up,
                 () = self.clock.sleep(timeout) => false,
             };
             if !has_caught_up {
@@ -154,6 +147,20 @@ impl ControllerCore {
             let _guard = self.begin_change().await?;
             self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await
         })
+    }
+
+    /// Waits until a node has replicated the log up to its current end, or this node stops leading. Returns `false` if
+    /// openraft has stopped.
+    async fn wait_for_catch_up(&self, id: NodeId) -> bool {
+        let mut metrics = self.raft().metrics();
+        let target = metrics.borrow().last_log_index;
+
+        let caught_up = metrics.wait_for(|metrics| {
+            let progress = metrics.replication.as_ref();
+            let matching = progress.and_then(|progress| progress.get(&id).copied()).flatten();
+            progress.is_none() || matching.map(|matching| matching.index) >= target
+        });
+        caught_up.await.is_ok()
     }
 
     pub(super) fn add_observer(&self, observer: QuorumNode) -> BoxFuture<'_, Result<(), ApiError>> {
@@ -213,10 +220,8 @@ impl ControllerCore {
                 return Err(ApiError::new(ErrorCode::INVALID_REQUEST, message));
             }
             if membership.membership().get_node(&id).is_none() {
-                return Err(ApiError::new(
-                    ErrorCode::CONTROLLER_ID_NOT_REGISTERED,
-                    format!("no controller {id} is registered"),
-                ));
+                let message = format!("no controller {id} is registered");
+                return Err(ApiError::new(ErrorCode::CONTROLLER_ID_NOT_REGISTERED, message));
             }
 
             self.change(ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await
@@ -252,7 +257,8 @@ impl Controller {
         let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
 
         let now = core.store.clock.now();
-        let (journal, end) = (core.store.journal.lock(), core.state.end());
+        let journal = core.store.journal.lock();
+        let applied_end = core.state.end();
         let log_end = journal.end();
 
         let replica_status = |(id, voter): (&NodeId, &QuorumNode)| {
@@ -271,7 +277,7 @@ impl Controller {
         QuorumStatus {
             leader: metrics.current_leader.unwrap_or(-1),
             epoch: epoch(metrics.current_term),
-            high_watermark: end,
+            high_watermark: applied_end,
             voters: membership.nodes().filter(|(id, _)| voters.contains(id)).map(replica_status).collect(),
             observers: membership.nodes().filter(|(id, _)| !voters.contains(id)).map(replica_status).collect(),
         }

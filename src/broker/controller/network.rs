@@ -236,12 +236,8 @@ impl QuorumPeers {
 
     /// Records a controller's address.
     pub(super) fn learn(&self, id: NodeId, host: &str, port: u16) {
-        let known = self
-            .addresses
-            .read()
-            .get(&id)
-            .is_some_and(|(known_host, known_port)| known_host == host && *known_port == port);
-        if id != self.us.id && !known && !host.is_empty() {
+        let is_known = self.addresses.read().get(&id).is_some_and(|known| known.0 == host && known.1 == port);
+        if id != self.us.id && !is_known && !host.is_empty() {
             self.addresses.write().insert(id, (host.to_owned(), port));
         }
     }
@@ -297,7 +293,8 @@ impl QuorumPeers {
 
         let mut answered = self.answered.write();
         let known = answered.entry(id).or_insert(FollowerContactTimes { at, caught_up: -1, since });
-        (known.at, known.since) = (at, since);
+        known.at = at;
+        known.since = since;
         if is_caught_up {
             known.caught_up = at;
         }
@@ -455,9 +452,10 @@ impl RaftNetwork<RaftTypeConfig> for PeerConnection {
         let message = wire::encode_append(self.peers.route_to(&self.target), &request);
         let to = self.peers.located(&self.target);
 
-        let sending: QuorumResponseFuture<'_, QuorumAppendResponse> = match to.host.is_empty() {
-            true => Box::pin(self.peers.relay.call(to.id, message, self.peers.clock.monotonic())),
-            false => self.peers.network.append(&to, message),
+        let sending: QuorumResponseFuture<'_, QuorumAppendResponse> = if to.host.is_empty() {
+            Box::pin(self.peers.relay.call(to.id, message, self.peers.clock.monotonic()))
+        } else {
+            self.peers.network.append(&to, message)
         };
 
         let response = self.peers.ask(&to, sending).await?;
@@ -485,9 +483,10 @@ impl RaftNetwork<RaftTypeConfig> for PeerConnection {
         let message = wire::encode_snapshot(self.peers.route_to(&self.target), request).map_err(unreachable)?;
 
         let to = self.peers.located(&self.target);
-        let sending: QuorumResponseFuture<'_, QuorumSnapshotResponse> = match to.host.is_empty() {
-            true => Box::pin(self.peers.relay.call(to.id, message, self.peers.clock.monotonic())),
-            false => self.peers.network.snapshot(&to, message),
+        let sending: QuorumResponseFuture<'_, QuorumSnapshotResponse> = if to.host.is_empty() {
+            Box::pin(self.peers.relay.call(to.id, message, self.peers.clock.monotonic()))
+        } else {
+            self.peers.network.snapshot(&to, message)
         };
 
         let response = self.peers.ask(&to, sending).await?;

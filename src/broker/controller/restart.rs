@@ -108,21 +108,17 @@ impl ControllerCore {
             Some(false) => raft.trigger().elect().await.map_err(|error| quorum_stopped_error(&self.store, &error))?,
         }
 
+        let not_elected =
+            || quorum_stopped_error(&self.store, &"this controller did not become the leader of its own quorum");
         let mut applied = self.state.applied.subscribe();
         let mut metrics = raft.metrics();
         while self.active_term().is_none() {
             if metrics.borrow_and_update().running_state.is_err() {
-                return Err(quorum_stopped_error(
-                    &self.store,
-                    &"this controller did not become the leader of its own quorum",
-                ));
+                return Err(not_elected());
             }
             tokio::select! {
                 _ = applied.changed() => {}
-                changed = metrics.changed() => {
-                    changed.map_err(|_| quorum_stopped_error(&self.store, &"this controller did not become the leader of its own \
-                                                             quorum"))?;
-                }
+                changed = metrics.changed() => changed.map_err(|_| not_elected())?,
             }
         }
         Ok(())

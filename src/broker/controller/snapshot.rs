@@ -155,7 +155,8 @@ impl SnapshotBatchWriter {
 /// Parses a snapshot.
 pub(super) fn decode(bytes: &[u8]) -> Result<SnapshotContent, ControllerError> {
     let mut image = MetadataImage::default();
-    let (mut header, mut voters): (_, Option<Membership>) = (None, None);
+    let mut header = None;
+    let mut voters: Option<Membership> = None;
     let mut initial_voters = Vec::new();
     let mut offset = 0;
 

@@ -146,7 +146,7 @@ pub(super) async fn watch(core: Arc<ControllerCore>, mut saved: VoterGenerations
         let must_advance = is_stale || has_fellow_voters && !has_advanced;
         let advances = must_advance && core.is_caught_up();
         let result = core.save_generations(&mut saved, advances).await;
-        if let (Err(error), false) = (&result, has_failed) {
+        if !has_failed && let Err(error) = &result {
             tracing::warn!(%error, "could not save the voter generations");
         }
         has_failed = result.is_err();

@@ -104,37 +104,47 @@ impl AppliedMetadataState {
         let batch = super::batches::parse(&entry.batch, -1)?;
         let offset = batch.base_offset();
         let end = batch.next_offset();
-        let mut outcome = RaftApplyOutcome::Nothing;
-        match &entry.content {
-            EntryPayload::Blank => {}
+
+        let outcome = match &entry.content {
+            EntryPayload::Blank => RaftApplyOutcome::Nothing,
             EntryPayload::Membership(membership) => {
                 self.progress.lock().membership = StoredMembership::new(Some(entry.log_id), membership.clone());
+                RaftApplyOutcome::Nothing
             }
             EntryPayload::Proposal(_) | EntryPayload::Records(_) => {
-                let records = MetadataLog::records_of(entry)?;
-                let mut image = self.image.write();
-                for (offset, record) in (offset..).zip(records.iter()) {
-                    if let MetadataRecord::RemoveTopic(removed) = record
-                        && let Some(topic) = image.topic_by_id(removed.topic_id)
-                    {
-                        let mut deleted = self.deleted.lock();
-                        if deleted.len() < MAX_DELETED {
-                            deleted.insert(topic.id, (topic.name.clone(), topic.partitions.len()));
-                        }
-                    }
-                    image.apply(record).map_err(|source| ControllerError::Image { offset, source })?;
-                }
-                if !is_no_op(&records) {
-                    outcome = RaftApplyOutcome::Applied;
-                }
-                if !records.is_empty() {
-                    self.publish(&MetadataUpdate::Records { offset, records });
-                }
+                self.apply_records(offset, MetadataLog::records_of(entry)?)?
             }
-        }
+        };
 
         let mut progress = self.progress.lock();
-        (progress.last, progress.end) = (Some(entry.log_id), end);
+        progress.last = Some(entry.log_id);
+        progress.end = end;
+        Ok(outcome)
+    }
+
+    /// Applies an entry's records to the image, and publishes them while the image is still locked.
+    fn apply_records(
+        &self,
+        base_offset: Offset,
+        records: Arc<[MetadataRecord]>,
+    ) -> Result<RaftApplyOutcome, ControllerError> {
+        let mut image = self.image.write();
+        for (offset, record) in (base_offset..).zip(records.iter()) {
+            if let MetadataRecord::RemoveTopic(removed) = record
+                && let Some(topic) = image.topic_by_id(removed.topic_id)
+            {
+                let mut deleted = self.deleted.lock();
+                if deleted.len() < MAX_DELETED {
+                    deleted.insert(topic.id, (topic.name.clone(), topic.partitions.len()));
+                }
+            }
+            image.apply(record).map_err(|source| ControllerError::Image { offset, source })?;
+        }
+
+        let outcome = if is_no_op(&records) { RaftApplyOutcome::Nothing } else { RaftApplyOutcome::Applied };
+        if !records.is_empty() {
+            self.publish(&MetadataUpdate::Records { offset: base_offset, records });
+        }
         Ok(outcome)
     }
 }
@@ -187,7 +197,8 @@ impl RaftStateMachine<RaftTypeConfig> for MetadataStateMachine {
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         let now = self.store.clock.now();
         self.store.journal.lock().snapshot_begins(now);
-        let (image, progress) = (self.state.image.read(), self.state.progress.lock().clone());
+        let image = self.state.image.read();
+        let progress = self.state.progress.lock().clone();
         SnapshotBuilder { store: self.store.clone(), records: image.records(), progress, now }
     }
 
@@ -258,11 +269,10 @@ fn validate_snapshot(
     let content = snapshot::decode(bytes)?;
     match content.position {
         Some((last, membership)) if Some(last) == meta.last_log_id => Ok((id, content.image, last, membership)),
-        _ => Err(mismatch(format!(
-            "the last entry of snapshot {} is missing, or is not that of the \
-                                 request",
-            meta.snapshot_id
-        ))),
+        _ => {
+            let name = &meta.snapshot_id;
+            Err(mismatch(format!("the last entry of snapshot {name} is missing, or is not that of the request")))
+        }
     }
 }
 

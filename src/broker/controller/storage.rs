@@ -70,6 +70,31 @@ impl Drop for PendingRaftIoGuard<'_> {
 }
 
 impl SharedMetadataLog {
+    pub(super) fn new(
+        fs: SharedFs,
+        journal: MetadataLog,
+        clock: SharedClock,
+        durable: bool,
+        tasks: Shutdown,
+        voters: Vec<QuorumNode>,
+    ) -> SharedMetadataLog {
+        SharedMetadataLog {
+            fs,
+            dir: journal.dir(),
+            journal: DiskMutex::new(journal),
+            clock,
+            durable,
+            tasks,
+            installed: Notify::new(),
+            failure: Mutex::new(None),
+            is_damaged: AtomicBool::new(false),
+            voters,
+            awaited: AtomicU64::new(0),
+            #[cfg(test)]
+            delay: Mutex::default(),
+        }
+    }
+
     /// Runs a disk operation on a blocking thread, or inline if `durable` is off or the runtime is single-threaded.
     pub(super) async fn work<T: Send + 'static>(
         self: &Arc<Self>,
@@ -153,6 +178,27 @@ impl RaftLogStore {
         Err(StorageIOError::write_logs(error).into())
     }
 
+    /// If entries were purged for a snapshot that is not on disk yet, waits for that snapshot.
+    async fn until_snapshot_installed(&self) -> Result<(), RaftStorageError> {
+        loop {
+            let installed = self.0.installed.notified();
+            if !self.0.journal.lock().awaits_snapshot() {
+                return Ok(());
+            }
+
+            // The awaited snapshot may never come.
+            let failure = self.0.failure.lock().clone();
+            if let Some(failure) = failure.or_else(|| self.0.tasks.has_begun().then(|| "it ends".to_owned())) {
+                return Err(StorageIOError::write_logs(AnyError::error(failure)).into());
+            }
+
+            tokio::select! {
+                () = installed => {}
+                () = self.0.tasks.begun() => {}
+            }
+        }
+    }
+
     async fn change(
         &self,
         change: impl FnOnce(&SharedMetadataLog) -> Result<(), ControllerError> + Send + 'static,
@@ -219,21 +265,7 @@ impl RaftLogStorage<RaftTypeConfig> for RaftLogStore {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<LogEntry> = entries.into_iter().collect();
-        loop {
-            let installed = self.0.installed.notified();
-            if !self.0.journal.lock().awaits_snapshot() {
-                break;
-            }
-            // The awaited snapshot may never come.
-            let failed = self.0.failure.lock().clone();
-            if let Some(failure) = failed.or_else(|| self.0.tasks.has_begun().then(|| "it ends".to_owned())) {
-                return Err(StorageIOError::write_logs(AnyError::error(failure)).into());
-            }
-            tokio::select! {
-                () = installed => {}
-                () = self.0.tasks.begun() => {}
-            }
-        }
+        self.until_snapshot_installed().await?;
 
         let append = move |store: &SharedMetadataLog| {
             let now = store.clock.now();

@@ -91,10 +91,10 @@ impl Net {
         let request = R::from_bytes(request.to_bytes(0).unwrap(), 0).unwrap();
         let response = handler(node, request).await;
         travel().await;
-        match is_cut(to, from) {
-            true => Err(format!("{to} does not answer")),
-            false => Ok(R::Response::from_bytes(response.to_bytes(0).unwrap(), 0).unwrap()),
+        if is_cut(to, from) {
+            return Err(format!("{to} does not answer"));
         }
+        Ok(R::Response::from_bytes(response.to_bytes(0).unwrap(), 0).unwrap())
     }
 }
 

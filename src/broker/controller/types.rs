@@ -243,14 +243,11 @@ impl AsyncWrite for SnapshotBytes {
 
 impl AsyncSeek for SnapshotBytes {
     fn start_seek(mut self: Pin<&mut Self>, position: SeekFrom) -> io::Result<()> {
-        if let SeekFrom::Start(at) = position
-            && at > self.0.get_ref().len() as u64
+        let len = self.0.get_ref().len();
+        if let SeekFrom::Start(start) = position
+            && start > len as u64
         {
-            let text = format!(
-                "a part of the metadata snapshot begins at byte {at}: the snapshot has {} \
-                                bytes",
-                self.0.get_ref().len()
-            );
+            let text = format!("a part of the metadata snapshot begins at byte {start}: the snapshot has {len} bytes");
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
         Pin::new(&mut self.0).start_seek(position)

@@ -107,10 +107,8 @@ impl MetadataLogVerifier {
                     Err(error) => return Ok(Some((path.clone(), self.describe(&error.to_string())))),
                     // A torn write can zero just the base offset, which the CRC does not cover.
                     Ok(batch) if batch.base_offset() < self.end => {
-                        return Ok(Some((
-                            path.clone(),
-                            self.describe(&format!("it has offset {}", batch.base_offset())),
-                        )));
+                        let problem = format!("it has offset {}", batch.base_offset());
+                        return Ok(Some((path.clone(), self.describe(&problem))));
                     }
                     Ok(batch) => self
                         .advance(&batch)

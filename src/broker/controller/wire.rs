@@ -53,11 +53,11 @@ fn read_id(message: &QuorumEntryId) -> Result<LogId, ControllerError> {
     match u64::try_from(message.index) {
         // The next index must be valid too.
         Ok(index) if message.term >= 0 && message.index < i64::MAX => Ok(log_id(message.term, index)),
-        _ => Err(invalid(format!(
-            "an entry has term {} and index {}: one of them is out of \
-                                 range",
-            message.term, message.index
-        ))),
+        _ => {
+            let term = message.term;
+            let index = message.index;
+            Err(invalid(format!("an entry has term {term} and index {index}: one of them is out of range")))
+        }
     }
 }
 
@@ -133,7 +133,8 @@ pub(super) fn read_append(
     while position < bytes.len() {
         let size = batches::parse(&bytes[position..], -1)?.size_in_bytes();
         entries.push(read_entry(bytes.slice(position..position + size), index)?);
-        (at, index) = (at + size, index + 1);
+        position += size;
+        index += 1;
     }
 
     Ok(AppendEntriesRequest { vote, prev_log_id: previous, leader_commit: read_ids(&message.committed)?, entries })
@@ -142,11 +143,10 @@ pub(super) fn read_append(
 /// Parses an entry from a leader, and decodes all of its records.
 fn read_entry(bytes: bytes::Bytes, index: u64) -> Result<LogEntry, ControllerError> {
     let batch = batches::parse(&bytes, -1)?;
-    batch.verify_crc().map_err(|source| ControllerError::Batch { offset: batch.base_offset(), source })?;
+    let batch_error = |source| ControllerError::Batch { offset: batch.base_offset(), source };
+    batch.verify_crc().map_err(batch_error)?;
     let mut scratch = Vec::new();
-    batch
-        .validate(batches::MAX_BATCH, &mut scratch)
-        .map_err(|source| ControllerError::Batch { offset: batch.base_offset(), source })?;
+    batch.validate(batches::MAX_BATCH, &mut scratch).map_err(batch_error)?;
 
     if batch.base_offset() < 0 || batch.partition_leader_epoch() < 0 {
         let offset = batch.base_offset();
@@ -211,7 +211,8 @@ pub(super) fn read_snapshot(
 ) -> Result<InstallSnapshotRequest<RaftTypeConfig>, ControllerError> {
     let voters = batches::membership_of(&message.voters.0)?;
     let voters = voters.ok_or_else(|| invalid("a snapshot has no voters"))?;
-    let offset = u64::try_from(message.position);
+    let invalid_position = || invalid(format!("a part of a snapshot has the invalid position {}", message.position));
+
     Ok(InstallSnapshotRequest {
         vote: read_vote(&message.vote)?,
         meta: SnapshotMeta {
@@ -219,13 +220,7 @@ pub(super) fn read_snapshot(
             last_membership: StoredMembership::new(read_ids(&message.voters_entry)?, voters),
             snapshot_id: message.name.to_string(),
         },
-        offset: offset.map_err(|_| {
-            invalid(format!(
-                "a part of a snapshot has the invalid position \
-                                                   {}",
-                message.position
-            ))
-        })?,
+        offset: u64::try_from(message.position).map_err(|_| invalid_position())?,
         data: message.piece.to_vec(),
         done: message.is_last,
     })

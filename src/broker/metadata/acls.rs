@@ -83,9 +83,11 @@ impl Acls {
     /// Decides whether a client may perform an operation on a resource.
     pub fn decide(
         &self,
-        (principal, host): (&Principal, IpAddr),
+        principal: &Principal,
+        host: IpAddr,
         operation: Operation,
-        (kind, name): (ResourceKind, &str),
+        kind: ResourceKind,
+        name: &str,
     ) -> AclDecision {
         let mut decision = AclDecision::NoEntry;
         for acl in self.covering(kind, name) {
@@ -119,10 +121,8 @@ impl Acls {
         }
 
         let mut allowed = self.entries.values().filter(|acl| acl.permission == Permission::Allow && applies(acl));
-        match allowed.any(|acl| !denied.iter().any(|denied| covers(denied, &acl.name))) {
-            true => AclDecision::Allowed,
-            false => AclDecision::NoEntry,
-        }
+        let is_any_allowed = allowed.any(|acl| !denied.iter().any(|denied| covers(denied, &acl.name)));
+        if is_any_allowed { AclDecision::Allowed } else { AclDecision::NoEntry }
     }
 
     /// Iterates over the entries for a resource, for any principal.

@@ -72,7 +72,8 @@ impl MetadataImage {
     /// Never fails for a config record.
     pub fn set_config(
         &mut self,
-        (kind, resource): (ResourceType, &str),
+        kind: ResourceType,
+        resource: &str,
         name: &str,
         value: Option<&str>,
     ) -> Result<(), MetadataImageError> {

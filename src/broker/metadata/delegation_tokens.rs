@@ -91,8 +91,9 @@ impl DelegationTokens {
 
     /// Stores a new or updated token. Returns `false`, storing nothing, if this version cannot interpret the record.
     pub(super) fn set(&mut self, record: &DelegationTokenRecord) -> bool {
-        let token = DelegationToken::read(record);
-        token.map(|token| self.0.insert(token.id.clone(), token)).is_some()
+        let Some(token) = DelegationToken::read(record) else { return false };
+        self.0.insert(token.id.clone(), token);
+        true
     }
 
     pub(super) fn remove(&mut self, id: &str) {

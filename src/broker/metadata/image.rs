@@ -16,7 +16,7 @@ use super::delegation_tokens::DelegationTokens;
 use super::quotas::ClientQuotasImage;
 use super::records::{
     BrokerEndpoint, BrokerRegistrationChangeRecord, ConfigRecord, MetadataRecord, PartitionChangeRecord,
-    PartitionRecord, RegisterBrokerRecord,
+    PartitionRecord, RegisterBrokerRecord, TopicRecord,
 };
 
 /// The type of a configurable resource. The discriminants are Kafka's type codes.
@@ -353,37 +353,14 @@ impl MetadataImage {
     /// Applies `record` to the image.
     pub fn apply(&mut self, record: &MetadataRecord) -> Result<(), MetadataImageError> {
         match record {
-            MetadataRecord::Topic(topic) => {
-                let name = topic.name.to_string();
-                if self.topics.contains_key(&name) {
-                    return Err(MetadataImageError::TopicExists(name));
-                }
-                let image = TopicImage { name: name.clone(), id: topic.topic_id, partitions: Vec::new() };
-                self.names.insert(topic.topic_id, name.clone());
-                self.topics.insert(name, image);
-            }
-            MetadataRecord::RemoveTopic(removed) => {
-                let unknown = MetadataImageError::UnknownTopic { record: "RemoveTopicRecord", id: removed.topic_id };
-                let name = self.names.remove(&removed.topic_id).ok_or(unknown)?;
-                if let Some(topic) = self.topics.remove(&name) {
-                    self.partitions -= topic.partitions.len();
-                }
-                self.configs.remove(&(ResourceType::Topic, name));
-            }
+            MetadataRecord::Topic(topic) => self.apply_topic(topic)?,
+            MetadataRecord::RemoveTopic(removed) => self.remove_topic(removed.topic_id)?,
             MetadataRecord::Partition(partition) => self.apply_partition(partition)?,
             MetadataRecord::PartitionChange(change) => self.apply_partition_change(change)?,
             MetadataRecord::Config(config) => self.apply_config(config),
             MetadataRecord::RegisterBroker(broker) => self.apply_broker(broker),
             MetadataRecord::BrokerRegistrationChange(change) => self.apply_broker_change(change),
-            MetadataRecord::FeatureLevel(feature) => {
-                if feature.feature_level == 0 {
-                    self.features.remove(feature.name.as_ref() as &str);
-                    self.disabled.insert(feature.name.to_string());
-                } else {
-                    self.disabled.remove(feature.name.as_ref() as &str);
-                    self.features.insert(feature.name.to_string(), feature.feature_level);
-                }
-            }
+            MetadataRecord::FeatureLevel(feature) => self.set_feature_level(&feature.name, feature.feature_level),
             MetadataRecord::ProducerIds(ids) => {
                 self.next_producer_id = ids.next_producer_id;
                 if ids.broker_id < 0 {
@@ -438,6 +415,39 @@ impl MetadataImage {
             MetadataRecord::Other { .. } => {}
         }
         Ok(())
+    }
+
+    fn apply_topic(&mut self, record: &TopicRecord) -> Result<(), MetadataImageError> {
+        let name = record.name.to_string();
+        if self.topics.contains_key(&name) {
+            return Err(MetadataImageError::TopicExists(name));
+        }
+
+        let topic = TopicImage { name: name.clone(), id: record.topic_id, partitions: Vec::new() };
+        self.names.insert(record.topic_id, name.clone());
+        self.topics.insert(name, topic);
+        Ok(())
+    }
+
+    fn remove_topic(&mut self, id: Uuid) -> Result<(), MetadataImageError> {
+        let unknown = MetadataImageError::UnknownTopic { record: "RemoveTopicRecord", id };
+        let name = self.names.remove(&id).ok_or(unknown)?;
+
+        if let Some(topic) = self.topics.remove(&name) {
+            self.partitions -= topic.partitions.len();
+        }
+        self.configs.remove(&(ResourceType::Topic, name));
+        Ok(())
+    }
+
+    fn set_feature_level(&mut self, name: &str, level: i16) {
+        if level == 0 {
+            self.features.remove(name);
+            self.disabled.insert(name.to_owned());
+        } else {
+            self.disabled.remove(name);
+            self.features.insert(name.to_owned(), level);
+        }
     }
 
     fn topic_of(&mut self, record: &'static str, id: Uuid) -> Result<&mut TopicImage, MetadataImageError> {

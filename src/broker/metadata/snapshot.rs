@@ -17,9 +17,11 @@ const METADATA_VERSION: &str = "metadata.version";
 impl MetadataImage {
     /// Returns the records that rebuild this image from an empty one, in the order Kafka uses.
     pub fn records(&self) -> Vec<MetadataRecord> {
-        let (first, others): (Vec<_>, Vec<_>) = self.features().iter().partition(|(name, _)| *name == METADATA_VERSION);
-        let mut records: Vec<MetadataRecord> = first.into_iter().chain(others).map(feature).collect();
-        records.extend(self.disabled.iter().map(|name| feature((name, &0))));
+        let (version, others): (Vec<_>, Vec<_>) =
+            self.features().iter().partition(|(name, _)| *name == METADATA_VERSION);
+        let mut records: Vec<MetadataRecord> =
+            version.into_iter().chain(others).map(|(name, level)| feature(name, *level)).collect();
+        records.extend(self.disabled.iter().map(|name| feature(name, 0)));
         records.extend(self.brokers().map(broker));
 
         let mut topics: Vec<&TopicImage> = self.topics().collect();
@@ -68,34 +70,29 @@ impl MetadataImage {
     }
 }
 
-fn feature((name, level): (&String, &i16)) -> MetadataRecord {
-    MetadataRecord::FeatureLevel(FeatureLevelRecord { name: Str::from(name.as_str()), feature_level: *level })
+fn feature(name: &str, level: i16) -> MetadataRecord {
+    MetadataRecord::FeatureLevel(FeatureLevelRecord { name: Str::from(name), feature_level: level })
 }
 
 fn broker(broker: &BrokerImage) -> MetadataRecord {
+    let endpoints = broker.endpoints.iter().map(|endpoint| BrokerEndpoint {
+        name: Str::from(endpoint.listener.as_str()),
+        host: Str::from(endpoint.host.as_str()),
+        port: endpoint.port,
+        security_protocol: endpoint.security_protocol,
+    });
+    let features = broker.features.iter().map(|(name, min_level, max_level)| BrokerFeature {
+        name: Str::from(name.as_str()),
+        min_supported_version: *min_level,
+        max_supported_version: *max_level,
+    });
+
     MetadataRecord::RegisterBroker(RegisterBrokerRecord {
         broker_id: broker.id,
         incarnation_id: broker.incarnation_id,
         broker_epoch: broker.epoch,
-        end_points: broker
-            .endpoints
-            .iter()
-            .map(|endpoint| BrokerEndpoint {
-                name: Str::from(endpoint.listener.as_str()),
-                host: Str::from(endpoint.host.as_str()),
-                port: endpoint.port,
-                security_protocol: endpoint.security_protocol,
-            })
-            .collect(),
-        features: broker
-            .features
-            .iter()
-            .map(|(name, min_level, max_level)| BrokerFeature {
-                name: Str::from(name.as_str()),
-                min_supported_version: *min_level,
-                max_supported_version: *max_level,
-            })
-            .collect(),
+        end_points: endpoints.collect(),
+        features: features.collect(),
         rack: broker.rack.as_deref().map(Str::from),
         fenced: broker.fenced,
         is_cordoned: broker.starts_cordoned,

@@ -23,7 +23,7 @@ fn cluster() -> MetadataImage {
     let mut image = MetadataImage::default();
     let records = plan::bootstrap(1);
     apply(&mut image, records);
-    let registration = plan::NewBrokerRegistration::new(1, ("localhost", 9092), Uuid::random());
+    let registration = plan::NewBrokerRegistration::new(1, "localhost", 9092, Uuid::random());
     let registered = plan::register_broker(&image, &registration, false).unwrap();
     apply(&mut image, registered);
     image
@@ -147,7 +147,7 @@ fn configs_are_changed_by_key_or_replaced() {
     let configs = image.configs(ResourceType::Topic, "t").unwrap();
     assert_eq!((configs["retention.ms"].as_str(), configs["cleanup.policy"].as_str()), ("1000", "compact,delete"));
 
-    let records = plan::replace_configs(&image, &broker(), topic, ResourceConfigMap::new()).unwrap();
+    let records = plan::replace_configs(&image, &broker(), ResourceType::Topic, "t", ResourceConfigMap::new()).unwrap();
     apply(&mut image, records);
     assert_eq!(image.configs(ResourceType::Topic, "t"), None);
 

@@ -233,11 +233,7 @@ async fn process_requests<P: RequestPipeline>(
                 let has_more = class == RequestConcurrencyClass::Produce && reader.has_more();
                 let burst = burst.or_else(|| has_more.then(|| (connection.begin_burst(), 0)));
                 let mut request = RunningRequest::new(broker.handle(connection, frame), request_bytes, class, pipeline.is_empty());
-                // Poll the request once here, so that appends happen in request order.
-                let first_poll = match burst {
-                    Some(_) => request.poll_without_waker(),
-                    None => poll_fn(|context| Poll::Ready(request.poll(context))).await,
-                };
+                let first_poll = poll_once(&mut request, burst.is_some()).await;
 
                 let burst = burst.map(|(burst, burst_bytes)| (burst, burst_bytes + request_bytes));
                 let may_extend_burst = has_more && first_poll.is_pending();
@@ -255,22 +251,33 @@ async fn process_requests<P: RequestPipeline>(
             // No further request is readable, so close the burst instead of waiting for one.
             () = std::future::ready(()), if open_burst.is_some() => open_burst = None,
             () = expired(&mut idle_timer) => {
-                // Re-arming the timer only when it fires is cheaper than resetting it for every request.
-                let max_idle = max_idle.unwrap_or_default();
                 let idle = clock.monotonic().saturating_sub(last_request_at);
-                if idle >= max_idle && pipeline.is_empty() {
-                    return Err(ConnectionCloseReason::Idle(idle));
-                }
-
-                let remaining = max_idle.saturating_sub(idle).max(Duration::from_millis(100));
+                let remaining = check_idle(idle, max_idle.unwrap_or_default(), !pipeline.is_empty())?;
                 idle_timer = Some(clock.sleep(remaining));
-            },
+            }
             () = &mut must_close => return Err(ConnectionCloseReason::Evicted),
             () = &mut stopping => break,
         }
     }
 
     Box::pin(drain(&writer, stream, &mut pipeline)).await
+}
+
+/// Polls a request as soon as it is read, so that appends happen in request order.
+async fn poll_once(request: &mut RunningRequest, is_in_burst: bool) -> Poll<ResponseAction> {
+    if is_in_burst {
+        return request.poll_without_waker();
+    }
+    poll_fn(|context| Poll::Ready(request.poll(context))).await
+}
+
+/// Fails if the connection has been idle for too long, and otherwise returns when to check again. Re-arming the timer
+/// only when it fires is cheaper than resetting it for every request.
+fn check_idle(idle: Duration, max_idle: Duration, has_requests: bool) -> Result<Duration, ConnectionCloseReason> {
+    if idle >= max_idle && !has_requests {
+        return Err(ConnectionCloseReason::Idle(idle));
+    }
+    Ok(max_idle.saturating_sub(idle).max(Duration::from_millis(100)))
 }
 
 /// Waits for a timer, or forever if there is none.

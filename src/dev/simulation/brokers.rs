@@ -217,7 +217,7 @@ impl World {
         let mut registration = NewBrokerRegistration {
             incarnation_id: incarnation,
             has_lost_logs,
-            ..NewBrokerRegistration::new(id, ("localhost", 9092), log_dir)
+            ..NewBrokerRegistration::new(id, "localhost", 9092, log_dir)
         };
         registration.previous_epoch = previous_epoch.unwrap_or(-1);
         if self.wrong == InjectedBug::HidesItsFall {
@@ -235,7 +235,7 @@ impl World {
         }
         let ends: Vec<_> =
             plan::leaderless(&up.image, id).iter().map(|partition| up.manager.log_end(partition)).collect();
-        self.controllers.log_ends.report(&self.controllers.image, (id, epoch), &ends, now);
+        self.controllers.log_ends.report(&self.controllers.image, id, epoch, &ends, now);
         let image = &self.controllers.image;
         let patience = self.patience();
         let records = match self.wrong {

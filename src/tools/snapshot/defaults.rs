@@ -85,7 +85,7 @@ impl AssembledLogDir {
             let is_set = self.image.configs(ResourceType::Broker, "").is_some_and(|set| set.contains_key(name))
                 || is_property(broker, key);
             if let Some(value) = defaults.get(name).filter(|_| !is_set) {
-                self.image.set_config((ResourceType::Broker, ""), name, Some(value))?;
+                self.image.set_config(ResourceType::Broker, "", name, Some(value))?;
                 self.notes.push(format!(
                     "the source cluster's brokers had {name}={value}: it is now a dynamic default for all brokers, \
                      which overrides their properties, so that no record is deleted earlier"

@@ -354,7 +354,7 @@ impl SnapshotWriter<'_> {
     topic.name
 ));
                 // The default retention could delete records that the source keeps.
-                self.copy.image.set_config((ResourceType::Topic, &topic.name), key::RETENTION_MS.name(), Some("-1"))?;
+                self.copy.image.set_config(ResourceType::Topic, &topic.name, key::RETENTION_MS.name(), Some("-1"))?;
                 continue;
             }
 
@@ -365,10 +365,10 @@ impl SnapshotWriter<'_> {
                     added.tombstone_ms = value.and_then(|value| value.parse().ok()).unwrap_or(u128::MAX);
                 }
                 if config.source == TOPIC_CONFIG_SOURCE {
-                    self.copy.image.set_config((ResourceType::Topic, &topic.name), name, value)?;
+                    self.copy.image.set_config(ResourceType::Topic, &topic.name, name, value)?;
                 } else if name == key::MIN_INSYNC_REPLICAS.name() && value.is_some() {
                     // The metadata always contains this default, which overrides the new brokers' properties.
-                    self.copy.image.set_config((ResourceType::Broker, ""), name, value)?;
+                    self.copy.image.set_config(ResourceType::Broker, "", name, value)?;
                 } else if let Some(value) = value {
                     self.copy.note_default(name, value);
                 }

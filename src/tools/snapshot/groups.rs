@@ -121,6 +121,6 @@ impl Groups {
     /// Adds the configs of the groups to the metadata.
     pub(super) fn configure(&self, image: &mut MetadataImage) -> Result<(), MetadataImageError> {
         let mut configs = self.configs.iter();
-        configs.try_for_each(|(group, name, value)| image.set_config((ResourceType::Group, group), name, Some(value)))
+        configs.try_for_each(|(group, name, value)| image.set_config(ResourceType::Group, group, name, Some(value)))
     }
 }

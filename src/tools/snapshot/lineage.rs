@@ -157,9 +157,9 @@ impl AssembledLogDir {
         }
 
         for (topic, origin) in origins {
-            self.image.set_config((ResourceType::Topic, &topic), key::MIRROR_ORIGIN.name(), origin.as_deref())?;
+            self.image.set_config(ResourceType::Topic, &topic, key::MIRROR_ORIGIN.name(), origin.as_deref())?;
             for mirror_key in [key::MIRROR_SOURCE, key::MIRROR_STATE, key::MIRROR_SYNCED_MS, key::MIRROR_CONFIGS] {
-                self.image.set_config((ResourceType::Topic, &topic), mirror_key.name(), None)?;
+                self.image.set_config(ResourceType::Topic, &topic, mirror_key.name(), None)?;
             }
         }
         Ok(())
@@ -231,7 +231,8 @@ impl AssembledLogDir {
 
         for (topic, value) in changes {
             self.image.set_config(
-                (ResourceType::Topic, &topic),
+                ResourceType::Topic,
+                &topic,
                 key::REMOTE_LOG_RESTORE_FROM.name(),
                 value.as_deref(),
             )?;

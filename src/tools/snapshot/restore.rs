@@ -211,7 +211,7 @@ fn disable_tiering(fs: &dyn FileSystem, copy: &mut AssembledLogDir) -> Result<()
     let remote = copy.remote_ranges(fs)?;
     let tiered = copy.image.topics().map(|topic| topic.name.clone()).filter(|topic| is_tiered(&copy.image, topic));
     for topic in tiered.filter(|topic| remote.keys().all(|id| id.topic != *topic)).collect::<Vec<_>>() {
-        copy.image.set_config((ResourceType::Topic, &topic), key::REMOTE_STORAGE_ENABLE.name(), None)?;
+        copy.image.set_config(ResourceType::Topic, &topic, key::REMOTE_STORAGE_ENABLE.name(), None)?;
         copy.notes.push(format!(
             "topic {topic} keeps all records on the brokers, because this cluster has no tiered storage"
         ));

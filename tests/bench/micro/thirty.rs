@@ -15,7 +15,7 @@ pub(crate) fn image() -> MetadataImage {
     let mut image = MetadataImage::default();
     let mut records: Vec<MetadataRecord> = Vec::new();
     for id in 0..BROKERS {
-        let registration = plan::NewBrokerRegistration::new(id, ("localhost", 9092), Uuid::random());
+        let registration = plan::NewBrokerRegistration::new(id, "localhost", 9092, Uuid::random());
         records.extend(plan::register_broker(&image, &registration, false).unwrap());
     }
     for topic in 0..TOPICS {

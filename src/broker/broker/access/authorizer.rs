@@ -95,8 +95,9 @@ impl Authorizer {
         operation: Operation,
         resource: AuthorizerResource<'_>,
     ) -> bool {
-        let decide = || image.acls().decide(client, operation, (resource.kind, resource.name));
-        self.super_users.contains(client.0) || self.is_allowed(decide())
+        let (principal, host) = client;
+        let decide = || image.acls().decide(principal, host, operation, resource.kind, resource.name);
+        self.super_users.contains(principal) || self.is_allowed(decide())
     }
 
     /// Returns whether the client may be allowed to perform an operation on any resource of this type.

@@ -69,7 +69,7 @@ impl ClusterMetadata {
         let base = self.inherited_values(kind);
         if self.applies_here(kind, &name)
             && let Err(refusal) = self
-                .read(|image| plan::altered(image, &base, (kind, &name), &changes))
+                .read(|image| plan::altered(image, &base, kind, &name, &changes))
                 .and_then(|wanted| self.check_here(&name, &wanted))
         {
             return Ok(Err(refusal));
@@ -98,7 +98,7 @@ impl ClusterMetadata {
         }
         let base = self.inherited_values(kind);
         let decide = move |image: &MetadataImage| {
-            plan::replace_configs(image, &base, (kind, &name), wanted).map(|records| ((), records))
+            plan::replace_configs(image, &base, kind, &name, wanted).map(|records| ((), records))
         };
         self.change_for_client(decide, validate_only).await
     }

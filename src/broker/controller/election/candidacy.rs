@@ -122,9 +122,10 @@ impl CandidateStateMachine {
             votes: BTreeSet::from([id]),
         };
 
-        let effects = match candidacy.is_majority(&candidacy.pre_votes) {
-            true => candidacy.request_votes(),
-            false => candidacy.peers_in(&candidacy.potential_supporters).map(CandidacyEffect::RequestPreVote).collect(),
+        let effects = if candidacy.is_majority(&candidacy.pre_votes) {
+            candidacy.request_votes()
+        } else {
+            candidacy.peers_in(&candidacy.potential_supporters).map(CandidacyEffect::RequestPreVote).collect()
         };
         (candidacy, effects)
     }

@@ -103,16 +103,21 @@ pub(super) async fn run_election_timer(core: Arc<ControllerCore>) {
 
         tokio::select! {
             biased;
-            () = core.contact.notified() => (has_tried, lost_elections) = (false, 0),
+            () = core.contact.notified() => {
+                has_tried = false;
+                lost_elections = 0;
+            }
             changed = metrics.changed() => if changed.is_err() {
                 let _ = raft_restarted.changed().await;
                 metrics = core.raft().server_metrics();
             },
             () = async { core.clock.sleep(wait).await }, if is_eligible => {
-                (has_tried, lost_elections) = match core.attempt_election(election_timeout * backoff).await {
-                    ElectionOutcome::Won => (false, 0),
-                    ElectionOutcome::Refused => (true, lost_elections),
-                    ElectionOutcome::Lost => (true, lost_elections + 1),
+                let outcome = core.attempt_election(election_timeout * backoff).await;
+                has_tried = outcome != ElectionOutcome::Won;
+                lost_elections = match outcome {
+                    ElectionOutcome::Won => 0,
+                    ElectionOutcome::Refused => lost_elections,
+                    ElectionOutcome::Lost => lost_elections + 1,
                 };
             }
         }
@@ -142,9 +147,8 @@ impl ControllerCore {
 
     /// Makes one attempt to become the leader. `timeout` limits the pre-vote phase.
     async fn attempt_election(self: &Arc<Self>, timeout: Duration) -> ElectionOutcome {
-        let Some(own_state) =
-            self.own_state().await.filter(|state| self.peers.staleness.policy().allows(state.last_log_id))
-        else {
+        let own_state = self.own_state().await;
+        let Some(own_state) = own_state.filter(|state| self.peers.staleness.policy().allows(state.last_log_id)) else {
             return ElectionOutcome::Refused;
         };
 
@@ -209,10 +213,8 @@ impl ControllerCore {
             CandidacyEffect::RequestVote(id, ballot) => {
                 let vote = vote_request(ballot).vote;
                 let response = send_request(id, vote_request(ballot)).await;
-                return CandidacyEvent::Vote(
-                    id,
-                    response.is_some_and(|(response, _)| response.vote_granted && response.vote == vote),
-                );
+                let is_granted = response.is_some_and(|(response, _)| response.vote_granted && response.vote == vote);
+                return CandidacyEvent::Vote(id, is_granted);
             }
             CandidacyEffect::AwaitResult(ballot) => {
                 let vote = vote_request(ballot).vote;

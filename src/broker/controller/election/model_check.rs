@@ -57,7 +57,9 @@ impl ModelCheckerRaftNode {
         let is_free = !self.has_leader && (self.voted_for.is_none() || self.voted_for == candidate);
         let grants = last >= self.state().last && (term > self.term || term == self.term && is_free);
         if grants {
-            (self.term, self.voted_for, self.has_leader) = (term, candidate, false);
+            self.term = term;
+            self.voted_for = candidate;
+            self.has_leader = false;
         }
         grants
     }
@@ -128,7 +130,10 @@ impl ModelCheckerQuorumState {
     fn begin(&mut self, id: NodeId) {
         let (candidacy, effects) =
             CandidateStateMachine::begin(id, vec![BTreeSet::from(VOTERS)], self.node(id).state());
-        (self.node(id).may_begin, self.node(id).candidacy) = (false, Some(candidacy));
+        let node = self.node(id);
+        node.may_begin = false;
+        node.candidacy = Some(candidacy);
+
         self.messages.extend(effects.into_iter().map(|effect| ModelCheckerRaftMessage::Effect(id, effect)));
     }
 
@@ -151,7 +156,10 @@ impl ModelCheckerQuorumState {
             ModelCheckerRaftMessage::Event(id, event) => self.handle(id, event),
             ModelCheckerRaftMessage::Append { to, leader, term, log } if term >= self.node(to).term => {
                 let node = self.node(to);
-                (node.term, node.voted_for, node.has_leader, node.log) = (term, Some(leader), true, log);
+                node.term = term;
+                node.voted_for = Some(leader);
+                node.has_leader = true;
+                node.log = log;
                 if let Err(at) = self.committed.binary_search(&(term, log)) {
                     self.committed.insert(at, (term, log));
                 }
@@ -219,7 +227,9 @@ impl ModelCheckerQuorumState {
     fn elect(&mut self, id: NodeId) {
         let reuses_votes = self.reuses_votes;
         let node = self.node(id);
-        (node.term, node.voted_for, node.has_leader) = (node.term + 1, Some(id), false);
+        node.term += 1;
+        node.voted_for = Some(id);
+        node.has_leader = false;
 
         let ballot = CandidateVoteRequest { term: node.term, candidate: id, last: node.state().last };
         let others = VOTERS.into_iter().filter(|voter| *voter != id);

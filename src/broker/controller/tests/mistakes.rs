@@ -47,7 +47,9 @@ impl Operator {
         let cluster_id = Some(format!("cluster {}", self.restores));
         let voters = voters.iter().map(|id| QuorumNode { directory_id: Uuid::ZERO, ..voter(*id) }).collect();
         let change = |options: &mut ControllerOptions| {
-            (options.cluster_id, options.voters, options.wants_vote) = (cluster_id, voters, true);
+            options.cluster_id = cluster_id;
+            options.voters = voters;
+            options.wants_vote = true;
         };
         self.cluster.run_with(id, &SERVERS, change).await;
     }

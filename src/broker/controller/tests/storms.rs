@@ -185,9 +185,10 @@ impl Storm {
         self.note(format!("{} {} a vote", one.id, if votes { "loses" } else { "gets" }));
         // The change may succeed or fail. Its result is not checked, because membership is not part of the image.
         tokio::spawn(async move {
-            let done = match votes {
-                true => node.remove_voter(one.id, one.directory_id).await,
-                false => node.add_voter(one, Duration::from_secs(5)).await,
+            let done = if votes {
+                node.remove_voter(one.id, one.directory_id).await
+            } else {
+                node.add_voter(one, Duration::from_secs(5)).await
             };
             tracing::debug!(?done, "voters");
         });

@@ -36,7 +36,7 @@ fn acls(texts: &[&str]) -> Acls {
 }
 
 fn decide(acls: &Acls, user: &str, operation: Operation, topic: &str) -> AclDecision {
-    acls.decide((&Principal::user(user), HOST), operation, (ResourceKind::Topic, topic))
+    acls.decide(&Principal::user(user), HOST, operation, ResourceKind::Topic, topic)
 }
 
 #[test]

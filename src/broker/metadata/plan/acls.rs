@@ -22,17 +22,19 @@ pub fn create_acls<'a>(image: &MetadataImage, acls: impl IntoIterator<Item = &'a
 pub fn delete_acls(image: &MetadataImage, filters: &[AclFilter]) -> (Vec<Vec<Acl>>, Vec<MetadataRecord>) {
     let mut deleted = HashSet::new();
     let mut records = Vec::new();
-    let selected = filters.iter().map(|filter| {
-        let selected = image.acls().entries().filter(|(_, acl)| filter.matches(acl));
-        let selected = selected.map(|(id, acl)| {
+    let mut matches_by_filter = Vec::new();
+
+    for filter in filters {
+        let mut matched = Vec::new();
+        for (id, acl) in image.acls().entries().filter(|(_, acl)| filter.matches(acl)) {
             if deleted.insert(id) {
                 records.push(MetadataRecord::RemoveAccessControlEntry(RemoveAccessControlEntryRecord { id }));
             }
-            acl.clone()
-        });
-        selected.collect()
-    });
-    (selected.collect(), records)
+            matched.push(acl.clone());
+        }
+        matches_by_filter.push(matched);
+    }
+    (matches_by_filter, records)
 }
 
 /// Checks an entry that a client wants to create.

@@ -14,7 +14,7 @@ use strandline_protocol::{ErrorCode, Str};
 
 use super::configs::config_record;
 use super::{ApiError, FEATURES, MetadataRecordsResult, failover, features};
-use crate::image::{EndpointImage, MetadataImage, PartitionImage, ResourceType};
+use crate::image::{BrokerImage, EndpointImage, MetadataImage, PartitionImage, ResourceType};
 use crate::records::{
     BrokerEndpoint, BrokerFeature, MetadataRecord, PartitionChangeRecord, ProducerIdsRecord, RegisterBrokerRecord,
     UnregisterBrokerRecord,
@@ -48,7 +48,7 @@ pub struct NewBrokerRegistration {
 
 impl NewBrokerRegistration {
     /// Creates a registration with this version's features and one plaintext listener at `host:port`.
-    pub fn new(id: NodeId, (host, port): (&str, u16), log_dir: Uuid) -> NewBrokerRegistration {
+    pub fn new(id: NodeId, host: &str, port: u16, log_dir: Uuid) -> NewBrokerRegistration {
         let name = Str::from("PLAINTEXT");
         let host = Str::from(host);
         NewBrokerRegistration::at(id, vec![BrokerEndpoint { name, host, port, security_protocol: 0 }], log_dir)
@@ -91,90 +91,136 @@ pub fn register_broker(
     registration: &NewBrokerRegistration,
     is_alive: bool,
 ) -> MetadataRecordsResult {
-    let reject = |code, message: String| Err(ApiError::new(code, message));
     let id = registration.id;
-    let known = image.broker(id);
-    if known.is_some_and(|known| known.incarnation_id == registration.incarnation_id) {
+    let previous = image.broker(id);
+    if previous.is_some_and(|previous| previous.incarnation_id == registration.incarnation_id) {
         return Ok(Vec::new());
     }
-    if let Some(other) = known
-        && is_alive
-        && !other.in_controlled_shutdown
-    {
+
+    check_registration(image, registration, is_alive)?;
+    let is_only_broker = image.brokers().all(|broker| broker.id == id);
+    // A cluster's only broker may have taken over Apache Kafka metadata with features that it merely preserves.
+    if !is_only_broker {
+        check_features(image, registration)?;
+    }
+
+    let mut records = features::finalize(image, registration);
+    if let Some(previous) = previous {
+        records.extend(restart_changes(image, previous, registration, is_only_broker));
+    }
+
+    let keeps_registration = is_only_broker && previous.is_some_and(|previous| is_unchanged(previous, registration));
+    if !keeps_registration {
+        records.push(MetadataRecord::RegisterBroker(RegisterBrokerRecord {
+            broker_id: id,
+            incarnation_id: registration.incarnation_id,
+            broker_epoch: image.next_broker_epoch(),
+            end_points: registration.endpoints.clone(),
+            features: registration.features.clone(),
+            rack: registration.rack.clone(),
+            fenced: !is_only_broker,
+            is_cordoned: registration.is_cordoned,
+            log_dirs: registration.log_dirs.clone(),
+            ..Default::default()
+        }));
+    }
+
+    if is_only_broker {
+        records.extend(elect_leaders(image, id));
+    }
+    Ok(records)
+}
+
+/// Rejects a registration that is incomplete, or that conflicts with a registered broker.
+fn check_registration(
+    image: &MetadataImage,
+    registration: &NewBrokerRegistration,
+    is_alive: bool,
+) -> Result<(), ApiError> {
+    let reject = |code, message: String| Err(ApiError::new(code, message));
+    let id = registration.id;
+
+    if is_alive && image.broker(id).is_some_and(|previous| !previous.in_controlled_shutdown) {
         let message = format!(
             "a broker with the node id {id} still has a session: wait until it expires, or if that broker is still \
              running, give this one another node.id"
         );
         return reject(ErrorCode::DUPLICATE_BROKER_REGISTRATION, message);
     }
+
     if registration.endpoints.is_empty() {
         return reject(ErrorCode::INVALID_REGISTRATION, format!("broker {id} has no listener"));
     }
     if registration.log_dirs.is_empty() {
         return reject(ErrorCode::INVALID_REGISTRATION, format!("broker {id} has no log dir"));
     }
-    let others = || image.brokers().filter(|broker| broker.id != id);
-    if let Some(other) = others().find(|other| registration.log_dirs.iter().any(|dir| other.log_dirs.contains(dir))) {
+
+    let mut others = image.brokers().filter(|broker| broker.id != id);
+    if let Some(other) = others.find(|other| registration.log_dirs.iter().any(|dir| other.log_dirs.contains(dir))) {
         let message = format!("broker {id} has a log dir of broker {}: one of them was started on a copy", other.id);
         return reject(ErrorCode::DUPLICATE_BROKER_REGISTRATION, message);
     }
-    let is_alone = others().next().is_none();
-    // Skip the check for a cluster's only broker, which may have taken over Apache Kafka metadata with features that it
-    // merely preserves.
-    for (name, level) in image.features().iter().filter(|_| !is_alone) {
-        let known = registration.features.iter().find(|known| *known.name == **name);
-        if !known.is_some_and(|known| (known.min_supported_version..=known.max_supported_version).contains(level)) {
-            let message = format!(
-                "broker {id} does not support feature {name} at level {level}, which the cluster \
-                                    uses"
-            );
-            return reject(ErrorCode::UNSUPPORTED_VERSION, message);
+    Ok(())
+}
+
+/// Checks that the registering broker supports every feature at the cluster's level.
+fn check_features(image: &MetadataImage, registration: &NewBrokerRegistration) -> Result<(), ApiError> {
+    for (name, level) in image.features() {
+        let feature = registration.features.iter().find(|feature| *feature.name == **name);
+        let supported_levels = feature.map(|feature| feature.min_supported_version..=feature.max_supported_version);
+
+        if !supported_levels.is_some_and(|levels| levels.contains(level)) {
+            let id = registration.id;
+            let message =
+                format!("broker {id} does not support feature {name} at level {level}, which the cluster uses");
+            return Err(ApiError::new(ErrorCode::UNSUPPORTED_VERSION, message));
         }
     }
-    let is_unchanged = known.is_some_and(|known| {
-        let features =
-            |known: &BrokerFeature| (known.name.to_string(), known.min_supported_version, known.max_supported_version);
-        known.is_active()
-            && known.endpoints.iter().cloned().eq(registration.endpoints.iter().map(EndpointImage::from))
-            && known.log_dirs == registration.log_dirs
-            && known.features.iter().cloned().eq(registration.features.iter().map(features))
-            && known.starts_cordoned == registration.is_cordoned
-            && known.rack.as_deref() == registration.rack.as_deref()
-    });
-    let mut records = features::finalize(image, registration);
-    if is_alone && known.is_some_and(|known| known.epoch != registration.previous_epoch || registration.has_lost_logs) {
+    Ok(())
+}
+
+/// Returns the partition changes for a broker that has restarted. Unless it shut down cleanly, it may have lost the
+/// tail of its logs.
+fn restart_changes(
+    image: &MetadataImage,
+    previous: &BrokerImage,
+    registration: &NewBrokerRegistration,
+    is_only_broker: bool,
+) -> Vec<MetadataRecord> {
+    let id = registration.id;
+    let was_clean = previous.epoch == registration.previous_epoch;
+
+    if is_only_broker {
+        if was_clean && !registration.has_lost_logs {
+            return Vec::new();
+        }
         let leads = |partition: &PartitionImage| partition.leader == id;
-        records.extend(failover::each(image, leads, |change, _| change.leader = id));
+        return failover::each(image, leads, |change, _| change.leader = id).collect();
     }
-    if is_alone && is_unchanged {
-        records.extend(elect_leaders(image, id));
-        return Ok(records);
+
+    let has_lost_dir = previous.log_dirs.iter().any(|dir| !registration.log_dirs.contains(dir));
+    let is_emptied = registration.has_lost_logs || has_lost_dir;
+    if was_clean && !is_emptied {
+        failover::leave(image, id).collect()
+    } else {
+        failover::lose(image, id, is_emptied).collect()
     }
-    if let Some(known) = known.filter(|_| !is_alone) {
-        // A broker that did not shut down cleanly may have lost the tail of its logs.
-        let emptied =
-            registration.has_lost_logs || known.log_dirs.iter().any(|dir| !registration.log_dirs.contains(dir));
-        match known.epoch == registration.previous_epoch && !emptied {
-            true => records.extend(failover::leave(image, id)),
-            false => records.extend(failover::lose(image, id, emptied)),
-        }
-    }
-    records.push(MetadataRecord::RegisterBroker(RegisterBrokerRecord {
-        broker_id: id,
-        incarnation_id: registration.incarnation_id,
-        broker_epoch: image.next_broker_epoch(),
-        end_points: registration.endpoints.clone(),
-        features: registration.features.clone(),
-        rack: registration.rack.clone(),
-        fenced: !is_alone,
-        is_cordoned: registration.is_cordoned,
-        log_dirs: registration.log_dirs.clone(),
-        ..Default::default()
-    }));
-    if is_alone {
-        records.extend(elect_leaders(image, id));
-    }
-    Ok(records)
+}
+
+/// Returns whether an active broker registers again with the same settings.
+fn is_unchanged(previous: &BrokerImage, registration: &NewBrokerRegistration) -> bool {
+    let endpoints = registration.endpoints.iter().map(EndpointImage::from);
+    let features = registration
+        .features
+        .iter()
+        .map(|feature| (feature.name.to_string(), feature.min_supported_version, feature.max_supported_version));
+
+    previous.is_active()
+        && previous.endpoints.iter().cloned().eq(endpoints)
+        && previous.log_dirs == registration.log_dirs
+        && previous.features.iter().cloned().eq(features)
+        && previous.starts_cordoned == registration.is_cordoned
+        && previous.rack.as_deref() == registration.rack.as_deref()
 }
 
 /// Removes a broker from the cluster permanently (UnregisterBroker). Other brokers take over its partitions. Its
@@ -201,23 +247,27 @@ pub fn unregister_broker(image: &MetadataImage, id: NodeId) -> MetadataRecordsRe
 /// Apache Kafka broker gives up its leaderships and leaves the ISR empty (KIP-966 tracks the eligible replicas
 /// separately).
 pub fn elect_leaders(image: &MetadataImage, id: NodeId) -> Vec<MetadataRecord> {
-    let without_leader = image.topics().flat_map(|topic| {
-        let partitions = (0..).zip(&topic.partitions);
-        let is_last = |isr: &[NodeId]| isr.is_empty() || isr.contains(&id);
-        let leaderless = partitions.filter(move |(_, partition)| {
-            partition.leader == -1 && partition.replicas.contains(&id) && is_last(&partition.isr)
-        });
-        leaderless.map(move |(index, _)| PartitionChangeRecord {
-            partition_id: index,
-            topic_id: topic.id,
-            isr: Some(vec![id]),
-            leader: id,
-            eligible_leader_replicas: Some(Vec::new()),
-            last_known_elr: Some(Vec::new()),
-            ..Default::default()
-        })
-    });
-    without_leader.map(MetadataRecord::PartitionChange).collect()
+    let mut records = Vec::new();
+    for topic in image.topics() {
+        for (index, partition) in (0..).zip(&topic.partitions) {
+            let may_lead =
+                partition.replicas.contains(&id) && (partition.isr.is_empty() || partition.isr.contains(&id));
+            if partition.leader != failover::NO_LEADER || !may_lead {
+                continue;
+            }
+
+            records.push(MetadataRecord::PartitionChange(PartitionChangeRecord {
+                partition_id: index,
+                topic_id: topic.id,
+                isr: Some(vec![id]),
+                leader: id,
+                eligible_leader_replicas: Some(Vec::new()),
+                last_known_elr: Some(Vec::new()),
+                ..Default::default()
+            }));
+        }
+    }
+    records
 }
 
 /// Allocates a block of producer IDs to `broker`. Returns the first ID, the block size and the record.

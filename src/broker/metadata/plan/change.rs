@@ -47,6 +47,11 @@ pub(super) fn min_in_sync(image: &MetadataImage, topic: &str) -> usize {
     value(ResourceType::Topic, topic).or_else(|| value(ResourceType::Broker, "")).unwrap_or(1)
 }
 
+/// Returns `new` as the field of a change record, which is omitted if it equals `old`.
+fn if_changed(new: &[NodeId], old: &[NodeId]) -> Option<Vec<NodeId>> {
+    (new != old).then(|| new.to_vec())
+}
+
 /// Holds the requested state of a partition, and builds the record that changes it.
 #[derive(Debug)]
 pub(super) struct PartitionChangeBuilder<'a> {
@@ -113,14 +118,26 @@ impl<'a> PartitionChangeBuilder<'a> {
         self.complete_reassignment();
         let elr_enabled = is_elr_enabled(self.image);
         self.find_eligible(elr_enabled);
-        let previous = self.previous;
+
         let mut record = change_of(self.topic, self.index);
         let empty_record = record.clone();
+        self.set_leader(&mut record, elr_enabled);
+        self.set_isr(&mut record, elr_enabled);
+        self.set_replicas(&mut record);
+
+        (record != empty_record).then_some(record)
+    }
+
+    /// Elects the leader, and records it with its recovery state. A leader from outside the ISR becomes its only member.
+    fn set_leader(&mut self, record: &mut PartitionChangeRecord, elr_enabled: bool) {
+        let previous = self.previous;
         let (leader, may_lack_records) = self.elect(elr_enabled);
+
         let has_removed_replica = previous.replicas.iter().any(|node| !self.replicas.contains(node));
         if leader != previous.leader || has_removed_replica {
             record.leader = leader;
         }
+
         if leader != previous.leader && (may_lack_records || self.eligible.contains(&leader)) {
             self.isr = vec![leader];
             self.eligible.retain(|node| !may_lack_records && *node != leader);
@@ -128,38 +145,50 @@ impl<'a> PartitionChangeBuilder<'a> {
                 record.leader_recovery_state = RECOVERING;
             }
         }
+
         if self.recovered && previous.recovering && record.leader_recovery_state != RECOVERING {
             record.leader_recovery_state = 0;
         }
-        let changed = |new: &Vec<NodeId>, old: &Vec<NodeId>| (new != old).then(|| new.clone());
+    }
+
+    /// Records the changes to the ISR, the eligible replicas and the last known leader.
+    fn set_isr(&mut self, record: &mut PartitionChangeRecord, elr_enabled: bool) {
+        let previous = self.previous;
         if !elr_enabled && !self.isr.is_empty() {
             self.eligible.clear();
         }
+
         // Without the feature, only the last in-sync replica has every record, so it stays in the ISR.
-        let emptied = self.departing_broker.filter(|_| self.emptied && self.replicas.len() > 1);
-        record.isr =
-            changed(&self.isr, &previous.isr).filter(|isr| elr_enabled || !isr.is_empty() || emptied.is_some());
-        record.eligible_leader_replicas = changed(&self.eligible, &previous.eligible);
+        let emptied_broker = self.departing_broker.filter(|_| self.emptied && self.replicas.len() > 1);
+        if elr_enabled || !self.isr.is_empty() || emptied_broker.is_some() {
+            record.isr = if_changed(&self.isr, &previous.isr);
+        }
+        record.eligible_leader_replicas = if_changed(&self.eligible, &previous.eligible);
+
         if elr_enabled {
-            record.last_known_elr = self.last_leader(&record);
+            record.last_known_elr = self.last_leader(record);
         }
-        if emptied
-            .is_some_and(|id| record.last_known_elr.as_ref().unwrap_or(&previous.last_known_eligible).contains(&id))
-        {
-            record.last_known_elr = changed(&Vec::new(), &previous.last_known_eligible);
+        let last_leaders = record.last_known_elr.as_ref().unwrap_or(&previous.last_known_eligible);
+        if emptied_broker.is_some_and(|id| last_leaders.contains(&id)) {
+            record.last_known_elr = if_changed(&[], &previous.last_known_eligible);
         }
-        record.replicas = changed(&self.replicas, &previous.replicas);
-        record.adding_replicas = changed(&self.adding, &previous.adding);
-        record.removing_replicas = changed(&self.removing, &previous.removing);
+    }
+
+    /// Records the changes to the replica set. Each remaining replica keeps its log dir.
+    fn set_replicas(&self, record: &mut PartitionChangeRecord) {
+        let previous = self.previous;
+        record.replicas = if_changed(&self.replicas, &previous.replicas);
+        record.adding_replicas = if_changed(&self.adding, &previous.adding);
+        record.removing_replicas = if_changed(&self.removing, &previous.removing);
+
         let directory = |node: &NodeId| {
-            let place = previous.replicas.iter().position(|replica| replica == node);
+            let index = previous.replicas.iter().position(|replica| replica == node);
             // A zero UUID is Kafka's marker for an unspecified log dir.
-            place.and_then(|place| previous.directories.get(place).copied()).unwrap_or(Uuid::ZERO)
+            index.and_then(|index| previous.directories.get(index).copied()).unwrap_or(Uuid::ZERO)
         };
         if record.replicas.is_some() {
             record.directories = Some(self.replicas.iter().map(directory).collect());
         }
-        (record != empty_record).then_some(record)
     }
 
     /// Completes a reassignment once the added replicas are in sync, or all remaining replicas if the replica set
@@ -178,7 +207,8 @@ impl<'a> PartitionChangeBuilder<'a> {
 
         let awaited = if added.len() < self.removing.len() { &replicas } else { &added };
         if !isr.is_empty() && awaited.iter().all(|node| isr.contains(node)) {
-            (self.replicas, self.isr) = (replicas, isr);
+            self.replicas = replicas;
+            self.isr = isr;
             self.adding.clear();
             self.removing.clear();
         }
@@ -218,11 +248,13 @@ impl<'a> PartitionChangeBuilder<'a> {
         }
 
         let is_unknown = self.isr.is_empty() && self.eligible.is_empty();
-        let last = self.previous.last_known_eligible.iter().filter(|_| elr_enabled && is_unknown && self.unclean);
+        let last_leaders =
+            self.previous.last_known_eligible.iter().filter(|_| elr_enabled && is_unknown && self.unclean);
         // A sole replica can be elected without comparing logs.
-        let any = self.replicas.iter().filter(|_| self.unclean || is_unknown && self.replicas.len() == 1);
-        match self.longest.iter().chain(last).chain(any).find(|node| self.replicas.contains(node) && is_available(node))
-        {
+        let any_replica = self.replicas.iter().filter(|_| self.unclean || is_unknown && self.replicas.len() == 1);
+
+        let mut candidates = self.longest.iter().chain(last_leaders).chain(any_replica);
+        match candidates.find(|node| self.replicas.contains(node) && is_available(node)) {
             Some(leader) => (*leader, true),
             None => (NO_LEADER, false),
         }

@@ -76,7 +76,9 @@ pub fn alter_configs(
     resource: (ResourceType, &str),
     changes: Vec<(String, AlterConfigOp)>,
 ) -> MetadataRecordsResult {
-    replace_configs(image, broker, resource, altered(image, broker, resource, &changes)?)
+    let (kind, name) = resource;
+    let wanted = altered(image, broker, kind, name, &changes)?;
+    replace_configs(image, broker, kind, name, wanted)
 }
 
 /// Returns a resource's explicit configs after applying `changes`, without validating the result.
@@ -86,7 +88,8 @@ pub fn alter_configs(
 pub fn altered(
     image: &MetadataImage,
     broker: &Arc<ConfigValues>,
-    (kind, name): (ResourceType, &str),
+    kind: ResourceType,
+    name: &str,
     changes: &[(String, AlterConfigOp)],
 ) -> Result<ResourceConfigMap, ApiError> {
     let current = match kind {
@@ -117,7 +120,8 @@ pub fn altered(
 pub fn replace_configs(
     image: &MetadataImage,
     broker: &Arc<ConfigValues>,
-    (kind, name): (ResourceType, &str),
+    kind: ResourceType,
+    name: &str,
     wanted: ResourceConfigMap,
 ) -> MetadataRecordsResult {
     if kind == ResourceType::Topic {
@@ -125,42 +129,61 @@ pub fn replace_configs(
     }
 
     let current = explicit(image, kind, name);
-    check(broker, (kind, name), &current, &wanted)?;
+    check(broker, kind, name, &current, &wanted)?;
     if kind == ResourceType::Topic {
-        let values =
-            |configs: &ResourceConfigMap| ConfigValues::stored(ConfigOwner::topic(name), broker.clone(), configs).0;
-        let before = values(&current);
-        let after = values(&wanted);
-        strandline_config::tiered::check_change(&before, &after)
-            .and_then(|()| strandline_config::mirror::check_change(&before, &after))
-            .map_err(|message| ApiError::new(ErrorCode::INVALID_CONFIG, message))?;
-        check_schema_validation(image, Some(&before), &after)?;
-        if strandline_config::mirror::is_stopping(&after) && !supported_by_all(image, MIRROR_FEATURE.0, KNOWS_STOPPING)
-        {
-            let message = "mirror.state=stopping needs a newer release on some brokers, which would accept writes";
-            return Err(ApiError::new(ErrorCode::INVALID_CONFIG, message));
-        }
+        check_topic_change(image, broker, name, &current, &wanted)?;
     }
 
-    let min_changes = current.get(MIN_IN_SYNC) != wanted.get(MIN_IN_SYNC);
-    if min_changes && is_elr_enabled(image) && kind == ResourceType::Broker {
+    let changes_min_isr = current.get(MIN_IN_SYNC) != wanted.get(MIN_IN_SYNC);
+    if changes_min_isr && is_elr_enabled(image) && kind == ResourceType::Broker {
         let reject = |message: &str| Err(ApiError::new(ErrorCode::INVALID_CONFIG, message));
-        match (name.is_empty(), wanted.get(MIN_IN_SYNC)) {
-            (false, _) => return reject("Broker-level min.insync.replicas cannot be altered while ELR is enabled."),
-            (true, None) => return reject("Cluster level min.insync.replicas cannot be removed while ELR is enabled."),
-            (true, Some(_)) => {}
+        if !name.is_empty() {
+            return reject("Broker-level min.insync.replicas cannot be altered while ELR is enabled.");
+        }
+        if !wanted.contains_key(MIN_IN_SYNC) {
+            return reject("Cluster level min.insync.replicas cannot be removed while ELR is enabled.");
         }
     }
 
-    let removed = current.keys().filter(|key| !wanted.contains_key(*key)).map(|key| (key, None));
-    let set =
-        wanted.iter().filter(|(key, value)| current.get(*key) != Some(value)).map(|(key, value)| (key, Some(value)));
-    let record = |(key, value): (&String, Option<&String>)| config_record(kind, name, key, value.map(String::as_str));
-    let mut records: Vec<MetadataRecord> = removed.chain(set).map(record).collect();
-    if min_changes {
+    let mut records = Vec::new();
+    for key in current.keys() {
+        if !wanted.contains_key(key) {
+            records.push(config_record(kind, name, key, None));
+        }
+    }
+    for (key, value) in &wanted {
+        if current.get(key) != Some(value) {
+            records.push(config_record(kind, name, key, Some(value.as_str())));
+        }
+    }
+
+    if changes_min_isr {
         records.extend(forget_eligible(image, kind, name));
     }
     Ok(records)
+}
+
+/// Checks the rules that depend on both the old and the new configs of a topic.
+fn check_topic_change(
+    image: &MetadataImage,
+    broker: &Arc<ConfigValues>,
+    name: &str,
+    current: &ResourceConfigMap,
+    wanted: &ResourceConfigMap,
+) -> Result<(), ApiError> {
+    let (before, _) = ConfigValues::stored(ConfigOwner::topic(name), broker.clone(), current);
+    let (after, _) = ConfigValues::stored(ConfigOwner::topic(name), broker.clone(), wanted);
+    strandline_config::tiered::check_change(&before, &after)
+        .and_then(|()| strandline_config::mirror::check_change(&before, &after))
+        .map_err(|message| ApiError::new(ErrorCode::INVALID_CONFIG, message))?;
+    check_schema_validation(image, Some(&before), &after)?;
+
+    let is_stopping = strandline_config::mirror::is_stopping(&after);
+    if is_stopping && !supported_by_all(image, MIRROR_FEATURE.0, KNOWS_STOPPING) {
+        let message = "mirror.state=stopping needs a newer release on some brokers, which would accept writes";
+        return Err(ApiError::new(ErrorCode::INVALID_CONFIG, message));
+    }
+    Ok(())
 }
 
 /// Rejects a change that enables schema validation on a cluster without a registry. `before` is `None` for a new topic.
@@ -223,7 +246,8 @@ fn owner(kind: ResourceType, name: &str) -> ConfigOwner {
 /// otherwise block every other change.
 fn check(
     broker: &Arc<ConfigValues>,
-    (kind, name): (ResourceType, &str),
+    kind: ResourceType,
+    name: &str,
     current: &ResourceConfigMap,
     wanted: &ResourceConfigMap,
 ) -> Result<(), ApiError> {

@@ -151,23 +151,19 @@ fn find<'a>(
 }
 
 fn check_valid(token: &DelegationToken, now: Timestamp) -> Result<(), ApiError> {
-    match token.is_expired(now) {
-        false => Ok(()),
-        true => {
-            let message = format!("the delegation token {} has expired", token.id);
-            Err(ApiError::new(ErrorCode::DELEGATION_TOKEN_EXPIRED, message))
-        }
+    if token.is_expired(now) {
+        let message = format!("the delegation token {} has expired", token.id);
+        return Err(ApiError::new(ErrorCode::DELEGATION_TOKEN_EXPIRED, message));
     }
+    Ok(())
 }
 
 fn check_client(token: &DelegationToken, client: &Principal) -> Result<(), ApiError> {
-    match token.is_owner_or_renewer(client) {
-        true => Ok(()),
-        false => {
-            let message = format!("{client} is neither the owner nor a renewer of the delegation token {}", token.id);
-            Err(ApiError::new(ErrorCode::DELEGATION_TOKEN_OWNER_MISMATCH, message))
-        }
+    if !token.is_owner_or_renewer(client) {
+        let message = format!("{client} is neither the owner nor a renewer of the delegation token {}", token.id);
+        return Err(ApiError::new(ErrorCode::DELEGATION_TOKEN_OWNER_MISMATCH, message));
     }
+    Ok(())
 }
 
 /// Sets a token's expiry to `at`, capped at its maximum lifetime.

@@ -79,7 +79,9 @@ pub(super) fn lose(image: &MetadataImage, id: NodeId, emptied: bool) -> impl Ite
         partition.leader == id || partition.isr.contains(&id) || partition.eligible.contains(&id) || is_last
     };
     each_change(image, is_affected, move |change| {
-        (change.departing_broker, change.lost, change.emptied) = (Some(id), true, emptied);
+        change.departing_broker = Some(id);
+        change.lost = true;
+        change.emptied = emptied;
         change.isr.retain(|node| *node != id);
     })
 }
@@ -93,7 +95,8 @@ pub fn elect_unclean(
 ) -> Vec<MetadataRecord> {
     let leaderless = |topic: &&TopicImage| topic.partitions.iter().any(|partition| partition.leader == NO_LEADER);
     let topics = image.topics().filter(leaderless).filter(|topic| allows(&topic.name));
-    let partitions = topics.flat_map(|topic| (0..topic.partitions.len()).map(move |index| (topic, index)));
+    let partitions = topics.flat_map(partition_indexes);
+
     let changes = partitions.filter_map(|(topic, index)| {
         let mut change =
             PartitionChangeBuilder::new(image, topic, index).filter(|_| topic.partitions[index].leader == NO_LEADER)?;
@@ -111,71 +114,99 @@ pub fn elect_unclean(
 /// a follower that is fenced or has restarted, INVALID_REQUEST.
 pub fn alter_isr(image: &MetadataImage, request: &AlterIsr) -> MetadataRecordsResult {
     let (leader, broker_epoch) = request.leader;
-    let reject = |code, message: String| Err(ApiError::new(code, message));
-    match image.broker(leader) {
-        Some(broker) if broker.epoch == broker_epoch => {}
-        known => {
-            let known = known.map_or("is not registered".to_owned(), |known| format!("is at epoch {}", known.epoch));
-            return reject(
-                ErrorCode::STALE_BROKER_EPOCH,
-                format!(
-                    "broker {leader} {known}: the request has epoch \
-                                                                  {broker_epoch}"
-                ),
-            );
-        }
-    }
+    check_broker_epoch(image, leader, broker_epoch)?;
+
     let Some(topic) = image.topic_by_id(request.topic_id) else {
-        return reject(ErrorCode::UNKNOWN_TOPIC_ID, format!("no topic has the id {}", request.topic_id));
+        return Err(ApiError::new(ErrorCode::UNKNOWN_TOPIC_ID, format!("no topic has the id {}", request.topic_id)));
     };
     let name = format!("{}-{}", topic.name, request.partition);
     let index = usize::try_from(request.partition).unwrap_or(usize::MAX);
     let unknown = || ApiError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("there is no partition {name}"));
     let partition = topic.partitions.get(index).ok_or_else(unknown)?;
-    let known = (partition.leader_epoch, partition.partition_epoch);
-    let requested = (request.leader_epoch, request.partition_epoch);
-    let epochs = format!(
-        "{name} has leader epoch {} and partition epoch {}: the request has {} and \
-                 {}",
-        known.0, known.1, requested.0, requested.1
-    );
-    if requested.0 > known.0 || requested.1 > known.1 {
-        return reject(ErrorCode::NOT_CONTROLLER, epochs);
-    }
-    if requested.0 < known.0 {
-        return reject(ErrorCode::FENCED_LEADER_EPOCH, epochs);
-    }
-    if partition.leader != leader {
-        return reject(ErrorCode::INVALID_REQUEST, format!("{name} is led by {}, not by {leader}", partition.leader));
-    }
-    if requested.1 < known.1 {
-        return reject(ErrorCode::INVALID_UPDATE_VERSION, epochs);
-    }
-    let isr: Vec<NodeId> = request.isr.iter().map(|(node, _)| *node).collect();
-    let is_valid_member = |(at, node): (usize, &NodeId)| partition.replicas.contains(node) && !isr[..at].contains(node);
-    if !isr.contains(&leader) || !isr.iter().enumerate().all(is_valid_member) {
-        let message = format!(
-            "the requested ISR of {name} is {isr:?}: it must have leader {leader}, and only replicas from \
-                     {:?}, each once",
-            partition.replicas
-        );
-        return reject(ErrorCode::INVALID_REQUEST, message);
-    }
-    let ready = |(node, epoch): &&(NodeId, i64)| {
-        image.broker(*node).is_some_and(|broker| broker.is_active() && (*epoch == -1 || *epoch == broker.epoch))
-    };
-    if let Some((node, epoch)) = request.isr.iter().find(|one| !ready(one)) {
-        let message = format!(
-            "the requested ISR of {name} has broker {node} at epoch {epoch}, which is fenced, has \
-                                left or has restarted"
-        );
-        return reject(ErrorCode::INELIGIBLE_REPLICA, message);
-    }
+
+    check_leadership(&name, partition, request)?;
+    let isr = validated_isr(image, &name, partition, request)?;
+
     let mut change = PartitionChangeBuilder::new(image, topic, index).ok_or_else(unknown)?;
     change.isr = isr;
     // An ISR request implies that the leader has finished recovering its log.
     change.recovered = true;
     Ok(change.finish().map(MetadataRecord::PartitionChange).into_iter().collect())
+}
+
+/// Checks that a broker is registered at `epoch`.
+fn check_broker_epoch(image: &MetadataImage, id: NodeId, epoch: i64) -> Result<(), ApiError> {
+    let state = match image.broker(id) {
+        Some(broker) if broker.epoch == epoch => return Ok(()),
+        Some(broker) => format!("is at epoch {}", broker.epoch),
+        None => "is not registered".to_owned(),
+    };
+
+    let message = format!("broker {id} {state}: the request has epoch {epoch}");
+    Err(ApiError::new(ErrorCode::STALE_BROKER_EPOCH, message))
+}
+
+/// Checks that an ISR request comes from the partition's leader, and is based on the current epochs.
+fn check_leadership(name: &str, partition: &PartitionImage, request: &AlterIsr) -> Result<(), ApiError> {
+    let epoch_error = |code: ErrorCode| {
+        let message = format!(
+            "{name} has leader epoch {} and partition epoch {}: the request has {} and {}",
+            partition.leader_epoch, partition.partition_epoch, request.leader_epoch, request.partition_epoch
+        );
+        ApiError::new(code, message)
+    };
+
+    if request.leader_epoch > partition.leader_epoch || request.partition_epoch > partition.partition_epoch {
+        return Err(epoch_error(ErrorCode::NOT_CONTROLLER));
+    }
+    if request.leader_epoch < partition.leader_epoch {
+        return Err(epoch_error(ErrorCode::FENCED_LEADER_EPOCH));
+    }
+
+    let (leader, _) = request.leader;
+    if partition.leader != leader {
+        let message = format!("{name} is led by {}, not by {leader}", partition.leader);
+        return Err(ApiError::new(ErrorCode::INVALID_REQUEST, message));
+    }
+    if request.partition_epoch < partition.partition_epoch {
+        return Err(epoch_error(ErrorCode::INVALID_UPDATE_VERSION));
+    }
+    Ok(())
+}
+
+/// Returns the requested ISR, if it consists of the leader and other distinct, active replicas.
+fn validated_isr(
+    image: &MetadataImage,
+    name: &str,
+    partition: &PartitionImage,
+    request: &AlterIsr,
+) -> Result<Vec<NodeId>, ApiError> {
+    let (leader, _) = request.leader;
+    let isr: Vec<NodeId> = request.isr.iter().map(|(node, _)| *node).collect();
+
+    let are_replicas = isr.iter().all(|node| partition.replicas.contains(node));
+    let has_duplicate = isr.iter().enumerate().any(|(index, node)| isr[..index].contains(node));
+    if !isr.contains(&leader) || !are_replicas || has_duplicate {
+        let message = format!(
+            "the requested ISR of {name} is {isr:?}: it must have leader {leader}, and only replicas from {:?}, each \
+             once",
+            partition.replicas
+        );
+        return Err(ApiError::new(ErrorCode::INVALID_REQUEST, message));
+    }
+
+    for &(node, epoch) in &request.isr {
+        let broker = image.broker(node);
+        let is_eligible = broker.is_some_and(|broker| broker.is_active() && (epoch == -1 || epoch == broker.epoch));
+        if !is_eligible {
+            let message = format!(
+                "the requested ISR of {name} has broker {node} at epoch {epoch}, which is fenced, has left or has \
+                 restarted"
+            );
+            return Err(ApiError::new(ErrorCode::INELIGIBLE_REPLICA, message));
+        }
+    }
+    Ok(isr)
 }
 
 /// Elects a leader at a client's request. An unclean election prefers the longest log.
@@ -217,16 +248,14 @@ pub fn elect_leader(
         ElectionType::Unclean => {
             // Records held only by the other replicas are lost.
             let changed = PartitionChangeBuilder::new(image, topic, index).and_then(|mut change| {
-                (change.unclean, change.longest) = (true, ends.longest(image, topic, index));
+                change.unclean = true;
+                change.longest = ends.longest(image, topic, index);
                 change.finish()
             });
             let record = changed.filter(|record| record.leader >= 0);
             record.ok_or_else(|| {
-                let message = format!(
-                    "{name} has no leader, because none of its replicas {:?} is \
-                                        running",
-                    partition.replicas
-                );
+                let replicas = &partition.replicas;
+                let message = format!("{name} has no leader, because none of its replicas {replicas:?} is running");
                 ApiError::new(ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE, message)
             })?
         }
@@ -246,14 +275,13 @@ fn each_change(
     is_affected: impl Fn(&PartitionImage) -> bool,
     change: impl Fn(&mut PartitionChangeBuilder<'_>),
 ) -> impl Iterator<Item = MetadataRecord> {
-    image.topics().flat_map(move |topic| (0..topic.partitions.len()).map(move |index| (topic, index))).filter_map(
-        move |(topic, index)| {
-            topic.partitions.get(index).filter(|partition| is_affected(partition))?;
-            let mut changed = PartitionChangeBuilder::new(image, topic, index)?;
-            change(&mut changed);
-            changed.finish().map(MetadataRecord::PartitionChange)
-        },
-    )
+    image.topics().flat_map(partition_indexes).filter_map(move |(topic, index)| {
+        topic.partitions.get(index).filter(|partition| is_affected(partition))?;
+
+        let mut builder = PartitionChangeBuilder::new(image, topic, index)?;
+        change(&mut builder);
+        builder.finish().map(MetadataRecord::PartitionChange)
+    })
 }
 
 /// Runs `change` on an empty change record for each affected partition, and returns the records that change something.
@@ -262,15 +290,19 @@ pub(super) fn each(
     is_affected: impl Fn(&PartitionImage) -> bool,
     change: impl Fn(&mut PartitionChangeRecord, &PartitionImage),
 ) -> impl Iterator<Item = MetadataRecord> {
-    image.topics().flat_map(move |topic| (0..topic.partitions.len()).map(move |index| (topic, index))).filter_map(
-        move |(topic, index)| {
-            let partition = topic.partitions.get(index).filter(|partition| is_affected(partition))?;
-            let mut record = change_of(topic, index);
-            let empty_record = record.clone();
-            change(&mut record, partition);
-            (record != empty_record).then_some(MetadataRecord::PartitionChange(record))
-        },
-    )
+    image.topics().flat_map(partition_indexes).filter_map(move |(topic, index)| {
+        let partition = topic.partitions.get(index).filter(|partition| is_affected(partition))?;
+
+        let mut record = change_of(topic, index);
+        let empty_record = record.clone();
+        change(&mut record, partition);
+        (record != empty_record).then_some(MetadataRecord::PartitionChange(record))
+    })
+}
+
+/// Pairs a topic with the index of each of its partitions.
+fn partition_indexes(topic: &TopicImage) -> impl Iterator<Item = (&TopicImage, usize)> {
+    (0..topic.partitions.len()).map(move |index| (topic, index))
 }
 
 pub(super) fn change_of(topic: &TopicImage, index: usize) -> PartitionChangeRecord {
@@ -309,7 +341,7 @@ pub(super) mod tests {
     pub(in crate::plan) fn cluster(replicas: &[&[NodeId]]) -> MetadataImage {
         let mut image = MetadataImage::default();
         for id in 1..=BROKERS {
-            let registration = plan::NewBrokerRegistration::new(id, ("localhost", 9092), Uuid::random());
+            let registration = plan::NewBrokerRegistration::new(id, "localhost", 9092, Uuid::random());
             let records = plan::register_broker(&image, &registration, false).unwrap();
             apply(&mut image, records);
             let records = unfence_broker(&image, id);

@@ -251,11 +251,14 @@ fn may_update(image: &MetadataImage, node: NodeId, update: &FeatureUpdate) -> Re
 /// Checks that `level` is within a node's supported range. A node that does not know the feature supports only level 0.
 fn is_supported(level: i16, who: impl Fn() -> String, range: Option<(i16, i16)>) -> Result<(), String> {
     let (min, max) = range.unwrap_or((0, 0));
-    match (min..=max).contains(&level) {
-        true => Ok(()),
-        false if max == 0 => Err(format!("{} does not support this feature.", who())),
-        false if min == max => Err(format!("{} only supports versions {min}", who())),
-        false => Err(format!("{} only supports versions {min}-{max}", who())),
+    if (min..=max).contains(&level) {
+        Ok(())
+    } else if max == 0 {
+        Err(format!("{} does not support this feature.", who()))
+    } else if min == max {
+        Err(format!("{} only supports versions {min}", who()))
+    } else {
+        Err(format!("{} only supports versions {min}-{max}", who()))
     }
 }
 

@@ -37,7 +37,8 @@ fn shortage_of(image: &MetadataImage, topic: &str, partition: &PartitionImage) -
     }
 
     let needed = min_in_sync(image, topic).min(partition.replicas.len()).max(1);
-    Some(DiskFullReplicas { has_enough: partition.isr.iter().filter(|id| !full.contains(id)).count() >= needed, full })
+    let healthy_count = partition.isr.iter().filter(|id| !full.contains(id)).count();
+    Some(DiskFullReplicas { full, has_enough: healthy_count >= needed })
 }
 
 /// Returns the records for a broker's disk-full report. The first call updates the broker's state, and the next one
@@ -94,7 +95,7 @@ mod tests {
     #[test]
     fn full_replicas_leave_the_isr_only_while_enough_others_have_room() {
         let mut image = cluster(&[&[1, 2, 3]]);
-        image.set_config((ResourceType::Topic, "t"), "min.insync.replicas", Some("2")).unwrap();
+        image.set_config(ResourceType::Topic, "t", "min.insync.replicas", Some("2")).unwrap();
         assert_eq!(report(&mut image, 1, true), (2, vec![2, 3]));
         assert_eq!(shortage(&image, "t", 0), Some(DiskFullReplicas { full: vec![1], has_enough: true }));
         assert_eq!(report(&mut image, 2, true), (3, vec![2, 3]));

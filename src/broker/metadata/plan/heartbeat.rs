@@ -114,7 +114,7 @@ mod tests {
     }
 
     fn register(image: &mut MetadataImage, id: NodeId) {
-        let registration = NewBrokerRegistration::new(id, ("localhost", 9092), Uuid::random());
+        let registration = NewBrokerRegistration::new(id, "localhost", 9092, Uuid::random());
         let records = plan::register_broker(image, &registration, false).unwrap();
         apply(image, records);
     }
@@ -189,7 +189,7 @@ mod tests {
         register(&mut image, 1);
         let shared = image.partition("t", 0).unwrap();
         assert_eq!((shared.leader, &shared.isr[..]), (2, &[2, 3][..]));
-        let registration = NewBrokerRegistration::new(1, ("localhost", 9092), Uuid::random());
+        let registration = NewBrokerRegistration::new(1, "localhost", 9092, Uuid::random());
         let refusal = plan::register_broker(&image, &registration, true).unwrap_err();
         assert_eq!(refusal.code, ErrorCode::DUPLICATE_BROKER_REGISTRATION);
         let copy = NewBrokerRegistration { id: 7, log_dirs: image.broker(2).unwrap().log_dirs.clone(), ..registration };
@@ -200,7 +200,7 @@ mod tests {
     #[test]
     fn a_repeated_registration_keeps_the_broker_epoch() {
         let mut image = cluster();
-        let registration = NewBrokerRegistration::new(1, ("localhost", 9092), Uuid::random());
+        let registration = NewBrokerRegistration::new(1, "localhost", 9092, Uuid::random());
         let records = plan::register_broker(&image, &registration, false).unwrap();
         apply(&mut image, records);
         beat(&mut image, 1, |_| ());
@@ -214,7 +214,7 @@ mod tests {
     #[test]
     fn a_restart_of_a_single_broker_changes_no_partition() {
         let mut image = MetadataImage::default();
-        let registration = NewBrokerRegistration::new(1, ("localhost", 9092), Uuid::random());
+        let registration = NewBrokerRegistration::new(1, "localhost", 9092, Uuid::random());
         let records = plan::register_broker(&image, &registration, false).unwrap();
         apply(&mut image, records);
         assert!(image.broker(1).unwrap().is_active(), "there is no other broker to wait for");

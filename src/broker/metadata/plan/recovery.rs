@@ -55,9 +55,10 @@ pub struct ReportedReplicaLogEnd {
 
 impl ReportedReplicaLogEnd {
     fn is_after(&self, other: &ReportedReplicaLogEnd) -> bool {
-        match self.last_epoch >= 0 && other.last_epoch >= 0 {
-            true => (self.last_epoch, self.offset) > (other.last_epoch, other.offset),
-            false => self.offset > other.offset,
+        if self.last_epoch >= 0 && other.last_epoch >= 0 {
+            (self.last_epoch, self.offset) > (other.last_epoch, other.offset)
+        } else {
+            self.offset > other.offset
         }
     }
 }
@@ -109,41 +110,72 @@ impl ReportedReplicaLogEnds {
     pub fn report(
         &mut self,
         image: &MetadataImage,
-        (id, broker_epoch): (NodeId, i64),
+        id: NodeId,
+        broker_epoch: i64,
         ends: &[ReportedReplicaLogEnd],
         now: Duration,
     ) {
-        let before = self.reports.remove(&id).filter(|report| report.broker_epoch == broker_epoch);
-        let ends = ends.iter().filter_map(|end| {
-            let key = (end.topic_id, usize::try_from(end.partition).ok()?);
-            let known = before.as_ref().and_then(|report| report.ends.get(&key));
-            let since = known.filter(|(known, _)| known == end).and_then(|(_, since)| *since);
-            let waits = image.topic_by_id(key.0)?.partitions.get(key.1)?.needs_recovery();
-            Some((key, (*end, waits.then(|| since.unwrap_or(now)))))
-        });
-        self.reports.insert(id, BrokerLogEndReport { broker_epoch, ends: ends.collect() });
+        let previous = self.reports.remove(&id).filter(|report| report.broker_epoch == broker_epoch);
+
+        let mut reported = HashMap::new();
+        for end in ends {
+            let Ok(index) = usize::try_from(end.partition) else { continue };
+            let Some(topic) = image.topic_by_id(end.topic_id) else { continue };
+            let Some(partition) = topic.partitions.get(index) else { continue };
+
+            let key = (end.topic_id, index);
+            let known = previous.as_ref().and_then(|report| report.ends.get(&key));
+            let known_since = known.filter(|(known, _)| known == end).and_then(|(_, since)| *since);
+            let waiting_since = partition.needs_recovery().then(|| known_since.unwrap_or(now));
+            reported.insert(key, (*end, waiting_since));
+        }
+
+        self.reports.insert(id, BrokerLogEndReport { broker_epoch, ends: reported });
     }
 
     /// Elects leaders, where possible, for the partitions that broker `id` has reported. Once a partition's last known
     /// leader has reported, the election waits up to `max_wait` for the other replicas.
     pub fn elect(&self, image: &MetadataImage, id: NodeId, max_wait: Duration, now: Duration) -> Vec<MetadataRecord> {
-        let reported = self.reports.get(&id).into_iter().flat_map(|report| report.ends.keys());
-        let elected = reported.filter_map(|(topic_id, index)| {
-            let topic = image.topic_by_id(*topic_id)?;
-            let partition = topic.partitions.get(*index).filter(|partition| partition.needs_recovery())?;
-            let report = |node: &NodeId| self.end_of(image, *node, topic, *index).filter(|(end, _)| !end.is_estimate);
-            let reports = partition.replicas.iter().filter_map(report).count();
-            let replicas = partition.replicas.len();
-            // An empty partition has no directory, so an empty log may really be a lost one. Require a majority in that
-            // case.
-            let has_waited = |(end, since): (ReportedReplicaLogEnd, Option<Duration>)| {
-                since.is_some_and(|since| now >= since + max_wait) && (end.offset > 0 || 2 * reports > replicas)
-            };
-            let is_complete =
-                reports == replicas || partition.last_known_eligible.iter().filter_map(report).any(has_waited);
-            elect(image, topic, *index, self.longest(image, topic, *index).filter(|_| is_complete)?)
-        });
-        elected.collect()
+        let Some(report) = self.reports.get(&id) else { return Vec::new() };
+
+        let mut records = Vec::new();
+        for &(topic_id, index) in report.ends.keys() {
+            if let Some(topic) = image.topic_by_id(topic_id)
+                && self.is_ready_for_recovery(image, topic, index, max_wait, now)
+                && let Some(leader) = self.longest(image, topic, index)
+            {
+                records.extend(elect(image, topic, index, leader));
+            }
+        }
+        records
+    }
+
+    /// Returns whether a partition needs recovery, and enough of its replicas have reported to choose a leader.
+    fn is_ready_for_recovery(
+        &self,
+        image: &MetadataImage,
+        topic: &TopicImage,
+        index: usize,
+        max_wait: Duration,
+        now: Duration,
+    ) -> bool {
+        let Some(partition) = topic.partitions.get(index).filter(|partition| partition.needs_recovery()) else {
+            return false;
+        };
+
+        let exact_end = |node: &NodeId| self.end_of(image, *node, topic, index).filter(|(end, _)| !end.is_estimate);
+        let report_count = partition.replicas.iter().filter_map(exact_end).count();
+        if report_count == partition.replicas.len() {
+            return true;
+        }
+
+        // An empty partition has no directory, so an empty log may really be a lost one. Require a majority in that
+        // case.
+        let has_majority = 2 * report_count > partition.replicas.len();
+        partition.last_known_eligible.iter().filter_map(exact_end).any(|(end, waiting_since)| {
+            let has_waited = waiting_since.is_some_and(|since| now >= since + max_wait);
+            has_waited && (end.offset > 0 || has_majority)
+        })
     }
 
     /// Returns the available replica with the longest reported log. Ties go to the last leader.
@@ -174,10 +206,15 @@ impl ReportedReplicaLogEnds {
 /// Elects broker `id` for the partitions that need recovery and that it last led. Used for brokers of older releases,
 /// which do not report log ends.
 pub fn elect_last_leader(image: &MetadataImage, id: NodeId) -> Vec<MetadataRecord> {
-    let partitions = image.topics().flat_map(|topic| topic.partitions.iter().enumerate().map(move |one| (topic, one)));
-    let led =
-        partitions.filter(|(_, (_, partition))| partition.needs_recovery() && partition.last_known_eligible == [id]);
-    led.filter_map(|(topic, (index, _))| elect(image, topic, index, id)).collect()
+    let mut records = Vec::new();
+    for topic in image.topics() {
+        for (index, partition) in topic.partitions.iter().enumerate() {
+            if partition.needs_recovery() && partition.last_known_eligible == [id] {
+                records.extend(elect(image, topic, index, id));
+            }
+        }
+    }
+    records
 }
 
 fn elect(image: &MetadataImage, topic: &TopicImage, index: usize, leader: NodeId) -> Option<MetadataRecord> {
@@ -203,8 +240,7 @@ mod tests {
         }
         [1, 2].into_iter().for_each(|id| restart(&mut image, id, false));
         let log_dir = if has_new_disk { Uuid::random() } else { image.broker(3).unwrap().log_dirs[0] };
-        let records =
-            plan::register_broker(&image, &NewBrokerRegistration::new(3, ("localhost", 9092), log_dir), false);
+        let records = plan::register_broker(&image, &NewBrokerRegistration::new(3, "localhost", 9092, log_dir), false);
         apply(&mut image, records.unwrap());
         image
     }
@@ -227,7 +263,7 @@ mod tests {
             offset: end.1,
             is_estimate: false,
         };
-        ends.report(image, (id, image.broker(id).unwrap().epoch), &[end], now);
+        ends.report(image, id, image.broker(id).unwrap().epoch, &[end], now);
         let records = ends.elect(image, id, MAX_WAIT, now);
         apply(image, records);
         image.partition("t", 0).unwrap().leader

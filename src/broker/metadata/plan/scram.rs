@@ -47,7 +47,9 @@ pub fn alter_scram(
     changes: Vec<ScramCredentialChange>,
 ) -> (AlterScramResults, Vec<MetadataRecord>) {
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
-    changes.iter().for_each(|change| *counts.entry(change.user.clone()).or_default() += 1);
+    for change in &changes {
+        *counts.entry(change.user.clone()).or_default() += 1;
+    }
 
     let mut results = AlterScramResults::new();
     let mut records = Vec::new();

@@ -58,10 +58,8 @@ pub fn create_topic(image: &MetadataImage, request: &CreateTopic, broker: &Arc<C
         .map_err(|why| ApiError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, format!("Topic name is invalid: {why}")))?;
 
     if image.topic(&request.name).is_some() {
-        return Err(ApiError::new(
-            ErrorCode::TOPIC_ALREADY_EXISTS,
-            format!("Topic '{}' already exists.", request.name),
-        ));
+        let message = format!("Topic '{}' already exists.", request.name);
+        return Err(ApiError::new(ErrorCode::TOPIC_ALREADY_EXISTS, message));
     }
     if request.name.contains(['.', '_'])
         && let Some(other) = image.topics().find(|topic| topic_name::collide(&topic.name, &request.name))
@@ -126,33 +124,35 @@ pub fn create_partitions(
     let current = topic.partitions.len();
     let wanted = usize::try_from(count).unwrap_or(0);
     if wanted <= current {
-        let problem = match wanted == current {
-            true => format!("Topic already has {current} partition(s)"),
-            false => format!("The topic {name} currently has {current} partition(s); {count} would not be an increase"),
+        let problem = if wanted == current {
+            format!("Topic already has {current} partition(s)")
+        } else {
+            format!("The topic {name} currently has {current} partition(s); {count} would not be an increase")
         };
         let message = format!("{problem}: the new number of partitions of topic '{name}' must be more than {current}");
         return Err(ApiError::new(ErrorCode::INVALID_PARTITIONS, message));
     }
 
-    let new = wanted - current;
-    check_partition_limit(new)?;
-    let replicas = match assignments {
-        Some(assignments) if assignments.len() != new => {
+    let added = wanted - current;
+    check_partition_limit(added)?;
+
+    let factor = topic.partitions.first().map(|first| first.replicas.len());
+    let assignments = match assignments {
+        Some(assignments) if assignments.len() != added => {
             let message = format!(
-                "there are {} assignments for {new} new partitions of topic '{name}': each must \
-                                    have one",
+                "there are {} assignments for {added} new partitions of topic '{name}': each must have one",
                 assignments.len()
             );
             return Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
         }
         Some(assignments) => {
-            check_assignments(image, assignments, topic.partitions.first().map(|first| first.replicas.len()))?;
+            check_assignments(image, assignments, factor)?;
             assignments.to_vec()
         }
-        None => spread(image, new, topic.partitions.first().map_or(1, |first| first.replicas.len()))?,
+        None => spread(image, added, factor.unwrap_or(1))?,
     };
-    let new = replicas.into_iter().enumerate();
-    new.map(|(index, replicas)| partition(image, topic.id, current + index, replicas)).collect()
+
+    (current..).zip(assignments).map(|(index, replicas)| partition(image, topic.id, index, replicas)).collect()
 }
 
 /// Returns the record of a new partition. Its available replicas are in sync, and the first of them is the leader.
@@ -165,10 +165,8 @@ pub(super) fn partition(
     let is_active = |id: &NodeId| image.broker(*id).is_some_and(BrokerImage::is_active);
     let isr: Vec<NodeId> = replicas.iter().copied().filter(is_active).collect();
     let Some(leader) = isr.first().copied() else {
-        let message = format!(
-            "partition {index} would have no leader, because none of its replicas {replicas:?} is \
-                                running"
-        );
+        let message =
+            format!("partition {index} would have no leader, because none of its replicas {replicas:?} is running");
         return Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
     };
 
@@ -188,27 +186,33 @@ pub(super) fn partition(
 /// Kafka's ID for an unspecified log dir.
 const UNASSIGNED_DIRECTORY: Uuid = Uuid::ZERO;
 
+/// Validates and returns the replicas that the client chose for a new topic.
+fn manual_assignments(image: &MetadataImage, request: &CreateTopic) -> Result<Vec<Vec<NodeId>>, ApiError> {
+    if request.partitions != -1 || request.replication_factor != -1 {
+        let message = "a topic with assignments must have -1 as its number of partitions and as its replication factor";
+        return Err(ApiError::new(ErrorCode::INVALID_REQUEST, message));
+    }
+    check_partition_limit(request.assignments.len())?;
+
+    for (expected, index) in (0..).zip(request.assignments.keys()) {
+        if *index != expected {
+            let message =
+                format!("partition {expected} has no assignment: the partitions must be numbered from 0 without a gap");
+            return Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
+        }
+    }
+
+    let assignments: Vec<Vec<NodeId>> = request.assignments.values().cloned().collect();
+    check_assignments(image, &assignments, None)?;
+    Ok(assignments)
+}
+
+/// Returns the replicas of each partition of a new topic.
 fn assign(image: &MetadataImage, request: &CreateTopic, broker: &ConfigValues) -> Result<Vec<Vec<NodeId>>, ApiError> {
     if !request.assignments.is_empty() {
-        if request.partitions != -1 || request.replication_factor != -1 {
-            let message = "a topic with assignments must have -1 as its number of partitions and as its replication \
-                            factor";
-            return Err(ApiError::new(ErrorCode::INVALID_REQUEST, message));
-        }
-        check_partition_limit(request.assignments.len())?;
-        for (expected, index) in (0..).zip(request.assignments.keys()) {
-            if *index != expected {
-                let message = format!(
-                    "partition {expected} has no assignment: the partitions must be numbered from 0 \
-                                        without a gap"
-                );
-                return Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
-            }
-        }
-        let assignments: Vec<Vec<NodeId>> = request.assignments.values().cloned().collect();
-        check_assignments(image, &assignments, None)?;
-        return Ok(assignments);
+        return manual_assignments(image, request);
     }
+
     let partitions = if request.partitions == -1 { broker.get(broker_key::NUM_PARTITIONS) } else { request.partitions };
     let partitions = usize::try_from(partitions).ok().filter(|count| *count > 0).ok_or_else(|| {
         let message = format!(
@@ -247,34 +251,45 @@ fn spread(image: &MetadataImage, count: usize, factor: usize) -> Result<Vec<Vec<
     };
 
     let active = in_state(true);
-    let down = in_state(false);
-    let registered = active.len() + down.len();
-    if factor > registered || active.is_empty() {
-        let there = match registered {
-            1 => "there is 1 broker".to_owned(),
-            count => format!("there are {count} brokers"),
-        };
-        let there = if active.is_empty() { "no broker is running".to_owned() } else { there };
-        let cordoned: Vec<NodeId> =
-            image.brokers().map(|broker| broker.id).filter(|id| image.is_cordoned(*id)).collect();
-        let besides = match cordoned.is_empty() {
-            true => String::new(),
-            false => format!(" besides {cordoned:?}, which are cordoned (cordoned.log.dirs)"),
-        };
-        let message = format!(
-            "Unable to replicate the partition {factor} time(s): The target replication factor of {factor} cannot be \
-             reached because {there}{besides}"
-        );
-        return Err(ApiError::new(ErrorCode::INVALID_REPLICATION_FACTOR, message));
+    let inactive = in_state(false);
+    let assignable = active.len() + inactive.len();
+    if factor > assignable || active.is_empty() {
+        return Err(too_few_brokers_error(image, factor, active.len(), assignable));
     }
 
-    let first = image.partitions();
-    let mut placed = placement::place(&active, first, count, factor.min(active.len()));
+    let start = image.partitions();
+    let mut assignments = placement::place(&active, start, count, factor.min(active.len()));
     if factor > active.len() {
-        let others = placement::place(&down, first, count, factor - active.len());
-        placed.iter_mut().zip(others).for_each(|(replicas, others)| replicas.extend(others));
+        let followers = placement::place(&inactive, start, count, factor - active.len());
+        for (replicas, followers) in assignments.iter_mut().zip(followers) {
+            replicas.extend(followers);
+        }
     }
-    Ok(placed)
+    Ok(assignments)
+}
+
+/// Explains why `factor` replicas cannot be placed on the `assignable` brokers, of which `active` are running.
+fn too_few_brokers_error(image: &MetadataImage, factor: usize, active: usize, assignable: usize) -> ApiError {
+    let reason = if active == 0 {
+        "no broker is running".to_owned()
+    } else if assignable == 1 {
+        "there is 1 broker".to_owned()
+    } else {
+        format!("there are {assignable} brokers")
+    };
+
+    let cordoned: Vec<NodeId> = image.brokers().map(|broker| broker.id).filter(|id| image.is_cordoned(*id)).collect();
+    let besides = if cordoned.is_empty() {
+        String::new()
+    } else {
+        format!(" besides {cordoned:?}, which are cordoned (cordoned.log.dirs)")
+    };
+
+    let message = format!(
+        "Unable to replicate the partition {factor} time(s): The target replication factor of {factor} cannot be \
+         reached because {reason}{besides}"
+    );
+    ApiError::new(ErrorCode::INVALID_REPLICATION_FACTOR, message)
 }
 
 /// Checks the replicas that a client chose for new partitions. Each partition must have the same number of replicas as

@@ -92,7 +92,7 @@ impl World {
 
         let log_dir = Uuid([u8::try_from(id).unwrap() + 1; 16]);
         let registration =
-            NewBrokerRegistration { previous_epoch, ..NewBrokerRegistration::new(id, ("localhost", 9092), log_dir) };
+            NewBrokerRegistration { previous_epoch, ..NewBrokerRegistration::new(id, "localhost", 9092, log_dir) };
         self.commit(plan::register_broker(&self.image, &registration, false).unwrap());
         manager.registered(self.broker_epoch(id));
         manager.end_deferring();

@@ -286,7 +286,7 @@ fn create(
     }
 
     let mut configs = (topic.configs)(values).into_iter();
-    configs.try_for_each(|(name, value)| image.set_config((ResourceType::Topic, topic.name), name, Some(&value)))
+    configs.try_for_each(|(name, value)| image.set_config(ResourceType::Topic, topic.name, name, Some(&value)))
 }
 
 /// Returns the groups in a finalized copy whose offsets have expired, and which a broker would delete at its first

@@ -28,8 +28,7 @@ pub(in crate::plan) fn restart(image: &mut MetadataImage, id: NodeId, clean: boo
     let known = image.broker(id).unwrap();
     let previous_epoch = if clean { known.epoch } else { -1 };
     let log_dir = known.log_dirs[0];
-    let start =
-        NewBrokerRegistration { previous_epoch, ..NewBrokerRegistration::new(id, ("localhost", 9092), log_dir) };
+    let start = NewBrokerRegistration { previous_epoch, ..NewBrokerRegistration::new(id, "localhost", 9092, log_dir) };
     let records = plan::register_broker(image, &start, false).unwrap();
     apply(image, records);
 }

@@ -12,7 +12,7 @@ fn cluster(eligible: bool) -> MetadataImage {
     let mut image = MetadataImage::default();
     apply(&mut image, bootstrap(1).into_iter().take(if eligible { 3 } else { 1 }));
     for id in [1, 2] {
-        let registration = NewBrokerRegistration::new(id, ("localhost", 9092), Uuid::random());
+        let registration = NewBrokerRegistration::new(id, "localhost", 9092, Uuid::random());
         let records = register_broker(&image, &registration, false).unwrap();
         apply(&mut image, records);
         let records = unfence_broker(&image, id);
@@ -68,7 +68,7 @@ fn upgrading_enables_eligible_leader_replicas() {
 fn an_old_broker_blocks_the_feature_until_it_registers_again() {
     let mut image = MetadataImage::default();
     apply(&mut image, bootstrap(1).into_iter().take(1));
-    let mut registration = NewBrokerRegistration::new(1, ("localhost", 9092), Uuid::random());
+    let mut registration = NewBrokerRegistration::new(1, "localhost", 9092, Uuid::random());
     let features = std::mem::take(&mut registration.features);
     let records = register_broker(&image, &registration, false).unwrap();
     apply(&mut image, records);
@@ -149,7 +149,7 @@ fn share_groups_activate_after_last_broker_upgrade_unless_disabled() {
     let mut image = MetadataImage::default();
     apply(&mut image, bootstrap(1).into_iter().take(3));
     let register = |image: &mut MetadataImage, id: NodeId, features: usize| {
-        let mut registration = NewBrokerRegistration::new(id, ("localhost", 9092), Uuid([id as u8; 16]));
+        let mut registration = NewBrokerRegistration::new(id, "localhost", 9092, Uuid([id as u8; 16]));
         registration.features.truncate(features);
         let records = register_broker(image, &registration, false).unwrap();
         apply(image, records);

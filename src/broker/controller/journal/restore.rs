@@ -1,0 +1,145 @@
+//! Restores the metadata log's state at startup, and upgrades a log that has no entry indexes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use strandline_common::ids::{Offset, Timestamp};
+use strandline_log::LogDir;
+use strandline_metadata::{MetadataImage, MetadataRecord};
+
+use super::{LatestSnapshot, MetadataLog, RestoredMetadataState};
+use crate::error::ControllerError;
+use crate::snapshot::{self, SnapshotId};
+use crate::types::{QuorumNode, StoredMembership, log_id, membership};
+use crate::{batches, from_kafka};
+
+impl MetadataLog {
+    /// Rebuilds the in-memory state from the newest snapshot, if any, and the log after it.
+    pub(super) fn restore(
+        &mut self,
+        dir: &LogDir,
+        newest: Option<(SnapshotId, Bytes)>,
+        node: &QuorumNode,
+        now: Timestamp,
+    ) -> Result<RestoredMetadataState, ControllerError> {
+        let content =
+            newest.map(|(id, bytes)| Ok::<_, ControllerError>((id, snapshot::decode(&bytes)?))).transpose()?;
+        let own = content.as_ref().and_then(|(_, content)| {
+            let members =
+                content.position.iter().flat_map(|(_, membership)| membership.nodes().map(|(_, member)| member));
+            members.chain(&content.initial_voters).find(|voter| voter.id == node.id).cloned()
+        });
+
+        let restored = match content {
+            Some((id, snapshot::SnapshotContent { image, position: Some((last, membership)), .. })) => {
+                self.voters = membership.voter_ids().collect();
+                self.first = last.index + 1;
+                self.purged = Some(last);
+                self.snapshot = Some(LatestSnapshot { id, last, membership: membership.clone(), unwritten: None });
+                self.scan(id.offset)?;
+                Ok(RestoredMetadataState {
+                    image,
+                    last: Some(last),
+                    membership,
+                    end: id.offset,
+                    ..RestoredMetadataState::default()
+                })
+            }
+            None if self.log.log_end_offset() == 0 => Ok(RestoredMetadataState::default()),
+            Some((snapshot::FOUNDING, content)) if self.log.log_end_offset() == 0 => {
+                let bootstrap_records = content.image.records();
+                Ok(RestoredMetadataState {
+                    initial_voters: content.initial_voters,
+                    bootstrap_records,
+                    ..RestoredMetadataState::default()
+                })
+            }
+            // The snapshot from formatting the log dir may still exist.
+            None | Some((snapshot::FOUNDING, _)) if self.begins_with_voters()? => {
+                self.scan(0)?;
+                Ok(RestoredMetadataState::default())
+            }
+            content => {
+                let (id, image) = match content {
+                    Some((id, content)) => (id, content.image),
+                    None => (SnapshotId { offset: self.log.log_start_offset(), epoch: 0 }, MetadataImage::default()),
+                };
+                self.adopt(dir, id, image, node, now)
+            }
+        };
+
+        restored.map(|restored| RestoredMetadataState { own, ..restored })
+    }
+
+    /// Returns whether the log begins with a membership entry that Strandline wrote.
+    fn begins_with_voters(&self) -> Result<bool, ControllerError> {
+        if self.log.log_start_offset() > 0 {
+            return Ok(false);
+        }
+        let read = self.log.reader().read(0, 1, Offset::MAX, true)?;
+        Ok(batches::membership_of(&read.records)?.is_some())
+    }
+
+    /// Upgrades a log without entry indexes: replays everything after snapshot `id`, and writes a new snapshot that
+    /// includes the indexes.
+    fn adopt(
+        &mut self,
+        dir: &LogDir,
+        id: SnapshotId,
+        mut image: MetadataImage,
+        node: &QuorumNode,
+        now: Timestamp,
+    ) -> Result<RestoredMetadataState, ControllerError> {
+        let mut end = id.offset.max(self.log.log_start_offset());
+        let reader = self.log.reader();
+        // A log without entry indexes was written by Kafka if it has control batches or record types that Strandline
+        // ignores.
+        let mut written_by_kafka = false;
+        let mut cursor = reader.batches(end..Offset::MAX);
+
+        while let Some(batch) = cursor.next_batch()? {
+            let batch_error = |source| ControllerError::Batch { offset: end, source };
+            batch.verify_crc().map_err(batch_error)?;
+            let body = batch.body(batches::MAX_BATCH).map_err(batch_error)?;
+
+            for record in body.iter().filter(|_| !batch.is_control()) {
+                let record = record.map_err(batch_error)?;
+                if let Some(value) = record.value.filter(|_| record.offset >= end) {
+                    snapshot::apply(&mut image, value, record.offset)?;
+                }
+            }
+
+            end = batch.next_offset();
+            written_by_kafka |= batch.is_control();
+        }
+
+        let epoch = self.log.leader_epochs().latest().unwrap_or(0).max(id.epoch);
+        written_by_kafka |= image.records().iter().any(|record| matches!(record, MetadataRecord::Other { .. }));
+        if written_by_kafka {
+            self.log = from_kafka::continue_beside(dir, &mut self.log, end, now)?;
+            let skipped = image.set_next_producer_id(from_kafka::first_producer_id(now));
+            skipped.map_err(|source| ControllerError::Image { offset: end, source })?;
+        }
+
+        let last = log_id(epoch, 0);
+        let voters = membership(&[BTreeSet::from([node.id])], BTreeMap::from([(node.id, node.clone())]));
+        let membership = StoredMembership::new(Some(last), voters);
+        self.voters = vec![node.id];
+        self.first = 1;
+        self.purged = Some(last);
+
+        let id = SnapshotId { offset: end, epoch };
+        let bytes = snapshot::encode(id, &image.records(), last, &membership, now)?;
+        self.log.flush(now)?;
+        snapshot::write(self.fs.as_ref(), self.log.dir(), id, &bytes)?;
+        self.snapshot = Some(LatestSnapshot { id, last, membership: membership.clone(), unwritten: None });
+        if written_by_kafka {
+            from_kafka::complete(self.fs.as_ref(), self.log.dir(), end)?;
+        }
+
+        self.since_snapshot = 0;
+        self.clean_up(true, now)?;
+        tracing::info!(name = id.name(), "took over the metadata log of a single controller");
+        Ok(RestoredMetadataState { image, last: Some(last), membership, end, ..RestoredMetadataState::default() })
+    }
+}
