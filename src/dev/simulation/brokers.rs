@@ -147,15 +147,18 @@ impl World {
         // Free up disk space before the restart.
         node.fs.fail_at(None);
         (node.full, node.stopped) = (false, None);
+
         let failed = Arc::new(AtomicBool::new(false));
         let has_failed = failed.clone();
         let disk: SharedFs =
             if id == ON_WINDOWS { SimulatedWindowsFs::as_on_windows(node.fs.clone()) } else { node.fs.clone() };
         let fs = ErrorReportingFs::wrap(disk, move |_, _| has_failed.store(true, Ordering::Relaxed));
+
         let dir = LogDir::open(FileCache::new(fs, 64), Path::new(DATA), "test").unwrap();
         let previous_epoch = dir.previous_broker_epoch();
         let manager = ReplicaManager::new(dir, node.clock.clone()).unwrap();
         let isr_requests = manager.isr_requests().unwrap();
+
         node.up = Some(BrokerProcess {
             manager,
             failed,
@@ -179,6 +182,7 @@ impl World {
         if !self.reaches(id, CONTROLLER) || !self.reaches(CONTROLLER, id) {
             return;
         }
+
         let Some(up) = self.nodes[&id].up.as_ref() else { return };
         let incarnation = up.incarnation;
         let previous_epoch = up.previous_epoch;
@@ -189,6 +193,7 @@ impl World {
                 Ok((_, records)) => Ok(records),
                 Err(refusal) => panic!("a heartbeat of {id} is refused: {refusal:?}"),
             });
+
             self.report_damage(id);
             self.report_log_end(id, epoch);
             let may_stop = self.controllers.image.broker(id).is_some_and(|known| known.fenced);
@@ -198,6 +203,7 @@ impl World {
             }
             return;
         }
+
         // The registration response may be lost. The broker then resends the request, and either finds that it is
         // already registered or registers again.
         let known = self.controllers.image.broker(id).filter(|known| known.incarnation_id == incarnation);
@@ -210,6 +216,7 @@ impl World {
             self.trace(|| format!("{id} has epoch {epoch}"));
             return;
         }
+
         let hides = self.wrong == InjectedBug::ElectsTheLastLeader;
         let mut log_dir = Uuid([u8::try_from(id).unwrap() + 1; 16]);
         log_dir.0[0] = if hides { 0 } else { self.nodes[&id].formatted };
@@ -219,6 +226,7 @@ impl World {
             has_lost_logs,
             ..NewBrokerRegistration::new(id, "localhost", 9092, log_dir)
         };
+
         registration.previous_epoch = previous_epoch.unwrap_or(-1);
         if self.wrong == InjectedBug::HidesItsFall {
             registration.previous_epoch = self.controllers.image.broker(id).map_or(-1, |known| known.epoch);
@@ -233,6 +241,7 @@ impl World {
         if up.image.broker(id).is_none_or(|known| known.epoch != epoch) {
             return;
         }
+
         let ends: Vec<_> =
             plan::leaderless(&up.image, id).iter().map(|partition| up.manager.log_end(partition)).collect();
         self.controllers.log_ends.report(&self.controllers.image, id, epoch, &ends, now);
@@ -242,6 +251,7 @@ impl World {
             InjectedBug::ElectsTheLastLeader => plan::elect_last_leader(image, id),
             _ => self.controllers.log_ends.elect(image, id, patience, now),
         };
+
         if !records.is_empty() {
             self.trace(|| format!("{id} reports {ends:?}, and a leader is elected"));
             self.decide(None, |_| Ok(records));
@@ -253,12 +263,14 @@ impl World {
         if !self.reaches(CONTROLLER, id) {
             return;
         }
+
         let some = 1 + self.one_of(4);
         let end = self.controllers.log.len();
         let Some(up) = self.nodes.get_mut(&id).and_then(|node| node.up.as_mut()) else { return };
         if up.applied == end {
             return;
         }
+
         let to = (up.applied + 1).max(end.saturating_sub(some));
         for record in self.controllers.log[up.applied..to].iter().flatten() {
             up.image.apply(record).unwrap();
@@ -271,6 +283,7 @@ impl World {
         let min_in_sync = if self.wrong == InjectedBug::AcknowledgesAlone { 1 } else { MIN_IN_SYNC };
         let log = self.log.clone();
         let forgets = self.wrong == InjectedBug::ForgetsBatchesInFlight;
+
         let up = self.up(id).unwrap();
         let Some(spec) = spec(&up.image, id, min_in_sync, log) else { return };
         let caught_up = up.image.broker(id).is_some_and(|known| Some(known.epoch) == up.epoch);
@@ -279,6 +292,7 @@ impl World {
         if !caught_up {
             return;
         }
+
         if !spec.replicas.contains(&id) {
             if up.manager.has(&spec.id) {
                 up.manager.apply(vec![spec]);
@@ -288,15 +302,18 @@ impl World {
             }
             return;
         }
+
         let forgets = forgets && up.manager.get(TOPIC, 0).is_none();
         let opened = up.manager.open_blocking(spec.clone());
         let partition = match opened.and_then(|partition| up.manager.identify(partition, &spec)) {
             Ok(partition) => partition,
             Err(error) => return self.stop_on(id, &error),
         };
+
         if forgets {
             partition.with_log(|log| log.producers_mut().forget_history());
         }
+
         let before = partition.leader_epoch();
         up.manager.apply(vec![spec.clone()]);
         // This replaces a log from an earlier assignment, unless the disk fails.
@@ -305,6 +322,7 @@ impl World {
             up.position = None;
             up.patience = 0;
         }
+
         let leader = spec.leader;
         let epoch = spec.leader_epoch;
         let end = partition.log_end_offset();
@@ -320,11 +338,13 @@ impl World {
         if leader < 0 || leader == id {
             return;
         }
+
         let up = self.up(id).unwrap();
         if up.patience > 0 {
             up.patience -= 1;
             return;
         }
+
         let epoch = up.epoch.unwrap();
         let position = match up.position.take() {
             Some(position) => position,
@@ -334,6 +354,7 @@ impl World {
                 Err(error) => return self.stop_on(id, &error),
             },
         };
+
         up.patience = FETCH_TIMEOUT_TURNS;
         self.messages.push_back(Message::Fetch { from: id, to: leader, at: position, epoch });
     }
@@ -341,6 +362,7 @@ impl World {
     fn serve(&mut self, to: NodeId, from: NodeId, at: FetchPosition, epoch: i64) {
         let now = self.monotonic(to);
         let Some(partition) = self.partition(to) else { return };
+
         let fetch_from = PartitionReadParams {
             offset: at.offset,
             current_leader_epoch: at.leader_epoch,
@@ -351,6 +373,7 @@ impl World {
         };
         let replica =
             FetchRequestReplicaState { node: from, broker_epoch: epoch, log_start_offset: at.log_start_offset };
+
         let answer = match partition.fetch_as_replica(replica, fetch_from, now) {
             Ok(fetched) => match fetched.diverging_epoch {
                 Some((epoch, end)) => Answer::Diverging(epoch, end),
@@ -372,6 +395,7 @@ impl World {
     fn take(&mut self, id: NodeId, at: FetchPosition, answer: Answer) {
         let Some(partition) = self.partition(id) else { return };
         let now = self.wall(id);
+
         let done = match answer {
             Answer::Records(data) if self.wrong == InjectedBug::RefusesAnEarlierBatch && begins_before(&data, &at) => {
                 Err(FollowerAppendError::Overtaken)
@@ -387,6 +411,7 @@ impl World {
             Answer::OutOfRange(log) => partition.handle_offset_out_of_range(&at, log, now),
             Answer::Refused => Err(FollowerAppendError::Overtaken),
         };
+
         let position = match done {
             Ok(position) => Some(position),
             Err(FollowerAppendError::Overtaken) => None,
@@ -398,6 +423,7 @@ impl World {
             }
             Err(error) => return self.stop_on(id, &error),
         };
+
         let up = self.up(id).unwrap();
         (up.patience, up.position) = (0, position);
     }
@@ -406,6 +432,7 @@ impl World {
         if self.messages.is_empty() {
             return;
         }
+
         // Messages mostly arrive in order, but not always.
         let place = if self.chance(80) { 0 } else { self.one_of(self.messages.len()) };
         let Some(message) = self.messages.remove(place) else { return };
@@ -413,6 +440,7 @@ impl World {
             self.messages.push_back(message);
             return;
         }
+
         match message {
             Message::Fetch { from, to, at, epoch } if self.reaches(from, to) => self.serve(to, from, at, epoch),
             Message::Fetched { from, to, at, answer } if self.reaches(from, to) => self.take(to, at, answer),

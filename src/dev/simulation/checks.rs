@@ -30,12 +30,14 @@ impl World {
     /// Checks that the logs agree, that offsets and sequences have no gaps, and that no acknowledged record is lost.
     pub(super) fn check_logs(&mut self) {
         self.check_commits();
+
         let logs: Vec<LogSnapshot> =
             NODES.iter().filter_map(|id| Some(LogSnapshot::new(*id, &*self.partition(*id)?, &self.readable))).collect();
         for id in NODES.into_iter().filter(|id| !self.corrupted.contains(id)) {
             let damage = self.partition(id).and_then(|partition| partition.log_reader().damage().pop());
             assert!(damage.is_none(), "{id} reports that it lacks records, although its disk is sound: {damage:?}");
         }
+
         for log in &logs {
             let LogSnapshot { id, start, end, .. } = log;
             assert_eq!(log.start + offset(log.values.len()), *end, "{id} lacks offsets before its end");
@@ -46,6 +48,7 @@ impl World {
             let good = if self.truly_leads(*id) { *end } else { log.mark };
             self.check_sequences(log, good);
         }
+
         for one in &logs {
             for other in &logs {
                 let both = one.start.max(other.start)..one.mark.min(other.mark);
@@ -55,6 +58,7 @@ impl World {
                 assert!(ours == theirs, "{} and {} differ in {both:?}: {:?}", one.id, other.id, differ());
             }
         }
+
         for log in &logs {
             let known = offset(self.readable.len());
             let shown = log.start..log.mark.min(known);
@@ -62,6 +66,7 @@ impl World {
             assert!(is_same, "{} shows readers other records than they were shown", log.id);
             self.readable.extend_from_slice(log.records(&(known..log.mark)));
         }
+
         let partition = self.controllers.image.partition(TOPIC, 0).unwrap();
         let may_lead = |id: &NodeId| partition.isr.contains(id) || partition.eligible.contains(id);
         let must_have = |id: &NodeId| self.truly_leads(*id) || may_lead(id) && !self.damaged.contains_key(id);
@@ -150,6 +155,7 @@ fn values(partition: &Partition, committed: &[String]) -> Vec<String> {
     let reader = partition.log_reader();
     let mut offset = reader.log_start_offset();
     let mut values = Vec::new();
+
     loop {
         let Ok(read) = reader.read(offset, 1 << 20, Offset::MAX, true) else {
             let Some(damage) = reader.damage().into_iter().find(|damage| damage.offsets.contains(&offset)) else {
@@ -162,6 +168,7 @@ fn values(partition: &Partition, committed: &[String]) -> Vec<String> {
         if read.records.is_empty() {
             break;
         }
+
         for batch in batches(&read.records) {
             let batch = batch.unwrap_or_else(|error| unreadable(offset, &error));
             let body = batch.body(1 << 20).unwrap_or_else(|error| unreadable(offset, &error));

@@ -105,17 +105,20 @@ impl World {
         if leaders.is_empty() {
             return;
         }
+
         let which = self.one_of(self.producers.len());
         let known = self.producers[which].leader.filter(|node| leaders.contains(node));
         let node = match known {
             Some(node) if self.chance(95) => node,
             _ => leaders[self.one_of(leaders.len())],
         };
+
         let producer = &mut self.producers[which];
         if producer.leader != Some(node) {
             producer.give_up();
             producer.leader = Some(node);
         }
+
         let place = match producer.queue.iter().position(|sent| sent.under_way.is_none()) {
             Some(place) => place,
             None if producer.queue.len() < IN_FLIGHT => {
@@ -135,6 +138,7 @@ impl World {
         let sequence = producer.queue[place].sequence;
         let batch = producer.batch(sequence, super::NOW);
         let answer = partition.append_acks_all(batch, self.wall(node));
+
         let producer = &mut self.producers[which];
         match answer {
             Ok((appended, Some(append))) => {
@@ -178,6 +182,7 @@ impl World {
         if producer.id < 0 || first == 0 {
             return;
         }
+
         let back = 1 + self.one_of(2 * IN_FLIGHT) as i32;
         let sequence = (first - back).max(0);
         let batch = self.producers[which].batch(sequence, super::NOW);
@@ -210,6 +215,7 @@ impl World {
                     }
                 }
             });
+
             if refused {
                 producer.give_up();
             }

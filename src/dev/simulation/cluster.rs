@@ -93,12 +93,14 @@ impl Broker {
 
     pub(super) fn start(&mut self, clock: &Arc<ManualClock>) -> Arc<Partition> {
         self.epoch += 1;
+
         // Every eighth start uses a simulated Windows file system.
         let fs: SharedFs =
             if self.epoch % 8 == 2 { SimulatedWindowsFs::as_on_windows(self.fs.clone()) } else { self.fs.clone() };
         let dir = LogDir::open(FileCache::new(fs, 64), Path::new("/data"), "test").unwrap();
         let manager = ReplicaManager::new(dir, clock.clone()).unwrap();
         let replicas = if self.copied.is_some() { vec![LEADER, FOLLOWER] } else { vec![LEADER] };
+
         let spec = PartitionSpec {
             id: self.id.clone(),
             topic_id: topic_id(&self.id.topic),
@@ -113,6 +115,7 @@ impl Broker {
             min_in_sync_replicas: 1,
             throttled: ThrottledReplicaRoles::default(),
         };
+
         let partition = manager.open_blocking(spec).unwrap();
         self.up = Some((Arc::new(manager), partition.clone()));
         partition
@@ -126,6 +129,7 @@ impl Broker {
     /// Brings the follower, if any, up to the leader's log end.
     pub(super) fn replicate(&mut self, now: Duration) {
         let (Some((_, partition)), Some(copied)) = (&self.up, &mut self.copied) else { return };
+
         let from = PartitionReadParams {
             offset: partition.log_end_offset(),
             current_leader_epoch: -1,
@@ -219,6 +223,7 @@ impl Cluster {
             next_token: 0,
             event_log: Vec::new(),
         };
+
         let internal = ["__consumer_offsets", "__transaction_state"];
         cluster.brokers.extend(internal.map(|topic| Broker::new(topic, 0)));
         cluster.start_all();
@@ -396,10 +401,12 @@ impl Cluster {
         if self.markers.is_empty() {
             return;
         }
+
         let at = self.one_of(self.markers.len());
         let marker = self.markers[at].clone();
         let code = self.write_marker(&marker);
         self.trace(format!("{marker:?}: {code}"));
+
         let is_done = matches!(
             code,
             ErrorCode::NONE | ErrorCode::INVALID_PRODUCER_EPOCH | ErrorCode::TRANSACTION_COORDINATOR_FENCED
@@ -422,6 +429,7 @@ impl Cluster {
             let TxnMarkerWriteResult(code) = reply.try_recv().unwrap().try_into().unwrap();
             return code;
         }
+
         let now = self.now();
         let broker = self.brokers.iter_mut().find(|broker| broker.id == partition).unwrap();
         let Some(found) = broker.partition() else { return ErrorCode::NOT_LEADER_OR_FOLLOWER };
@@ -478,6 +486,7 @@ pub(super) fn image(data: &[Broker], level: i16) -> MetadataImage {
         let level = FeatureLevelRecord { name: "transaction.version".into(), feature_level: level };
         image.apply(&MetadataRecord::FeatureLevel(level)).unwrap();
     }
+
     for TopicPartition { topic, partition } in data.iter().map(Broker::id) {
         let id = topic_id(topic);
         if *partition == 0 {

@@ -83,6 +83,7 @@ impl World {
         if leaders.is_empty() {
             return;
         }
+
         let node = leaders[self.one_of(leaders.len())];
         let offset = self.committer.next;
         let now = self.wall(node);
@@ -102,6 +103,7 @@ impl World {
         let wrong = self.wrong;
         let epoch = partition.leader_epoch();
         let coordinator = &mut self.up(node).unwrap().coordinator;
+
         if coordinator.is_none() {
             let none: [(&str, &str); 0] = [];
             let mut groups =
@@ -110,6 +112,7 @@ impl World {
                 InjectedBug::LoadsWhatIsShown => replay(&partition, partition.high_watermark(), &mut groups),
                 _ => load(&partition, epoch, &mut groups),
             };
+
             if loaded.is_err() && !partition.log_reader().damage().is_empty() {
                 return None;
             }
@@ -162,6 +165,7 @@ impl World {
         if self.committer.waits != Some((offset, node)) {
             return;
         }
+
         self.committer.waits = None;
         if error == ErrorCode::NONE {
             let at =

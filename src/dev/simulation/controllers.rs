@@ -64,11 +64,13 @@ impl Controllers {
             records.iter().for_each(|record| image.apply(record).unwrap());
             image
         };
+
         let mut images = vec![self.image.clone()];
         images.extend(self.under_way.as_ref().map(|decision| with(&self.image, &decision.records)));
         if !more.is_empty() {
             images.push(with(&self.image, more));
         }
+
         for at in 0..images.len() {
             for message in messages {
                 if let Message::AlterIsr { from, epoch, request } = message
@@ -134,9 +136,11 @@ impl World {
         if records.is_empty() {
             return;
         }
+
         let before = self.controllers.image.partition(TOPIC, 0).cloned();
         records.iter().for_each(|record| self.controllers.image.apply(record).unwrap());
         self.controllers.log.push(records);
+
         let Some(now) = self.controllers.image.partition(TOPIC, 0).cloned() else { return };
         let leader = now.leader;
         let epoch = now.leader_epoch;
@@ -147,6 +151,7 @@ impl World {
                 "it is agreed: {leader} leads {replicas:?} in {epoch}, in sync {isr:?}, eligible {eligible:?}, last leader {last:?}"
             )
         });
+
         let Some(before) = before else { return };
         let is_elsewhere = before.replicas.iter().any(|node| !now.replicas.contains(node));
         self.seen.moved += usize::from(is_elsewhere);
@@ -169,6 +174,7 @@ impl World {
         self.controllers.crashed = true;
         let term = self.controllers.term;
         self.trace(|| format!("the controller of term {term} crashes"));
+
         if let Some(Decision { records, requester }) = self.controllers.under_way.take() {
             let survives = self.chance(50);
             self.trace(|| format!("what it had under way survives: {survives}"));
@@ -186,12 +192,14 @@ impl World {
         if !self.controllers.crashed {
             return;
         }
+
         let Controllers { image, log, snapshot: (taken, records), .. } = &self.controllers;
         let mut rebuilt = MetadataImage::default();
         for record in records.iter().chain(log[*taken..].iter().flatten()) {
             rebuilt.apply(record).unwrap();
         }
         assert!(rebuilt == *image, "a snapshot and the log after it rebuild another image");
+
         self.controllers.image = rebuilt;
         self.controllers.crashed = false;
         self.controllers.log_ends = ReportedReplicaLogEnds::default();

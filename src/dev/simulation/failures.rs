@@ -65,11 +65,13 @@ impl World {
         if !self.damaged.is_empty() {
             return;
         }
+
         let how = self.one_of(4);
         let victim = NODES[self.one_of(NODES.len())];
         let loses = how >= 2 && self.may_lose_one_of_all();
         self.seen.ended_all += 1;
         self.trace(|| format!("all brokers end, in way {how}"));
+
         for id in NODES {
             match how {
                 0 if self.damaged.is_empty() => self.stop(id),
@@ -77,6 +79,7 @@ impl World {
                 _ => self.kill(id, false),
             }
         }
+
         match how {
             2 if loses => self.lose_disk(victim),
             3 if loses => self.lose_power(victim, self.nodes[&victim].fs.operations()),
@@ -108,15 +111,18 @@ impl World {
         if !is_registered && !self.may_fall(id, false) {
             return;
         }
+
         let may_lose = self.may_fall(id, true);
         let Some(up) = self.nodes.get_mut(&id).and_then(|node| node.up.take()) else { return };
         let now = self.wall(id);
         let from = self.nodes[&id].fs.operations();
+
         let end = up.manager.get(TOPIC, 0).map(|partition| partition.log_end_offset());
         let closed = up.manager.close(now);
         let epoch = up.epoch.or(up.previous_epoch).unwrap_or(-1);
         drop(up);
         self.forget(id);
+
         let node = self.nodes.get_mut(&id).unwrap();
         let is_marked = node.fs.stat(&Path::new(DATA).join(CLEAN_SHUTDOWN)).unwrap().is_some();
         node.stopped = closed.is_ok().then_some(epoch).filter(|_| is_marked);
@@ -124,6 +130,7 @@ impl World {
         let to = node.fs.operations();
         self.seen.stopped += usize::from(stopped.is_some());
         self.trace(|| format!("{id} is stopped, cleanly at {stopped:?}, and ended at {end:?}"));
+
         if may_lose && self.chance(20) {
             let at = from + self.one_of(to - from + 1);
             self.trace(|| format!("its power is lost after {} of {} writes", at - from, to - from));

@@ -32,6 +32,7 @@ impl World {
         let wrong = self.wrong;
         let Some(partition) = self.partition(id) else { return };
         let manager = &self.up(id).unwrap().manager;
+
         let (what, done) = match which {
             0 if wrong == InjectedBug::TrustsWhatIsNotSynced => {
                 let trusted = partition.with_log(|log| log.flush_job().map(|job| log.flushed(job.skip(), now)));
@@ -52,6 +53,7 @@ impl World {
                 ("rid of what was removed", Ok(()))
             }
         };
+
         self.trace(|| format!("the log of {id} is {what}: {done:?}"));
     }
 
@@ -64,6 +66,7 @@ impl World {
         if leaders.is_empty() {
             return;
         }
+
         let id = leaders[self.one_of(leaders.len())];
         let partition = self.partition(id).unwrap();
         let from = partition.log_start_offset();
@@ -71,6 +74,7 @@ impl World {
         if to <= from {
             return;
         }
+
         let to = from + 1 + self.one_of(usize::try_from(to - from).unwrap()) as Offset;
         let start = partition.delete_records(to).unwrap();
         self.deleted = self.deleted.max(start);

@@ -221,12 +221,14 @@ impl World {
             seen: RunStats::default(),
             event_log: Vec::new(),
         };
+
         if keeps_eligible {
             world.commit(plan::bootstrap(MIN_IN_SYNC));
         }
         for id in NODES {
             world.start(id);
         }
+
         while !NODES.iter().all(|id| world.controllers.image.broker(*id).is_some_and(|broker| broker.is_active())) {
             for id in NODES {
                 world.beat(id);
@@ -234,6 +236,7 @@ impl World {
                 world.receive_metadata(id);
             }
         }
+
         let assignments = BTreeMap::from([(0, REPLICAS.to_vec())]);
         let new_topic = CreateTopic {
             name: TOPIC.into(),
@@ -242,6 +245,7 @@ impl World {
             assignments,
             ..Default::default()
         };
+
         let none: [(&str, &str); 0] = [];
         let values = Arc::new(strandline_config::ConfigValues::broker(none).unwrap().0);
         let records = plan::create_topic(&world.controllers.image, &new_topic, &values).unwrap();
@@ -274,6 +278,7 @@ impl World {
         if calm && self.chance(70) {
             self.cut.clear();
         }
+
         for id in NODES {
             let slow = !calm && self.chance(15);
             self.nodes.get_mut(&id).unwrap().slow = slow;
@@ -287,9 +292,11 @@ impl World {
     fn run_step(&mut self, calm: bool) {
         self.clear_recovered_brokers();
         let calm = calm || !self.keeps_eligible && !self.damaged.is_empty();
+
         let id = NODES[self.one_of(NODES.len())];
         self.nodes[&id].clock.advance(TURN);
         self.controllers.now += TURN / 4;
+
         // Calm steps exclude the faults at the end of this range.
         let dice = if calm { self.one_of(975) } else { self.one_of(1_016) };
         match dice {
@@ -337,6 +344,7 @@ impl World {
             1_013 => self.end_all(),
             _ => {}
         }
+
         self.ask_controller(id);
         self.settle();
         self.settle_commits();
@@ -377,12 +385,14 @@ impl World {
                 self.fetch(id);
                 self.ask_controller(id);
             }
+
             for _ in 0..self.messages.len().min(20) {
                 self.deliver();
             }
             if step % 50 == 0 {
                 self.pass();
             }
+
             self.settle();
             self.settle_commits();
             self.stop_on_failures();
@@ -391,6 +401,7 @@ impl World {
                 return;
             }
         }
+
         let partition = self.controllers.image.partition(TOPIC, 0).cloned();
         let ends: Vec<_> = NODES
             .iter()

@@ -21,10 +21,12 @@ impl World {
         let is_moving = self.controllers.image.partition(TOPIC, 0).unwrap().is_reassigning();
         let target = if is_moving && self.chance(40) { None } else { Some(self.some_nodes()) };
         let reassignment = ReassignmentTarget { topic: TOPIC.into(), partition: 0, target, may_change_factor: true };
+
         let records = match &reassignment.target {
             Some(target) if self.wrong == InjectedBug::MovesTooSoon => self.moved_already(target),
             _ => plan::reassign(&self.controllers.image, &reassignment).unwrap_or_default(),
         };
+
         if records.is_empty() || !self.may_change(&records) {
             return;
         }
@@ -48,6 +50,7 @@ impl World {
         let topic = image.topic(TOPIC).unwrap();
         let is_there = |node: &&NodeId| image.broker(**node).is_some_and(BrokerImage::is_active);
         let Some(leader) = target.iter().find(is_there) else { return Vec::new() };
+
         let none = || Some(Vec::new());
         vec![MetadataRecord::PartitionChange(PartitionChangeRecord {
             partition_id: 0,

@@ -84,13 +84,16 @@ impl World {
         let PartitionImage { replicas, isr, eligible, leader, .. } = image.partition(TOPIC, 0).unwrap();
         let min = usize::try_from(MIN_IN_SYNC).unwrap();
         let survives = |other: NodeId| Some(other) != crashing && self.survives(other, image);
+
         // The leader may add a broker to the ISR based on a fetch from before that broker crashed.
         let leads = self.nodes.get(leader).is_some_and(|node| node.up.is_some());
         let is_active = |other: &NodeId| image.broker(*other).is_some_and(BrokerImage::is_active);
         let may_join = |other: &NodeId| leads && replicas.contains(other) && is_active(other);
+
         // A broker whose disk is full may still join the ISR before it stops.
         let is_full = |other: &NodeId| replicas.contains(other) && self.nodes[other].full;
         let counts = |other: &NodeId| isr.contains(other) || may_join(other) || is_full(other);
+
         let crashed = NODES.into_iter().filter(counts).filter(|other| !survives(*other)).count();
         let holders = isr.iter().chain(eligible).filter(|other| survives(**other)).count();
         holders > 0 && (crashed < min || !leads && isr.len() < min)

@@ -13,6 +13,7 @@ fn run_with(seed: u64, wrong: InjectedBug, verbose: bool, faults: fn(&mut World)
     if verbose {
         world.event_log.reserve(STEPS);
     }
+
     let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         let mut calm = true;
         for step in 0..STEPS {
@@ -29,6 +30,7 @@ fn run_with(seed: u64, wrong: InjectedBug, verbose: bool, faults: fn(&mut World)
         world.check_logs();
         RunStats { acknowledged: world.acknowledged.len(), ..world.seen }
     }));
+
     if verbose {
         world.event_log.iter().for_each(|line| println!("{line}"));
     }
@@ -49,11 +51,13 @@ fn simulation_preserves_invariants_under_random_faults() {
         println!("seed {seed}: {:?}", run(seed, InjectedBug::None, true));
         return;
     }
+
     let first = strandline_common::soak::first_seed();
     let seeds = strandline_common::soak::seeds("STRANDLINE_SEEDS", 200);
     let mut seen = RunStats::default();
     (first..first + seeds).for_each(|seed| seen += run(seed, InjectedBug::None, false));
     println!("{seeds} seeds from {first} on: {seen:?}");
+
     // If no records are acknowledged, none can be lost, and the test would prove nothing.
     let fewest = usize::try_from(seeds).unwrap() * 30;
     assert!(seen.acknowledged >= fewest, "fewer than {fewest} records were acknowledged in {seeds} seeds: {seen:?}");

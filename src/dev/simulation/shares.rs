@@ -138,6 +138,7 @@ impl Simulation {
             answers_early,
             event_log: Vec::new(),
         };
+
         simulation.coordinate();
         let created = simulation.ask(|shard, token, now| shard.initialize(token, key(), (STATE_EPOCH, 0), now));
         assert_eq!(created, Some(ShareStateChangeResult(Ok(()))));
@@ -179,6 +180,7 @@ impl Simulation {
         let (shard, inbox) = self.coordinator.as_mut()?;
         let mut reply =
             shard.ask(PendingRequestId(self.next_token), |machine, token, now| ask(machine, token.into(), now));
+
         while let Ok(call) = inbox.calls.try_recv() {
             let partition = self.broker.partition()?;
             let answer = match call {
@@ -198,6 +200,7 @@ impl Simulation {
         if self.leader.is_some() {
             return;
         }
+
         let epoch = self.leader_epoch + 1;
         let Some(ShareStateReadResult(read)) = self.ask(|shard, token, _| shard.read(token, key(), epoch)) else {
             return;
@@ -206,6 +209,7 @@ impl Simulation {
             // The response is lost, and the leader reads again.
             return;
         }
+
         let state = read.unwrap();
         let start = state.start.max(self.log_start);
         let (machine, step) = SharePartition::load(self.rules.clone(), start, true, state.states.batches());
@@ -245,6 +249,7 @@ impl Simulation {
                 self.settle_records(offsets);
             }
         }
+
         let Some(leader) = &mut self.leader else { return };
         leader.letters.extend(step.dead_letters);
         if let Some(ShareStateChange { start, done, batches }) = step.write {
@@ -268,6 +273,7 @@ impl Simulation {
             _ if self.chance(80) => return,
             _ => Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
         };
+
         assert!(matches!(result, Ok(()) | Err(ErrorCode::COORDINATOR_NOT_AVAILABLE)), "the leader gets {result:?}");
         let (now, Some(leader)) = (self.clock.now(), &mut self.leader) else { return };
         leader.writing = None;
@@ -357,12 +363,14 @@ impl Simulation {
         };
         let now = self.clock.now();
         let read = 1 + self.one_of(6);
+
         let Some(leader) = &mut self.leader else { return };
         let Some(offset) = leader.machine.next_offset() else { return };
         let from = self.log.partition_point(|batch| batch.last < offset);
         let batches: Vec<ShareFetchBatchInfo> = self.log[from..].iter().take(read).copied().collect();
         let acquired = leader.machine.acquire(&MemberId::from(MEMBERS[member]), wanted, offset, batches, now);
         self.trace(format!("{} gets {acquired:?}", MEMBERS[member]));
+
         for AcquiredOffsetRange { first, last, count } in acquired {
             assert!(count <= LIMIT, "{first} to {last} are delivered {count} times");
             for offset in first..=last {
@@ -384,12 +392,14 @@ impl Simulation {
         if own.is_empty() {
             return;
         }
+
         let at = self.one_of(own.len());
         let max_records = 1 + self.one_of(8);
         let first = own[at];
         let neighbours =
             (first..).zip(&own[at..]).take_while(|(expected, offset)| expected == *offset).take(max_records);
         let last = first + neighbours.count() as Offset - 1;
+
         self.next_token += 1;
         let token = PendingRequestId(self.next_token);
         let now = self.clock.now();
@@ -398,6 +408,7 @@ impl Simulation {
             record.was_accepted |= decision == AcknowledgeType::Accept;
             record.was_rejected |= decision == AcknowledgeType::Reject;
         }
+
         match decision {
             AcknowledgeType::Release => self.locked.retain(|offset, _| !offsets.contains(offset)),
             AcknowledgeType::Renew => {
@@ -406,6 +417,7 @@ impl Simulation {
             _ if self.answers_early => self.settle_records(offsets.clone()),
             _ => {}
         }
+
         self.requests.insert(token, Request { member, offsets, decision });
         let Some(leader) = &mut self.leader else { return };
         let acknowledgement = ShareAcknowledgement { first, last, decisions: vec![decision] };
@@ -452,6 +464,7 @@ impl Simulation {
         self.elect();
         self.finish();
         self.pass(LOCK_MS);
+
         let end = self.log.last().map_or(0, |batch| batch.last + 1);
         for round in 0.. {
             self.finish();
@@ -463,6 +476,7 @@ impl Simulation {
             self.fetch(0);
             self.decide(0, AcknowledgeType::Accept);
         }
+
         for (offset, record) in &self.records {
             let is_given_up = match self.rules.has_dead_letters {
                 true => record.is_buried,
@@ -470,6 +484,7 @@ impl Simulation {
             };
             assert!(record.was_accepted || is_given_up, "{offset} is lost: {record:?}");
         }
+
         self.is_calm = false;
         self.records.values().filter(|record| record.is_final && record.was_accepted).count()
     }

@@ -140,6 +140,7 @@ impl Simulation {
             tiered: Some(tiering),
             ..LogConfig::default()
         };
+
         let mut simulation = Simulation {
             choose: Box::new(choices(seed)),
             clock: ManualClock::new(NOW),
@@ -237,6 +238,7 @@ impl Simulation {
         let local = examined(&partition, RemoteTopicMetadata::default(), self.manager.stored_end(), now).unwrap();
         assert_eq!(self.manager.lacking(&local), None, "{:#?}", self.event_log);
         let Some(task) = self.manager.next(&local, now) else { return false };
+
         self.choose_store_faults();
         let done = execute_task(&self.files, &partition, self.manager.epoch(), &task).now_or_never();
         self.event_log.push(format!("{task:?}: {done:?}"));
@@ -245,6 +247,7 @@ impl Simulation {
             self.replace();
             return true;
         };
+
         if let TieringTaskOutcome::Copied(segment) = &outcome {
             self.copied += 1;
             if self.forgets_the_state {
@@ -252,6 +255,7 @@ impl Simulation {
                 self.broker.manager().unwrap().enforce_retention(now);
             }
         }
+
         self.manager.done(&task, outcome);
         assert!(task != TieringTask::Load || self.manager.check(&local), "{:#?}", self.event_log);
         apply_to_log(&partition, &self.manager);
@@ -314,6 +318,7 @@ impl Simulation {
         // A leader that has just started only learns the remote log start offset later, from the store.
         let start = partition.log_start_offset().max(state.log_start);
         let end = partition.log_end_offset();
+
         let mut at = start;
         let mut seen = BTreeMap::new();
         while at < end {
@@ -321,6 +326,7 @@ impl Simulation {
                 true => log.read(at, 500, true).now_or_never().unwrap().unwrap().unwrap_or_default(),
                 false => partition.log_reader().read(at, 500, end, true).unwrap().records,
             };
+
             let from = at;
             for batch in batches(&bytes) {
                 let batch = batch.unwrap();
@@ -335,11 +341,13 @@ impl Simulation {
                 seen.insert(at, std::str::from_utf8(record.value.unwrap()).unwrap().trim().parse().unwrap());
                 at = batch.next_offset();
             }
+
             if at == from && at < self.deleted_to {
                 at += 1;
             }
             assert!(at > from, "no segment has the record at offset {at}, of {start} to {end}");
         }
+
         for (offset, value) in self.acknowledged.range(start.max(self.deleted_to)..) {
             assert_eq!(seen.get(offset), Some(value), "the acknowledged record at offset {offset}");
         }
@@ -353,12 +361,14 @@ impl Simulation {
         self.broker.kill();
         self.start();
         self.replicate();
+
         for round in 0.. {
             assert!(round < 10_000, "the leader never rests");
             if !self.work() {
                 break;
             }
         }
+
         self.broker.manager().unwrap().enforce_retention(self.clock.now());
         self.read();
         let state = self.state();
@@ -366,6 +376,7 @@ impl Simulation {
             // There is nothing to read or to copy, so the store was not swept.
             return;
         }
+
         let objects = self.files.list(&name().to_string()).now_or_never().unwrap().unwrap();
         let segments: Vec<_> = objects.iter().filter(|object| !object.contains("/state/")).collect();
         assert_eq!(segments, state.segments.iter().map(|segment| &segment.object).collect::<Vec<_>>());

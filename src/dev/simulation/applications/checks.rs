@@ -74,6 +74,7 @@ impl Simulation {
                 if offset.max(0) == before {
                     continue;
                 }
+
                 // A commit that timed out on the client may arrive after that client's next commit.
                 let is_own = member.is_some_and(|member| !member.is_empty() && progress.by.as_deref() == Some(member));
                 assert!(
@@ -100,6 +101,7 @@ impl Simulation {
         if self.nodes[self.places[at].node].stalls_until > now {
             return None;
         }
+
         let from = PartitionReadParams {
             offset,
             current_leader_epoch: -1,
@@ -111,6 +113,7 @@ impl Simulation {
         let fetched = partition.fetch(from).unwrap();
         let found = committed(&fetched.records, fetched.aborted);
         let next = found.next.unwrap_or(offset);
+
         let progress = self.progress.entry((group, name.clone())).or_default();
         assert!(
             offset <= progress.read,
@@ -161,11 +164,13 @@ impl Simulation {
     pub(super) fn settle(&mut self) {
         self.pass(self.recovery_timeout(true));
         self.check_readers("after the failures");
+
         for _ in 0..3 {
             self.change_members();
             self.pass(self.recovery_timeout(false));
             self.check_readers("after a change of members");
         }
+
         self.programs.is_closing_time = true;
         self.pass(2 * TRANSACTION_TIMEOUT);
         self.check_logs();
@@ -176,6 +181,7 @@ impl Simulation {
         let partition = self.cluster.brokers[at].partition().unwrap();
         let reader = partition.log_reader();
         let end = partition.high_watermark();
+
         let mut found = BTreeMap::new();
         let mut offset = 0;
         while offset < end {
@@ -201,6 +207,7 @@ impl Simulation {
             let stable = partition.last_stable_offset();
             let end = partition.log_end_offset();
             assert_eq!(stable, end, "a transaction hangs in {}", broker.id());
+
             let from = PartitionReadParams {
                 offset: 0,
                 current_leader_epoch: -1,
@@ -233,6 +240,7 @@ impl Simulation {
                 let before = last.insert((sent.client, at), *offset);
                 assert!(before < Some(*offset), "{} is at {offset}, after a newer record", sent.value);
             }
+
             match sent.delivery.result() {
                 Some(Ok(delivered)) => {
                     self.seen.acknowledged += 1;
@@ -247,12 +255,15 @@ impl Simulation {
                 None => assert!(!self.producers.contains_key(&sent.client), "{} has no result", sent.value),
             }
         }
+
         let orders = self.visible(ORDERS);
         let invoices = self.visible(INVOICES);
         self.check_transactions(orders.iter().chain(&invoices).collect());
+
         let orders: BTreeSet<String> = orders.into_iter().collect();
         let missing: Vec<_> = orders.difference(&self.programs.read).collect();
         assert!(missing.is_empty(), "no reader got {missing:?}");
+
         if self.release.knows_members {
             let mut billed = BTreeSet::new();
             for invoice in &invoices {
@@ -274,6 +285,7 @@ impl Simulation {
                 counts[number].1 += usize::from(visible.contains(&sent.value));
             }
         }
+
         for (number, ((sent, there), outcome)) in counts.into_iter().zip(&self.programs.transactions).enumerate() {
             let is_right = match outcome {
                 Outcome::Committed => there == sent,

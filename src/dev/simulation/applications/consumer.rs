@@ -98,6 +98,7 @@ impl Consumer {
             true => Box::new(ClassicMember::new(settings.clone())),
             false => Box::new(ConsumerMember::new(settings.clone(), member_id)),
         };
+
         Consumer {
             group,
             member,
@@ -133,12 +134,14 @@ impl Simulation {
         let now = self.now();
         let Some(consumer) = self.consumers.get_mut(&id) else { return GroupMemberEffects::default() };
         let mut step = event(&mut *consumer.member, now);
+
         consumer.wakes += 1;
         let wakes = consumer.wakes;
         if let Some(at) = step.wake_at {
             assert!(at > now, "member {id} would wake at once, for ever");
             self.at(at, move |simulation| simulation.wake(id, wakes));
         }
+
         for outgoing in step.requests.drain(..) {
             self.exchange(id, outgoing);
         }
@@ -160,6 +163,7 @@ impl Simulation {
         if let Some(node) = consumer.coordinator {
             return then(self, Ok(node));
         }
+
         let latency = self.latency();
         self.at(self.now() + latency, move |simulation| {
             let node = simulation.places[simulation.cluster.group_coordinator()].node;
@@ -205,11 +209,13 @@ impl Simulation {
         if !consumer.member.send(ticket) {
             return;
         }
+
         let longest = consumer.settings.max_poll_interval.max(REQUEST_TIMEOUT) + Duration::from_secs(5);
         let beat = REQUEST_TIMEOUT.min(consumer.settings.session_timeout);
         self.narrate(|| format!("member {id} sends {request:?}"));
         let line = |purpose| ConnectionKey { client: id, node, purpose };
         let leave_version = self.release.version(ApiKey::LeaveGroup, i16::MAX);
+
         macro_rules! ask {
             ($purpose:ident, $request:expr, $timeout:expr, $answer:path) => {
                 self.call(line(Purpose::$purpose), (&$request, i16::MAX), $timeout, move |simulation, answer| {
@@ -217,6 +223,7 @@ impl Simulation {
                 })
             };
         }
+
         match request {
             GroupMemberRequest::Join(request) => {
                 // An earlier JoinGroup is still pending, and this one would queue behind it.
@@ -254,6 +261,7 @@ impl Simulation {
             true => Polled { events, records: self.fetch(id) },
             false => Polled { events, records: Vec::new() },
         });
+
         let now = self.now();
         if let Some(consumer) = self.consumers.get_mut(&id) {
             consumer.member.idle_since(Some(now));
@@ -269,15 +277,18 @@ impl Simulation {
         if !consumer.events.is_empty() {
             return Ok(std::mem::take(&mut consumer.events));
         }
+
         for name in std::mem::take(&mut consumer.revoked) {
             consumer.positions.remove(&name);
         }
+
         let view = self.view.clone();
         let topics = BTreeSet::from([ORDERS.to_owned()]);
         let step = self.drive(id, |member, now| member.poll(Some(&topics), &view, now));
         if let Some(error) = step.error {
             return Err(error);
         }
+
         let wrong = self.wrong;
         let Some(consumer) = self.consumers.get_mut(&id) else { return Ok(Vec::new()) };
         for event in &step.events {
@@ -291,9 +302,11 @@ impl Simulation {
                 RebalanceEvent::Lost(names) => consumer.positions.retain(|name, _| !names.contains(name)),
             }
         }
+
         if consumer.revoked.is_empty() || consumer.auto_commit.is_none() {
             return Ok(step.events);
         }
+
         (consumer.events, consumer.commits_last) = (step.events, true);
         self.commit(id, None, CLOSE_TIMEOUT, move |simulation, _| {
             if let Some(consumer) = simulation.consumers.get_mut(&id) {
@@ -309,6 +322,7 @@ impl Simulation {
         let Some(consumer) = self.consumers.get_mut(&id).filter(|consumer| !consumer.commits_last) else {
             return Vec::new();
         };
+
         let group = consumer.group;
         let is_unknown =
             |position: &Position| position.next.is_none() && position.lookup.is_none() && position.not_before <= now;
@@ -316,9 +330,11 @@ impl Simulation {
             consumer.positions.iter().filter(|entry| is_unknown(entry.1)).map(|(name, _)| name.clone()).collect();
         let known: Vec<_> =
             consumer.positions.iter().filter_map(|(name, state)| Some((name.clone(), state.next?))).collect();
+
         if !unknown.is_empty() {
             self.look_up(id, unknown);
         }
+
         let mut records = Vec::new();
         for (name, offset) in known {
             let Some((values, next)) = self.read(group, &name, offset) else { continue };
@@ -338,6 +354,7 @@ impl Simulation {
         let number = self.next_lookup;
         let consumer = self.consumers.get_mut(&id).unwrap();
         names.iter().for_each(|name| consumer.positions.get_mut(name).unwrap().lookup = Some(number));
+
         self.with_coordinator(id, move |simulation, found| {
             let answered = move |simulation: &mut Simulation, committed: Result<Offsets>| {
                 let now = simulation.now();
@@ -355,10 +372,12 @@ impl Simulation {
                     }
                 }
             };
+
             let node = match found {
                 Ok(node) => node,
                 Err(error) => return answered(simulation, Err(error)),
             };
+
             let version = simulation.release.version(ApiKey::OffsetFetch, LAST_TOPIC_NAME_VERSION);
             let Some(consumer) = simulation.consumers.get(&id) else { return };
             let request = offsets::committed_request(consumer.group, Some(&names), true, version);
@@ -374,12 +393,14 @@ impl Simulation {
         let Some(consumer) = self.consumers.get_mut(&id) else { return };
         let Some(interval) = consumer.auto_commit.filter(|_| consumer.next_commit <= now) else { return };
         consumer.next_commit = now + interval;
+
         let committer = self.committer(id);
         let offsets = self.consumers[&id].positions();
         // If a commit is in progress, the next one will include these offsets.
         if offsets.is_empty() || self.consumers[&id].turn.is_some() || self.removal(id).is_some() {
             return;
         }
+
         self.consumers.get_mut(&id).unwrap().turn = Some(VecDeque::new());
         self.commit_once(id, committer.clone(), offsets.clone(), move |simulation, result| {
             if let Err(error) = result {
@@ -414,6 +435,7 @@ impl Simulation {
         then: impl FnOnce(&mut Simulation, Result<()>) + 'static,
     ) {
         let committer = self.committer(id);
+
         let begin = move |simulation: &mut Simulation| {
             let Some(consumer) = simulation.consumers.get(&id) else {
                 return then(simulation, Err(ClientError::Closed("consumer")));
@@ -426,6 +448,7 @@ impl Simulation {
             });
             simulation.try_commit(id, Commit { committer, offsets, began, within, failures: 0, then });
         };
+
         match &mut self.consumers.get_mut(&id).unwrap().turn {
             Some(waiting) => waiting.push_back(Box::new(begin)),
             turn => {
@@ -453,6 +476,7 @@ impl Simulation {
         if commit.offsets.is_empty() {
             return (commit.then)(self, Ok(()));
         }
+
         let committer = commit.committer.clone();
         let offsets = commit.offsets.clone();
         self.commit_once(id, committer, offsets, move |simulation, result| match result {
@@ -464,6 +488,7 @@ impl Simulation {
     /// Retries or fails a commit after an error.
     fn handle_commit_error(&mut self, id: usize, mut commit: Commit, error: ClientError) {
         let Some(consumer) = self.consumers.get(&id) else { return (commit.then)(self, Err(error)) };
+
         let retry = consumer.settings.retry;
         let waited = self.now() - commit.began;
         commit.failures += 1;
@@ -471,6 +496,7 @@ impl Simulation {
         if error.retriable() && waited + rest < commit.within {
             return self.at(self.now() + rest, move |simulation| simulation.try_commit(id, commit));
         }
+
         match self.commit_refused(id, &commit.committer, &commit.offsets, error.clone()) {
             CommitErrorAction::Refused(error) => (commit.then)(self, Err(error)),
             CommitErrorAction::Repeat(current) if waited < commit.within => {
@@ -513,6 +539,7 @@ impl Simulation {
                 Ok(node) => node,
                 Err(error) => return then(simulation, Err(error)),
             };
+
             let version = simulation.release.version(ApiKey::OffsetCommit, LAST_TOPIC_NAME_VERSION);
             let request = offsets::commit_request(&committer, &offsets, version);
             let line = ConnectionKey { client: id, node, purpose: Purpose::Group };
@@ -531,6 +558,7 @@ impl Simulation {
         let Some(consumer) = self.consumers.get_mut(&id).filter(|consumer| !consumer.is_closing) else { return };
         consumer.is_closing = true;
         let is_auto = consumer.auto_commit.is_some();
+
         let leave = move |simulation: &mut Simulation| {
             let Some(consumer) = simulation.consumers.get_mut(&id).filter(|consumer| !consumer.is_leaving) else {
                 return;
@@ -542,6 +570,7 @@ impl Simulation {
             }
             simulation.drive(id, |member, now| member.leave("the consumer was closed", now));
         };
+
         self.at(self.now() + CLOSE_TIMEOUT.mul_f64(0.8), leave);
         self.at(self.now() + CLOSE_TIMEOUT, move |simulation| simulation.end_consumer(id));
         match is_auto {

@@ -146,11 +146,13 @@ impl Simulation {
         let release = RELEASES[(seed % RELEASES.len() as u64) as usize];
         let data = PARTITIONS.map(|(topic, partition)| Broker::replicated(topic, partition));
         let mut cluster = Cluster::new(seed, data.into(), release.level);
+
         let assignor = match cluster.one_of(if release.has_consumer_groups { 4 } else { 2 }) {
             0 => Some("range"),
             1 => Some("cooperative-sticky"),
             _ => None,
         };
+
         let places = (0..cluster.brokers.len()).map(|index| Location { node: index % NODES, ..Location::default() });
         let mut simulation = Simulation {
             release,
@@ -176,6 +178,7 @@ impl Simulation {
             is_narrated,
             cluster,
         };
+
         simulation.narrate(|| format!("Kafka {}, assignor {assignor:?}", release.name));
         simulation.publish();
         (0..PARTITIONS.len()).for_each(|partition| simulation.replicate_later(partition));
@@ -207,14 +210,17 @@ impl Simulation {
         loop {
             let next = self.events.first_key_value().map_or(end, |((time, _), _)| *time).min(end);
             let next = self.cluster.next_deadline().map_or(next, |deadline| deadline.min(next)).max(self.now());
+
             self.cluster.pass(next - self.now());
             self.respond_all();
+
             if let Some(event) = self.events.first_entry().filter(|event| event.key().0 <= next) {
                 event.remove()(self);
                 self.respond_all();
             } else if next == end {
                 return;
             }
+
             if self.cluster.has_markers() && !std::mem::replace(&mut self.has_marker_event, true) {
                 let latency = self.latency();
                 self.at(self.now() + latency, |simulation| {
@@ -249,6 +255,7 @@ impl Simulation {
                 offline: Vec::new(),
             });
         }
+
         let topics = topics.into_iter().map(|(topic, partitions)| {
             let name: Arc<str> = topic.into();
             (name.clone(), Arc::new(CachedTopicMetadata { name, id: topic_id(topic), internal: false, partitions }))
@@ -292,6 +299,7 @@ impl Simulation {
         if self.is_calm {
             return;
         }
+
         let node = self.cluster.one_of(NODES);
         let now = self.now();
         match self.cluster.one_of(12) {
@@ -309,6 +317,7 @@ impl Simulation {
             6..9 => self.disconnect_one(),
             _ => self.kill_program(),
         }
+
         let next = self.cluster.one_of(2_500);
         self.after(next, Simulation::disturb);
     }
@@ -318,18 +327,22 @@ impl Simulation {
         if !self.nodes[node].is_up {
             return;
         }
+
         self.narrate(|| format!("broker {node} is killed"));
         self.nodes[node].is_up = false;
         self.disconnect(node);
+
         for partition in
             (0..self.places.len()).filter(|partition| self.places[*partition].node == node).collect::<Vec<_>>()
         {
             if self.cluster.brokers[partition].partition().is_some() {
                 self.cluster.kill(partition);
             }
+
             let ms = 200 + self.cluster.one_of(4_000);
             self.after(ms, move |simulation| simulation.elect(partition, false));
         }
+
         self.publish();
         let ms = 500 + self.cluster.one_of(8_000);
         self.after(ms, move |simulation| simulation.nodes[node].is_up = true);
@@ -341,6 +354,7 @@ impl Simulation {
         if self.cluster.brokers[partition].partition().is_some() {
             return;
         }
+
         let last = self.places[partition].node;
         if moves || !self.nodes[last].is_up {
             let others: Vec<usize> = (0..NODES).filter(|node| *node != last && self.nodes[*node].is_up).collect();
@@ -350,9 +364,11 @@ impl Simulation {
             self.places[partition].node = others[self.cluster.one_of(others.len())];
             self.cluster.brokers[partition].fail_over();
         }
+
         self.cluster.start(partition);
         let loading = if self.is_calm { 0 } else { self.cluster.one_of(1_500) };
         self.places[partition].loads_until = self.now() + Duration::from_millis(loading as u64);
+
         let node = self.places[partition].node;
         self.narrate(|| format!("broker {node} leads partition {partition}"));
         self.publish();
@@ -396,6 +412,7 @@ fn client_guarantees_hold_under_random_faults() {
         println!("seed {seed}: {:?}", run(seed, InjectedBug::None, true));
         return;
     }
+
     let first = strandline_common::soak::first_seed();
     let seeds = strandline_common::soak::seeds("STRANDLINE_SEEDS", 6);
     let mut seen = RunStats::default();
@@ -411,6 +428,7 @@ fn invalid_records_fail_individually_and_preserve_guarantees() {
         simulation.programs.sends_invalid = true;
         simulation.start_programs();
         simulation.pass(Duration::from_secs(15));
+
         // Older responses do not identify the invalid records, so the whole batch fails.
         let identifies_records = simulation.release.version(ApiKey::Produce, i16::MAX) >= 8;
         let mut rejected = 0;
@@ -422,6 +440,7 @@ fn invalid_records_fail_individually_and_preserve_guarantees() {
             }
         }
         assert!(rejected > 0);
+
         simulation.is_calm = false;
         simulation.disturb();
         simulation.pass(CHAOS);

@@ -102,12 +102,14 @@ impl Simulation {
         let then: Callback = Box::new(move |simulation, answer| {
             then(simulation, answer.map(|frame| decode_response::<R>(frame, version).unwrap().1));
         });
+
         let latency = self.latency();
         let now = self.now();
         if !self.nodes[line.node].is_up {
             let error = ClientError::disconnected(&format!("broker {}", line.node).into(), "refused");
             return self.at(now + latency, move |simulation| then(simulation, Err(error)));
         }
+
         self.network.next += 1;
         let number = self.network.next;
         let id = *self.network.open.entry(line).or_insert(number);
@@ -120,6 +122,7 @@ impl Simulation {
             received: VecDeque::new(),
             response: None,
         });
+
         connection.sent_until = connection.sent_until.max(now + latency);
         connection.waiting.as_mut().unwrap().push_back((number, then));
         let arrival = connection.sent_until;
@@ -175,10 +178,12 @@ impl Simulation {
         let line = connection.line;
         let waiting = connection.waiting.take().unwrap_or_default();
         self.network.open.retain(|_, open| *open != id);
+
         if connection.is_cut {
             self.network.connections.remove(&id);
             self.network.held.remove(&id);
         }
+
         let closed = ClientError::disconnected(&format!("broker {}", line.node).into(), "closed");
         for (number, then) in waiting {
             let error = late.take_if(|late| late.0 == number).map_or_else(|| closed.clone(), |(_, error)| error);
@@ -211,10 +216,12 @@ impl Simulation {
         if connection.response.is_some() || connection.received.is_empty() {
             return;
         }
+
         let stalls_until = self.nodes[node].stalls_until;
         if now < stalls_until {
             return self.at(stalls_until, move |simulation| simulation.serve(id));
         }
+
         if let Some(frame) = connection.received.pop_front() {
             self.is_late = connection.waiting.is_none();
             let response = self.handle(node, frame);
@@ -234,12 +241,14 @@ impl Simulation {
             self.network.connections.get_mut(&id).unwrap().response = Some(response);
             return;
         };
+
         let latency = self.latency();
         let now = self.now();
         self.network.held.remove(&id);
         let connection = self.network.connections.get_mut(&id).unwrap();
         connection.answered_until = connection.answered_until.max(now + latency);
         let arrival = connection.answered_until;
+
         self.at(arrival, move |simulation| {
             let connection = simulation.network.connections.get_mut(&id);
             let waiting = connection.and_then(|connection| connection.waiting.as_mut());

@@ -79,6 +79,7 @@ impl Simulation {
         let transactional_id = config.transactional.as_ref().map(|(id, _)| id.clone()).unwrap_or_default();
         let mut machine = ProducerStateMachine::new(accumulator.clone(), config, id as u64);
         machine.forgets_failures = self.wrong == InjectedBug::ForgetsFailedRecords;
+
         let producer = Producer {
             accumulator,
             machine,
@@ -115,6 +116,7 @@ impl Simulation {
         let count = self.count(topic);
         let Some(producer) = self.producers.get(&id) else { return Err(ClientError::Closed("producer")) };
         producer.accumulator.set_partitions(&topic.into(), Uuid::ZERO, count);
+
         let record = ProducerRecord {
             topic,
             partition: Some(partition),
@@ -139,6 +141,7 @@ impl Simulation {
             let result = producer.transactions().call(|transaction| transaction.end(committed, now));
             producer.calls.push((result, then));
         }
+
         let Producer { machine, view, in_flight, max_in_flight, .. } = producer;
         machine.turn(now, |_, _| None);
         let mut outgoing = Vec::new();
@@ -151,10 +154,12 @@ impl Simulation {
             requests.iter().for_each(|request| *in_flight.entry(request.node).or_default() += 1);
             outgoing.extend(requests);
         }
+
         let identity = machine.identity_request(now);
         let call = machine.transaction_call(now);
         let wake_at = machine.wake_at(now);
         let wants_metadata = machine.take_news().wants_metadata;
+
         let mut calls = std::mem::take(&mut producer.calls);
         for (mut result, then) in std::mem::take(&mut calls) {
             match result.try_recv() {
@@ -162,6 +167,7 @@ impl Simulation {
                 Err(_) => calls.push((result, then)),
             }
         }
+
         let Some(producer) = self.producers.get_mut(&id) else { return };
         producer.calls = calls;
         producer.turns += 1;
@@ -171,6 +177,7 @@ impl Simulation {
         if let Some(at) = wake_at.into_iter().chain(can_end.then_some(now)).min() {
             self.at(at.max(now), move |simulation| simulation.turn_again(id, turns));
         }
+
         outgoing.into_iter().for_each(|request| self.send_batches(id, request));
         if let Some(request) = identity {
             let node = self.cluster.one_of(self.nodes.len());
@@ -183,6 +190,7 @@ impl Simulation {
                 }
             });
         }
+
         if let Some(call) = call {
             self.send_call(id, call);
         }
@@ -222,11 +230,13 @@ impl Simulation {
             let now = simulation.now();
             let wrong = simulation.wrong;
             let Some(producer) = simulation.producers.get_mut(&id) else { return };
+
             let answer = answer.map_err(|error| match wrong {
                 // Injected bug: substitute an error which guarantees that the batch is not in the log.
                 InjectedBug::TrustsSilence => ClientError::kafka(ErrorCode::NOT_ENOUGH_REPLICAS, "silence"),
                 _ => error,
             });
+
             if let Some(count) = producer.in_flight.get_mut(&node) {
                 *count -= 1;
             }
@@ -243,11 +253,13 @@ impl Simulation {
             TxnRequest::CommitOffsets(_) => (1, self.cluster.group_coordinator()),
             _ => (0, self.cluster.transaction_coordinator()),
         };
+
         let is_init = matches!(request, TxnRequest::Init(_));
         let known = self.producers[&id].coordinators[which];
         let latency = self.latency();
         let now = self.now();
         let current = self.places[partition].node;
+
         let Some(node) = known else {
             // Look up the coordinator first.
             return self.at(now + latency, move |simulation| {
@@ -261,6 +273,7 @@ impl Simulation {
                 }
             });
         };
+
         self.narrate(|| format!("producer {id} sends {request:?}"));
         let line = ConnectionKey { client: id, node, purpose: if which == 1 { Purpose::Group } else { Purpose::Main } };
         macro_rules! ask {
@@ -273,6 +286,7 @@ impl Simulation {
                 })
             };
         }
+
         match request {
             TxnRequest::Features(request) => ask!(request, TxnResponse::Features),
             TxnRequest::Init(request) => ask!(request, TxnResponse::Init),
@@ -291,6 +305,7 @@ impl Simulation {
         if matches!(code, ErrorCode::NOT_COORDINATOR | ErrorCode::COORDINATOR_NOT_AVAILABLE) {
             producer.coordinators[which] = None;
         }
+
         let answer = answer.map_err(|error| match wrong {
             // Injected bug: substitute an error which guarantees that the request had no effect.
             InjectedBug::ForgetsStrays => ClientError::kafka(ErrorCode::CONCURRENT_TRANSACTIONS, "silence"),
@@ -362,6 +377,7 @@ impl Simulation {
         if !committed {
             producer.transactions().pass(TxnStateMachine::abandon);
         }
+
         let then: Then = Box::new(move |simulation, ended| {
             let now = simulation.now();
             if let Some(producer) = simulation.producers.get_mut(&id) {

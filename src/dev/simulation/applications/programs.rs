@@ -127,6 +127,7 @@ impl Simulation {
             ("max.block.ms", "10000"),
             ("transaction.timeout.ms", "20000"),
         ];
+
         let transactional = transactional_id.map(|id| ("transactional.id", id));
         let values = ConfigValues::client(ConfigScope::Producer, pairs.into_iter().chain(transactional)).unwrap().0;
         self.add_producer(id, ProducerConfig::new(&values).unwrap());
@@ -145,6 +146,7 @@ impl Simulation {
             ("heartbeat.interval.ms", "3000"),
             ("max.poll.interval.ms", max_poll),
         ];
+
         let values = ConfigValues::client(ConfigScope::Consumer, pairs).unwrap().0;
         let settings = GroupMemberConfig::new(&ConsumerConfig::new(&values).unwrap(), group, 0.5).unwrap();
         let member_id = Uuid((id as u128).to_be_bytes()).to_string();
@@ -190,6 +192,7 @@ impl Simulation {
         if !self.producers.contains_key(&id) {
             return self.start_writer();
         }
+
         for _ in 0..=self.cluster.one_of(4) {
             let partition = self.cluster.one_of(self.count(ORDERS)) as i32;
             let value = format!("{id}:{}", self.programs.sent.len());
@@ -247,10 +250,12 @@ impl Simulation {
         if !self.producers.contains_key(&id) {
             return self.bill(id);
         }
+
         if steps == 0 {
             let commits = self.cluster.chance(70);
             return self.finish(id, number, commits, Simulation::bill);
         }
+
         for _ in 0..=self.cluster.one_of(2) {
             let partition = self.cluster.one_of(self.count(ORDERS)) as i32;
             let value = format!("{id}:{}", self.programs.sent.len());
@@ -313,11 +318,13 @@ impl Simulation {
             let ms = self.cluster.one_of(2_000);
             return self.after(ms, Simulation::start_reader);
         }
+
         let polled = self.poll(id).unwrap_or_else(|error| panic!("a poll of reader {id} failed: {error}"));
         self.narrate_events(id, &polled.events);
         let is_revoked = polled.events.iter().any(|event| matches!(event, RebalanceEvent::Revoked(_)));
         self.programs.read.extend(polled.records.iter().flat_map(|(_, values)| values.iter().cloned()));
         let ms = self.work_time();
+
         if commits && (is_revoked || self.cluster.chance(10)) {
             return self.after(ms, move |simulation| {
                 if !simulation.is_open(id) {
@@ -387,6 +394,7 @@ impl Simulation {
         if !self.is_at_work(id) {
             return;
         }
+
         let polled = self.poll(id).unwrap_or_else(|error| panic!("a poll of worker {id} failed: {error}"));
         self.narrate_events(id, &polled.events);
         let orders: Vec<String> = polled.records.into_iter().flat_map(|(_, values)| values).collect();
@@ -394,6 +402,7 @@ impl Simulation {
             let ms = self.work_time();
             return self.after(ms, move |simulation| simulation.work(id));
         }
+
         let producer = self.producer_of(id);
         self.begin(producer, move |simulation, begun| match begun {
             Ok(()) => simulation.invoice(id, orders),
@@ -413,21 +422,25 @@ impl Simulation {
         if !self.is_at_work(id) {
             return;
         }
+
         let producer = self.producer_of(id);
         self.programs.transactions.push(Outcome::NotCommitted);
         let number = self.programs.transactions.len() - 1;
         self.narrate(|| format!("worker {id} begins transaction {number} for {orders:?}"));
+
         for order in orders {
             let partition = self.cluster.one_of(self.count(INVOICES)) as i32;
             if !self.send_order(producer, (INVOICES, partition), format!("{order}/{number}"), Some(number)) {
                 return self.end_work(id, number, false);
             }
         }
+
         // Sometimes exceed the group's poll interval, but not the transaction timeout.
         let ms = match self.is_calm || !self.cluster.chance(25) {
             true => self.work_time(),
             false => 9_000 + self.cluster.one_of(9_000),
         };
+
         self.after(ms, move |simulation| {
             if !simulation.is_at_work(id) {
                 return;
@@ -447,6 +460,7 @@ impl Simulation {
         if !self.is_at_work(id) {
             return;
         }
+
         if commits {
             self.programs.transactions[number] = Outcome::Unknown;
         }
@@ -488,10 +502,12 @@ impl Simulation {
         if !self.is_open(id) {
             return;
         }
+
         if polls == 0 {
             self.narrate(|| format!("consumer {id} is closed after a glance"));
             return self.close_consumer(id);
         }
+
         let polled = self.poll(id).unwrap_or_else(|error| panic!("a poll of consumer {id} failed: {error}"));
         self.programs.read.extend(polled.records.iter().flat_map(|(_, values)| values.iter().cloned()));
         let ms = self.cluster.one_of(200);

@@ -278,16 +278,19 @@ impl Simulation {
             retention_time_ms: -1,
             topics: topics.collect(),
         };
+
         let topics = commit.topics.clone();
         let member = commit.member_id.clone();
         let pending = self.ask_groups(node, |groups, token, now| groups.commit(token.into(), commit, now));
         self.check_offsets(Some(&member));
+
         map(pending, move |reply: Result<CommitOffsetsReply, _>| {
             let reply = reply.unwrap_or_else(|code| CommitOffsetsReply::error(&topics, code));
             let code = |code| match code {
                 ErrorCode::GROUP_ID_NOT_FOUND if version < 9 => ErrorCode::ILLEGAL_GENERATION,
                 code => code,
             };
+
             let topics = reply.topics.into_iter().map(|(name, partitions)| OffsetCommitResponseTopic {
                 name: Str::from(name),
                 partitions: partitions
@@ -317,6 +320,7 @@ impl Simulation {
                 (group.group_id, topics.map(|topic| (topic.name, topic.partition_indexes)).collect())
             }
         };
+
         let mut answers = Vec::new();
         for (name, partitions) in topics.iter().filter(|_| is_here.is_ok()) {
             let stable = partitions.iter().map(|index| {
@@ -331,6 +335,7 @@ impl Simulation {
             });
             answers.push((name.clone(), stable.collect::<Vec<_>>()));
         }
+
         let error_code = is_here.err().unwrap_or(ErrorCode::NONE);
         if is_single {
             let topics = answers.into_iter().map(|(name, partitions)| OffsetFetchResponseTopic {
@@ -378,12 +383,14 @@ impl Simulation {
             let producer_id = self.cluster.new_producer_id();
             return ready(InitProducerIdResponse { producer_id, producer_epoch: 0, ..Default::default() });
         };
+
         self.note_stray(&transactional_id);
         let init = InitTxnProducerRequest {
             transactional_id: transactional_id.to_string(),
             timeout_ms: request.transaction_timeout_ms,
             current: (current.id != -1).then_some(current),
         };
+
         let pending = self.ask_transactions(node, |shard, token, now| shard.init(token.into(), init, now));
         map(pending, move |reply: Result<InitTxnProducerReply, _>| match reply.and_then(|reply| reply) {
             Ok(ProducerIdAndEpoch { id, epoch }) => {
@@ -415,6 +422,7 @@ impl Simulation {
             partitions: partitions.collect(),
             version: 0,
         };
+
         let pending = self.ask_transactions(node, |shard, token, now| shard.join(token.into(), &join, now));
         map(pending, move |reply: Result<Joined, _>| {
             let code = reply.map_or_else(|code| code, |Joined(code)| code);
@@ -479,18 +487,21 @@ impl Simulation {
         if joining != TxnVerificationMode::Added && !self.release.verifies {
             return Ok(TxnVerificationGuard::Unchecked);
         }
+
         let partition = self.cluster.brokers[at].partition().ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
         let guard = partition.begin_verification(batch, self.cluster.now());
         let guard = guard.map_err(|error| error.code())?;
         if !matches!(guard, TxnVerificationGuard::Noted(_)) {
             return Ok(guard);
         }
+
         let request = AddTxnPartitionsRequest {
             transactional_id: transactional_id.to_owned(),
             producer: ProducerIdAndEpoch { id: batch.producer_id, epoch: batch.epoch },
             partitions: [partition.id().clone()].into(),
             version: if joining == TxnVerificationMode::Added { 2 } else { 0 },
         };
+
         let coordinator = self.places[self.cluster.transaction_coordinator()].node;
         let is_cut_off = !self.is_calm && self.cluster.chance(1) || !self.nodes[coordinator].is_up;
         let code = if is_cut_off {
@@ -519,11 +530,13 @@ impl Simulation {
             4 => TxnVerificationMode::Verified,
             _ => TxnVerificationMode::VerifiedInOldTerms,
         };
+
         let at = self.cluster.group_coordinator();
         let raises_epoch = joining == TxnVerificationMode::Added;
         let first = FirstTxnBatch { producer_id: producer.id, epoch: producer.epoch, sequence: -1, raises_epoch };
         let is_here = self.check_coordinator(node, at);
         let guard = is_here.and_then(|()| self.guard(&request.transactional_id, joining, at, first));
+
         let topics = request.topics.iter().map(|topic| TopicOffsetCommit {
             name: topic.name.to_string(),
             topic_id: Uuid::ZERO,
@@ -539,6 +552,7 @@ impl Simulation {
                 .collect(),
         });
         let topics: Vec<TopicOffsetCommit> = topics.collect();
+
         let commit = CommitOffsetsRequest {
             group_id: request.group_id.to_string(),
             generation_id: request.generation_id_or_member_epoch,
@@ -548,6 +562,7 @@ impl Simulation {
             retention_time_ms: -1,
             topics: topics.clone(),
         };
+
         let pending: Later<Result<CommitOffsetsReply, ErrorCode>> = match guard {
             Ok(guard) => self.ask_groups(node, |groups, token, now| {
                 groups.commit_in_transaction(token.into(), commit, (producer, guard), now)
@@ -555,6 +570,7 @@ impl Simulation {
             Err(ErrorCode::NETWORK_EXCEPTION) => ready(Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)),
             Err(code) => ready(Err(code)),
         };
+
         map(pending, move |reply| {
             let reply = reply.unwrap_or_else(|code| CommitOffsetsReply::error(&topics, code));
             let code = |code| match code {
@@ -564,6 +580,7 @@ impl Simulation {
                 ErrorCode::COORDINATOR_LOAD_IN_PROGRESS if version < 2 => ErrorCode::COORDINATOR_NOT_AVAILABLE,
                 code => code,
             };
+
             let topics = reply.topics.into_iter().map(|(name, partitions)| TxnOffsetCommitResponseTopic {
                 name: Str::from(name),
                 partitions: partitions
@@ -593,6 +610,7 @@ impl Simulation {
                     is_named && id.partition == data.index
                 };
                 let at = self.cluster.brokers.iter().position(|broker| known(broker.id())).unwrap();
+
                 let mut result = PartitionProduceResponse { index: data.index, ..Default::default() };
                 if self.programs.sends_invalid && self.leads(node, at) {
                     result.record_errors = invalid_records(&records);
@@ -601,6 +619,7 @@ impl Simulation {
                     results.push(PartitionProduceResponse { error_code: ErrorCode::INVALID_RECORD, ..result });
                     continue;
                 }
+
                 match self.append(node, version, (at, records), request.transactional_id.as_ref()) {
                     Ok((offset, replication)) => {
                         result.base_offset = offset;
@@ -611,12 +630,14 @@ impl Simulation {
                 }
                 results.push(result);
             }
+
             responses.push(TopicProduceResponse {
                 name: topic.name,
                 topic_id: topic.topic_id,
                 partition_responses: results,
             });
         }
+
         Box::new(move |simulation| {
             let is_late = simulation.now() >= deadline;
             waiting.retain(|((topic, index), (at, epoch), replication)| {
@@ -632,6 +653,7 @@ impl Simulation {
                 }
                 done.is_none()
             });
+
             let responses = waiting.is_empty().then(|| std::mem::take(&mut responses));
             responses.map(|responses| ProduceResponse { responses, ..Default::default() })
         })
@@ -653,10 +675,12 @@ impl Simulation {
         if self.is_late && transactional_id.is_some() && !self.release.verifies {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
+
         let batch = batches(&records).next().unwrap().unwrap();
         if let Some(code) = self.refusal() {
             return Err(code);
         }
+
         let mut guard = TxnVerificationGuard::Open;
         if let Some(transactional_id) = transactional_id {
             let joining = match version {
@@ -672,10 +696,12 @@ impl Simulation {
             };
             guard = self.guard(transactional_id, joining, at, first).map_err(|code| joining.produce_refusal(code))?;
         }
+
         let partition = self.cluster.brokers[at].partition().unwrap();
         let append_options = AppendOptions { origin: AppendOrigin::Client, guard, transaction_version: 0 };
         let appended = partition.append_as_leader(records.clone(), append_options, self.cluster.now(), true);
         let (appended, replication) = appended.map_err(|error| error.code())?;
+
         if replication.is_some() {
             self.replicate_later(at);
         }

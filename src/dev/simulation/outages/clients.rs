@@ -92,6 +92,7 @@ impl Client {
     pub(super) async fn watch_end_offset(&mut self, partition: i32, rounds: usize) -> usize {
         let mut newest = 0;
         let mut grown = 0;
+
         for _ in 0..rounds {
             let kinds = [Reading::Fetch(500), Reading::Fetch(0), Reading::ListOffsets];
             let readings = [(); 3].map(|()| kinds[self.wires.one_of(kinds.len())]);

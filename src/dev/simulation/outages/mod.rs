@@ -174,10 +174,12 @@ async fn run(seed: u64) -> usize {
         let links = cluster.links();
         let length = OUTAGES[cluster.wires.one_of(OUTAGES.len())];
         let outage = format!("{links:?} were cut for {length} ms, with seed {seed}");
+
         cluster.wires.cut(links);
         cluster.write(&leaders, 1).await;
         pass(length).await;
         cluster.wires.cut(BTreeSet::new());
+
         cluster.check_catches_up(&outage).await;
         // An ISR request sent during the outage may still succeed.
         pass(NEXT_CHECK).await;

@@ -159,11 +159,13 @@ impl Transport for Interface {
 
             wires.cross((self.node, other), endpoints, RECONNECT).await;
             wires.cross((other, self.node), endpoints, RECONNECT).await;
+
             let (ours, near) = tokio::io::duplex(BUFFER);
             let (theirs, far) = tokio::io::duplex(BUFFER);
             let listener = wires.listeners.lock().unwrap().get(&port).cloned();
             let incoming: Incoming = (Box::new(theirs), SocketAddr::from((client, 1)));
             listener.and_then(|listener| listener.send(incoming).ok()).ok_or(io::ErrorKind::ConnectionRefused)?;
+
             let (from_near, to_near) = tokio::io::split(near);
             let (from_far, to_far) = tokio::io::split(far);
             tokio::spawn(wires.clone().carry((self.node, other), endpoints, from_near, to_far));

@@ -24,6 +24,7 @@ impl Simulation {
     pub(super) fn check_copy(&self) {
         let managers: Option<Vec<_>> = self.cluster.brokers.iter().map(|broker| broker.manager()).collect();
         let Some(managers) = managers else { return };
+
         let copy: SharedFs = Arc::new(MemoryFs::new());
         let mut open = Vec::new();
         let mut epochs = BTreeMap::new();
@@ -38,6 +39,7 @@ impl Simulation {
             }
             disk.remove_dir_all(Path::new(COPY)).unwrap();
         }
+
         let epoch = |topic: &str, index: i32| epochs.get(&TopicPartition::new(topic, index)).copied();
         let image = image(&self.cluster.brokers, 2).copy(|_| true, None, epoch).unwrap();
         let now = self.cluster.now();
@@ -45,6 +47,7 @@ impl Simulation {
         let unsettled =
             SnapshotRecoveryInput { root: Path::new(COPY), image: &image, ends: &ends, unchecked: &open, as_of: None };
         settle(copy.clone(), &unsettled, &values, now).unwrap();
+
         let seen = DATA.map(|broker| transactions(&copy, self.cluster.brokers[broker].id(), now));
         for (number, written) in self.written.iter().enumerate() {
             let seen = seen.each_ref().map(|seen| seen.iter().filter(|other| **other == number).count() as i32);
@@ -80,8 +83,10 @@ fn transactions(fs: &SharedFs, partition: &TopicPartition, now: i64) -> Vec<usiz
         clean: true,
         now,
     };
+
     let log = Log::open(options).unwrap().0;
     assert_eq!(log.last_stable_offset(), log.log_end_offset(), "a transaction hangs in the copy of {partition}");
+
     let reader = log.reader();
     let mut offset = 0;
     let mut numbers = Vec::new();

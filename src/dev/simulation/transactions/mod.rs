@@ -120,6 +120,7 @@ impl Simulation {
                     None => break,
                 }
             }
+
             for (number, count) in seen {
                 let written = &self.written[*number];
                 assert!(*count <= written.records[index], "records of transaction {number} are there twice");
@@ -136,12 +137,14 @@ impl Simulation {
         self.cluster.pass(TIMEOUT);
         self.cluster.deliver_all();
         self.read();
+
         for broker in &self.cluster.brokers {
             let partition = broker.partition().unwrap();
             let stable = partition.last_stable_offset();
             let end = partition.log_end_offset();
             assert_eq!(stable, end, "a transaction hangs in {}", broker.id());
         }
+
         let mut last = [-1; PROGRAMS.len()];
         for (number, written) in self.written.iter().enumerate() {
             let seen = [0, 1].map(|index| self.readers[index].1.get(&number).copied().unwrap_or(0));
@@ -149,6 +152,7 @@ impl Simulation {
             if is_visible || written.outcome == Outcome::Committed {
                 assert_eq!(seen, written.records, "transaction {number} is not whole: {written:?}");
             }
+
             let offset = i64::try_from(number).unwrap();
             let is_group_there = self.cluster.stable_offset(PROGRAMS[written.program], TOPIC, 0) == Some(offset);
             // If the response was lost and the transaction has no records, only the group's offset reveals the outcome.
@@ -159,6 +163,7 @@ impl Simulation {
                 last[written.program] = offset;
             }
         }
+
         for (program, expected) in PROGRAMS.iter().zip(last) {
             assert_eq!(self.cluster.stable_offset(program, TOPIC, 0), Some(expected), "the offset of {program}");
         }

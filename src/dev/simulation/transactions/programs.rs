@@ -77,6 +77,7 @@ impl Simulation {
             self.programs[program] = Program::default();
             return;
         }
+
         let Program { producer, open, has_failed, unanswered, ending } = self.programs[program];
         match (producer, open, ending) {
             (None, ..) => self.init(program),
@@ -98,6 +99,7 @@ impl Simulation {
                     (None, 3) => self.commit_offset(program, producer, number),
                     (None, choice) => self.write(program, producer, number, choice % DATA.len()),
                 };
+
                 self.cluster.trace(format!(
                     "{program} writes in {number} as {producer:?}: {done:?}, {:?}",
                     self.written[number]
@@ -150,6 +152,7 @@ impl Simulation {
         if self.skips_coordinator {
             return Ok(TxnVerificationGuard::Unchecked);
         }
+
         let batch = FirstTxnBatch { producer_id: producer.id, epoch: producer.epoch, sequence, raises_epoch: true };
         let guard = partition.begin_verification(batch, self.cluster.now()).map_err(|error| error.code())?;
         if matches!(guard, TxnVerificationGuard::Noted(_)) {
@@ -174,19 +177,23 @@ impl Simulation {
         let broker = DATA[partition];
         let sequence = self.written[number].records[partition];
         let guard = self.guard(program, producer, broker, sequence)?;
+
         let producer = BatchProducerFields { id: producer.id, epoch: producer.epoch, base_sequence: sequence };
         let mut builder = BatchBuilder::new(BatchOptions { producer, transactional: true, ..BatchOptions::default() });
         builder.append(self.cluster.now(), None, Some(number.to_string().as_bytes()), std::iter::empty());
         let batch = builder.build().unwrap();
+
         if self.cluster.chance(5) {
             self.late.push(Late { broker, batch, guard });
             return Err(ErrorCode::REQUEST_TIMED_OUT);
         }
+
         self.append(broker, batch, guard)?;
         if self.cluster.chance(5) {
             self.programs[program].unanswered = Some(partition);
             return Err(ErrorCode::NETWORK_EXCEPTION);
         }
+
         self.programs[program].unanswered = None;
         self.written[number].records[partition] += 1;
         Ok(())
@@ -212,6 +219,7 @@ impl Simulation {
 
     fn commit_offset(&mut self, program: usize, producer: ProducerIdAndEpoch, number: usize) -> Result<(), ErrorCode> {
         let guard = self.guard(program, producer, self.cluster.group_coordinator(), -1)?;
+
         let offset = i64::try_from(number).unwrap();
         let partition = PartitionOffsetCommit { partition: 0, offset, leader_epoch: -1, metadata: None };
         let request = CommitOffsetsRequest {
@@ -223,6 +231,7 @@ impl Simulation {
             retention_time_ms: -1,
             topics: vec![TopicOffsetCommit { name: TOPIC.into(), topic_id: Uuid::ZERO, partitions: vec![partition] }],
         };
+
         let commit = (producer, guard);
         let mut reply = self
             .cluster
@@ -242,10 +251,12 @@ impl Simulation {
         if committed && !was_sent {
             self.written[number].outcome = Outcome::Unknown;
         }
+
         let request =
             EndTransactionRequest { transactional_id: PROGRAMS[program].into(), producer, committed, version: 2 };
         let reply: Result<EndTransactionReply, _> = self.ask(|shard, token, now| shard.end(token.into(), request, now));
         self.cluster.trace(format!("{program} ends {number} as {producer:?}, commits: {committed}: {reply:?}"));
+
         match reply.and_then(|reply| reply) {
             Ok(next) => {
                 if committed {
