@@ -217,10 +217,10 @@ impl World {
             return;
         }
 
-        let hides = self.wrong == InjectedBug::ElectsTheLastLeader;
+        let hides_lost_disk = self.wrong == InjectedBug::ElectsTheLastLeader;
         let mut log_dir = Uuid([u8::try_from(id).unwrap() + 1; 16]);
-        log_dir.0[0] = if hides { 0 } else { self.nodes[&id].formatted };
-        let has_lost_logs = !hides && self.up(id).unwrap().manager.has_lost_logs();
+        log_dir.0[0] = if hides_lost_disk { 0 } else { self.nodes[&id].formatted };
+        let has_lost_logs = !hides_lost_disk && self.up(id).unwrap().manager.has_lost_logs();
         let mut registration = NewBrokerRegistration {
             incarnation_id: incarnation,
             has_lost_logs,
@@ -434,8 +434,8 @@ impl World {
         }
 
         // Messages mostly arrive in order, but not always.
-        let place = if self.chance(80) { 0 } else { self.one_of(self.messages.len()) };
-        let Some(message) = self.messages.remove(place) else { return };
+        let index = if self.chance(80) { 0 } else { self.one_of(self.messages.len()) };
+        let Some(message) = self.messages.remove(index) else { return };
         if self.is_slow(message.to()) {
             self.messages.push_back(message);
             return;

@@ -194,8 +194,8 @@ fn unreadable(offset: Offset, error: &BatchError) -> ! {
 
 /// Converts a range of offsets to indexes.
 fn index_range(offsets: &Range<Offset>) -> Range<usize> {
-    let place = |offset| usize::try_from(offset).unwrap();
-    place(offsets.start)..place(offsets.end.max(offsets.start))
+    let index = |offset| usize::try_from(offset).unwrap();
+    index(offsets.start)..index(offsets.end.max(offsets.start))
 }
 
 /// Converts a record count to an offset.

@@ -106,21 +106,21 @@ impl World {
             return;
         }
 
-        let which = self.one_of(self.producers.len());
-        let known = self.producers[which].leader.filter(|node| leaders.contains(node));
+        let producer_index = self.one_of(self.producers.len());
+        let known = self.producers[producer_index].leader.filter(|node| leaders.contains(node));
         let node = match known {
             Some(node) if self.chance(95) => node,
             _ => leaders[self.one_of(leaders.len())],
         };
 
-        let producer = &mut self.producers[which];
+        let producer = &mut self.producers[producer_index];
         if producer.leader != Some(node) {
             producer.give_up();
             producer.leader = Some(node);
         }
 
-        let place = match producer.queue.iter().position(|sent| sent.under_way.is_none()) {
-            Some(place) => place,
+        let queue_index = match producer.queue.iter().position(|sent| sent.under_way.is_none()) {
+            Some(queue_index) => queue_index,
             None if producer.queue.len() < IN_FLIGHT => {
                 producer.queue.push_back(Sent { sequence: producer.next, under_way: None });
                 producer.next += 1;
@@ -128,25 +128,25 @@ impl World {
             }
             None => return,
         };
-        self.send(which, place, node);
+        self.send(producer_index, queue_index, node);
     }
 
-    fn send(&mut self, which: usize, place: usize, node: NodeId) {
+    fn send(&mut self, producer_index: usize, queue_index: usize, node: NodeId) {
         let partition = self.partition(node).unwrap();
-        let producer = &self.producers[which];
+        let producer = &self.producers[producer_index];
         let id = producer.id;
-        let sequence = producer.queue[place].sequence;
+        let sequence = producer.queue[queue_index].sequence;
         let batch = producer.batch(sequence, super::NOW);
         let answer = partition.append_acks_all(batch, self.wall(node));
 
-        let producer = &mut self.producers[which];
+        let producer = &mut self.producers[producer_index];
         match answer {
             Ok((appended, Some(append))) => {
                 let offset = appended.first_offset;
-                producer.queue[place].under_way = Some(InFlightBatch { partition, append, offset });
+                producer.queue[queue_index].under_way = Some(InFlightBatch { partition, append, offset });
             }
             Ok((appended, None)) => {
-                producer.queue.remove(place);
+                producer.queue.remove(queue_index);
                 self.acknowledge(appended.first_offset, id, sequence);
             }
             Err(PartitionAppendError::Log(AppendError::Storage(error))) => self.stop_on(node, &error),
@@ -159,7 +159,7 @@ impl World {
                 // Every batch before the producer's oldest pending batch was acknowledged, so the true leader must
                 // never report a sequence gap for that oldest batch.
                 assert!(
-                    place > 0 || !self.truly_leads(node),
+                    queue_index > 0 || !self.truly_leads(node),
                     "leader {node} lacks batch {sequence} of producer {id} or an earlier one: it expects sequence {expected}"
                 );
             }
@@ -174,10 +174,10 @@ impl World {
 
     /// Redelivers an already acknowledged batch, as a delayed duplicate. No client waits for the response.
     pub(super) fn echo(&mut self) {
-        let which = self.one_of(self.producers.len());
+        let producer_index = self.one_of(self.producers.len());
         let leads = |id: &NodeId| self.partition(*id).is_some_and(|partition| partition.is_leader());
         let Some(node) = NODES.into_iter().find(leads) else { return };
-        let producer = &self.producers[which];
+        let producer = &self.producers[producer_index];
         let first = producer.queue.front().map_or(producer.next, |sent| sent.sequence);
         if producer.id < 0 || first == 0 {
             return;
@@ -185,7 +185,7 @@ impl World {
 
         let back = 1 + self.one_of(2 * IN_FLIGHT) as i32;
         let sequence = (first - back).max(0);
-        let batch = self.producers[which].batch(sequence, super::NOW);
+        let batch = self.producers[producer_index].batch(sequence, super::NOW);
         let partition = self.partition(node).unwrap();
         let now = self.wall(node);
         // Whatever the broker responds, it must not append the batch again. The log checks verify this.
@@ -196,17 +196,17 @@ impl World {
 
     /// Processes the results of the batches in flight.
     pub(super) fn settle(&mut self) {
-        for which in 0..self.producers.len() {
-            let producer = &mut self.producers[which];
+        for producer_index in 0..self.producers.len() {
+            let producer = &mut self.producers[producer_index];
             let id = producer.id;
             let mut refused = false;
             let mut done = Vec::new();
             producer.queue.retain(|sent| {
-                let Some(way) = &sent.under_way else { return true };
-                match way.partition.replication_result(way.append) {
+                let Some(in_flight) = &sent.under_way else { return true };
+                match in_flight.partition.replication_result(in_flight.append) {
                     None => true,
                     Some(Ok(())) => {
-                        done.push((way.offset, sent.sequence));
+                        done.push((in_flight.offset, sent.sequence));
                         false
                     }
                     Some(Err(_)) => {

@@ -66,21 +66,21 @@ impl World {
             return;
         }
 
-        let how = self.one_of(4);
+        let kind = self.one_of(4);
         let victim = NODES[self.one_of(NODES.len())];
-        let loses = how >= 2 && self.may_lose_one_of_all();
+        let loses = kind >= 2 && self.may_lose_one_of_all();
         self.seen.ended_all += 1;
-        self.trace(|| format!("all brokers end, in way {how}"));
+        self.trace(|| format!("all brokers end, in way {kind}"));
 
         for id in NODES {
-            match how {
+            match kind {
                 0 if self.damaged.is_empty() => self.stop(id),
                 0 => {}
                 _ => self.kill(id, false),
             }
         }
 
-        match how {
+        match kind {
             2 if loses => self.lose_disk(victim),
             3 if loses => self.lose_power(victim, self.nodes[&victim].fs.operations()),
             _ => {}

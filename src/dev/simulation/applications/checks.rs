@@ -76,9 +76,10 @@ impl Simulation {
                 }
 
                 // A commit that timed out on the client may arrive after that client's next commit.
-                let is_own = member.is_some_and(|member| !member.is_empty() && progress.by.as_deref() == Some(member));
+                let is_late_commit =
+                    member.is_some_and(|member| !member.is_empty() && progress.by.as_deref() == Some(member));
                 assert!(
-                    offset > before || is_own,
+                    offset > before || is_late_commit,
                     "the offset of {group} in {name} went back from {before} to {offset}, by {member:?}"
                 );
                 (progress.committed, progress.by) = (offset, member.map(str::to_owned));
@@ -177,8 +178,8 @@ impl Simulation {
     }
 
     /// Returns the offsets and values of all records of a partition.
-    fn log(&self, at: usize) -> BTreeMap<Offset, String> {
-        let partition = self.cluster.brokers[at].partition().unwrap();
+    fn log(&self, index: usize) -> BTreeMap<Offset, String> {
+        let partition = self.cluster.brokers[index].partition().unwrap();
         let reader = partition.log_reader();
         let end = partition.high_watermark();
 
@@ -286,13 +287,15 @@ impl Simulation {
             }
         }
 
-        for (number, ((sent, there), outcome)) in counts.into_iter().zip(&self.programs.transactions).enumerate() {
-            let is_right = match outcome {
-                Outcome::Committed => there == sent,
-                Outcome::NotCommitted => there == 0,
-                Outcome::Unknown => there == sent || there == 0,
+        for (number, ((sent, visible_count), outcome)) in
+            counts.into_iter().zip(&self.programs.transactions).enumerate()
+        {
+            let is_atomic = match outcome {
+                Outcome::Committed => visible_count == sent,
+                Outcome::NotCommitted => visible_count == 0,
+                Outcome::Unknown => visible_count == sent || visible_count == 0,
             };
-            assert!(is_right, "{there} of {sent} records of transaction {number} are visible: {outcome:?}");
+            assert!(is_atomic, "{visible_count} of {sent} records of transaction {number} are visible: {outcome:?}");
             self.seen.committed += usize::from(*outcome == Outcome::Committed);
             self.seen.aborted += usize::from(*outcome == Outcome::NotCommitted);
         }

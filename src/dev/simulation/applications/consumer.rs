@@ -210,15 +210,15 @@ impl Simulation {
             return;
         }
 
-        let longest = consumer.settings.max_poll_interval.max(REQUEST_TIMEOUT) + Duration::from_secs(5);
-        let beat = REQUEST_TIMEOUT.min(consumer.settings.session_timeout);
+        let join_timeout = consumer.settings.max_poll_interval.max(REQUEST_TIMEOUT) + Duration::from_secs(5);
+        let heartbeat_timeout = REQUEST_TIMEOUT.min(consumer.settings.session_timeout);
         self.narrate(|| format!("member {id} sends {request:?}"));
-        let line = |purpose| ConnectionKey { client: id, node, purpose };
+        let connection = |purpose| ConnectionKey { client: id, node, purpose };
         let leave_version = self.release.version(ApiKey::LeaveGroup, i16::MAX);
 
         macro_rules! ask {
             ($purpose:ident, $request:expr, $timeout:expr, $answer:path) => {
-                self.call(line(Purpose::$purpose), (&$request, i16::MAX), $timeout, move |simulation, answer| {
+                self.call(connection(Purpose::$purpose), (&$request, i16::MAX), $timeout, move |simulation, answer| {
                     simulation.member_answered(id, ticket, answer.map($answer));
                 })
             };
@@ -227,13 +227,15 @@ impl Simulation {
         match request {
             GroupMemberRequest::Join(request) => {
                 // An earlier JoinGroup is still pending, and this one would queue behind it.
-                if self.is_busy(line(Purpose::Join)) {
-                    self.close(line(Purpose::Join));
+                if self.is_busy(connection(Purpose::Join)) {
+                    self.close(connection(Purpose::Join));
                 }
-                ask!(Join, request, longest, GroupMemberResponse::Join);
+                ask!(Join, request, join_timeout, GroupMemberResponse::Join);
             }
             GroupMemberRequest::Sync(request) => ask!(Join, request, REQUEST_TIMEOUT, GroupMemberResponse::Sync),
-            GroupMemberRequest::Heartbeat(request) => ask!(Group, request, beat, GroupMemberResponse::Heartbeat),
+            GroupMemberRequest::Heartbeat(request) => {
+                ask!(Group, request, heartbeat_timeout, GroupMemberResponse::Heartbeat)
+            }
             GroupMemberRequest::Leave(leave) => {
                 ask!(Group, leave.request(leave_version), REQUEST_TIMEOUT, GroupMemberResponse::Leave)
             }
@@ -381,8 +383,8 @@ impl Simulation {
             let version = simulation.release.version(ApiKey::OffsetFetch, LAST_TOPIC_NAME_VERSION);
             let Some(consumer) = simulation.consumers.get(&id) else { return };
             let request = offsets::committed_request(consumer.group, Some(&names), true, version);
-            let line = ConnectionKey { client: id, node, purpose: Purpose::Group };
-            simulation.call(line, (&request, version), REQUEST_TIMEOUT, move |simulation, response| {
+            let connection = ConnectionKey { client: id, node, purpose: Purpose::Group };
+            simulation.call(connection, (&request, version), REQUEST_TIMEOUT, move |simulation, response| {
                 answered(simulation, response.and_then(|response| offsets::read_committed("group", response)));
             });
         });
@@ -492,9 +494,9 @@ impl Simulation {
         let retry = consumer.settings.retry;
         let waited = self.now() - commit.began;
         commit.failures += 1;
-        let rest = retry.spread(commit.failures, 0.5);
-        if error.retriable() && waited + rest < commit.within {
-            return self.at(self.now() + rest, move |simulation| simulation.try_commit(id, commit));
+        let backoff = retry.spread(commit.failures, 0.5);
+        if error.retriable() && waited + backoff < commit.within {
+            return self.at(self.now() + backoff, move |simulation| simulation.try_commit(id, commit));
         }
 
         match self.commit_refused(id, &commit.committer, &commit.offsets, error.clone()) {
@@ -542,8 +544,8 @@ impl Simulation {
 
             let version = simulation.release.version(ApiKey::OffsetCommit, LAST_TOPIC_NAME_VERSION);
             let request = offsets::commit_request(&committer, &offsets, version);
-            let line = ConnectionKey { client: id, node, purpose: Purpose::Group };
-            simulation.call(line, (&request, version), REQUEST_TIMEOUT, move |simulation, response| {
+            let connection = ConnectionKey { client: id, node, purpose: Purpose::Group };
+            simulation.call(connection, (&request, version), REQUEST_TIMEOUT, move |simulation, response| {
                 let committed = response.and_then(|response| offsets::check_committed("group", &response));
                 if committed.as_ref().is_err_and(ClientError::retriable) {
                     simulation.forget_coordinator(id);

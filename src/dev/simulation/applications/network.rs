@@ -44,7 +44,7 @@ pub(super) type Later<T> = Box<dyn FnMut(&mut Simulation) -> Option<T>>;
 type Callback = Box<dyn FnOnce(&mut Simulation, Result<Bytes>)>;
 
 struct Connection {
-    line: ConnectionKey,
+    key: ConnectionKey,
     /// The requests that the client is awaiting responses for, or `None` if the client has closed the connection.
     waiting: Option<VecDeque<(u64, Callback)>>,
     /// Whether messages in flight are lost.
@@ -90,7 +90,7 @@ impl Simulation {
     /// response, or an error if none arrives within `timeout`.
     pub(super) fn call<R: Request>(
         &mut self,
-        line: ConnectionKey,
+        key: ConnectionKey,
         (request, max_version): (&R, i16),
         timeout: Duration,
         then: impl FnOnce(&mut Simulation, Result<R::Response>) + 'static,
@@ -105,16 +105,16 @@ impl Simulation {
 
         let latency = self.latency();
         let now = self.now();
-        if !self.nodes[line.node].is_up {
-            let error = ClientError::disconnected(&format!("broker {}", line.node).into(), "refused");
+        if !self.nodes[key.node].is_up {
+            let error = ClientError::disconnected(&format!("broker {}", key.node).into(), "refused");
             return self.at(now + latency, move |simulation| then(simulation, Err(error)));
         }
 
         self.network.next += 1;
         let number = self.network.next;
-        let id = *self.network.open.entry(line).or_insert(number);
+        let id = *self.network.open.entry(key).or_insert(number);
         let connection = self.network.connections.entry(id).or_insert_with(|| Connection {
-            line,
+            key,
             waiting: Some(VecDeque::new()),
             is_cut: false,
             sent_until: now,
@@ -131,14 +131,14 @@ impl Simulation {
     }
 
     /// Returns whether a new request on this connection would queue behind an earlier one.
-    pub(super) fn is_busy(&self, line: ConnectionKey) -> bool {
-        let connection = self.network.open.get(&line).and_then(|id| self.network.connections.get(id));
+    pub(super) fn is_busy(&self, key: ConnectionKey) -> bool {
+        let connection = self.network.open.get(&key).and_then(|id| self.network.connections.get(id));
         connection.and_then(|connection| connection.waiting.as_ref()).is_some_and(|waiting| !waiting.is_empty())
     }
 
     /// Closes a client's connection, if it is open. Its pending requests fail.
-    pub(super) fn close(&mut self, line: ConnectionKey) {
-        if let Some(id) = self.network.open.get(&line).copied() {
+    pub(super) fn close(&mut self, key: ConnectionKey) {
+        if let Some(id) = self.network.open.get(&key).copied() {
             let is_cut = self.cluster.chance(50);
             self.end(id, is_cut, None);
         }
@@ -146,7 +146,7 @@ impl Simulation {
 
     /// Closes all connections of a client that has stopped.
     pub(super) fn hang_up(&mut self, client: usize) {
-        let open = self.network.open.iter().filter(|(line, _)| line.client == client);
+        let open = self.network.open.iter().filter(|(key, _)| key.client == client);
         for id in open.map(|(_, id)| *id).collect::<Vec<_>>() {
             let is_cut = self.cluster.chance(50);
             self.end(id, is_cut, None);
@@ -156,7 +156,7 @@ impl Simulation {
     /// Breaks all connections of a broker.
     pub(super) fn disconnect(&mut self, node: usize) {
         let ids: Vec<u64> =
-            self.network.connections.iter().filter(|entry| entry.1.line.node == node).map(|entry| *entry.0).collect();
+            self.network.connections.iter().filter(|entry| entry.1.key.node == node).map(|entry| *entry.0).collect();
         ids.into_iter().for_each(|id| self.end(id, true, None));
     }
 
@@ -175,7 +175,7 @@ impl Simulation {
     fn end(&mut self, id: u64, is_cut: bool, mut late: Option<(u64, ClientError)>) {
         let Some(connection) = self.network.connections.get_mut(&id) else { return };
         connection.is_cut |= is_cut;
-        let line = connection.line;
+        let key = connection.key;
         let waiting = connection.waiting.take().unwrap_or_default();
         self.network.open.retain(|_, open| *open != id);
 
@@ -184,7 +184,7 @@ impl Simulation {
             self.network.held.remove(&id);
         }
 
-        let closed = ClientError::disconnected(&format!("broker {}", line.node).into(), "closed");
+        let closed = ClientError::disconnected(&format!("broker {}", key.node).into(), "closed");
         for (number, then) in waiting {
             let error = late.take_if(|late| late.0 == number).map_or_else(|| closed.clone(), |(_, error)| error);
             self.at(self.now(), move |simulation| then(simulation, Err(error)));
@@ -211,7 +211,7 @@ impl Simulation {
     /// Has the broker handle the next request on a connection.
     fn serve(&mut self, id: u64) {
         let Some(connection) = self.network.connections.get_mut(&id) else { return };
-        let node = connection.line.node;
+        let node = connection.key.node;
         let now = self.cluster.clock.monotonic();
         if connection.response.is_some() || connection.received.is_empty() {
             return;

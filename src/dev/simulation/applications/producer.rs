@@ -181,8 +181,8 @@ impl Simulation {
         outgoing.into_iter().for_each(|request| self.send_batches(id, request));
         if let Some(request) = identity {
             let node = self.cluster.one_of(self.nodes.len());
-            let line = ConnectionKey { client: id, node, purpose: Purpose::Main };
-            self.call(line, (&request, i16::MAX), REQUEST_TIMEOUT, move |simulation, answer| {
+            let connection = ConnectionKey { client: id, node, purpose: Purpose::Main };
+            self.call(connection, (&request, i16::MAX), REQUEST_TIMEOUT, move |simulation, answer| {
                 let now = simulation.now();
                 if let Some(producer) = simulation.producers.get_mut(&id) {
                     producer.machine.identified(now, answer);
@@ -225,8 +225,8 @@ impl Simulation {
         id: usize,
         OutgoingProduceRequest { node, request, most, sent }: OutgoingProduceRequest,
     ) {
-        let line = ConnectionKey { client: id, node: node as usize, purpose: Purpose::Main };
-        self.call(line, (&request, most), REQUEST_TIMEOUT, move |simulation, answer| {
+        let connection = ConnectionKey { client: id, node: node as usize, purpose: Purpose::Main };
+        self.call(connection, (&request, most), REQUEST_TIMEOUT, move |simulation, answer| {
             let now = simulation.now();
             let wrong = simulation.wrong;
             let Some(producer) = simulation.producers.get_mut(&id) else { return };
@@ -249,13 +249,13 @@ impl Simulation {
     fn send_call(&mut self, id: usize, VersionedTxnRequest { mut request, most }: VersionedTxnRequest) {
         let version = self.release.version(request.key(), most);
         request.fit(version);
-        let (which, partition) = match request {
+        let (slot, partition) = match request {
             TxnRequest::CommitOffsets(_) => (1, self.cluster.group_coordinator()),
             _ => (0, self.cluster.transaction_coordinator()),
         };
 
         let is_init = matches!(request, TxnRequest::Init(_));
-        let known = self.producers[&id].coordinators[which];
+        let known = self.producers[&id].coordinators[slot];
         let latency = self.latency();
         let now = self.now();
         let current = self.places[partition].node;
@@ -265,24 +265,25 @@ impl Simulation {
             return self.at(now + latency, move |simulation| {
                 let Some(producer) = simulation.producers.get_mut(&id) else { return };
                 if simulation.nodes[current].is_up {
-                    producer.coordinators[which] = Some(current);
+                    producer.coordinators[slot] = Some(current);
                     simulation.send_call(id, VersionedTxnRequest { request, most });
                 } else {
                     let error = ClientError::kafka(ErrorCode::COORDINATOR_NOT_AVAILABLE, "FindCoordinator");
-                    simulation.call_answered(id, which, Err(error));
+                    simulation.call_answered(id, slot, Err(error));
                 }
             });
         };
 
         self.narrate(|| format!("producer {id} sends {request:?}"));
-        let line = ConnectionKey { client: id, node, purpose: if which == 1 { Purpose::Group } else { Purpose::Main } };
+        let connection =
+            ConnectionKey { client: id, node, purpose: if slot == 1 { Purpose::Group } else { Purpose::Main } };
         macro_rules! ask {
             ($request:expr, $response:path) => {
-                self.call(line, (&$request, version), REQUEST_TIMEOUT, move |simulation, answer| {
+                self.call(connection, (&$request, version), REQUEST_TIMEOUT, move |simulation, answer| {
                     if let Some(producer) = simulation.producers.get_mut(&id) {
                         producer.has_lost_epoch |= is_init && answer.is_err();
                     }
-                    simulation.call_answered(id, which, answer.map($response));
+                    simulation.call_answered(id, slot, answer.map($response));
                 })
             };
         }
@@ -297,13 +298,13 @@ impl Simulation {
         }
     }
 
-    fn call_answered(&mut self, id: usize, which: usize, answer: Result<TxnResponse>) {
+    fn call_answered(&mut self, id: usize, slot: usize, answer: Result<TxnResponse>) {
         let now = self.now();
         let wrong = self.wrong;
         let Some(producer) = self.producers.get_mut(&id) else { return };
         let code = answer.as_ref().map_or(ErrorCode::NOT_COORDINATOR, TxnResponse::error);
         if matches!(code, ErrorCode::NOT_COORDINATOR | ErrorCode::COORDINATOR_NOT_AVAILABLE) {
-            producer.coordinators[which] = None;
+            producer.coordinators[slot] = None;
         }
 
         let answer = answer.map_err(|error| match wrong {
