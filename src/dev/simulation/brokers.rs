@@ -146,7 +146,8 @@ impl World {
         let node = self.nodes.get_mut(&id).unwrap();
         // Free up disk space before the restart.
         node.fs.fail_at(None);
-        (node.full, node.stopped) = (false, None);
+        node.full = false;
+        node.stopped = None;
 
         let failed = Arc::new(AtomicBool::new(false));
         let has_failed = failed.clone();
@@ -296,7 +297,8 @@ impl World {
         if !spec.replicas.contains(&id) {
             if up.manager.has(&spec.id) {
                 up.manager.apply(vec![spec]);
-                (up.position, up.patience) = (None, 0);
+                up.position = None;
+                up.patience = 0;
                 self.resign(id);
                 self.trace(|| format!("{id} has no replica any more"));
             }
@@ -425,7 +427,8 @@ impl World {
         };
 
         let up = self.up(id).unwrap();
-        (up.patience, up.position) = (0, position);
+        up.patience = 0;
+        up.position = position;
     }
 
     pub(super) fn deliver(&mut self) {

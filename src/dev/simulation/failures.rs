@@ -54,7 +54,9 @@ impl World {
         self.seen.lost_disks += 1;
         let is_new = self.chance(70);
         let node = self.nodes.get_mut(&id).unwrap();
-        (node.fs, node.stopped, node.full) = (Arc::new(MemoryFs::new()), None, false);
+        node.fs = Arc::new(MemoryFs::new());
+        node.stopped = None;
+        node.full = false;
         node.formatted += u8::from(is_new);
         self.trace(|| format!("{id} has lost its disk, new id {is_new}"));
     }

@@ -286,7 +286,7 @@ impl Simulation {
         let Some(update) = self.late.pop() else { return };
         let is_fenced = update.leader_epoch < self.leader_epoch;
         let written = self.ask(|shard, token, now| shard.change(token, key(), STATE_EPOCH, update, now));
-        if let (true, Some(ShareStateChangeResult(result))) = (is_fenced, written) {
+        if is_fenced && let Some(ShareStateChangeResult(result)) = written {
             assert_eq!(result, Err(ErrorCode::FENCED_LEADER_EPOCH), "an earlier leader has changed the state");
         }
     }
@@ -478,9 +478,10 @@ impl Simulation {
         }
 
         for (offset, record) in &self.records {
-            let is_given_up = match self.rules.has_dead_letters {
-                true => record.is_buried,
-                false => record.was_rejected || record.deliveries >= LIMIT,
+            let is_given_up = if self.rules.has_dead_letters {
+                record.is_buried
+            } else {
+                record.was_rejected || record.deliveries >= LIMIT
             };
             assert!(record.was_accepted || is_given_up, "{offset} is lost: {record:?}");
         }

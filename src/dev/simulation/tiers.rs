@@ -322,9 +322,10 @@ impl Simulation {
         let mut at = start;
         let mut seen = BTreeMap::new();
         while at < end {
-            let bytes = match partition.is_remote(at) {
-                true => log.read(at, 500, true).now_or_never().unwrap().unwrap().unwrap_or_default(),
-                false => partition.log_reader().read(at, 500, end, true).unwrap().records,
+            let bytes = if partition.is_remote(at) {
+                log.read(at, 500, true).now_or_never().unwrap().unwrap().unwrap_or_default()
+            } else {
+                partition.log_reader().read(at, 500, end, true).unwrap().records
             };
 
             let from = at;

@@ -82,7 +82,8 @@ impl Simulation {
                     offset > before || is_late_commit,
                     "the offset of {group} in {name} went back from {before} to {offset}, by {member:?}"
                 );
-                (progress.committed, progress.by) = (offset, member.map(str::to_owned));
+                progress.committed = offset;
+                progress.by = member.map(str::to_owned);
                 self.narrate(|| format!("{group} has committed {offset} in {name}"));
             }
         }
@@ -121,7 +122,8 @@ impl Simulation {
             "{group} continues at {offset} in {name}, and has read up to {}",
             progress.read
         );
-        (progress.read, progress.read_at) = (progress.read.max(next), now);
+        progress.read = progress.read.max(next);
+        progress.read_at = now;
         Some((found.records.into_iter().map(|(_, value)| value).collect(), next))
     }
 
@@ -233,9 +235,8 @@ impl Simulation {
         let mut last: BTreeMap<(usize, usize), Offset> = BTreeMap::new();
         for sent in &self.programs.sent {
             let at = PARTITIONS.iter().position(|place| *place == (sent.topic, sent.partition)).unwrap();
-            let is_same = |found: &&String| **found == sent.value;
-            let offsets: Vec<Offset> =
-                logs[at].iter().filter(|(_, found)| is_same(found)).map(|entry| *entry.0).collect();
+            let copies = logs[at].iter().filter(|(_, value)| **value == sent.value);
+            let offsets: Vec<Offset> = copies.map(|(offset, _)| *offset).collect();
             assert!(offsets.len() <= 1, "{} is in the log at {offsets:?}", sent.value);
             if let Some(offset) = offsets.first() {
                 let before = last.insert((sent.client, at), *offset);

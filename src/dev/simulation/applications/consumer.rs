@@ -90,13 +90,15 @@ impl Consumer {
     pub(super) fn new(
         settings: GroupMemberConfig,
         group: &'static str,
-        (member_id, is_classic): (String, bool),
+        member_id: String,
+        is_classic: bool,
         auto_commit: Option<Duration>,
         now: Duration,
     ) -> Consumer {
-        let member: Box<dyn GroupMembership> = match is_classic {
-            true => Box::new(ClassicMember::new(settings.clone())),
-            false => Box::new(ConsumerMember::new(settings.clone(), member_id)),
+        let member: Box<dyn GroupMembership> = if is_classic {
+            Box::new(ClassicMember::new(settings.clone()))
+        } else {
+            Box::new(ConsumerMember::new(settings.clone(), member_id))
         };
 
         Consumer {
@@ -167,9 +169,10 @@ impl Simulation {
         let latency = self.latency();
         self.at(self.now() + latency, move |simulation| {
             let node = simulation.places[simulation.cluster.group_coordinator()].node;
-            let found = match simulation.nodes[node].is_up {
-                true => Ok(node),
-                false => Err(ClientError::kafka(ErrorCode::COORDINATOR_NOT_AVAILABLE, "FindCoordinator")),
+            let found = if simulation.nodes[node].is_up {
+                Ok(node)
+            } else {
+                Err(ClientError::kafka(ErrorCode::COORDINATOR_NOT_AVAILABLE, "FindCoordinator"))
             };
             if let Some(consumer) = simulation.consumers.get_mut(&id) {
                 consumer.coordinator = found.as_ref().ok().copied();
@@ -218,7 +221,7 @@ impl Simulation {
 
         macro_rules! ask {
             ($purpose:ident, $request:expr, $timeout:expr, $answer:path) => {
-                self.call(connection(Purpose::$purpose), (&$request, i16::MAX), $timeout, move |simulation, answer| {
+                self.call(connection(Purpose::$purpose), &$request, i16::MAX, $timeout, move |simulation, answer| {
                     simulation.member_answered(id, ticket, answer.map($answer));
                 })
             };
@@ -259,9 +262,9 @@ impl Simulation {
         let Some(consumer) = self.consumers.get_mut(&id) else { return Ok(Polled::default()) };
         consumer.member.idle_since(None);
         self.auto_commit(id);
-        let polled = self.advance(id).map(|events| match events.is_empty() {
-            true => Polled { events, records: self.fetch(id) },
-            false => Polled { events, records: Vec::new() },
+        let polled = self.advance(id).map(|events| {
+            let records = if events.is_empty() { self.fetch(id) } else { Vec::new() };
+            Polled { events, records }
         });
 
         let now = self.now();
@@ -309,7 +312,8 @@ impl Simulation {
             return Ok(step.events);
         }
 
-        (consumer.events, consumer.commits_last) = (step.events, true);
+        consumer.events = step.events;
+        consumer.commits_last = true;
         self.commit(id, None, CLOSE_TIMEOUT, move |simulation, _| {
             if let Some(consumer) = simulation.consumers.get_mut(&id) {
                 consumer.commits_last = false;
@@ -384,7 +388,7 @@ impl Simulation {
             let Some(consumer) = simulation.consumers.get(&id) else { return };
             let request = offsets::committed_request(consumer.group, Some(&names), true, version);
             let connection = ConnectionKey { client: id, node, purpose: Purpose::Group };
-            simulation.call(connection, (&request, version), REQUEST_TIMEOUT, move |simulation, response| {
+            simulation.call(connection, &request, version, REQUEST_TIMEOUT, move |simulation, response| {
                 answered(simulation, response.and_then(|response| offsets::read_committed("group", response)));
             });
         });
@@ -545,7 +549,7 @@ impl Simulation {
             let version = simulation.release.version(ApiKey::OffsetCommit, LAST_TOPIC_NAME_VERSION);
             let request = offsets::commit_request(&committer, &offsets, version);
             let connection = ConnectionKey { client: id, node, purpose: Purpose::Group };
-            simulation.call(connection, (&request, version), REQUEST_TIMEOUT, move |simulation, response| {
+            simulation.call(connection, &request, version, REQUEST_TIMEOUT, move |simulation, response| {
                 let committed = response.and_then(|response| offsets::check_committed("group", &response));
                 if committed.as_ref().is_err_and(ClientError::retriable) {
                     simulation.forget_coordinator(id);
@@ -575,9 +579,10 @@ impl Simulation {
 
         self.at(self.now() + CLOSE_TIMEOUT.mul_f64(0.8), leave);
         self.at(self.now() + CLOSE_TIMEOUT, move |simulation| simulation.end_consumer(id));
-        match is_auto {
-            true => self.commit(id, None, CLOSE_TIMEOUT, move |simulation, _| leave(simulation)),
-            false => leave(self),
+        if is_auto {
+            self.commit(id, None, CLOSE_TIMEOUT, move |simulation, _| leave(simulation));
+        } else {
+            leave(self);
         }
     }
 

@@ -34,6 +34,7 @@
 //! `STRANDLINE_SEEDS`, `STRANDLINE_FIRST_SEED` and `STRANDLINE_SEED` select the seeds, as in the parent
 //! [simulation](super): `STRANDLINE_SEED=7 cargo test --lib -- simulation::applications --nocapture`.
 
+mod appends;
 mod checks;
 mod consumer;
 mod network;

@@ -78,10 +78,12 @@ pub(super) fn content(frame: &Frame) -> Bytes {
 impl Simulation {
     /// Returns a random one-way message latency.
     pub(super) fn latency(&mut self) -> Duration {
-        let ms = match self.is_calm {
-            false if self.cluster.chance(2) => self.cluster.one_of(12_000),
-            false => self.cluster.one_of(40),
-            true => self.cluster.one_of(4),
+        let ms = if self.is_calm {
+            self.cluster.one_of(4)
+        } else if self.cluster.chance(2) {
+            self.cluster.one_of(12_000)
+        } else {
+            self.cluster.one_of(40)
         };
         Duration::from_millis(1 + ms as u64)
     }
@@ -91,7 +93,8 @@ impl Simulation {
     pub(super) fn call<R: Request>(
         &mut self,
         key: ConnectionKey,
-        (request, max_version): (&R, i16),
+        request: &R,
+        max_version: i16,
         timeout: Duration,
         then: impl FnOnce(&mut Simulation, Result<R::Response>) + 'static,
     ) {

@@ -182,7 +182,7 @@ impl Simulation {
         if let Some(request) = identity {
             let node = self.cluster.one_of(self.nodes.len());
             let connection = ConnectionKey { client: id, node, purpose: Purpose::Main };
-            self.call(connection, (&request, i16::MAX), REQUEST_TIMEOUT, move |simulation, answer| {
+            self.call(connection, &request, i16::MAX, REQUEST_TIMEOUT, move |simulation, answer| {
                 let now = simulation.now();
                 if let Some(producer) = simulation.producers.get_mut(&id) {
                     producer.machine.identified(now, answer);
@@ -213,7 +213,8 @@ impl Simulation {
             self.at(self.now() + latency + Duration::from_millis(100), move |simulation| {
                 let view = simulation.view.clone();
                 if let Some(producer) = simulation.producers.get_mut(&id) {
-                    (producer.is_refreshing, producer.view) = (false, view);
+                    producer.is_refreshing = false;
+                    producer.view = view;
                     simulation.turn(id);
                 }
             });
@@ -226,7 +227,7 @@ impl Simulation {
         OutgoingProduceRequest { node, request, most, sent }: OutgoingProduceRequest,
     ) {
         let connection = ConnectionKey { client: id, node: node as usize, purpose: Purpose::Main };
-        self.call(connection, (&request, most), REQUEST_TIMEOUT, move |simulation, answer| {
+        self.call(connection, &request, most, REQUEST_TIMEOUT, move |simulation, answer| {
             let now = simulation.now();
             let wrong = simulation.wrong;
             let Some(producer) = simulation.producers.get_mut(&id) else { return };
@@ -279,7 +280,7 @@ impl Simulation {
             ConnectionKey { client: id, node, purpose: if slot == 1 { Purpose::Group } else { Purpose::Main } };
         macro_rules! ask {
             ($request:expr, $response:path) => {
-                self.call(connection, (&$request, version), REQUEST_TIMEOUT, move |simulation, answer| {
+                self.call(connection, &$request, version, REQUEST_TIMEOUT, move |simulation, answer| {
                     if let Some(producer) = simulation.producers.get_mut(&id) {
                         producer.has_lost_epoch |= is_init && answer.is_err();
                     }

@@ -150,7 +150,7 @@ impl Simulation {
         let values = ConfigValues::client(ConfigScope::Consumer, pairs).unwrap().0;
         let settings = GroupMemberConfig::new(&ConsumerConfig::new(&values).unwrap(), group, 0.5).unwrap();
         let member_id = Uuid((id as u128).to_be_bytes()).to_string();
-        let consumer = Consumer::new(settings, group, (member_id, self.assignor.is_some()), auto_commit, self.now());
+        let consumer = Consumer::new(settings, group, member_id, self.assignor.is_some(), auto_commit, self.now());
         self.consumers.insert(id, consumer);
         id
     }
@@ -159,7 +159,8 @@ impl Simulation {
     fn send_order(
         &mut self,
         client: usize,
-        (topic, partition): (&'static str, i32),
+        topic: &'static str,
+        partition: i32,
         mut value: String,
         transaction: Option<usize>,
     ) -> bool {
@@ -196,7 +197,7 @@ impl Simulation {
         for _ in 0..=self.cluster.one_of(4) {
             let partition = self.cluster.one_of(self.count(ORDERS)) as i32;
             let value = format!("{id}:{}", self.programs.sent.len());
-            self.send_order(id, (ORDERS, partition), value, None);
+            self.send_order(id, ORDERS, partition, value, None);
         }
         let ms = 50 + self.cluster.one_of(1_000);
         self.after(ms, move |simulation| simulation.write(id));
@@ -259,7 +260,7 @@ impl Simulation {
         for _ in 0..=self.cluster.one_of(2) {
             let partition = self.cluster.one_of(self.count(ORDERS)) as i32;
             let value = format!("{id}:{}", self.programs.sent.len());
-            if !self.send_order(id, (ORDERS, partition), value, Some(number)) {
+            if !self.send_order(id, ORDERS, partition, value, Some(number)) {
                 return self.finish(id, number, false, Simulation::bill);
             }
         }
@@ -430,16 +431,14 @@ impl Simulation {
 
         for order in orders {
             let partition = self.cluster.one_of(self.count(INVOICES)) as i32;
-            if !self.send_order(producer, (INVOICES, partition), format!("{order}/{number}"), Some(number)) {
+            if !self.send_order(producer, INVOICES, partition, format!("{order}/{number}"), Some(number)) {
                 return self.end_work(id, number, false);
             }
         }
 
         // Sometimes exceed the group's poll interval, but not the transaction timeout.
-        let ms = match self.is_calm || !self.cluster.chance(25) {
-            true => self.work_time(),
-            false => 9_000 + self.cluster.one_of(9_000),
-        };
+        let is_slow = !self.is_calm && self.cluster.chance(25);
+        let ms = if is_slow { 9_000 + self.cluster.one_of(9_000) } else { self.work_time() };
 
         self.after(ms, move |simulation| {
             if !simulation.is_at_work(id) {

@@ -102,7 +102,8 @@ impl Client {
             for reading in readings {
                 let Some(end) = self.end_offset(reading).await else { continue };
                 assert!(end >= newest, "the end offset went back from {newest} to {end}: {reading:?} of {readings:?}");
-                (grown, newest) = (grown + usize::from(end > newest), end);
+                grown += usize::from(end > newest);
+                newest = end;
             }
         }
         grown

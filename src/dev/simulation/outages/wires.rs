@@ -96,7 +96,8 @@ impl Wires {
     }
 
     /// Waits until a packet has crossed a link. `pause` is the initial retransmission timeout, in milliseconds.
-    async fn cross(&self, link: Link, (client, server): Endpoints, mut pause: usize) {
+    async fn cross(&self, link: Link, endpoints: Endpoints, mut pause: usize) {
+        let (client, server) = endpoints;
         pass(self.one_of(4)).await;
         while self.cut.lock().unwrap().contains(&link) || self.addressing().drops(client, server) {
             pass(pause).await;
