@@ -232,7 +232,8 @@ async fn process_requests<P: RequestPipeline>(
 
                 let has_more = class == RequestConcurrencyClass::Produce && reader.has_more();
                 let burst = burst.or_else(|| has_more.then(|| (connection.begin_burst(), 0)));
-                let mut request = RunningRequest::new(broker.handle(connection, frame), request_bytes, class, pipeline.is_empty());
+                let handling = broker.handle(connection, frame);
+                let mut request = RunningRequest::new(handling, request_bytes, class, pipeline.is_empty());
                 let first_poll = poll_once(&mut request, burst.is_some()).await;
 
                 let burst = burst.map(|(burst, burst_bytes)| (burst, burst_bytes + request_bytes));

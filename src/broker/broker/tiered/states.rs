@@ -67,7 +67,7 @@ impl RemoteLogStateCache {
         self.entries.lock().retain(|(id, _), _| *id != topic_id);
     }
 
-    /// Returns a partition's cached state if `is_sufficient` accepts it. Otherwise, loads the newest state from the store.
+    /// Returns a partition's cached state if `is_sufficient` accepts it, or else the newest state in the store.
     pub(super) async fn get(
         self: &Arc<Self>,
         partition: &Partition,

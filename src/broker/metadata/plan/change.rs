@@ -128,7 +128,7 @@ impl<'a> PartitionChangeBuilder<'a> {
         (record != empty_record).then_some(record)
     }
 
-    /// Elects the leader, and records it with its recovery state. A leader from outside the ISR becomes its only member.
+    /// Elects the leader and records it with its recovery state. A leader from outside the ISR becomes its only member.
     fn set_leader(&mut self, record: &mut PartitionChangeRecord, elr_enabled: bool) {
         let previous = self.previous;
         let (leader, may_lack_records) = self.elect(elr_enabled);
