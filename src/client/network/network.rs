@@ -15,6 +15,7 @@
 //!
 //! While a broker makes no progress, the [`failover`] watchdog checks with another broker whether it has been replaced.
 
+mod coordinators;
 mod failover;
 
 use std::collections::{HashMap, HashSet};
@@ -31,7 +32,6 @@ use strandline_common::supervisor::Supervisor;
 use strandline_connection::ConnectionFactory;
 use strandline_connection::{ClientError, Result};
 use strandline_connection::{ConnectStage, Connection};
-use strandline_protocol::messages::find_coordinator::FindCoordinatorRequest;
 use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use strandline_protocol::{ErrorCode, Request, Str};
 use tokio::task::JoinHandle;
@@ -47,9 +47,6 @@ const HEAD_START: Duration = Duration::from_millis(500);
 const STALL: Duration = Duration::from_secs(2);
 /// How long a lookup waits for one broker before it sends a hedged request to another.
 const HEDGE_DELAY: Duration = Duration::from_secs(2);
-/// The key types in FindCoordinator requests.
-const GROUP_ID: i8 = 0;
-const TRANSACTIONAL_ID: i8 = 1;
 
 /// The topics of a metadata request.
 #[derive(Debug, Clone, Copy)]
@@ -613,67 +610,6 @@ impl NetworkClient {
         })
     }
 
-    /// Returns the coordinator of a group, from the cache or else from the cluster.
-    ///
-    /// # Errors
-    /// [`ErrorCode::COORDINATOR_NOT_AVAILABLE`] and others, which the caller retries if they are retriable.
-    pub fn coordinator<'a>(&'a self, group: &'a str) -> BoxFuture<'a, Result<NodeId>> {
-        Box::pin(async move {
-            if let Some(node) = self.coordinators.lock().get(group) {
-                return Ok(*node);
-            }
-
-            let (response, _) = self.call_hedged(|version| coordinator_request(GROUP_ID, group, version)).await?;
-            let (code, message, node, host, port) = match response.coordinators.into_iter().next() {
-                Some(found) => (found.error_code, found.error_message, found.node_id, found.host, found.port),
-                None => (response.error_code, response.error_message, response.node_id, response.host, response.port),
-            };
-            if code != ErrorCode::NONE {
-                let context = format!("coordinator of group {group}");
-                return Err(ClientError::with_message(code, context, message.as_deref()));
-            }
-
-            let mut view = self.view.write();
-            if !view.brokers.contains_key(&node)
-                && let Ok(port) = u16::try_from(port)
-            {
-                let mut newer = MetadataSnapshot::clone(&view);
-                newer.brokers.insert(node, CachedBrokerMetadata { id: node, host: host.to_string(), port, rack: None });
-                *view = Arc::new(newer);
-            }
-            drop(view);
-
-            self.coordinators.lock().insert(group.to_owned(), node);
-            Ok(node)
-        })
-    }
-
-    /// Requests the coordinator of a transactional id.
-    ///
-    /// # Errors
-    /// The errors of [`NetworkClient::coordinator`].
-    pub fn transaction_coordinator<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<NodeId>> {
-        Box::pin(async move {
-            let (response, _) = self.call_hedged(|version| coordinator_request(TRANSACTIONAL_ID, id, version)).await?;
-            let (code, message, node) = match response.coordinators.into_iter().next() {
-                Some(found) => (found.error_code, found.error_message, found.node_id),
-                None => (response.error_code, response.error_message, response.node_id),
-            };
-            if code != ErrorCode::NONE {
-                let context = format!("coordinator of transactional.id {id}");
-                return Err(ClientError::with_message(code, context, message.as_deref()));
-            }
-            Ok(node)
-        })
-    }
-
-    /// Evicts a group's coordinator from the cache and marks it as doubtful, because it may have moved, be down, or be
-    /// partitioned from the cluster.
-    pub fn forget_coordinator(&self, group: &str) {
-        let forgotten = self.coordinators.lock().remove(group);
-        forgotten.into_iter().for_each(|node| self.doubt(node));
-    }
-
     /// Closes all connections.
     pub fn close(&self) {
         self.watchdog.stop();
@@ -698,13 +634,6 @@ fn metadata_request(wanted: MetadataRequestScope<'_>, create: bool, version: i16
         ),
     };
     MetadataRequest { topics, allow_auto_topic_creation: create || version < 4, ..MetadataRequest::default() }
-}
-
-fn coordinator_request(key_type: i8, key: &str, version: i16) -> FindCoordinatorRequest {
-    match version {
-        4.. => FindCoordinatorRequest { key_type, coordinator_keys: vec![key.into()], ..Default::default() },
-        _ => FindCoordinatorRequest { key_type, key: key.into(), ..Default::default() },
-    }
 }
 
 impl BrokerConnectionSlot {
