@@ -75,12 +75,11 @@ async fn token_apis_reject_anonymous_and_token_authenticated_clients() {
         assert_eq!(codes(&client).await, not_allowed);
         client.connection.set_delegated(false);
         let codes = codes(&client).await;
-        match properties.is_empty() {
-            true => assert_eq!(codes, [ErrorCode::DELEGATION_TOKEN_AUTH_DISABLED; 4]),
-            false => {
-                let missing = ErrorCode::DELEGATION_TOKEN_NOT_FOUND;
-                assert_eq!(codes, [ErrorCode::NONE, missing, missing, ErrorCode::NONE]);
-            }
+        if properties.is_empty() {
+            assert_eq!(codes, [ErrorCode::DELEGATION_TOKEN_AUTH_DISABLED; 4]);
+        } else {
+            let missing = ErrorCode::DELEGATION_TOKEN_NOT_FOUND;
+            assert_eq!(codes, [ErrorCode::NONE, missing, missing, ErrorCode::NONE]);
         }
     }
 }

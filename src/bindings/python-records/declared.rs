@@ -186,9 +186,10 @@ impl Schemas {
         {
             return Ok(Some(Cow::Owned(json.into_bytes())));
         }
-        match encoding.is_plain() {
-            true => runtime::convert::payload(value, if encoding.is_key { "key" } else { "value" }).map(Some),
-            false => Ok(Some(Cow::Owned(self.encode(&inner.source, topic, encoding, value)?))),
+        if encoding.is_plain() {
+            runtime::convert::payload(value, if encoding.is_key { "key" } else { "value" }).map(Some)
+        } else {
+            Ok(Some(Cow::Owned(self.encode(&inner.source, topic, encoding, value)?)))
         }
     }
 

@@ -377,12 +377,12 @@ impl Message {
             runtime::wait(py, async move { registry.schema_of(&key, &subject).await })?.map_err(errors::registry)?;
         match single(&schema.parsed, framed).map_err(|reason| decode_error(&reason))? {
             Some(row) => objects::object(py, &row, 0),
-            None => objects::json(py, framed.data, &json_type(&schema.parsed)).map_err(|error| match error
-                .is_instance_of::<PyArithmeticError>(
-                py,
-            ) {
-                true => decode_error("the exponent of a number is too large for a Decimal: a scan returns it as text"),
-                false => error,
+            None => objects::json(py, framed.data, &json_type(&schema.parsed)).map_err(|error| {
+                if error.is_instance_of::<PyArithmeticError>(py) {
+                    decode_error("the exponent of a number is too large for a Decimal: a scan returns it as text")
+                } else {
+                    error
+                }
             }),
         }
     }

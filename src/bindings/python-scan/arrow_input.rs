@@ -51,9 +51,12 @@ pub fn import(data: &Bound<'_, PyAny>, spec: &TableSpec) -> PyResult<InputBatche
         return Ok(batches);
     }
     let schema = batches.schema();
-    let fields = schema.fields().iter().map(|field| match json_columns.contains(field.name()) {
-        true => field.as_ref().clone().with_metadata([(EXTENSION_TYPE_NAME_KEY, encoder::JSON)]),
-        false => field.as_ref().clone(),
+    let fields = schema.fields().iter().map(|field| {
+        if json_columns.contains(field.name()) {
+            field.as_ref().clone().with_metadata([(EXTENSION_TYPE_NAME_KEY, encoder::JSON)])
+        } else {
+            field.as_ref().clone()
+        }
     });
     // The record encoding plan uses only the reader's schema, so the batches can keep their original schemas.
     let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));

@@ -24,9 +24,10 @@ const MIN_TIMESTAMP_MILLIS: i64 = 100_000_000_000;
 
 /// Returns the group ID if the position is `committed(group_id)`.
 pub fn group(given: &Bound<'_, PyAny>) -> PyResult<Option<String>> {
-    match given.is_instance(names::scan::Committed.get(given.py())?)? {
-        true => given.getattr("group_id")?.extract().map(Some),
-        false => Ok(None),
+    if given.is_instance(names::scan::Committed.get(given.py())?)? {
+        given.getattr("group_id")?.extract().map(Some)
+    } else {
+        Ok(None)
     }
 }
 

@@ -53,16 +53,19 @@ impl StartCheck<'_> {
         let reader = self.group_id.map_or_else(|| "this scan".to_owned(), |group| format!("group {group}"));
         let is_pin =
             matches!((self.start, self.end), (ScanBound::Offset(_), ScanBound::Offset(_) | ScanBound::Offsets(_)));
-        let warnings = deleted.iter().map(|(log, offsets)| match is_pin {
-            true => pins::deleted(scan.topic(), log),
-            false => format!(
-                "retention or DeleteRecords deleted records {} to {} of {}-{} before {reader} read them: the scan \
-                 starts after them; increase retention.ms to keep records longer",
-                offsets.start,
-                offsets.end,
-                scan.topic(),
-                log.partition
-            ),
+        let warnings = deleted.iter().map(|(log, offsets)| {
+            if is_pin {
+                pins::deleted(scan.topic(), log)
+            } else {
+                format!(
+                    "retention or DeleteRecords deleted records {} to {} of {}-{} before {reader} read them: the scan \
+                     starts after them; increase retention.ms to keep records longer",
+                    offsets.start,
+                    offsets.end,
+                    scan.topic(),
+                    log.partition
+                )
+            }
         });
         source::warn(py, &warnings.collect::<Vec<_>>())
     }

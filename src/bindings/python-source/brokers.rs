@@ -129,9 +129,10 @@ impl LocalBrokers {
     /// Stops the brokers, then deletes the temporary data directory, if any.
     pub async fn stop(local: Arc<LocalCluster>, temporary: Option<TemporaryData>) -> Result<(), String> {
         let failure = local.failure().or_else(|| local.panic());
-        let stopped = match temporary.as_ref().is_some_and(|temporary| temporary.is_fork) {
-            true => local.discard().await,
-            false => local.stop_all().await,
+        let stopped = if temporary.as_ref().is_some_and(|temporary| temporary.is_fork) {
+            local.discard().await
+        } else {
+            local.stop_all().await
         };
         let stopped = failure.map_or(stopped.map_err(|error| error.to_string()), Err);
         // Deleting files may block on disk I/O.

@@ -342,9 +342,10 @@ impl SchemaBuilder {
 
     /// Finishes the current part and starts a new one: for JSON if `to_json` is set, otherwise for Avro and Protobuf.
     fn switch_part(&mut self, to_json: bool) -> Result<(), ArrowError> {
-        let next = match to_json {
-            true => Part::Json(Box::new(JsonBuilder::exact(&self.wanted, self.inferred))),
-            false => Part::Cells(new_cells(self.wanted.fields())),
+        let next = if to_json {
+            Part::Json(Box::new(JsonBuilder::exact(&self.wanted, self.inferred)))
+        } else {
+            Part::Cells(new_cells(self.wanted.fields()))
         };
         let part = std::mem::replace(&mut self.part, next);
         self.end_part(part)?;

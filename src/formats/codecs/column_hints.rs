@@ -225,11 +225,10 @@ pub fn declaration(columns: &[Field], format: SchemaType) -> String {
         SchemaType::Json => None,
     };
     if let Some(name) = unsupported_time {
-        return match is_protobuf {
-            true => format!("Protobuf has no time-of-day type: cast the times in column {name:?} to strings first"),
-            false => {
-                format!("Avro cannot store nanosecond times: round the times in column {name:?} to microseconds first")
-            }
+        return if is_protobuf {
+            format!("Protobuf has no time-of-day type: cast the times in column {name:?} to strings first")
+        } else {
+            format!("Avro cannot store nanosecond times: round the times in column {name:?} to microseconds first")
         };
     }
     if format == SchemaType::Avro

@@ -69,11 +69,12 @@ pub enum Error {
 /// Checks that the client may register a new version of `subject`. `misfit` explains why the columns do not match the
 /// latest version.
 fn check_can_register(registry: &RegistryClient, subject: &str, misfit: &str) -> Result<(), Error> {
-    match registry.settings().registers {
-        true => Ok(()),
-        false => Err(Error::Invalid(format!(
+    if registry.settings().registers {
+        Ok(())
+    } else {
+        Err(Error::Invalid(format!(
             "the columns do not match the schema of subject {subject}, and auto.register.schemas is false: {misfit}"
-        ))),
+        )))
     }
 }
 

@@ -24,9 +24,10 @@ type Assembled = Result<ArrayRef, ArrowError>;
 /// Builds a string or binary array. `ends` holds the offsets, starting with 0, and `O` determines their width.
 pub fn byte_array<O: OffsetSizeTrait>(is_text: bool, ends: Vec<O>, bytes: Buffer, nulls: Nulls) -> Assembled {
     let ends = OffsetBuffer::new(ends.into());
-    Ok(match is_text {
-        true => Arc::new(GenericStringArray::try_new(ends, bytes, nulls)?),
-        false => Arc::new(GenericBinaryArray::try_new(ends, bytes, nulls)?),
+    Ok(if is_text {
+        Arc::new(GenericStringArray::try_new(ends, bytes, nulls)?)
+    } else {
+        Arc::new(GenericBinaryArray::try_new(ends, bytes, nulls)?)
     })
 }
 
@@ -61,9 +62,10 @@ pub fn map_array(entry: FieldRef, sorted: bool, ends: Vec<i32>, pair: [ArrayRef;
     for (start, length) in maps.offsets().iter().zip(maps.offsets().lengths()) {
         let (start, end) = (*start as usize, *start as usize + length);
         for at in (start..end).rev().filter(|at| keys.is_valid(*at)) {
-            is_kept[at] = match length < HASH_LOOKUP_THRESHOLD {
-                true => (at + 1..end).all(|other| keys.value(other) != keys.value(at)),
-                false => seen_keys.insert(keys.value(at)),
+            is_kept[at] = if length < HASH_LOOKUP_THRESHOLD {
+                (at + 1..end).all(|other| keys.value(other) != keys.value(at))
+            } else {
+                seen_keys.insert(keys.value(at))
             };
         }
         if length >= HASH_LOOKUP_THRESHOLD {

@@ -125,7 +125,8 @@ impl JsonBuilder {
         if read.is_err() || !self.notes.is_empty() {
             self.report(value, read);
         }
-        (self.rows, self.size) = (self.rows + 1, self.size + value.len());
+        self.rows += 1;
+            self.size += value.len();;
     }
 
     /// Adds the value of a record as a [list of objects](lists).
@@ -149,9 +150,11 @@ impl JsonBuilder {
     pub fn push_plain(&mut self, value: &[u8]) -> bool {
         self.notes.has_other_as_text = false;
         let is_plain = self.read(value).is_ok() && self.notes.is_empty() && !self.notes.has_other_as_text;
-        match is_plain {
-            true => (self.rows, self.size) = (self.rows + 1, self.size + value.len()),
-            false => self.discard(),
+        if is_plain {
+            self.rows += 1;
+            self.size += value.len();
+        } else {
+            self.discard();
         }
         is_plain
     }

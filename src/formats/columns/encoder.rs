@@ -162,11 +162,12 @@ macro_rules! with {
 fn scalar_cells(extension: Option<&str>, column: &ArrayRef, format: Format) -> Option<Cells> {
     use DataType::*;
     let options = format.options;
-    let finite = move |is_infinite: bool| match is_infinite && format.refuses_infinity {
-        true => {
+    let finite = move |is_infinite: bool| {
+        if is_infinite && format.refuses_infinity {
             Err("a number is infinite, which JSON does not support: replace it, or send Avro or Protobuf".to_owned())
+        } else {
+            Ok(())
         }
-        false => Ok(()),
     };
     let float =
         move |number: f32, out: &mut Vec<u8>| finite(number.is_infinite()).map(|()| write::float(number, options, out));

@@ -149,9 +149,12 @@ struct Parser {
 impl Parser {
     fn whole(&mut self, text: &[u8]) -> Result<Value, String> {
         let mut json = Reader::with(text, Strictness::Standard);
-        self.value(&mut json, 0).filter(|_| json.end().is_some()).ok_or_else(|| match self.is_deep {
-            true => format!("its JSON is nested more than {MAX_DEPTH} deep"),
-            false => format!("it is not valid JSON: {}", json.error()),
+        self.value(&mut json, 0).filter(|_| json.end().is_some()).ok_or_else(|| {
+            if self.is_deep {
+                format!("its JSON is nested more than {MAX_DEPTH} deep")
+            } else {
+                format!("it is not valid JSON: {}", json.error())
+            }
         })
     }
 

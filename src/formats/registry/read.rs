@@ -75,9 +75,10 @@ impl RegistryImage {
                 let subject = self.aliased(subject);
                 let versions = self.versions(&subject).filter(|(_, version)| is_shown(version, shown));
                 let numbers: Vec<Value> = versions.map(|(number, _)| number.into()).collect();
-                match numbers.is_empty() {
-                    true => Err(RegistryApiError::no_subject(&subject)),
-                    false => Ok(list(paged(numbers.into_iter(), *page))),
+                if numbers.is_empty() {
+                    Err(RegistryApiError::no_subject(&subject))
+                } else {
+                    Ok(list(paged(numbers.into_iter(), *page)))
                 }
             }
             Operation::Version(subject, number, shown) => {

@@ -309,9 +309,10 @@ impl RegistryImage {
     fn put_mode(&self, scope: &Subject, mode: Mode, force: bool) -> Result<WritePlan, RegistryApiError> {
         let mut records = Vec::new();
         if mode == Mode::Import && self.mode(scope) != Mode::Import {
-            let affected: Vec<&Subject> = match scope.is_context() {
-                true => self.in_context(&scope.context).map(|(subject, _)| subject).collect(),
-                false => self.subjects.get_key_value(scope).map(|(subject, _)| subject).into_iter().collect(),
+            let affected: Vec<&Subject> = if scope.is_context() {
+                self.in_context(&scope.context).map(|(subject, _)| subject).collect()
+            } else {
+                self.subjects.get_key_value(scope).map(|(subject, _)| subject).into_iter().collect()
             };
             if !force && affected.iter().any(|subject| self.live(subject).next().is_some()) {
                 let message = "Cannot import since found existing subjects: delete them, or add force=true";

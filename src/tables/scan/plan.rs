@@ -236,9 +236,10 @@ impl ArrowProducePlan {
         });
         let headers = options.headers.as_ref().map(|name| {
             let (index, field) = columns.find("headers", name)?;
-            match is_headers(&flat(field.data_type())) {
-                true => Ok(index),
-                false => Err(invalid_column("headers", field, "it must be list<struct<key: text, value: bytes>>")),
+            if is_headers(&flat(field.data_type())) {
+                Ok(index)
+            } else {
+                Err(invalid_column("headers", field, "it must be list<struct<key: text, value: bytes>>"))
             }
         });
         let tombstones = options.tombstones.as_ref().map(|name| {

@@ -64,9 +64,10 @@ impl TopicScan {
         let offsets = self.selection.as_ref()?.within(range.partition, &(range.start..range.end));
         let third = rows / 3;
         let count = offsets.len();
-        let parts = match count <= rows {
-            true => vec![offsets],
-            false => [0, (count - third) / 2, count - third].map(|at| &offsets[at..at + third]).into(),
+        let parts = if count <= rows {
+            vec![offsets]
+        } else {
+            [0, (count - third) / 2, count - third].map(|at| &offsets[at..at + third]).into()
         };
         let around =
             |part: &[Offset]| Some(PartitionOffsetRange { start: *part.first()?, end: part.last()? + 1, ..range });

@@ -341,9 +341,10 @@ impl Inner {
                 continue;
             };
             let warning = format!("stop_at_end returned no records from topic {topic:?}, because {cause}");
-            match self.processing.borrow().is_some() {
-                true => log::soon(log::Level::Warning, warning),
-                false => warnings.push(warning),
+            if self.processing.borrow().is_some() {
+                log::soon(log::Level::Warning, warning);
+            } else {
+                warnings.push(warning);
             }
         }
         ends.warnings = Some(warnings);

@@ -21,9 +21,10 @@ const UNWIND_GRACE: Duration = Duration::from_secs(1);
 /// `SystemExit` are clean shutdowns, not message failures. `GeneratorExit` counts as a failure, because it may hide an
 /// exception in the generator's caller.
 pub(super) fn outcome_for_exception(error: &Bound<'_, PyAny>) -> ShareRecordOutcome {
-    let is_failure = match error.is_instance_of::<PySystemExit>() {
-        true => error.getattr("code").and_then(|code| code.is_truthy()).unwrap_or(true),
-        false => error.is_instance_of::<PyException>() || error.is_instance_of::<PyGeneratorExit>(),
+    let is_failure = if error.is_instance_of::<PySystemExit>() {
+        error.getattr("code").and_then(|code| code.is_truthy()).unwrap_or(true)
+    } else {
+        error.is_instance_of::<PyException>() || error.is_instance_of::<PyGeneratorExit>()
     };
     if is_failure { ShareRecordOutcome::Release } else { ShareRecordOutcome::HandBack }
 }
@@ -244,9 +245,10 @@ impl QueueMessage {
 
     /// Report that the message is in the dead-letter topic.
     fn _dead_lettered(&self) -> PyResult<bool> {
-        match self.0.awaits_letter.swap(false, Ordering::AcqRel) {
-            true => Ok(self.0.queue.get().queue()?.decide(self.0.id, ShareRecordOutcome::Reject)),
-            false => self.0.decide(ShareRecordOutcome::DeadLetter),
+        if self.0.awaits_letter.swap(false, Ordering::AcqRel) {
+            Ok(self.0.queue.get().queue()?.decide(self.0.id, ShareRecordOutcome::Reject))
+        } else {
+            self.0.decide(ShareRecordOutcome::DeadLetter)
         }
     }
 

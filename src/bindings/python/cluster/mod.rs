@@ -370,9 +370,10 @@ impl Cluster {
     #[getter]
     fn schema_registry_url(&self) -> PyResult<String> {
         let urls = self.inner.get()?.0.local.schema_registries();
-        match urls.is_empty() {
-            true => Err(errors::invalid("this cluster has no schema registry: start it with schema_registry=True")),
-            false => Ok(urls.join(",")),
+        if urls.is_empty() {
+            Err(errors::invalid("this cluster has no schema registry: start it with schema_registry=True"))
+        } else {
+            Ok(urls.join(","))
         }
     }
 
@@ -394,9 +395,10 @@ impl Cluster {
     #[getter]
     fn iceberg_catalog_url(&self) -> PyResult<String> {
         let urls = self.inner.get()?.0.local.iceberg_catalogs();
-        match urls.is_empty() {
-            true => Err(errors::invalid("this cluster has no Iceberg catalog: start it with iceberg=True")),
-            false => Ok(urls.join(",")),
+        if urls.is_empty() {
+            Err(errors::invalid("this cluster has no Iceberg catalog: start it with iceberg=True"))
+        } else {
+            Ok(urls.join(","))
         }
     }
 

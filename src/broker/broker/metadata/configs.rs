@@ -243,9 +243,10 @@ pub(crate) fn unknown_type(kind: i8) -> String {
 }
 
 fn check_name(name: &str, what: &str) -> Result<(), ApiError> {
-    match name.is_empty() {
-        true => Err(ApiError::new(ErrorCode::INVALID_REQUEST, format!("the name of the {what} is missing"))),
-        false => Ok(()),
+    if name.is_empty() {
+        Err(ApiError::new(ErrorCode::INVALID_REQUEST, format!("the name of the {what} is missing")))
+    } else {
+        Ok(())
     }
 }
 

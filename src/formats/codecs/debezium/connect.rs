@@ -344,11 +344,12 @@ impl Changes {
         let mut out = Vec::with_capacity(content.len() + 64);
         out.push(b'{');
         for (index, (name, value)) in fields.iter().enumerate() {
-            match self.own.iter().flatten().any(|own| own == name) {
+            if self.own.iter().flatten().any(|own| own == name) {
                 // This field collides with a metadata column because inference did not see it. Rename it so that it is
                 // reported as omitted.
-                true => raw::put_name(&mut out, &format!("after.{name}")),
-                false => raw::put_name(&mut out, name),
+                raw::put_name(&mut out, &format!("after.{name}"));
+            } else {
+                raw::put_name(&mut out, name);
             }
             row.field(name, index).write(value, &mut out)?;
         }

@@ -178,12 +178,13 @@ impl<'a> Cells<'a> {
                 Err(_) => take(Datum::Other("not UTF-8")),
             },
             (View::Constant, Int64 | UInt64) => take(Datum::Constant(integer())),
-            (View::Presence, Boolean) => match column.as_boolean().value(row) {
-                true => take(Datum::Map(&Row { fields: &[], row, skips_nulls: false }, "")),
-                false => {
+            (View::Presence, Boolean) => {
+                if column.as_boolean().value(row) {
+                    take(Datum::Map(&Row { fields: &[], row, skips_nulls: false }, ""))
+                } else {
                     take(Datum::Other("false, and a message without fields must be true, or null if it is missing"))
                 }
-            },
+            }
             (View::Text(own), _) => match as_text(column, row, own) {
                 Ok(text) => take(text.as_deref().map_or(Datum::Null, Datum::Text)),
                 Err(problem) => take(Datum::Other(&format!("a value that cannot be converted to text ({problem})"))),

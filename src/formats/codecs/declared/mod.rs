@@ -102,9 +102,10 @@ pub fn language_of(text: &str) -> SchemaType {
 /// Returns the subject for a topic's keys or values. `name` is the record name, which some naming strategies use.
 fn subject(registry: &RegistryClient, topic: &str, is_key: bool, name: Option<&str>) -> String {
     let name = name.map_or_else(|| record_name(topic), str::to_owned);
-    match is_key {
-        true => registry.settings().key_subjects.key_subject(topic, &name),
-        false => registry.settings().subjects.subject(topic, &name),
+    if is_key {
+        registry.settings().key_subjects.key_subject(topic, &name)
+    } else {
+        registry.settings().subjects.subject(topic, &name)
     }
 }
 

@@ -95,9 +95,8 @@ pub(super) fn write_row<'c>(
             writer.missing(field, 0, &record.fields)?;
             continue;
         };
-        let written = cells.cell(row, |datum| match writer.try_write_direct(field, datum) {
-            true => Ok(()),
-            false => writer.field(field, datum, 0, &record.fields),
+        let written = cells.cell(row, |datum| {
+            if writer.try_write_direct(field, datum) { Ok(()) } else { writer.field(field, datum, 0, &record.fields) }
         });
         written.map_err(|problem| format!(".{}{problem}", field.name))?;
     }

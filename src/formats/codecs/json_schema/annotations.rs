@@ -82,9 +82,10 @@ fn places(kind: &DataType, column: &DataType) -> Option<Value> {
 /// Returns the [`places`] of each column, keyed by name. With `is_alone`, each column contains whole values.
 pub(crate) fn places_by_name(schema: &JsonSchema, columns: &Fields, is_alone: bool) -> Value {
     let kind = described(schema);
-    match is_alone {
-        true => columns.iter().map(|column| (column.name().clone(), places(&kind, column.data_type()))).collect(),
-        false => places(&kind, &DataType::Struct(columns.clone())).unwrap_or_default(),
+    if is_alone {
+        columns.iter().map(|column| (column.name().clone(), places(&kind, column.data_type()))).collect()
+    } else {
+        places(&kind, &DataType::Struct(columns.clone())).unwrap_or_default()
     }
 }
 
@@ -124,9 +125,8 @@ pub fn metadata(column: &Field) -> HashMap<String, String> {
 
 /// Marks the columns of a schemaless scan that contain mixed-type values as strings.
 pub fn with_untyped(columns: &Fields, untyped: &HashSet<String>) -> Fields {
-    let put = |column: &FieldRef| match untyped.contains(column.name()) {
-        true => with_key(column, KEY, INFERRED),
-        false => column.clone(),
+    let put = |column: &FieldRef| {
+        if untyped.contains(column.name()) { with_key(column, KEY, INFERRED) } else { column.clone() }
     };
     columns.iter().map(put).collect()
 }
@@ -190,9 +190,12 @@ impl Marks {
             None => column.clone(),
         };
         let properties = newest.map_or(&Value::Null, |schema| &schema.root().value["properties"]);
-        let put_origin = |column: FieldRef| match properties[column.name()][inferred::INFERRED].is_u64() {
-            true => with_key(&column, inferred::INFERRED, ""),
-            false => column,
+        let put_origin = |column: FieldRef| {
+            if properties[column.name()][inferred::INFERRED].is_u64() {
+                with_key(&column, inferred::INFERRED, "")
+            } else {
+                column
+            }
         };
         columns.iter().map(put).map(put_origin).collect()
     }

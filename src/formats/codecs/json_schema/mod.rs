@@ -219,9 +219,12 @@ pub(crate) fn with_observed(declared: &Fields, observed: &Fields) -> Fields {
         }
     }
     let names = by_name(observed);
-    let with_mark = |field: &FieldRef| match names.contains_key(field.name().as_str()) {
-        true => annotations::with_key(field, OBSERVED, ""),
-        false => field.clone(),
+    let with_mark = |field: &FieldRef| {
+        if names.contains_key(field.name().as_str()) {
+            annotations::with_key(field, OBSERVED, "")
+        } else {
+            field.clone()
+        }
     };
     merge_fields(declared, observed, merge).iter().map(with_mark).collect()
 }

@@ -374,9 +374,10 @@ fn body(schema: &Definition) -> String {
 fn pending_references(schema: &Definition, subject: &str) -> Vec<(String, Option<Arc<Definition>>, Reference)> {
     let context = Subject::parse(subject, DEFAULT_CONTEXT).context;
     let waiting = schema.references.iter().rev().map(|reference| {
-        let subject = match reference.subject.starts_with(":.") {
-            true => reference.subject.clone(),
-            false => Subject::parse(&reference.subject, &context).to_string(),
+        let subject = if reference.subject.starts_with(":.") {
+            reference.subject.clone()
+        } else {
+            Subject::parse(&reference.subject, &context).to_string()
         };
         (reference.name.clone(), None, Reference { subject, ..reference.clone() })
     });

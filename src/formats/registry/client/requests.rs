@@ -95,9 +95,10 @@ impl RegistryClient {
             let is_moved =
                 matches!(response.status, 307 | 308) || matches!(response.status, 301..=303) && content.body.is_none();
             let next = header(&headers, "location").filter(|_| is_moved).and_then(|location| {
-                match location.starts_with('/') {
-                    true => Some(HttpUrl { path: location.to_owned(), ..url.clone() }),
-                    false => HttpUrl::parse(location).filter(|next| next.is_secure || !url.is_secure),
+                if location.starts_with('/') {
+                    Some(HttpUrl { path: location.to_owned(), ..url.clone() })
+                } else {
+                    HttpUrl::parse(location).filter(|next| next.is_secure || !url.is_secure)
                 }
             });
             let Some(next) = next else { return Ok((response, headers)) };

@@ -346,11 +346,10 @@ fn for_oauth<'a>(keys: &Keys<'a>, name: &str) -> Result<&'a str, SecurityConfigE
 fn tls(keys: &BTreeMap<&str, &str>, kafka: &[(String, String)]) -> Result<TlsClient, SecurityConfigError> {
     let own: Vec<(&str, &str)> =
         keys.iter().map(|(key, value)| (*key, *value)).filter(|(key, _)| is_tls(key)).collect();
-    let pairs: Vec<(&str, &str)> = match own.is_empty() {
-        true => {
-            kafka.iter().map(|(key, value)| (key.as_str(), value.as_str())).filter(|(key, _)| is_tls(key)).collect()
-        }
-        false => own,
+    let pairs: Vec<(&str, &str)> = if own.is_empty() {
+        kafka.iter().map(|(key, value)| (key.as_str(), value.as_str())).filter(|(key, _)| is_tls(key)).collect()
+    } else {
+        own
     };
     // `bootstrap.servers` is required by the config parser, but unused here.
     let pairs = pairs.into_iter().chain([("bootstrap.servers", "registry:0")]);

@@ -195,10 +195,8 @@ fn decode_field(bytes: &[u8]) -> Decoded<RawField> {
             // `protoc` always fills in the default JSON name.
             continue;
         }
-        let value = match name == "json_name" || is_text {
-            true => Constant::Text(value.to_vec()),
-            false => Constant::Word(text(value)?),
-        };
+        let value =
+            if name == "json_name" || is_text { Constant::Text(value.to_vec()) } else { Constant::Word(text(value)?) };
         raw.field.options.push(ProtoOption { name: name.to_owned(), value });
     }
     Ok(raw)

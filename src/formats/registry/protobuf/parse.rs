@@ -371,9 +371,10 @@ impl Parser {
             let has_body = self.eat_sign('=') || self.name().and_then(|_| self.sign('=')).map(|()| false)?;
             let number = self.integer()?;
             let options = self.inline_options()?;
-            match has_body {
-                true => messages.push(self.message_body(name.clone(), doc.clone(), depth + 1)?),
-                false => self.sign(';')?,
+            if has_body {
+                messages.push(self.message_body(name.clone(), doc.clone(), depth + 1)?);
+            } else {
+                self.sign(';')?;
             }
             let kind = FieldType::Group(name.clone());
             return Ok(Field { name: name.to_lowercase(), number, label, kind, oneof, doc, options });

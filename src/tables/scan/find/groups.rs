@@ -105,14 +105,15 @@ impl GroupOffsetsByTopic {
 async fn partitions_of(admin: &Admin, id: &str) -> Result<Vec<(TopicPartition, Option<Offset>)>> {
     let Some((_, group)) = admin.describe_groups(&[id.to_owned()]).await?.pop() else { return Ok(Vec::new()) };
     let group = group?;
-    let committed: Vec<_> = match group.is_share_group() {
-        true => admin.share_start_offsets(id).await?.into_iter().map(|(name, start)| (name, Some(start))).collect(),
-        false => admin
+    let committed: Vec<_> = if group.is_share_group() {
+        admin.share_start_offsets(id).await?.into_iter().map(|(name, start)| (name, Some(start))).collect()
+    } else {
+        admin
             .group_offsets(id, None)
             .await?
             .into_iter()
             .map(|(name, committed)| (name, Some(committed.offset)))
-            .collect(),
+            .collect()
     };
     let assigned = group.members.into_iter().flat_map(|member| member.assignment).map(|name| (name, None));
     Ok(assigned.chain(committed).collect())

@@ -71,9 +71,10 @@ impl ObjectStoreSource {
 
     fn failed(&self, partition: i32, error: &RemoteStorageError) -> ScanError {
         let name = TopicPartition::new(&*self.topic, partition);
-        match error.is_missing() {
-            true => ScanError::Removed { partition: name },
-            false => ScanError::Store(format!("{name}: {error}")),
+        if error.is_missing() {
+            ScanError::Removed { partition: name }
+        } else {
+            ScanError::Store(format!("{name}: {error}"))
         }
     }
 }
