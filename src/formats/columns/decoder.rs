@@ -126,7 +126,7 @@ impl JsonBuilder {
             self.report(value, read);
         }
         self.rows += 1;
-            self.size += value.len();;
+        self.size += value.len();
     }
 
     /// Adds the value of a record as a [list of objects](lists).

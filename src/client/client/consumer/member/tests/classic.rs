@@ -275,7 +275,7 @@ fn poll_timeout_leaves_group_but_keeps_commit_identity() {
         if member.requests.is_empty() {
             member.wake();
         } else {
-            drop(member.beats(ErrorCode::NONE));
+            _ = member.beats(ErrorCode::NONE);
         }
     }
     assert_eq!(member.leaves(ErrorCode::NONE), "m");
