@@ -37,11 +37,12 @@ impl Segment {
             return;
         }
 
-        // Finding the first batch has loaded the pages around it, so probe further ahead.
+        // Finding the first batch has loaded the pages around it, and opening the segment has loaded its last pages.
+        // Probing the middle avoids both.
         let probed_end = bytes.end.max(bytes.start + CHUNK_BYTES).min(size);
         // If the file cannot be mapped, the read itself reports that.
         let Ok(map) = self.map_published(probed_end) else { return };
-        let is_cache_miss = !map.is_cached(probed_end - 1);
+        let is_cache_miss = !map.is_cached(bytes.start.midpoint(probed_end));
 
         let file = self.stream_file(size);
         let read = ReportedRead { file, bytes, is_cache_miss, reads_every_byte, remaining_bytes };

@@ -241,6 +241,21 @@ fn replay_loads_each_byte_once_and_ahead_of_the_reader() {
 }
 
 #[test]
+fn small_segments_are_prefetched_although_their_ends_are_cached() {
+    let config = LogConfig { segment_bytes: MIB as _, ..config() };
+    let cold = ColdLog::new(config, RECORD_BYTES, RECORD_COUNT / 4);
+    let reader = cold.log.reader();
+    for segment in reader.view().segments.iter() {
+        let last_pages = segment.size() - 16 * PAGE_BYTES..segment.size();
+        cold.disk.cache.lock().load(&segment.path().into(), last_pages);
+    }
+
+    cold.fetch(&reader, 0..RECORD_COUNT / 4);
+
+    assert_eq!(cold.take_cache().prefetched, reader.size());
+}
+
+#[test]
 fn cached_replay_prefetches_nothing() {
     let cold = cold_log();
     let reader = cold.log.reader();
