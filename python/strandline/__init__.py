@@ -32,10 +32,11 @@ b'UA' b'EWR-IAH'
 [b'UA', b'AA']
 """
 
+import atexit as _atexit
 from typing import TYPE_CHECKING
 
 from strandline import errors, types
-from strandline._base import advice as _advice, aliases as _aliases
+from strandline._base import advice as _advice, aliases as _aliases, exit_hooks as _exit_hooks
 from strandline._strandline import (
     Admin,
     AsyncAdmin,
@@ -75,6 +76,8 @@ from strandline.stream import Stream, merge
 from strandline.types import ProcessResult, TopicPartition, Worked
 
 _aliases.install()
+# `atexit` runs hooks in reverse order, so this one immediately precedes the extension module's.
+_atexit.register(_exit_hooks.run_before_close)
 
 if TYPE_CHECKING:
     from strandline._directory.sharing import open_cluster

@@ -11,6 +11,7 @@ import weakref
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
+from strandline._base import exit_hooks
 from strandline._base.system import can_inspect_other_threads
 from strandline._strandline import _at_exit
 
@@ -67,12 +68,20 @@ class _ChildExit:
 
         if parent_process() is not None:
             threading._shutdown()  # type: ignore[attr-defined]
-            _at_exit()
+            _close_clients()
 
     def run_last(self) -> None:
         """Wait for all of the application's non-daemon threads, then close the clients."""
         while others := _application_threads():
             others[0].join()
+        _close_clients()
+
+
+def _close_clients() -> None:
+    """Run the same hooks as `atexit` would."""
+    try:
+        exit_hooks.run_before_close()
+    finally:
         _at_exit()
 
 

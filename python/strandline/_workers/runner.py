@@ -12,6 +12,7 @@ from strandline._base.progress import counted
 from strandline._strandline import _at_exit
 from strandline._workers.control import DEADLINE, LOG, TICK, Supervisor, _Termination, complete, terminable
 from strandline._workers.dead_letters import DeadLetters
+from strandline._workers.exiting import RunningCall, suspend_if_overdue, suspend_task_if_exiting
 from strandline._workers.pool import Tasks, Threads
 from strandline._workers.reporting import HandlerWait
 from strandline._workers.schedule import M
@@ -84,7 +85,7 @@ class Runner(Generic[M]):
     ) -> ProcessResult:
         """Run the loop with threads. `names` are the progress bar's label and unit."""
         supervisor = self.supervisor or Supervisor(self.control, self._watch)
-        with terminable(self.control), _closing_clients(self.control):
+        with RunningCall(self.control), terminable(self.control), _closing_clients(self.control):
             try:
                 complete(self._prepare(dead_letter, producer))
                 with counted(progress, *names) as self.pool.report:
@@ -97,7 +98,11 @@ class Runner(Generic[M]):
         self, dead_letter: str | None, producer: Callable[[], Any], progress: Progress, *names: str
     ) -> ProcessResult:
         """Run the loop with asyncio tasks."""
-        with terminable(self.control), _closing_clients(self.control):
+        with (
+            RunningCall(self.control, asyncio.get_running_loop()),
+            terminable(self.control),
+            _closing_clients(self.control),
+        ):
             try:
                 await self._prepare(dead_letter, producer)
                 with counted(progress, *names) as self.pool.report:
@@ -107,6 +112,8 @@ class Runner(Generic[M]):
                 if self._timer is not None:
                     self._timer.cancel()
                 await self._close()
+
+        await suspend_task_if_exiting(self.control)
         if self.control.error is not None:
             raise self.control.error
         return ProcessResult(self.pool.done, self.pool.failed)
@@ -114,6 +121,7 @@ class Runner(Generic[M]):
     def _watch(self) -> None:
         """Log a slow shutdown. This runs outside the loop, which may be blocked in a request."""
         control = self.control
+        suspend_if_overdue(control)
         if not control.is_stopping or control.is_abandoned:
             return
         if self._shutdown is None:
