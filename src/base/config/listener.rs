@@ -6,6 +6,8 @@
 use std::collections::HashMap;
 use std::fmt;
 
+use strandline_common::address::HostPort;
+
 use super::key::Key;
 use super::value::Text;
 use super::values::ConfigValues;
@@ -95,11 +97,9 @@ impl ListenerSpec {
     pub fn url(&self) -> String {
         let scheme = if self.protocol.has_tls() { "https" } else { "http" };
         let ListenerEndpoint { host, port, .. } = &self.endpoint;
-        match host.as_str() {
-            "" | "0.0.0.0" | "::" => format!("{scheme}://localhost:{port}"),
-            host if host.contains(':') => format!("{scheme}://[{host}]:{port}"),
-            host => format!("{scheme}://{host}:{port}"),
-        }
+        let is_wildcard = matches!(host.as_str(), "" | "0.0.0.0" | "::");
+        let host = if is_wildcard { "localhost" } else { host.as_str() };
+        format!("{scheme}://{}", HostPort::new(host, *port))
     }
 }
 
@@ -116,11 +116,7 @@ pub struct ListenerEndpoint {
 
 impl fmt::Display for ListenerEndpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.host.contains(':') {
-            write!(f, "{}://[{}]:{}", self.name, self.host, self.port)
-        } else {
-            write!(f, "{}://{}:{}", self.name, self.host, self.port)
-        }
+        write!(f, "{}://{}", self.name, HostPort::new(&self.host, self.port))
     }
 }
 
@@ -199,16 +195,16 @@ fn http_service_listener(values: &ConfigValues, key: Key<Option<Text>>) -> Resul
     Ok(Some(ListenerSpec { endpoint, role: ListenerRole::Client, protocol }))
 }
 
-/// Returns the voters in `controller.quorum.voters`: id, host and port.
-pub fn voters(values: &ConfigValues) -> Result<Vec<(i32, String, u16)>, String> {
+/// Returns the voters in `controller.quorum.voters`: id and address.
+pub fn voters(values: &ConfigValues) -> Result<Vec<(i32, HostPort)>, String> {
     values.get(broker::CONTROLLER_QUORUM_VOTERS).iter().map(|text| voter(text)).collect()
 }
 
-fn voter(text: &str) -> Result<(i32, String, u16), String> {
+fn voter(text: &str) -> Result<(i32, HostPort), String> {
     let must = || format!("controller.quorum.voters contains {text}: it must be id@host:port, as in 1@localhost:9093");
     let (id, at) = text.split_once('@').ok_or_else(must)?;
-    match (id.parse(), place(at)) {
-        (Ok(id), Some((host, port))) if id >= 0 => Ok((id, host, port)),
+    match (id.parse(), HostPort::parse(at)) {
+        (Ok(id), Some(address)) if id >= 0 => Ok((id, address)),
         _ => Err(must()),
     }
 }
@@ -216,54 +212,48 @@ fn voter(text: &str) -> Result<(i32, String, u16), String> {
 /// Returns the address at which other nodes reach the controller listener that is bound to `host` and `port`. This is
 /// the controller entry in `advertised.listeners`, or else the bound address. An empty host means this machine's host
 /// name.
-pub fn advertised_controller(values: &ConfigValues, host: &str, port: u16) -> Result<(String, u16), String> {
+pub fn advertised_controller(values: &ConfigValues, host: &str, port: u16) -> Result<HostPort, String> {
     let advertised = parse_all(&values.get(broker::ADVERTISED_LISTENERS).unwrap_or_default())?;
     let advertised = advertised.into_iter().find(|endpoint| is_controller_listener(values, endpoint));
     let everywhere = |host: &str| host == "0.0.0.0" || host == "::";
     Ok(match advertised {
-        Some(advertised) => (advertised.host, if advertised.port == 0 { port } else { advertised.port }),
-        None if everywhere(host) => (String::new(), port),
-        None => (host.to_owned(), port),
+        Some(advertised) => HostPort::new(advertised.host, if advertised.port == 0 { port } else { advertised.port }),
+        None if everywhere(host) => HostPort::new("", port),
+        None => HostPort::new(host, port),
     })
 }
 
-/// Returns the servers in `controller.quorum.bootstrap.servers`: host and port.
-pub fn bootstrap_servers(values: &ConfigValues) -> Result<Vec<(String, u16)>, String> {
+/// Returns the servers in `controller.quorum.bootstrap.servers`.
+pub fn bootstrap_servers(values: &ConfigValues) -> Result<Vec<HostPort>, String> {
     let servers = values.get(broker::CONTROLLER_QUORUM_BOOTSTRAP_SERVERS);
     let server = |text: &String| {
         let must = || {
             format!("controller.quorum.bootstrap.servers contains {text}: it must be host:port, as in localhost:9093")
         };
-        place(text).ok_or_else(must)
+        HostPort::parse(text).ok_or_else(must)
     };
     servers.iter().map(server).collect()
 }
 
 /// Returns this controller's address if it is its own only bootstrap server, and so has no other nodes to discover.
-pub fn names_itself_alone(values: &ConfigValues) -> Result<Option<(String, u16)>, String> {
+pub fn names_itself_alone(values: &ConfigValues) -> Result<Option<HostPort>, String> {
     let servers = bootstrap_servers(values)?;
     let own = bound(values, ListenerRole::Controller)?;
-    let ([(host, port)], [ListenerSpec { endpoint: own, .. }]) = (servers.as_slice(), own.as_slice()) else {
+    let ([server], [ListenerSpec { endpoint: own, .. }]) = (servers.as_slice(), own.as_slice()) else {
         return Ok(None);
     };
-    let (advertised, advertised_port) = advertised_controller(values, &own.host, own.port)?;
+
+    let advertised = advertised_controller(values, &own.host, own.port)?;
     let is_local = |host: &str| matches!(host, "localhost" | "127.0.0.1" | "::1");
-    let is_own_host =
-        *host == advertised || *host == own.host || is_local(host) && (is_local(&advertised) || advertised.is_empty());
-    Ok((has_role(values, "controller") && *port == advertised_port && is_own_host).then(|| (host.clone(), *port)))
+    let is_own_host = server.host == advertised.host
+        || server.host == own.host
+        || is_local(&server.host) && (is_local(&advertised.host) || advertised.host.is_empty());
+    Ok((has_role(values, "controller") && server.port == advertised.port && is_own_host).then(|| server.clone()))
 }
 
 /// Returns whether `process.roles` contains this role.
 pub fn has_role(values: &ConfigValues, role: &str) -> bool {
     values.get(broker::PROCESS_ROLES).iter().any(|known| known == role)
-}
-
-/// Parses `host:port`. An IPv6 address must be in brackets.
-pub fn place(text: &str) -> Option<(String, u16)> {
-    let (host, port) = text.rsplit_once(':')?;
-    let host = host.strip_prefix('[').and_then(|inner| inner.strip_suffix(']')).unwrap_or(host);
-    let port = port.parse().ok()?;
-    (!host.is_empty() && port > 0).then(|| (host.to_owned(), port))
 }
 
 /// Returns the advertised listeners: `advertised.listeners`, or the bound ones if that is not set.

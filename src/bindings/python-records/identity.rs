@@ -7,5 +7,6 @@ pub(crate) type ClientIdentity = (String, Option<(String, u16)>, Option<String>)
 
 pub(crate) fn client_identity(network: &NetworkClient, group_id: Option<&str>) -> ClientIdentity {
     let config = network.config();
-    (config.client_id.clone(), config.bootstrap.first().cloned(), group_id.map(str::to_owned))
+    let server = config.bootstrap.first().map(|server| (server.host.clone(), server.port));
+    (config.client_id.clone(), server, group_id.map(str::to_owned))
 }

@@ -15,6 +15,7 @@ use pyo3::prelude::*;
 use strandline_cluster::LocalError;
 use strandline_cluster::owner::network_identity;
 use strandline_cluster::shared_dir::{BrokerLookup, SharedDir};
+use strandline_common::address::HostPort;
 use strandline_common::transport::{TcpTransport, Transport};
 use strandline_protocol::ErrorCode;
 use strandline_python_runtime::{self as runtime, errors, log};
@@ -114,7 +115,7 @@ fn describe_other_network(lease: &DirectoryLease) -> Option<String> {
 
 async fn is_listening(lease: &DirectoryLease) -> bool {
     let addresses = lease.routes.lock().first_owner().map(|owner| owner.addresses());
-    let Some([Some((host, port)), _]) = addresses else { return false };
+    let Some([Some(HostPort { host, port }), _]) = addresses else { return false };
     matches!(tokio::time::timeout(Duration::from_secs(5), TcpTransport.connect(&host, port)).await, Ok(Ok(_)))
 }
 

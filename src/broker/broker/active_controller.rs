@@ -25,6 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use strandline_common::address::HostPort;
 use strandline_common::ids::{NodeId, Timestamp};
 use strandline_config::ConfigValues;
 use strandline_config::broker as key;
@@ -422,7 +423,7 @@ impl ActiveController {
     /// Returns whether a broker's port is closed. Until its heartbeat is overdue, the address must also be verified as
     /// the broker's current address.
     async fn is_gone(&self, id: NodeId, overdue_at: Duration) -> bool {
-        let Some((host, port)) = self.broker_channel.address_of(id) else { return false };
+        let Some(HostPort { host, port }) = self.broker_channel.address_of(id) else { return false };
         let dialer = self.broker_channel.dialer();
         let source = self.heartbeat_sources.lock().get(&id).copied();
         let is_overdue = self.node.socket_clock.monotonic() >= overdue_at;

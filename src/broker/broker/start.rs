@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, OptionFuture};
 use strandline_bucket::{BucketError, ObjectStoreFs};
+use strandline_common::address::HostPort;
 use strandline_common::clock::SharedClock;
 use strandline_common::shutdown::Shutdown;
 use strandline_common::transport::SharedTransport;
@@ -90,7 +91,7 @@ pub struct BrokerOptions {
     /// The cluster id. If `None`, it is read from the data directory, or generated for a new cluster.
     pub cluster_id: Option<String>,
     /// The address of this node's controller listener, if it has one.
-    pub controller_listener: Option<(String, u16)>,
+    pub controller_listener: Option<HostPort>,
     /// The cluster's initial voters, from `controller.quorum.voters` or the caller. If empty, the voters come from the
     /// formatted log directory or the bootstrap servers. Failing that, this node is the only voter.
     pub voters: Vec<QuorumNode>,
@@ -475,8 +476,8 @@ fn controller_options(
     let properties = &options.properties;
 
     // Prefer the address that the other voters know, because the listener may be bound to a wildcard address.
-    let (host, port) = match options.voters.iter().find(|voter| voter.id == config.node_id) {
-        Some(voter) => (voter.host.clone(), voter.port),
+    let HostPort { host, port } = match options.voters.iter().find(|voter| voter.id == config.node_id) {
+        Some(voter) => HostPort::new(&voter.host, voter.port),
         None => options.controller_listener.clone().unwrap_or_default(),
     };
     let node = QuorumNode { id: config.node_id, directory_id: meta.directory_id, host, port };

@@ -10,6 +10,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use strandline_common::address::HostPort;
 use strandline_common::ids::{Offset, Uuid};
 use strandline_common::principal::Principal;
 use strandline_config::ConfigValues;
@@ -107,7 +108,7 @@ impl BrokerHandle {
     }
 
     /// Returns the address of this broker's inter-broker listener.
-    pub fn address(&self) -> Option<(String, u16)> {
+    pub fn address(&self) -> Option<HostPort> {
         self.broker_channel.address_of(self.node().id)
     }
 }

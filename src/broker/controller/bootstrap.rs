@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use strandline_common::address::HostPort;
 use strandline_common::ids::{NodeId, Timestamp, TopicPartition};
 use strandline_log::dir::make_root;
 use strandline_log::fs::{FileSystem, FsyncMode, replace_file};
@@ -161,7 +162,8 @@ impl ControllerCore {
         if let Some(QuorumNode { host, port, .. }) = self.find_cluster().await {
             // With several initial voters, this is the normal path for all but one of them.
             if self.voters.len() == 1 {
-                tracing::warn!("the cluster exists at {host}:{port}: this node joins it instead of creating a new one");
+                let address = HostPort { host, port };
+                tracing::warn!("the cluster exists at {address}: this node joins it instead of creating a new one");
             }
             return;
         }

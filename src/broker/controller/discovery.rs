@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use strandline_common::address::HostPort;
 use strandline_common::ids::NodeId;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::quorum_hello::QuorumHelloResponse;
@@ -75,7 +76,7 @@ impl ControllerCore {
                 Err(reason) if elapsed >= QUIET_PERIOD && logged.insert((node.host.clone(), node.port, 0)) => {
                     tracing::warn!(to = %node, reason, "cannot reach a controller");
                     // If a different controller now has this address, it can still report the leader.
-                    discovered.push(server((node.host.clone(), node.port)));
+                    discovered.push(server(HostPort::new(&node.host, node.port)));
                 }
                 Err(_) => {}
             }

@@ -9,6 +9,7 @@
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use strandline_common::address::HostPort;
 use strandline_common::ids::NodeId;
 use strandline_common::os::host_name;
 use strandline_protocol::messages::quorum_append::QuorumAppendRequest;
@@ -27,7 +28,7 @@ use super::{Controller, ControllerCore};
 #[derive(Debug, Default)]
 pub(super) struct FallbackListener {
     needed: Notify,
-    pub(super) address: watch::Sender<Option<(String, u16)>>,
+    pub(super) address: watch::Sender<Option<HostPort>>,
 }
 
 /// Follows the current leader until the controller stops.
@@ -148,9 +149,11 @@ impl Controller {
     }
 
     /// Sets the address of the fallback listener. An empty host means this machine's hostname.
-    pub fn set_fallback_listener(&self, host: String, port: u16) {
-        let host = if host.is_empty() { host_name() } else { host };
-        self.core.peers.fallback_listener.address.send_replace(Some((host, port)));
+    pub fn set_fallback_listener(&self, mut address: HostPort) {
+        if address.host.is_empty() {
+            address.host = host_name();
+        }
+        self.core.peers.fallback_listener.address.send_replace(Some(address));
     }
 
     /// Executes a relayed call and returns the encoded reply, or `None` if the leader has stopped waiting for it.

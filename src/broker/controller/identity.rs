@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use strandline_common::address::HostPort;
 use strandline_common::ids::{NodeId, Offset, Uuid};
 use strandline_protocol::messages::quorum_hello::QuorumHelloResponse;
 use strandline_protocol::messages::quorum_vote::QuorumWay;
@@ -39,7 +40,7 @@ pub(super) struct QuorumIdentity {
     /// The other nodes listed in this node's settings.
     pub(super) named: Vec<QuorumNode>,
     /// The addresses of unknown nodes that contacted this node since the last check, and may lead another quorum.
-    strangers: Mutex<BTreeSet<(String, u16)>>,
+    strangers: Mutex<BTreeSet<HostPort>>,
     has_strangers: Notify,
     /// Whether this node must not act as leader, because a rival has been found or not yet ruled out.
     is_in_doubt: AtomicBool,
@@ -70,7 +71,7 @@ impl QuorumIdentity {
 
     fn queue_stranger(&self, host: String, port: u16) {
         let mut strangers = self.strangers.lock();
-        if strangers.len() < MAX_STRANGERS && !host.is_empty() && strangers.insert((host, port)) {
+        if strangers.len() < MAX_STRANGERS && !host.is_empty() && strangers.insert(HostPort { host, port }) {
             self.has_strangers.notify_one();
         }
     }

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use strandline_common::address::HostPort;
 use strandline_common::ids::{NodeId, Uuid};
 use strandline_metadata::ApiError;
 use strandline_protocol::messages::quorum_hello::{QuorumHelloRequest, QuorumHelloResponse};
@@ -60,8 +61,8 @@ impl QuorumJoinState {
 }
 
 /// Converts a bootstrap server address to a node with an unknown ID (-1).
-pub(super) fn server((host, port): (String, u16)) -> QuorumNode {
-    QuorumNode { id: -1, host, port, ..QuorumNode::default() }
+pub(super) fn server(address: HostPort) -> QuorumNode {
+    QuorumNode { id: -1, host: address.host, port: address.port, ..QuorumNode::default() }
 }
 
 /// Why the quorum did not accept this node.

@@ -83,6 +83,7 @@ use openraft::Config;
 use openraft::error::{ClientWriteError, Fatal};
 use openraft::raft::ClientWriteResponse;
 use parking_lot::{Mutex, RwLock};
+use strandline_common::address::HostPort;
 use strandline_common::blocking::in_place;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{NodeId, Offset, Uuid};
@@ -240,7 +241,7 @@ impl Controller {
 
             // The machine's hostname is only a guess at how peers reach it, so prefer a name from the settings.
             let is_bootstrap_server = |own: &QuorumNode| {
-                own.host != "localhost" && bootstrap_servers.contains(&(own.host.clone(), node.port))
+                own.host != "localhost" && bootstrap_servers.contains(&HostPort::new(&own.host, node.port))
             };
             if let Some(own) = restored.own.take().filter(|own| is_wildcard_listener && is_bootstrap_server(own)) {
                 node.host = own.host;

@@ -23,6 +23,7 @@ use openraft::raft::{
 };
 use openraft::{AnyError, RaftNetwork, RaftNetworkFactory, SnapshotSegmentId};
 use parking_lot::{Mutex, RwLock};
+use strandline_common::address::HostPort;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{NodeId, Timestamp};
 use strandline_protocol::messages::quorum_append::{QuorumAppendRequest, QuorumAppendResponse};
@@ -92,7 +93,7 @@ pub(super) struct QuorumPeers {
     cluster_id: Option<String>,
     network: Arc<dyn QuorumNetwork>,
     clock: SharedClock,
-    addresses: RwLock<HashMap<NodeId, (String, u16)>>,
+    addresses: RwLock<HashMap<NodeId, HostPort>>,
     answered: RwLock<HashMap<NodeId, FollowerContactTimes>>,
     /// The controllers that could not be reached by the last request.
     lost: Mutex<HashSet<NodeId>>,
@@ -137,7 +138,7 @@ impl QuorumPeers {
         staleness: StaleVoterDetector,
         fetches: bool,
     ) -> QuorumPeers {
-        let addresses = known.iter().map(|voter| (voter.id, (voter.host.clone(), voter.port))).collect();
+        let addresses = known.iter().map(|voter| (voter.id, HostPort::new(&voter.host, voter.port))).collect();
         QuorumPeers {
             us,
             cluster_id,
@@ -236,9 +237,9 @@ impl QuorumPeers {
 
     /// Records a controller's address.
     pub(super) fn learn(&self, id: NodeId, host: &str, port: u16) {
-        let is_known = self.addresses.read().get(&id).is_some_and(|known| known.0 == host && known.1 == port);
+        let is_known = self.addresses.read().get(&id).is_some_and(|known| known.host == host && known.port == port);
         if id != self.us.id && !is_known && !host.is_empty() {
-            self.addresses.write().insert(id, (host.to_owned(), port));
+            self.addresses.write().insert(id, HostPort::new(host, port));
         }
     }
 
@@ -303,7 +304,7 @@ impl QuorumPeers {
     /// Returns the voter with its current address.
     pub(super) fn located(&self, voter: &QuorumNode) -> QuorumNode {
         match self.addresses.read().get(&voter.id) {
-            Some((host, port)) => QuorumNode { host: host.clone(), port: *port, ..voter.clone() },
+            Some(HostPort { host, port }) => QuorumNode { host: host.clone(), port: *port, ..voter.clone() },
             None => voter.clone(),
         }
     }
@@ -396,7 +397,7 @@ impl QuorumPeers {
 
     fn route_to(&self, target: &QuorumNode) -> QuorumWay {
         let fallback = self.fallback_listener.address.borrow().clone();
-        let (host, port) = fallback.unwrap_or_else(|| (self.us.host.clone(), self.us.port));
+        let HostPort { host, port } = fallback.unwrap_or_else(|| HostPort::new(&self.us.host, self.us.port));
         QuorumWay {
             sender_id: self.us.id,
             sender_directory_id: self.us.directory_id,

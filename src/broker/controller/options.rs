@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::{Config, SnapshotPolicy};
+use strandline_common::address::HostPort;
 use strandline_common::clock::SharedClock;
 use strandline_config::{ConfigValues, broker as key};
 use strandline_connection::NodeDialer;
@@ -114,7 +115,7 @@ pub struct ControllerOptions {
     /// listed is an observer.
     pub voters: Vec<QuorumNode>,
     /// `controller.quorum.bootstrap.servers`: nodes that can be asked for the leader.
-    pub bootstrap_servers: Vec<(String, u16)>,
+    pub bootstrap_servers: Vec<HostPort>,
     /// Whether this node asks to become a voter even if it is not an initial voter
     /// (`controller.quorum.auto.join.enable`).
     pub wants_vote: bool,

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use strandline_common::address::HostPort;
 use strandline_common::ids::NodeId;
 use strandline_connection::{Connection, ConnectionOptions, NodeDialer, ResponseBuffers, TrafficCounters};
 use strandline_protocol::messages::fetch::{FetchRequest, FetchResponse, ReplicaState};
@@ -21,7 +22,7 @@ const FIRST_VERSION_WITH_BROKER_EPOCH: i16 = 15;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the address of a broker.
-pub type BrokerAddressLookup = Arc<dyn Fn(NodeId) -> Option<(String, u16)> + Send + Sync>;
+pub type BrokerAddressLookup = Arc<dyn Fn(NodeId) -> Option<HostPort> + Send + Sync>;
 
 /// Connects to leaders by their addresses.
 pub(super) struct NetworkLeaderConnector {
@@ -56,16 +57,16 @@ impl LeaderConnection {
     async fn connection(&self) -> Result<Arc<Connection>, LeaderRequestError> {
         let mut known = self.connection.lock().await;
         let address = (self.all.address_of)(self.leader);
-        let (host, port) = address.ok_or_else(|| {
+        let address = address.ok_or_else(|| {
             let leader = self.leader;
             LeaderRequestError(format!(
                 "broker {leader} is not registered, or lacks this broker's inter.broker.listener.name"
             ))
         })?;
-        let address: Arc<str> = format!("{host}:{port}").into();
+        let name: Arc<str> = address.to_string().into();
 
         // A restarted broker may have a different address.
-        if let Some(connection) = known.as_ref().filter(|known| !known.is_closed() && *known.address() == address) {
+        if let Some(connection) = known.as_ref().filter(|known| !known.is_closed() && *known.address() == name) {
             return Ok(connection.clone());
         }
         *known = None;
@@ -79,7 +80,7 @@ impl LeaderConnection {
             traffic: TrafficCounters::default(),
         };
 
-        let opened = self.all.dialer.dial(Some(self.leader), &host, port, options).await;
+        let opened = self.all.dialer.dial(Some(self.leader), &address.host, address.port, options).await;
         let connection = opened.map_err(|error| LeaderRequestError(error.to_string()))?;
         *known = Some(connection.clone());
         Ok(connection)

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{join_all, select_ok};
+use strandline_common::address::HostPort;
 use strandline_common::ids::NodeId;
 use strandline_connection::{ClientError, Connection, Result};
 use strandline_network::NetworkClient;
@@ -40,7 +41,7 @@ pub struct BrokerHealth {
     /// The broker id.
     pub id: NodeId,
     /// The broker's advertised host and port.
-    pub address: (String, u16),
+    pub address: HostPort,
     /// The broker's response; `Ok(None)` if its version does not report health.
     pub answer: Result<Option<NodeHealth>>,
 }
@@ -70,7 +71,7 @@ impl ClusterHealth {
     pub fn problems(&self) -> Vec<HealthProblem> {
         let controller = self.controller();
         let mut problems = Vec::new();
-        for BrokerHealth { id, address: (host, port), answer } in &self.brokers {
+        for BrokerHealth { id, address, answer } in &self.brokers {
             let reported = answer.iter().flatten().flat_map(|diagnostics| &diagnostics.problems);
             problems.extend(reported.map(|problem| {
                 let text = match controller.filter(|_| *problem.cause == *"no-quorum") {
@@ -85,7 +86,7 @@ impl ClusterHealth {
                 node: *id,
                 cause: NO_ANSWER.to_owned(),
                 is_severe: false,
-                text: format!("broker {id} does not answer at {host}:{port} ({error}): start it, or check the network"),
+                text: format!("broker {id} does not answer at {address} ({error}): start it, or check the network"),
             }));
         }
 
@@ -157,7 +158,7 @@ impl Admin {
         let mut requests = Vec::new();
         for broker in &response.brokers {
             let id = broker.broker_id;
-            let address = (broker.host.to_string(), u16::try_from(broker.port).unwrap_or(0));
+            let address = HostPort::new(broker.host.to_string(), u16::try_from(broker.port).unwrap_or(0));
             requests.push(async move {
                 let answer =
                     if id == first.node_id { Ok(Some(first.clone())) } else { self.health_at(id, &address).await };
@@ -192,7 +193,7 @@ impl Admin {
         let request_health = |id: NodeId| async move { self.network.connection(id).await?.call(request).await }.boxed();
         let mut requests: Vec<_> = self.network.view().brokers.keys().copied().map(request_health).collect();
         if requests.is_empty() {
-            requests.extend(config.bootstrap.iter().map(|(host, port)| {
+            requests.extend(config.bootstrap.iter().map(|HostPort { host, port }| {
                 async move { Connection::dial(connector, host, *port, config.connections()).await?.call(request).await }
                     .boxed()
             }));
@@ -204,8 +205,8 @@ impl Admin {
         select_ok(requests).await.ok().map(|(response, _)| response)
     }
 
-    async fn health_at(&self, id: NodeId, address: &(String, u16)) -> Result<Option<NodeHealth>> {
-        let (host, port) = address;
+    async fn health_at(&self, id: NodeId, address: &HostPort) -> Result<Option<NodeHealth>> {
+        let HostPort { host, port } = address;
         let connector = self.network.connector();
         let options = self.network.config().connections();
         let exchange = async {

@@ -1,5 +1,6 @@
 //! Describes the metadata quorum, and adds and removes voters.
 
+use strandline_common::address::HostPort;
 use strandline_common::ids::{NodeId, Offset, Timestamp, Uuid};
 use strandline_connection::Result;
 use strandline_protocol::messages::add_raft_voter::{AddRaftVoterRequest, Listener};
@@ -122,7 +123,7 @@ impl Admin {
     /// # Errors
     /// MISMATCHED_ENDPOINT_TYPE if the client is not connected to a controller listener. Also fails if the request
     /// fails.
-    pub async fn active_controller(&self) -> Result<Option<(String, u16)>> {
+    pub async fn active_controller(&self) -> Result<Option<HostPort>> {
         self.network.any().await?.version(ApiKey::DescribeCluster)?;
         let response = self.ask(&DescribeClusterRequest { endpoint_type: CONTROLLERS, ..Default::default() }).await?;
         let message = response.error_message.as_ref();
@@ -134,7 +135,9 @@ impl Admin {
             (),
         )?;
         let active = response.brokers.iter().find(|controller| controller.broker_id == response.controller_id);
-        Ok(active.and_then(|controller| Some((controller.host.to_string(), u16::try_from(controller.port).ok()?))))
+        Ok(active.and_then(|controller| {
+            Some(HostPort::new(controller.host.to_string(), u16::try_from(controller.port).ok()?))
+        }))
     }
 }
 

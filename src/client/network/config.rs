@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use strandline_common::address::HostPort;
 use strandline_common::datetime::parse_duration_millis;
 use strandline_common::ids::Timestamp;
 use strandline_config::client::{self, consumer, producer};
@@ -28,8 +29,8 @@ fn ms(value: i64) -> Duration {
 /// The configuration of a client's connections.
 #[derive(Debug, Clone)]
 pub struct NetworkConfig {
-    /// `bootstrap.servers`, as host and port.
-    pub bootstrap: Vec<(String, u16)>,
+    /// `bootstrap.servers`
+    pub bootstrap: Vec<HostPort>,
     /// `client.id`
     pub client_id: String,
     /// `request.timeout.ms`
@@ -167,15 +168,10 @@ impl NetworkConfig {
 }
 
 /// Parses `host:port` or `[v6]:port`, with or without `PROTOCOL://` in front.
-fn parse_server(server: &str) -> Option<(String, u16)> {
+fn parse_server(server: &str) -> Option<HostPort> {
     let server = server.trim();
     let server = server.split_once("://").map_or(server, |(_, rest)| rest);
-    let (host, port) = server.rsplit_once(':')?;
-    let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
-    if host.is_empty() {
-        return None;
-    }
-    Some((host.to_owned(), port.parse().ok().filter(|port| *port != 0)?))
+    HostPort::parse(server)
 }
 
 /// The values of `partitioner`, which behave as in librdkafka.
@@ -448,6 +444,7 @@ mod tests {
 
     #[test]
     fn parse_server_requires_host_and_port() {
+        let parse_server = |text: &str| parse_server(text).map(|server| (server.host, server.port));
         assert_eq!(parse_server("a:9092"), Some(("a".to_owned(), 9092)));
         assert_eq!(parse_server(" PLAINTEXT://[::1]:9092"), Some(("::1".to_owned(), 9092)));
         for wrong in ["a", "a:", ":1", "a:0", "a:99999"] {

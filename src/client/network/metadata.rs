@@ -7,6 +7,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use strandline_common::address::HostPort;
 use strandline_common::ids::{LeaderEpoch, NodeId, TopicPartition, Uuid};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::metadata::{MetadataResponse, MetadataResponsePartition, MetadataResponseTopic};
@@ -22,6 +23,17 @@ pub struct CachedBrokerMetadata {
     pub port: u16,
     /// `broker.rack`
     pub rack: Option<String>,
+}
+
+impl CachedBrokerMetadata {
+    /// Returns the broker's advertised address.
+    pub fn address(&self) -> HostPort {
+        HostPort::new(&self.host, self.port)
+    }
+
+    pub(crate) fn is_at(&self, address: &HostPort) -> bool {
+        self.host == address.host && self.port == address.port
+    }
 }
 
 /// The cached metadata of a partition.

@@ -27,6 +27,7 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::{Mutex, RwLock};
+use strandline_common::address::HostPort;
 use strandline_common::ids::{LeaderEpoch, NodeId};
 use strandline_common::supervisor::Supervisor;
 use strandline_connection::ConnectionFactory;
@@ -78,7 +79,7 @@ pub struct NetworkClient {
     supervisor: Supervisor,
     config: NetworkConfig,
     view: RwLock<Arc<MetadataSnapshot>>,
-    slots: Mutex<HashMap<(String, u16, BrokerConnectionPurpose), Arc<BrokerConnectionSlot>>>,
+    slots: Mutex<HashMap<(HostPort, BrokerConnectionPurpose), Arc<BrokerConnectionSlot>>>,
     /// Serializes metadata requests.
     refreshing: tokio::sync::Mutex<()>,
     /// When the metadata was last refreshed successfully, in milliseconds on the monotonic clock.
@@ -203,9 +204,9 @@ impl NetworkClient {
     /// # Errors
     /// The errors of [`NetworkClient::connection`].
     pub async fn connection_for(&self, node: NodeId, purpose: BrokerConnectionPurpose) -> Result<Arc<Connection>> {
-        let address = self.view.read().brokers.get(&node).map(|broker| (broker.host.clone(), broker.port, purpose));
+        let address = self.view.read().brokers.get(&node).map(CachedBrokerMetadata::address);
         match address {
-            Some(address) => self.connect(address, Some(node)).await,
+            Some(address) => self.connect(address, purpose, Some(node)).await,
             None => Err(ClientError::disconnected(
                 &format!("broker {node}").into(),
                 "it is not in the cluster's \
@@ -216,13 +217,8 @@ impl NetworkClient {
 
     /// Returns the main connection to a broker, if it is open and not stalled.
     pub fn ready(&self, node: NodeId) -> Option<Arc<Connection>> {
-        let address = self
-            .view
-            .read()
-            .brokers
-            .get(&node)
-            .map(|broker| (broker.host.clone(), broker.port, BrokerConnectionPurpose::Main))?;
-        self.slots.lock().get(&address)?.open()
+        let address = self.view.read().brokers.get(&node).map(CachedBrokerMetadata::address)?;
+        self.slots.lock().get(&(address, BrokerConnectionPurpose::Main))?.open()
     }
 
     /// Returns the monotonic deadline of a call that started at `began` with timeout `within`. Quota throttling
@@ -240,7 +236,8 @@ impl NetworkClient {
 
     /// Installs an open connection as the main connection to the broker at this address.
     pub fn adopt(&self, host: &str, port: u16, connection: Arc<Connection>) {
-        let slot = self.slots.lock().entry((host.to_owned(), port, BrokerConnectionPurpose::Main)).or_default().clone();
+        let slot =
+            self.slots.lock().entry((HostPort::new(host, port), BrokerConnectionPurpose::Main)).or_default().clone();
         *slot.ready.write() = Some(connection);
         self.reached.store(true, Ordering::Relaxed);
     }
@@ -254,26 +251,25 @@ impl NetworkClient {
     pub fn any(&self) -> BoxFuture<'_, Result<Arc<Connection>>> {
         Box::pin(async move {
             let doubted = self.doubted.lock().clone();
-            let is_doubted = |(host, port): &(String, u16)| doubted.contains(&format!("{host}:{port}"));
+            let is_doubted = |address: &HostPort| doubted.contains(&address.to_string());
             let mut open: Vec<_> = {
                 let slots = self.slots.lock();
-                let main = slots.iter().filter(|((_, _, purpose), _)| *purpose == BrokerConnectionPurpose::Main);
-                main.filter_map(|((host, port, _), slot)| Some(((host.clone(), *port), slot.open()?))).collect()
+                let main = slots.iter().filter(|((_, purpose), _)| *purpose == BrokerConnectionPurpose::Main);
+                main.filter_map(|((address, _), slot)| Some((address.clone(), slot.open()?))).collect()
             };
             open.retain(|(address, _)| !is_doubted(address));
 
             let view = self.view();
             // An address that the metadata does not list may belong to a broker that has been replaced.
-            let best = open.into_iter().min_by_key(|((host, port), connection)| {
-                let is_listed = view.brokers.values().any(|broker| broker.host == *host && broker.port == *port);
+            let best = open.into_iter().min_by_key(|(address, connection)| {
+                let is_listed = view.brokers.values().any(|broker| broker.is_at(address));
                 (view.brokers.len() > 1 && !is_listed, connection.in_flight())
             });
             if let Some((_, connection)) = best {
                 return Ok(connection);
             }
 
-            let mut addresses: Vec<_> =
-                view.brokers.values().map(|broker| (broker.host.clone(), broker.port)).collect();
+            let mut addresses: Vec<_> = view.brokers.values().map(CachedBrokerMetadata::address).collect();
             let random_start = |len: usize| if len == 0 { 0 } else { rand::random_range(0..len) };
             let first = random_start(addresses.len());
             addresses.rotate_left(first);
@@ -288,11 +284,10 @@ impl NetworkClient {
             let mut addresses = addresses.into_iter();
             let mut attempts = FuturesUnordered::new();
             loop {
-                if let Some((host, port)) = addresses.next() {
-                    let address = format!("{host}:{port}");
-                    let broker = view.brokers.values().find(|broker| broker.host == host && broker.port == port);
+                if let Some(address) = addresses.next() {
+                    let broker = view.brokers.values().find(|broker| broker.is_at(&address));
                     let connecting =
-                        self.connect((host, port, BrokerConnectionPurpose::Main), broker.map(|broker| broker.id));
+                        self.connect(address.clone(), BrokerConnectionPurpose::Main, broker.map(|broker| broker.id));
                     attempts.push(async move { (address, connecting.await) });
                 }
 
@@ -307,7 +302,7 @@ impl NetworkClient {
                     // Do not try the other brokers: they have the same users and CAs, so they would fail too.
                     Some((_, Err(error))) if error.is_refusal() => return Err(error),
                     Some((address, Err(error))) => {
-                        self.doubt_at(&address);
+                        self.doubt_at(&address.to_string());
                         last_error = error;
                     }
                 }
@@ -318,7 +313,7 @@ impl NetworkClient {
     /// Marks a broker as doubtful. Requests that any broker can serve try it last, until another broker has returned
     /// metadata.
     pub fn doubt(&self, node: NodeId) {
-        let address = self.view.read().brokers.get(&node).map(|broker| format!("{}:{}", broker.host, broker.port));
+        let address = self.view.read().brokers.get(&node).map(|broker| broker.address().to_string());
         self.doubted.lock().extend(address);
     }
 
@@ -377,13 +372,14 @@ impl NetworkClient {
     /// Connects to an address; `advertised` is the broker that advertises it.
     fn connect(
         &self,
-        address: (String, u16, BrokerConnectionPurpose),
+        address: HostPort,
+        purpose: BrokerConnectionPurpose,
         advertised: Option<NodeId>,
     ) -> BoxFuture<'_, Result<Arc<Connection>>> {
         Box::pin(async move {
-            let has_long_waits = matches!(address.2, BrokerConnectionPurpose::Fetch | BrokerConnectionPurpose::Join);
+            let has_long_waits = matches!(purpose, BrokerConnectionPurpose::Fetch | BrokerConnectionPurpose::Join);
             let new_slot = || Arc::new(BrokerConnectionSlot { has_long_waits, ..BrokerConnectionSlot::default() });
-            let slot = self.slots.lock().entry(address.clone()).or_insert_with(new_slot).clone();
+            let slot = self.slots.lock().entry((address.clone(), purpose)).or_insert_with(new_slot).clone();
             if let Some(connection) = slot.open() {
                 return Ok(connection);
             }
@@ -391,7 +387,7 @@ impl NetworkClient {
             tokio::select! {
                 biased;
                 () = slot.abandoned.notified() => {
-                    Err(ClientError::disconnected(&format!("{}:{}", address.0, address.1).into(), failover::REPLACED))
+                    Err(ClientError::disconnected(&address.to_string().into(), failover::REPLACED))
                 }
                 result = self.reconnect(&slot, &address, advertised) => result,
             }
@@ -402,7 +398,7 @@ impl NetworkClient {
     async fn reconnect(
         &self,
         slot: &BrokerConnectionSlot,
-        address: &(String, u16, BrokerConnectionPurpose),
+        address: &HostPort,
         advertised: Option<NodeId>,
     ) -> Result<Arc<Connection>> {
         let mut attempt = slot.attempt.lock().await;
@@ -415,7 +411,7 @@ impl NetworkClient {
             self.connector.clock.sleep(backoff).await;
         }
 
-        let name: Arc<str> = format!("{}:{}", address.0, address.1).into();
+        let name: Arc<str> = address.to_string().into();
         let may_lack_login = slot.ready.read().as_ref().is_some_and(|previous| previous.may_lack_login());
         let mut opened = self.open(address, &name, advertised).await;
         if may_lack_login && let Ok(connection) = &opened {
@@ -444,18 +440,13 @@ impl NetworkClient {
     }
 
     /// Opens a connection, and logs early if the broker stops responding.
-    async fn open(
-        &self,
-        key: &(String, u16, BrokerConnectionPurpose),
-        address: &Arc<str>,
-        advertised: Option<NodeId>,
-    ) -> Result<Arc<Connection>> {
-        let (host, port, _) = key;
+    async fn open(&self, address: &HostPort, name: &Arc<str>, advertised: Option<NodeId>) -> Result<Arc<Connection>> {
+        let HostPort { host, port } = address;
         let clock = &self.connector.clock;
         let started_at = clock.monotonic();
         // The user may not recognize this address, so the error explains where it came from.
         let origin = match advertised {
-            Some(node) if !self.config.bootstrap.contains(&(host.clone(), *port)) => {
+            Some(node) if !self.config.bootstrap.contains(address) => {
                 format!(" (broker {node} advertises this address)")
             }
             _ => String::new(),
@@ -487,8 +478,8 @@ impl NetworkClient {
         }
 
         let cause = self.connector.transport.explain_silence().unwrap_or_else(|| stage.borrow().silence().to_owned());
-        let error = ClientError::disconnected(address, cause).with(&origin);
-        self.troubles.failed_since(address, started_at, clock.monotonic(), &error);
+        let error = ClientError::disconnected(name, cause).with(&origin);
+        self.troubles.failed_since(name, started_at, clock.monotonic(), &error);
         opening.await
     }
 

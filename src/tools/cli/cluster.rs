@@ -12,6 +12,7 @@ use strandline_admin::health::ClusterHealth;
 use strandline_admin::quorum::{QuorumDescription, QuorumReplica};
 use strandline_admin::reassign::Reassignment;
 use strandline_client::ClientError;
+use strandline_common::address::HostPort;
 use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_config::ConfigScope;
 use strandline_metadata::topic_name::is_internal;
@@ -94,10 +95,10 @@ impl Cluster {
             }
 
             if self.bootstrap_controller.is_some()
-                && let Some((host, port)) = admin.active_controller().await?
+                && let Some(controller) = admin.active_controller().await?
             {
                 // Apache Kafka's controllers do not forward requests.
-                let server = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+                let server = controller.to_string();
                 admin = Admin::new(connector, &self.connect.values_at(&server, ConfigScope::Admin)?)?;
             }
 
@@ -379,7 +380,7 @@ impl Status {
             let id = broker.id;
             vec![
                 json!(id),
-                json!(format!("{}:{}", broker.host, broker.port)),
+                json!(HostPort::new(&broker.host, broker.port).to_string()),
                 json!(broker.rack),
                 json!(if described.is_fenced { "fenced" } else { "active" }),
                 json!(self.count(|partition| partition.view.leader == Some(id))),

@@ -19,6 +19,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::Args;
 use strandline_cluster::BrokerSettings;
+use strandline_common::address::HostPort;
 use strandline_common::clock::SystemClock;
 use strandline_common::ids::{NodeId, Uuid};
 use strandline_config::{ConfigValues, broker as key, listener, rules};
@@ -195,7 +196,7 @@ fn local_voter(values: &ConfigValues) -> Result<QuorumNode, Failure> {
     )?;
 
     let endpoint = &first.endpoint;
-    let (host, port) = listener::advertised_controller(values, &endpoint.host, endpoint.port)?;
+    let HostPort { host, port } = listener::advertised_controller(values, &endpoint.host, endpoint.port)?;
     let host = if host.is_empty() { "localhost".to_owned() } else { host };
     Ok(QuorumNode { id: rules::node_id(values), directory_id: Uuid::random(), host, port })
 }
@@ -257,7 +258,7 @@ fn initial_controllers(text: &str) -> Result<Vec<QuorumNode>, Failure> {
 
         let (id, rest) = entry.split_once('@').ok_or_else(invalid)?;
         let (address, directory) = rest.rsplit_once(':').ok_or_else(invalid)?;
-        let (host, port) = listener::place(address).ok_or_else(invalid)?;
+        let HostPort { host, port } = HostPort::parse(address).ok_or_else(invalid)?;
         let id: NodeId = id.parse().ok().filter(|id| *id >= 0).ok_or_else(invalid)?;
         let directory_id: Uuid = directory.parse().map_err(|_| invalid())?;
 

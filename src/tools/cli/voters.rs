@@ -7,6 +7,7 @@ use clap::Args;
 use strandline_admin::Admin;
 use strandline_admin::quorum::NewVoter;
 use strandline_cluster::BrokerSettings;
+use strandline_common::address::HostPort;
 use strandline_common::ids::{NodeId, Uuid};
 use strandline_config::{listener, rules};
 use strandline_log::fs::RealFs;
@@ -81,7 +82,7 @@ impl AddVoter {
         let listeners = listener::bound(&values, listener::ListenerRole::Controller)?;
         let endpoint =
             &listeners.first().ok_or("listeners must include a listener named in controller.listener.names")?.endpoint;
-        let (host, port) = listener::advertised_controller(&values, &endpoint.host, endpoint.port)?;
+        let HostPort { host, port } = listener::advertised_controller(&values, &endpoint.host, endpoint.port)?;
         let host = if host.is_empty() { "localhost".to_owned() } else { host };
 
         let dirs = rules::data_dirs(&values);

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use strandline_broker::{Broker, BrokerSnapshot};
+use strandline_common::address::HostPort;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{NodeId, Timestamp, TopicPartition};
 use strandline_config::{ConfigValues, broker as key};
@@ -359,7 +360,7 @@ fn part_dir(root: &Path, is_alone: bool, id: NodeId) -> PathBuf {
 /// Returns the initial voters of a fork, with their new addresses.
 fn founders(bound: &[Bound], targets: &[TargetLogDir]) -> Vec<QuorumNode> {
     let voter = |(bound, target): (&Bound, &TargetLogDir)| {
-        let (host, port) = bound.controller.clone().unwrap_or_default();
+        let HostPort { host, port } = bound.controller_address().unwrap_or_default();
         QuorumNode { id: target.meta.node_id, directory_id: target.meta.directory_id, host, port }
     };
     bound.iter().zip(targets).take(voters(bound.len())).map(voter).collect()

@@ -28,6 +28,7 @@ use axum::routing::get;
 use strandline_admin::Admin;
 use strandline_broker::Broker;
 use strandline_client::ConnectionFactory;
+use strandline_common::address::HostPort;
 use strandline_common::ids::NodeId;
 use strandline_common::supervisor::Supervisor;
 use strandline_common::transport::{self, BoxStream, SharedTransport, Transport, TransportListener};
@@ -210,7 +211,7 @@ fn local_address(listener: &Server) -> SocketAddr {
 struct Direct {
     inner: SharedTransport,
     advertised: Option<BrokerEndpoint>,
-    local: (String, u16),
+    local: HostPort,
 }
 
 impl Transport for Direct {
@@ -220,7 +221,7 @@ impl Transport for Direct {
 
     fn connect<'a>(&'a self, host: &'a str, port: u16) -> transport::IoFuture<'a, BoxStream> {
         if self.advertised.as_ref().is_some_and(|endpoint| *endpoint.host == *host && endpoint.port == port) {
-            self.inner.connect(&self.local.0, self.local.1)
+            self.inner.connect(&self.local.host, self.local.port)
         } else {
             self.inner.connect(host, port)
         }
@@ -241,7 +242,7 @@ fn admin(settings: &BrokerSettings, open: &Server, advertised: &[BrokerEndpoint]
     let direct = Direct {
         inner: settings.transport.clone(),
         advertised: advertised.iter().find(|endpoint| *endpoint.name == *open.spec().endpoint.name).cloned(),
-        local: (address.ip().to_string(), address.port()),
+        local: address.into(),
     };
 
     let connector = ConnectionFactory {

@@ -19,6 +19,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use strandline_broker::{Broker, can_be_refused_for_a_topic};
 use strandline_client::ClientError;
+use strandline_common::address::HostPort;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{NodeId, Uuid};
 use strandline_common::supervisor::TASK_PANICKED;
@@ -170,7 +171,7 @@ pub(super) struct Member {
     /// The broker's bootstrap addresses. Empty until its first start.
     pub(super) bootstrap: Mutex<String>,
     /// The address of the broker's controller listener.
-    pub(super) controller: Option<(String, u16)>,
+    pub(super) controller: Option<HostPort>,
 }
 
 impl Member {
@@ -183,7 +184,7 @@ impl Member {
     /// Stores the bound ports in the settings, so that a restart reuses them.
     pub(super) fn keep_addresses(&mut self, bound: &Bound) {
         self.id = bound.id;
-        self.controller.clone_from(&bound.controller);
+        self.controller = bound.controller_address();
         self.settings.set("listeners", &bound.listeners);
         self.settings.http.clone_from(&bound.http);
         if let Some(registry) = &bound.registry {
@@ -278,7 +279,7 @@ impl LocalCluster {
         }
 
         let voter = |(broker, directory_id): (&Bound, &Uuid)| {
-            let (host, port) = broker.controller.clone().filter(|_| roster.voters.contains(&broker.id))?;
+            let HostPort { host, port } = broker.controller_address().filter(|_| roster.voters.contains(&broker.id))?;
             Some(QuorumNode { id: broker.id, directory_id: *directory_id, host, port })
         };
         let voters = |bound: &[Bound]| Ok(bound.iter().zip(&directories.ids).filter_map(voter).collect());

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use strandline_broker::{Broker, BrokerSnapshot, BrokerSnapshotPartition, KafkaRelease, RequestFault, RequestLogEntry};
+use strandline_common::address::HostPort;
 use strandline_common::clock::SystemClock;
 use strandline_common::ids::{NodeId, Offset};
 use strandline_controller::{QuorumNode, write_metadata};
@@ -262,7 +263,7 @@ pub(super) struct Bound {
     pub(super) listeners: String,
     /// The ports of these listeners.
     pub(super) ports: Vec<u16>,
-    /// The address of the controller listener, if the broker has one.
+    /// The address of the controller listener, if the broker has one. Serialized as a pair.
     pub(super) controller: Option<(String, u16)>,
     /// The address of the HTTP server.
     pub(super) http: Option<String>,
@@ -270,6 +271,13 @@ pub(super) struct Bound {
     pub(super) registry: Option<String>,
     /// `iceberg.catalog.listener`, with the port that was bound.
     pub(super) catalog: Option<String>,
+}
+
+impl Bound {
+    /// Returns the address of the controller listener, if the broker has one.
+    pub(super) fn controller_address(&self) -> Option<HostPort> {
+        self.controller.as_ref().map(|(host, port)| HostPort::new(host, *port))
+    }
 }
 
 /// A response from a broker subprocess.

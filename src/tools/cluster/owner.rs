@@ -12,6 +12,7 @@
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use strandline_common::address::HostPort;
 use strandline_config::{ConfigValues, rules};
 use strandline_log::StorageError;
 use strandline_log::dir::LOCK;
@@ -47,11 +48,11 @@ impl DirectoryOwner {
     }
 
     /// Returns the host and port of the Kafka listener, and of the schema registry.
-    pub fn addresses(&self) -> [Option<(String, u16)>; 2] {
+    pub fn addresses(&self) -> [Option<HostPort>; 2] {
         let registry = self.schema_registry.as_deref().and_then(|url| Some(url.split_once("://")?.1));
         [Some(self.bootstrap_servers.as_str()), registry].map(|address| {
             let (host, port) = address?.rsplit_once(':')?;
-            Some((host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?))
+            Some(HostPort::new(host.trim_matches(['[', ']']), port.parse().ok()?))
         })
     }
 

@@ -11,6 +11,7 @@ use strandline_admin::Admin;
 use strandline_admin::balance::{BalanceReport, ReassignmentOptions};
 use strandline_admin::nodes::VoterChange;
 use strandline_admin::quorum::NewVoter;
+use strandline_common::address::HostPort;
 use strandline_common::ids::NodeId;
 use strandline_controller::QuorumNode;
 use strandline_network::offsets::retrying;
@@ -142,7 +143,7 @@ impl LocalCluster {
 
         for observer in quorum.observers.iter().filter(|observer| Some(observer.id) != leaving) {
             let running = self.member(observer.id).ok().filter(|member| member.state() == BrokerState::Running);
-            let Some((host, port)) =
+            let Some(HostPort { host, port }) =
                 running.and_then(|member| member.controller.clone()).filter(|_| count < target_count)
             else {
                 continue;

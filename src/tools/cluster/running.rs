@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strandline_broker::{Broker, BrokerOptions, BrokerStartError, has_started_before};
+use strandline_common::address::HostPort;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::NodeId;
 use strandline_common::os::host_name;
@@ -276,12 +277,13 @@ impl BoundBroker {
 
         if clients.is_empty() {
             broker.start_clock_checks();
-            let (host, port) = controller_endpoint.unwrap_or_default();
-            let advertised = vec![(if host.is_empty() { host_name() } else { host }, port)];
+            let HostPort { host, port } = controller_endpoint.unwrap_or_default();
+            let advertised = vec![HostPort::new(if host.is_empty() { host_name() } else { host }, port)];
             return Ok(RunningBroker::new(broker, data_dir, settings.socket_clock, address, http_address, advertised));
         }
 
-        let advertised = endpoints.iter().map(|endpoint| (endpoint.host.to_string(), endpoint.port)).collect();
+        let advertised =
+            endpoints.iter().map(|endpoint| HostPort::new(endpoint.host.to_string(), endpoint.port)).collect();
         let plaintext = listener::SecurityProtocol::Plaintext.code();
         let is_plaintext = endpoints.first().is_some_and(|endpoint| endpoint.security_protocol == plaintext);
         let joined = join_cluster(&broker, endpoints, stopped).await;
@@ -357,9 +359,10 @@ async fn open_fallback_listener(broker: Arc<Broker>, settings: BrokerSettings, p
     let opening = async {
         broker.controller().fallback_listener_needed().await;
         let server = bind_implicit_controller_listener(&settings, &properties).await?;
-        let (host, port) = advertised_controller(&properties, &server)?;
+        let address = advertised_controller(&properties, &server)?;
+        let port = address.port;
         server.start(broker.clone(), settings.socket_clock.clone());
-        broker.controller().set_fallback_listener(host, port);
+        broker.controller().set_fallback_listener(address);
         Ok::<u16, StartError>(port)
     };
 
@@ -392,12 +395,9 @@ impl RunningBroker {
         clock: SharedClock,
         address: SocketAddr,
         http_address: Option<SocketAddr>,
-        advertised: Vec<(String, u16)>,
+        advertised: Vec<HostPort>,
     ) -> RunningBroker {
-        let joined = |(host, port): (String, u16)| {
-            if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
-        };
-        let advertised = advertised.into_iter().map(joined).collect();
+        let advertised = advertised.iter().map(HostPort::to_string).collect();
 
         let died = kill_on_failure(&broker, data_dir.clone(), clock);
         let running =
@@ -429,7 +429,8 @@ impl RunningBroker {
     ) -> Result<RunningBroker, StartError> {
         let bound = BoundBroker::bind(settings).await?;
         let voters = listener::voters(&bound.properties).map_err(StartError::Listeners)?;
-        let voters = voters.into_iter().map(|(id, host, port)| QuorumNode { id, host, port, ..Default::default() });
+        let voters =
+            voters.into_iter().map(|(id, HostPort { host, port })| QuorumNode { id, host, port, ..Default::default() });
         let voters = voters.collect();
         bound.start_unless(stopped, voters).await
     }
@@ -524,7 +525,7 @@ impl RunningBroker {
 
 /// Returns the advertised address of the controller listener. Host names are not resolved, because certificates and
 /// Kerberos principals contain the name, and its IP address may change. The host is empty for a wildcard listener.
-fn advertised_controller(properties: &ConfigValues, server: &Server) -> Result<(String, u16), StartError> {
+fn advertised_controller(properties: &ConfigValues, server: &Server) -> Result<HostPort, StartError> {
     listener::advertised_controller(properties, &server.spec().endpoint.host, server.address().port())
         .map_err(StartError::Listeners)
 }
@@ -572,7 +573,7 @@ fn broker_options(
     settings: &BrokerSettings,
     properties: &Arc<ConfigValues>,
     data_dir: &Arc<PinnedDirFs>,
-    controller_listener: Option<(String, u16)>,
+    controller_listener: Option<HostPort>,
     voters: Vec<QuorumNode>,
 ) -> BrokerOptions {
     BrokerOptions {

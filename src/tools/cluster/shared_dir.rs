@@ -183,10 +183,10 @@ impl SharedDir {
         let mut ports = [0, 0];
         for (port, address) in ports.iter_mut().zip(addresses) {
             // Probe the port first, because a broker would keep retrying a port that is in use.
-            if let Some((_, previous_port)) = address
-                && on_free_ports.transport.bind(HOST, previous_port).await.is_ok()
+            if let Some(previous) = address
+                && on_free_ports.transport.bind(HOST, previous.port).await.is_ok()
             {
-                *port = previous_port;
+                *port = previous.port;
             }
         }
 

@@ -12,6 +12,7 @@
 
 use std::path::Path;
 
+use strandline_common::address::HostPort;
 use strandline_common::datetime;
 use strandline_common::ids::{NodeId, Timestamp, Uuid};
 use strandline_config::listener::{self, ListenerRole};
@@ -48,7 +49,7 @@ struct WrittenNode {
     /// The node's distinct host names and IP addresses.
     hosts: Vec<String>,
     /// The bound addresses of the node's listeners.
-    addresses: Vec<(String, u16)>,
+    addresses: Vec<HostPort>,
     data_dir: String,
 }
 
@@ -100,7 +101,7 @@ impl<'a> WrittenCluster<'a> {
     pub fn add(&self, host: &str, port: u16, now: Timestamp, days: u32) -> Result<AddedNode, String> {
         let template = &self.nodes[0];
         let id = self.nodes.iter().map(|node| node.id).max().unwrap_or(0).saturating_add(1);
-        let is_used = |port| self.nodes.iter().any(|node| node.addresses.contains(&(host.to_owned(), port)));
+        let is_used = |port| self.nodes.iter().any(|node| node.addresses.contains(&HostPort::new(host, port)));
         let port = (port..u16::MAX).step_by(2).find(|port| !is_used(*port) && !is_used(port + 1));
         let port = port.ok_or("the ports are too high: choose a lower --port")?;
 
@@ -235,12 +236,15 @@ impl WrittenNode {
         let client_listeners = listener::bound(&values, ListenerRole::Client)?;
         let controller_listeners = listener::bound(&values, ListenerRole::Controller)?;
         let bound = client_listeners.into_iter().chain(controller_listeners);
-        let addresses: Vec<(String, u16)> = bound.map(|spec| (spec.endpoint.host, spec.endpoint.port)).collect();
+        let addresses: Vec<HostPort> =
+            bound.map(|spec| HostPort::new(spec.endpoint.host, spec.endpoint.port)).collect();
 
         let advertised =
             if values.is_set(key::ADVERTISED_LISTENERS) { listener::advertised(&values)? } else { Vec::new() };
-        let hosts =
-            addresses.iter().map(|(host, _)| host.clone()).chain(advertised.into_iter().map(|endpoint| endpoint.host));
+        let hosts = addresses
+            .iter()
+            .map(|address| address.host.clone())
+            .chain(advertised.into_iter().map(|endpoint| endpoint.host));
         let mut hosts: Vec<String> = hosts.filter(|host| !["", "0.0.0.0", "::"].contains(&host.as_str())).collect();
         hosts.sort();
         hosts.dedup();

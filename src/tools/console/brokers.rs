@@ -6,6 +6,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use serde::Serialize;
+use strandline_common::address::HostPort;
 use strandline_common::ids::NodeId;
 
 use super::answer::Problem;
@@ -77,7 +78,7 @@ pub(super) async fn get(State(console): State<Arc<Console>>) -> Result<Json<Vec<
         });
         BrokerRow {
             id: broker.id,
-            address: format!("{}:{}", broker.host, broker.port),
+            address: HostPort::new(&broker.host, broker.port).to_string(),
             rack: broker.rack.clone(),
             is_controller: view.controller == Some(broker.id),
             is_fenced,

@@ -62,7 +62,7 @@ pub(super) async fn get(State(console): State<Arc<Console>>) -> Result<Json<Summ
     let problem = |health::HealthProblem { node, cause, is_severe, text }| NodeProblem { node, cause, is_severe, text };
     let mut brokers: Vec<NodeId> = view.brokers.keys().copied().collect();
     brokers.sort_unstable();
-    let address = admin.network().config().bootstrap.first().map(|(host, port)| format!("{host}:{port}"));
+    let address = admin.network().config().bootstrap.first().map(ToString::to_string);
 
     let mut summary = Summary {
         id: view.cluster_id.clone(),

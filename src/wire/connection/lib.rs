@@ -41,6 +41,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use strandline_common::address::HostPort;
 use strandline_common::ids::NodeId;
 use strandline_common::transport::{BoxStream, IoFuture};
 use strandline_protocol::fields::{FieldValueMut, VisitMessageFields};
@@ -189,7 +190,7 @@ impl Connection {
         on_progress: &'a (dyn Fn(ConnectStage) + Sync),
     ) -> BoxFuture<'a, Result<Arc<Connection>>> {
         Box::pin(async move {
-            let address: Arc<str> = format!("{host}:{port}").into();
+            let address: Arc<str> = HostPort::new(host, port).to_string().into();
             let timeout = options.connect_timeout;
             let mut stream = tokio::select! {
                 stream = connecting => {

@@ -118,7 +118,7 @@ impl Connection {
             code => return Err(ClientError::kafka(code, context)),
         }
 
-        let host = self.address().rsplit_once(':').map_or(&**self.address(), |(host, _)| host);
+        let host = self.address().rsplit_once(':').map_or(&**self.address(), |(host, _)| host.trim_matches(['[', ']']));
         let (mut exchange, mut message) =
             login.begin(host, &self.connector.http_transport(), &self.connector.clock).await.map_err(|error| {
                 if error.retriable {

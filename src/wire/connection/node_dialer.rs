@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use strandline_common::address::HostPort;
 use strandline_common::ids::NodeId;
 use strandline_common::transport::{BoxStream, IoFuture, connect_to_any};
 use strandline_protocol::{ErrorCode, Str};
@@ -69,7 +70,7 @@ impl NodeDialer {
     ) -> BoxFuture<'a, Result<Arc<Connection>>> {
         Box::pin(async move {
             let clock = &self.connector.clock;
-            let address: Arc<str> = format!("{host}:{port}").into();
+            let address: Arc<str> = HostPort::new(host, port).to_string().into();
             let route = (node.unwrap_or(-1), address.clone());
             let retry_at = self.wrong_routes.lock().get(&route).copied();
             if retry_at.is_some_and(|retry_at| clock.monotonic() < retry_at) {

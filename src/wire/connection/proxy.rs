@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use strandline_common::address::HostPort;
 use strandline_common::transport::{BoxStream, SharedTransport};
 use strandline_protocol::ErrorCode;
 use strandline_security::socks5::{Socks5Error, Socks5Proxy};
@@ -27,7 +28,7 @@ impl ConnectionFactory {
         on_progress: &(dyn Fn(ConnectStage) + Sync),
     ) -> Result<BoxStream> {
         let to_client_error = |error: Socks5Error| {
-            let address = format!("{host}:{port}");
+            let address = HostPort::new(host, port).to_string();
             let message = error.to_string();
             match error {
                 // Retrying cannot help.

@@ -14,6 +14,7 @@ use hyper::header::{CONNECTION, HeaderValue, PROXY_AUTHORIZATION};
 use hyper::{HeaderMap, Request};
 use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use strandline_common::address::HostPort;
 use strandline_common::transport::{BoxStream, SharedTransport, TransportStream};
 
 pub use self::pool::HttpPool;
@@ -62,8 +63,7 @@ impl HttpUrl {
 
     /// Returns `host:port`, with brackets around an IPv6 address.
     pub fn authority(&self) -> String {
-        let HttpUrl { host, port, .. } = self;
-        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+        HostPort::new(&self.host, self.port).to_string()
     }
 }
 

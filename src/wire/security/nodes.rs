@@ -238,7 +238,7 @@ fn host(values: &ConfigValues, name: &str, role: ListenerRole) -> Result<String,
     if role == ListenerRole::Controller {
         let bound_listeners = listener::bound(values, role)?;
         let Some(ListenerSpec { endpoint, .. }) = bound_listeners.first() else { return Ok(String::new()) };
-        return Ok(listener::advertised_controller(values, &endpoint.host, endpoint.port)?.0);
+        return Ok(listener::advertised_controller(values, &endpoint.host, endpoint.port)?.host);
     }
     let advertised = listener::advertised(values)?;
     Ok(advertised.into_iter().find(|endpoint| endpoint.name == name).map(|endpoint| endpoint.host).unwrap_or_default())

@@ -11,6 +11,7 @@ use strandline_client::ClientError;
 use strandline_cluster::LocalError;
 use strandline_cluster::owner::lock_holder;
 use strandline_cluster::shared_dir::{BrokerLookup, DirectoryOwners, SharedDir, SharedDirId};
+use strandline_common::address::HostPort;
 use strandline_common::transport::{BoxStream, TcpTransport, Transport};
 
 use super::RETRY_INTERVAL;
@@ -105,12 +106,12 @@ impl DirectoryLease {
     /// Connects to the listener that is or was at `host:port`. For a permanent failure, the I/O error wraps a
     /// [`ClientError`].
     pub(crate) async fn connect(self: &Arc<Self>, host: &str, port: u16) -> io::Result<BoxStream> {
-        let requested = (host.to_owned(), port);
+        let requested = HostPort::new(host, port);
         let deadline = Instant::now() + CONNECT_WAIT;
         loop {
             if self.ensure_running().await.map_err(io::Error::other)? {
                 let address = self.routes.lock().resolve(&requested);
-                let (host, port) = address.ok_or(io::ErrorKind::ConnectionRefused)?;
+                let HostPort { host, port } = address.ok_or(io::ErrorKind::ConnectionRefused)?;
                 match TcpTransport.connect(&host, port).await {
                     // The broker is stopping, and is about to unlock the directory.
                     Err(error) if error.kind() == io::ErrorKind::ConnectionRefused && self.may_take_over() => {}

@@ -5,15 +5,14 @@ use std::path::PathBuf;
 
 use strandline_cluster::owner::DirectoryOwner;
 use strandline_cluster::shared_dir::DirectoryOwners;
-
-pub(super) type Address = (String, u16);
+use strandline_common::address::HostPort;
 
 /// A client's cached view of its directory's brokers.
 #[derive(Default)]
 pub(super) struct BrokerRoutes {
     owners: DirectoryOwners,
     /// For each address seen so far, its broker's log directory and its index in [`DirectoryOwner::addresses`].
-    listeners: HashMap<Address, (PathBuf, usize)>,
+    listeners: HashMap<HostPort, (PathBuf, usize)>,
 }
 
 impl BrokerRoutes {
@@ -39,7 +38,7 @@ impl BrokerRoutes {
 
     /// Returns the current address of the listener that was at `address`, or `None` if that listener is down. An unknown
     /// address belongs to a node with another directory, and is unchanged.
-    pub(super) fn resolve(&self, address: &Address) -> Option<Address> {
+    pub(super) fn resolve(&self, address: &HostPort) -> Option<HostPort> {
         let Some((log_dir, index)) = self.listeners.get(address) else { return Some(address.clone()) };
         let (_, owner) = self.owners.iter().find(|(dir, _)| dir == log_dir)?;
         owner.addresses()[*index].take()

@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use strandline_common::address::HostPort;
 use strandline_config::broker as key;
 use strandline_coordinator::groups::consumer::heartbeat::{HeartbeatError, not_written};
 use strandline_coordinator::groups::streams::heartbeat::{
@@ -159,7 +160,7 @@ fn read(request: StreamsGroupHeartbeatRequest, context: &RequestContext) -> Resu
         topology: request.topology,
         owned,
         process_id: request.process_id.map(String::from),
-        endpoint: request.user_endpoint.map(|endpoint| (endpoint.host.into(), endpoint.port)),
+        endpoint: request.user_endpoint.map(|endpoint| HostPort::new(endpoint.host, endpoint.port)),
         tags: request.client_tags.map(records::map),
         offsets: request.task_offsets.map(offsets),
         ends: request.task_end_offsets.map(offsets),

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use strandline_common::address::HostPort;
 use strandline_common::ids::NodeId;
 use strandline_config::ConfigValues;
 use strandline_connection::{ClientError, ConnectionFactory};
@@ -68,10 +69,10 @@ impl InterBrokerChannel {
 
     /// Returns another broker's inter-broker address, or `None` if it is not registered or has no listener with the
     /// same name as this broker's.
-    pub(crate) fn address_of(&self, id: NodeId) -> Option<(String, u16)> {
+    pub(crate) fn address_of(&self, id: NodeId) -> Option<HostPort> {
         self.metadata.read(|image| {
             let endpoint = image.broker(id)?.endpoint(&self.node.inter_broker)?;
-            Some((endpoint.host.clone(), endpoint.port))
+            Some(HostPort::new(&endpoint.host, endpoint.port))
         })
     }
 
@@ -88,13 +89,13 @@ impl InterBrokerChannel {
     async fn connection_to(&self, id: NodeId, api: ApiKey) -> Result<Arc<Connection>, InterBrokerError> {
         let slot = self.connections.lock().entry((id, api)).or_default().clone();
         let mut cached = slot.lock().await;
-        let (host, port) = self.address_of(id).ok_or(InterBrokerError::NoAddress(id))?;
-        let address: Arc<str> = format!("{host}:{port}").into();
+        let address = self.address_of(id).ok_or(InterBrokerError::NoAddress(id))?;
+        let name: Arc<str> = address.to_string().into();
 
         // A restarted broker may have another address.
         if let Some(connection) = cached.as_ref()
             && connection.is_responsive(self.node.request_timeout())
-            && *connection.address() == address
+            && *connection.address() == name
         {
             return Ok(connection.clone());
         }
@@ -108,7 +109,7 @@ impl InterBrokerChannel {
             buffers: ResponseBuffers::default(),
             traffic: TrafficCounters::default(),
         };
-        let connection = self.dialer.dial(Some(id), &host, port, options).await?;
+        let connection = self.dialer.dial(Some(id), &address.host, address.port, options).await?;
         *cached = Some(connection.clone());
         Ok(connection)
     }

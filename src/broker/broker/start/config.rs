@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use strandline_common::address::HostPort;
 use strandline_common::ids::NodeId;
 use strandline_config::{broker as key, listener, rules};
 use strandline_controller::QuorumNode;
@@ -17,9 +18,9 @@ pub(super) struct StartupConfig {
     /// The only entry of `log.dirs`.
     pub(super) data_dir: PathBuf,
     /// `controller.quorum.bootstrap.servers`.
-    pub(super) bootstrap_servers: Vec<(String, u16)>,
+    pub(super) bootstrap_servers: Vec<HostPort>,
     /// This node's own address, if it is the only bootstrap server.
-    pub(super) sole_bootstrap_address: Option<(String, u16)>,
+    pub(super) sole_bootstrap_address: Option<HostPort>,
     /// Whether the cluster has no other nodes.
     pub(super) is_single_node: bool,
     /// Whether this node may be a voter of the metadata quorum.
@@ -81,7 +82,7 @@ impl StartupConfig {
         let other_voters = voters.iter().filter(|voter| voter.id != self.node_id).cloned();
 
         // The bootstrap servers' ids are not known yet, so each gets a distinct placeholder.
-        let bootstrap_nodes = (2..).zip(&self.bootstrap_servers).map(|(id, (host, port))| QuorumNode {
+        let bootstrap_nodes = (2..).zip(&self.bootstrap_servers).map(|(id, HostPort { host, port })| QuorumNode {
             id: -id,
             host: host.clone(),
             port: *port,

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use strandline_common::address::HostPort;
 use strandline_common::ids::Uuid;
 use strandline_config::broker as key;
 use strandline_controller::{self as controller, ControllerError, QuorumNode};
@@ -36,7 +37,7 @@ pub(super) fn open(
     let dir = LogDir::open(file_cache, root, &std::process::id().to_string())?;
     let fs = dir.file_cache().fs().as_ref();
 
-    if is_new && let Some((host, port)) = config.sole_bootstrap_address.clone() {
+    if is_new && let Some(HostPort { host, port }) = config.sole_bootstrap_address.clone() {
         // There is no other node to discover.
         let voter = QuorumNode { id: config.node_id, directory_id: Uuid::random(), host, port };
         format_for_single_voter(options, fs, root, voter)?;

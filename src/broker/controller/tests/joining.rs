@@ -1,6 +1,6 @@
 //! Tests of joining a quorum: from a formatted log dir, through a bootstrap server, and after losing a disk.
 
-use strandline_config::listener::place;
+use strandline_common::address::HostPort;
 
 use super::*;
 
@@ -45,7 +45,7 @@ impl TestCluster {
 
     pub(super) async fn run_with(&mut self, id: NodeId, servers: &[&str], change: impl FnOnce(&mut ControllerOptions)) {
         let disk = self.disks.entry(id).or_default().clone();
-        let bootstrap_servers = servers.iter().map(|text| place(text).unwrap()).collect();
+        let bootstrap_servers = servers.iter().map(|text| HostPort::parse(text).unwrap()).collect();
         let mut options = ControllerOptions { bootstrap_servers, ..options(&self.net, self.node(id)) };
         change(&mut options);
         let node = start_with(&disk, &self.net, options).await.unwrap();

@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use strandline_common::address::HostPort;
 use strandline_common::ids::{NodeId, Offset, ProducerId, Timestamp, TopicPartition};
 use strandline_connection::ConnectStage;
 use strandline_connection::{ClientError, Result};
@@ -210,11 +211,7 @@ impl ClusterDiagnostics {
 impl ConnectivityCheck {
     /// Returns `host:port`.
     pub(super) fn address(&self) -> String {
-        if self.host.contains(':') {
-            format!("[{}]:{}", self.host, self.port)
-        } else {
-            format!("{}:{}", self.host, self.port)
-        }
+        HostPort::new(&self.host, self.port).to_string()
     }
 }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use strandline_common::address::HostPort;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{Offset, ProducerId, Timestamp, TopicPartition};
 use strandline_common::job_names::STATE_SUFFIX;
@@ -105,7 +106,7 @@ impl<'a> DiagnosticsCollector<'a> {
     /// Runs all the steps and returns the collected data.
     pub(super) async fn diagnostics(&self) -> ClusterDiagnostics {
         let config = self.network.config();
-        let bootstrap = config.bootstrap.iter().map(|(host, port)| self.try_address(host, *port));
+        let bootstrap = config.bootstrap.iter().map(|server| self.try_address(&server.host, server.port));
         let mut diagnostics = ClusterDiagnostics {
             now: self.clock().now(),
             logs_in: config.security.login.is_some(),

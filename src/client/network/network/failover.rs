@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use strandline_common::address::HostPort;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::NodeId;
 use strandline_connection::Result;
@@ -43,7 +44,7 @@ pub(super) struct UnresponsiveBrokerDetector {
     network: Weak<NetworkClient>,
     task: Mutex<Option<JoinHandle<()>>>,
     /// The broker at each address, including brokers that have left the metadata.
-    nodes: Mutex<HashMap<(String, u16), NodeId>>,
+    nodes: Mutex<HashMap<HostPort, NodeId>>,
     /// The brokers that have responded since the last check, and whether any response made progress.
     progress: Mutex<HashMap<NodeId, bool>>,
 }
@@ -74,7 +75,7 @@ impl UnresponsiveBrokerDetector {
     }
 
     fn remember_addresses(&self, view: &MetadataSnapshot) {
-        self.nodes.lock().extend(view.brokers.values().map(|broker| ((broker.host.clone(), broker.port), broker.id)));
+        self.nodes.lock().extend(view.brokers.values().map(|broker| (broker.address(), broker.id)));
     }
 }
 
@@ -170,7 +171,7 @@ impl NetworkClient {
     fn broker_slots(&self) -> Vec<(NodeId, Arc<BrokerConnectionSlot>)> {
         let slots = self.slots.lock().clone();
         let nodes = self.watchdog.nodes.lock();
-        slots.into_iter().filter_map(|((host, port, _), slot)| Some((*nodes.get(&(host, port))?, slot))).collect()
+        slots.into_iter().filter_map(|((address, _), slot)| Some((*nodes.get(&address)?, slot))).collect()
     }
 }
 

@@ -17,6 +17,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use strandline_common::address::HostPort;
 use strandline_common::ids::Timestamp;
 use strandline_config::{ConfigValues, split_list, streams as key};
 use strandline_metadata::image::ResourceConfigMap;
@@ -124,7 +125,7 @@ pub struct StreamsHeartbeat {
     /// The ID of the member's process.
     pub process_id: Option<String>,
     /// The host and port for interactive queries.
-    pub endpoint: Option<(String, u16)>,
+    pub endpoint: Option<HostPort>,
     /// The member's client tags.
     pub tags: Option<BTreeMap<String, String>>,
     /// The sum of the restored changelog offsets of each task.

@@ -14,6 +14,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use strandline_common::address::HostPort;
 use strandline_common::ids::Timestamp;
 use strandline_protocol::messages::streams_group_heartbeat::{Endpoint, KeyValue, Subtopology, TaskIds, Topology};
 use strandline_protocol::{DecodeError, EncodeError, Str, message};
@@ -143,7 +144,7 @@ pub struct StreamsMemberMetadata {
     /// The ID of the member's process.
     pub process_id: String,
     /// The host and port for interactive queries.
-    pub endpoint: Option<(String, u16)>,
+    pub endpoint: Option<HostPort>,
     /// The member's client tags.
     pub tags: BTreeMap<String, String>,
 }
@@ -295,7 +296,7 @@ pub(crate) fn decode(
                 rebalance_timeout_ms: value.rebalance_timeout_ms,
                 topology_epoch: value.topology_epoch,
                 process_id: value.process_id.into(),
-                endpoint: value.user_endpoint.map(|endpoint| (endpoint.host.into(), endpoint.port)),
+                endpoint: value.user_endpoint.map(|endpoint| HostPort::new(endpoint.host, endpoint.port)),
                 tags: map(value.client_tags),
             });
             StreamsGroupRecord::Member(id, thread)
@@ -333,7 +334,8 @@ pub(crate) fn decode(
 }
 
 /// Converts an endpoint to its wire format.
-pub fn endpoint((host, port): &(String, u16)) -> Endpoint {
+pub fn endpoint(address: &HostPort) -> Endpoint {
+    let HostPort { host, port } = address;
     Endpoint { host: host.as_str().into(), port: *port }
 }
 
