@@ -99,14 +99,19 @@ const LEVELS: [LoggerLevel; 6] = [
     LoggerLevel("TRACE", LevelFilter::TRACE),
 ];
 
+/// An unknown log level. Displays as the list of valid names.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct UnknownLevelError(pub String);
+
 impl LoggerLevel {
     /// Returns the level with this name.
     ///
     /// # Errors
-    /// Returns a list of the valid names if `name` is unknown.
-    pub fn named(name: &str) -> Result<LoggerLevel, String> {
+    /// `name` is unknown.
+    pub fn named(name: &str) -> Result<LoggerLevel, UnknownLevelError> {
         let found = LEVELS.into_iter().find(|level| level.0 == name);
-        found.ok_or_else(|| LEVELS.map(|level| level.0).join(", "))
+        found.ok_or_else(|| UnknownLevelError(LEVELS.map(|level| level.0).join(", ")))
     }
 
     /// Returns the level's Kafka name.
@@ -279,6 +284,12 @@ mod tests {
             Ok(())
         }
     }
+
+    impl PartialEq<&str> for UnknownLevelError {
+ fn eq(&self, text: &&str) -> bool {
+ self.0 == *text
+}
+}
 
     // This is a single test, because all threads share the call site cache of `tracing`.
     #[test]

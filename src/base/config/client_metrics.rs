@@ -4,6 +4,7 @@ use SupportLevel::Honoured;
 use ValidRange::{Any, Between};
 use regex::{Regex, RegexBuilder};
 
+use super::error::ConfigRuleError;
 use super::key::{SupportLevel, ValidRange, keys};
 use super::value::{IntMs, List, MINUTE};
 use super::values::ConfigValues;
@@ -55,8 +56,8 @@ const ATTRIBUTES: [(&str, ClientMatchAttribute); 6] = [
 ///
 /// # Errors
 /// Returns a message that describes the invalid pattern.
-pub fn patterns(values: &ConfigValues) -> Result<Vec<(ClientMatchAttribute, Regex)>, String> {
-    values.get(MATCH).iter().map(|text| parse_pattern(text)).collect()
+pub fn patterns(values: &ConfigValues) -> Result<Vec<(ClientMatchAttribute, Regex)>, ConfigRuleError> {
+    values.get(MATCH).iter().map(|text| parse_pattern(text).map_err(ConfigRuleError)).collect()
 }
 
 /// Parses one `NAME=PATTERN` entry of `match`.

@@ -35,6 +35,17 @@ impl fmt::Display for ConfigOwner {
     }
 }
 
+/// A value or a change that violates a rule. The message names the setting and explains how to fix it.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct ConfigRuleError(pub String);
+
+impl From<ConfigRuleError> for String {
+    fn from(error: ConfigRuleError) -> String {
+        error.0
+    }
+}
+
 /// The reason a configuration was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {

@@ -65,7 +65,7 @@ pub mod topic;
 mod value;
 mod values;
 
-pub use error::{ConfigError, ConfigOwner};
+pub use error::{ConfigError, ConfigOwner, ConfigRuleError};
 pub use key::{ConfigScope, ConfigType, Key, KeyDef};
 pub use listener_overrides::is_of_listener;
 pub use value::{IntMs, Password, ThrottledReplicas, split_list};

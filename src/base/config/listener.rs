@@ -13,6 +13,17 @@ use super::value::Text;
 use super::values::ConfigValues;
 use super::{broker, security};
 
+/// An invalid listener or quorum address setting. The message names the setting and explains how to fix it.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct ListenerError(pub String);
+
+impl From<ListenerError> for String {
+    fn from(error: ListenerError) -> String {
+        error.0
+    }
+}
+
 /// Which peers a listener serves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ListenerRole {
@@ -121,9 +132,9 @@ impl fmt::Display for ListenerEndpoint {
 }
 
 /// Parses `NAME://host:port`. An IPv6 address must be in brackets. The error describes the valid format.
-pub fn parse(text: &str) -> Result<ListenerEndpoint, String> {
+pub fn parse(text: &str) -> Result<ListenerEndpoint, ListenerError> {
     let syntax_error =
-        || format!("{text} is not a listener: it must be NAME://host:port, as in PLAINTEXT://127.0.0.1:9092");
+        || ListenerError(format!("{text} is not a listener: it must be NAME://host:port, as in PLAINTEXT://127.0.0.1:9092"));
     let (name, rest) = text.split_once("://").ok_or_else(syntax_error)?;
     let (host, port) = rest.rsplit_once(':').ok_or_else(syntax_error)?;
     let host = match host.strip_prefix('[') {
@@ -141,7 +152,7 @@ pub fn parse(text: &str) -> Result<ListenerEndpoint, String> {
 }
 
 /// Returns the entries of `listeners` that have this role, in configured order.
-pub fn bound(values: &ConfigValues, role: ListenerRole) -> Result<Vec<ListenerSpec>, String> {
+pub fn bound(values: &ConfigValues, role: ListenerRole) -> Result<Vec<ListenerSpec>, ListenerError> {
     let protocols = protocols(values)?;
     let mut specs = Vec::new();
     for endpoint in parse_all(&values.get(broker::LISTENERS))? {
@@ -156,9 +167,9 @@ pub fn bound(values: &ConfigValues, role: ListenerRole) -> Result<Vec<ListenerSp
             (None, ListenerRole::Controller) => SecurityProtocol::Plaintext,
             (None, ListenerRole::Client) => {
                 let name = &endpoint.name;
-                return Err(format!(
+                return Err(ListenerError(format!(
                     "listener.security.protocol.map has no entry for listener {name}: add {name}:PLAINTEXT"
-                ));
+                )));
             }
         };
         specs.push(ListenerSpec { endpoint, role, protocol });
@@ -167,20 +178,20 @@ pub fn bound(values: &ConfigValues, role: ListenerRole) -> Result<Vec<ListenerSp
 }
 
 /// Returns the schema registry's listener (`schema.registry.listener`), if configured.
-pub fn schema_registry(values: &ConfigValues) -> Result<Option<ListenerSpec>, String> {
+pub fn schema_registry(values: &ConfigValues) -> Result<Option<ListenerSpec>, ListenerError> {
     http_service_listener(values, broker::SCHEMA_REGISTRY_LISTENER)
 }
 
 /// Returns the Iceberg catalog's listener (`iceberg.catalog.listener`), if configured.
-pub fn iceberg_catalog(values: &ConfigValues) -> Result<Option<ListenerSpec>, String> {
+pub fn iceberg_catalog(values: &ConfigValues) -> Result<Option<ListenerSpec>, ListenerError> {
     http_service_listener(values, broker::ICEBERG_CATALOG_LISTENER)
 }
 
 /// Returns the listener of the HTTP service that `key` configures.
-fn http_service_listener(values: &ConfigValues, key: Key<Option<Text>>) -> Result<Option<ListenerSpec>, String> {
+fn http_service_listener(values: &ConfigValues, key: Key<Option<Text>>) -> Result<Option<ListenerSpec>, ListenerError> {
     let Some(text) = values.get(key) else { return Ok(None) };
     let name = key.name();
-    let mut endpoint = parse(&text).map_err(|problem| format!("{name}: {problem}"))?;
+    let mut endpoint = parse(&text).map_err(|problem| ListenerError(format!("{name}: {problem}")))?;
 
     endpoint.name = match endpoint.name.as_str() {
         "HTTP" => "PLAINTEXT".to_owned(),
@@ -190,29 +201,30 @@ fn http_service_listener(values: &ConfigValues, key: Key<Option<Text>>) -> Resul
 
     let known = protocols(values)?.get(&endpoint.name).copied();
     let protocol = known.or_else(|| SecurityProtocol::named(&endpoint.name)).ok_or_else(|| {
-        format!("{name} is {text}: {} is not defined in listener.security.protocol.map", endpoint.name)
+        ListenerError(format!("{name} is {text}: {} is not defined in listener.security.protocol.map", endpoint.name))
     })?;
     Ok(Some(ListenerSpec { endpoint, role: ListenerRole::Client, protocol }))
 }
 
 /// Returns the voters in `controller.quorum.voters`: id and address.
-pub fn voters(values: &ConfigValues) -> Result<Vec<(i32, HostPort)>, String> {
+pub fn voters(values: &ConfigValues) -> Result<Vec<(i32, HostPort)>, ListenerError> {
     values.get(broker::CONTROLLER_QUORUM_VOTERS).iter().map(|text| voter(text)).collect()
 }
 
-fn voter(text: &str) -> Result<(i32, HostPort), String> {
-    let must = || format!("controller.quorum.voters contains {text}: it must be id@host:port, as in 1@localhost:9093");
-    let (id, at) = text.split_once('@').ok_or_else(must)?;
+fn voter(text: &str) -> Result<(i32, HostPort), ListenerError> {
+    let expected = "it must be id@host:port, as in 1@localhost:9093";
+    let invalid = || ListenerError(format!("controller.quorum.voters contains {text}: {expected}"));
+    let (id, at) = text.split_once('@').ok_or_else(invalid)?;
     match (id.parse(), HostPort::parse(at)) {
         (Ok(id), Some(address)) if id >= 0 => Ok((id, address)),
-        _ => Err(must()),
+        _ => Err(invalid()),
     }
 }
 
 /// Returns the address at which other nodes reach the controller listener that is bound to `host` and `port`. This is
 /// the controller entry in `advertised.listeners`, or else the bound address. An empty host means this machine's host
 /// name.
-pub fn advertised_controller(values: &ConfigValues, host: &str, port: u16) -> Result<HostPort, String> {
+pub fn advertised_controller(values: &ConfigValues, host: &str, port: u16) -> Result<HostPort, ListenerError> {
     let advertised = parse_all(&values.get(broker::ADVERTISED_LISTENERS).unwrap_or_default())?;
     let advertised = advertised.into_iter().find(|endpoint| is_controller_listener(values, endpoint));
     let everywhere = |host: &str| host == "0.0.0.0" || host == "::";
@@ -224,19 +236,18 @@ pub fn advertised_controller(values: &ConfigValues, host: &str, port: u16) -> Re
 }
 
 /// Returns the servers in `controller.quorum.bootstrap.servers`.
-pub fn bootstrap_servers(values: &ConfigValues) -> Result<Vec<HostPort>, String> {
+pub fn bootstrap_servers(values: &ConfigValues) -> Result<Vec<HostPort>, ListenerError> {
     let servers = values.get(broker::CONTROLLER_QUORUM_BOOTSTRAP_SERVERS);
     let server = |text: &String| {
-        let must = || {
-            format!("controller.quorum.bootstrap.servers contains {text}: it must be host:port, as in localhost:9093")
-        };
-        HostPort::parse(text).ok_or_else(must)
+        let expected = "it must be host:port, as in localhost:9093";
+        let invalid = || ListenerError(format!("controller.quorum.bootstrap.servers contains {text}: {expected}"));
+        HostPort::parse(text).ok_or_else(invalid)
     };
     servers.iter().map(server).collect()
 }
 
 /// Returns this controller's address if it is its own only bootstrap server, and so has no other nodes to discover.
-pub fn names_itself_alone(values: &ConfigValues) -> Result<Option<HostPort>, String> {
+pub fn names_itself_alone(values: &ConfigValues) -> Result<Option<HostPort>, ListenerError> {
     let servers = bootstrap_servers(values)?;
     let own = bound(values, ListenerRole::Controller)?;
     let ([server], [ListenerSpec { endpoint: own, .. }]) = (servers.as_slice(), own.as_slice()) else {
@@ -257,14 +268,14 @@ pub fn has_role(values: &ConfigValues, role: &str) -> bool {
 }
 
 /// Returns the advertised listeners: `advertised.listeners`, or the bound ones if that is not set.
-pub fn advertised(values: &ConfigValues) -> Result<Vec<ListenerEndpoint>, String> {
+pub fn advertised(values: &ConfigValues) -> Result<Vec<ListenerEndpoint>, ListenerError> {
     let texts = values.get(broker::ADVERTISED_LISTENERS).unwrap_or_else(|| values.get(broker::LISTENERS));
     let mut listeners = parse_all(&texts)?;
     listeners.retain(|endpoint| !is_controller_listener(values, endpoint));
     Ok(listeners)
 }
 
-fn parse_all(texts: &[String]) -> Result<Vec<ListenerEndpoint>, String> {
+fn parse_all(texts: &[String]) -> Result<Vec<ListenerEndpoint>, ListenerError> {
     texts.iter().map(|text| parse(text)).collect()
 }
 
@@ -275,33 +286,33 @@ fn is_controller_listener(values: &ConfigValues, endpoint: &ListenerEndpoint) ->
 
 /// Returns the security protocol of the named listener. A name that is not in the map, as is allowed for a controller
 /// listener, gets `PLAINTEXT`.
-pub fn protocol_of(values: &ConfigValues, name: &str) -> Result<SecurityProtocol, String> {
+pub fn protocol_of(values: &ConfigValues, name: &str) -> Result<SecurityProtocol, ListenerError> {
     Ok(protocols(values)?.get(&name.to_ascii_uppercase()).copied().unwrap_or(SecurityProtocol::Plaintext))
 }
 
 /// Returns the security protocol for each listener name.
-fn protocols(values: &ConfigValues) -> Result<HashMap<String, SecurityProtocol>, String> {
+fn protocols(values: &ConfigValues) -> Result<HashMap<String, SecurityProtocol>, ListenerError> {
     let text = values.get(broker::LISTENER_SECURITY_PROTOCOL_MAP);
     super::value::split_list(&text).iter().map(|entry| parse_protocol_entry(entry)).collect()
 }
 
 /// Parses one `NAME:PROTOCOL` entry of `listener.security.protocol.map`.
-fn parse_protocol_entry(entry: &str) -> Result<(String, SecurityProtocol), String> {
+fn parse_protocol_entry(entry: &str) -> Result<(String, SecurityProtocol), ListenerError> {
     if let Some((name, protocol)) = entry.split_once(':')
         && let Some(protocol) = SecurityProtocol::named(protocol.trim())
     {
         return Ok((name.trim().to_ascii_uppercase(), protocol));
     }
     let known = SecurityProtocol::ALL.map(SecurityProtocol::name).join(", ");
-    Err(format!(
+    Err(ListenerError(format!(
         "listener.security.protocol.map contains {entry}: each entry must be NAME:PROTOCOL, with one of {known}"
-    ))
+    )))
 }
 
 /// Returns the name of the inter-broker listener. In order of precedence, this is `inter.broker.listener.name`, the
 /// listener whose protocol is `security.inter.broker.protocol`, the listener named `PLAINTEXT`, or the first advertised
 /// listener.
-pub fn inter_broker(values: &ConfigValues) -> Result<String, String> {
+pub fn inter_broker(values: &ConfigValues) -> Result<String, ListenerError> {
     if let Some(name) = values.get(broker::INTER_BROKER_LISTENER_NAME) {
         return Ok(name.to_ascii_uppercase());
     }
@@ -311,7 +322,8 @@ pub fn inter_broker(values: &ConfigValues) -> Result<String, String> {
         let clients = bound(values, ListenerRole::Client)?;
         let found = clients.into_iter().find(|spec| spec.protocol.name() == wanted);
         return found.map(|spec| spec.endpoint.name).ok_or_else(|| {
-            format!("security.inter.broker.protocol is {wanted}: listeners must include a listener with this protocol")
+            let expected = "listeners must include a listener with this protocol";
+            ListenerError(format!("security.inter.broker.protocol is {wanted}: {expected}"))
         });
     }
 
@@ -325,50 +337,50 @@ pub fn inter_broker(values: &ConfigValues) -> Result<String, String> {
 
 /// Validates the listener configuration, and returns the first error message.
 pub(super) fn check(values: &ConfigValues) -> Option<String> {
-    try_check(values).err()
+    try_check(values).err().map(String::from)
 }
 
-fn try_check(values: &ConfigValues) -> Result<(), String> {
+fn try_check(values: &ConfigValues) -> Result<(), ListenerError> {
     bound(values, ListenerRole::Controller)?;
     let clients = bound(values, ListenerRole::Client)?;
     let bound: Vec<&ListenerEndpoint> = clients.iter().map(|spec| &spec.endpoint).collect();
     if !has_role(values, "broker") {
         return match bound.first() {
-            Some(endpoint) => Err(format!(
+            Some(endpoint) => Err(ListenerError(format!(
                 "listeners contains {endpoint} and process.roles is controller: without the broker role, all \
                  listeners must be in controller.listener.names"
-            )),
+            ))),
             None => Ok(()),
         };
     }
 
     if bound.is_empty() {
-        return Err("all listeners are in controller.listener.names: a broker needs one for clients".to_owned());
+        return Err(ListenerError("all listeners are in controller.listener.names: a broker needs one for clients".to_owned()));
     }
 
     for (index, endpoint) in bound.iter().enumerate() {
         for other in &bound[..index] {
             if other.name == endpoint.name {
-                return Err(format!("listeners contains {other} and {endpoint}: they must have different names"));
+                return Err(ListenerError(format!("listeners contains {other} and {endpoint}: they must have different names")));
             }
             let same_host = other.host == endpoint.host || other.host.is_empty() || endpoint.host.is_empty();
             if other.port == endpoint.port && endpoint.port != 0 && same_host {
-                return Err(format!("listeners contains {other} and {endpoint}: they must have different ports"));
+                return Err(ListenerError(format!("listeners contains {other} and {endpoint}: they must have different ports")));
             }
         }
     }
 
     for endpoint in advertised(values)? {
         if !bound.iter().any(|known| known.name == endpoint.name) {
-            return Err(format!(
+            return Err(ListenerError(format!(
                 "advertised.listeners contains {endpoint}: listeners must include a listener with the same name"
-            ));
+            )));
         }
         let is_wildcard = endpoint.host == "0.0.0.0" || endpoint.host == "::";
         if is_wildcard && values.is_set(broker::ADVERTISED_LISTENERS) {
-            return Err(format!(
+            return Err(ListenerError(format!(
                 "advertised.listeners contains {endpoint}: it must be an address that clients can connect to"
-            ));
+            )));
         }
     }
 
@@ -377,10 +389,10 @@ fn try_check(values: &ConfigValues) -> Result<(), String> {
     if !advertised.iter().any(|endpoint| endpoint.name == inter_broker_name) {
         let names: Vec<&str> = advertised.iter().map(|endpoint| endpoint.name.as_str()).collect();
         let advertised = names.join(", ");
-        return Err(format!(
+        return Err(ListenerError(format!(
             "inter.broker.listener.name is {inter_broker_name}: it must be one of the advertised listeners, \
              {advertised}"
-        ));
+        )));
     }
     Ok(())
 }
@@ -388,6 +400,10 @@ fn try_check(values: &ConfigValues) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn parse(text: &str) -> Result<ListenerEndpoint, String> {
+        Ok(super::parse(text)?)
+    }
 
     #[test]
     fn listener_parses_name_host_and_port() {

@@ -13,6 +13,7 @@
 
 use strandline_common::ids::Offset;
 
+use super::error::ConfigRuleError;
 use super::topic::{MIRROR_FAILOVERS, MIRROR_SOURCE, MIRROR_STATE};
 use super::values::ConfigValues;
 
@@ -105,26 +106,26 @@ pub fn read_only(topic: &str, cluster_id: &str) -> String {
 ///
 /// # Errors
 /// Returns a message that describes the violated rule.
-pub fn check_change(before: &ConfigValues, after: &ConfigValues) -> Result<(), String> {
+pub fn check_change(before: &ConfigValues, after: &ConfigValues) -> Result<(), ConfigRuleError> {
     // A mirror and a failover may update this config concurrently. The later writer must read it again.
     if let (Some(known), Some(wanted)) = (before.get(MIRROR_FAILOVERS), after.get(MIRROR_FAILOVERS))
         && !format!("{wanted},").starts_with(&format!("{known},"))
     {
-        return Err(format!("mirror.failovers is {known}: entries can only be appended"));
+        return Err(ConfigRuleError(format!("mirror.failovers is {known}: entries can only be appended")));
     }
 
     let is_same_source = before.get(MIRROR_SOURCE) == after.get(MIRROR_SOURCE);
     match (mirrored_cluster(before), mirrored_cluster(after)) {
         (Some(_), _) if !is_same_source => {
             let advice = "change its other configs one by one, or run strandline mirror promote";
-            Err(format!("mirror.source and mirror.state of a mirror topic must be preserved: {advice}"))
+            Err(ConfigRuleError(format!("mirror.source and mirror.state of a mirror topic must be preserved: {advice}")))
         }
         (None, Some(_)) => {
             let state = after.get(MIRROR_STATE).unwrap_or_default();
-            Err(format!("mirror.state cannot become {state}: only a new topic can be a mirror topic"))
+            Err(ConfigRuleError(format!("mirror.state cannot become {state}: only a new topic can be a mirror topic")))
         }
         (Some(_), Some(_)) if is_stopping(before) && !is_stopping(after) => {
-            Err("mirror.state is stopping, and can only become stopped: run strandline mirror failover".to_owned())
+            Err(ConfigRuleError("mirror.state is stopping, and can only become stopped: run strandline mirror failover".to_owned()))
         }
         _ => Ok(()),
     }

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::path::Path;
 
-use super::error::ConfigError;
+use super::error::{ConfigError, ConfigRuleError};
 use super::key::ConfigScope;
 use super::listener::{ListenerRole, SecurityProtocol};
 use super::value::split_list;
@@ -20,7 +20,7 @@ pub(super) fn check(values: &ConfigValues) -> Result<(), ConfigError> {
     let violation = match values.owner().scope {
         ConfigScope::Topic => topic_rules(values),
         ConfigScope::Group => values.base().and_then(|broker| group::rules(values, broker)),
-        ConfigScope::ClientMetrics => client_metrics::patterns(values).err(),
+        ConfigScope::ClientMetrics => client_metrics::patterns(values).err().map(String::from),
         ConfigScope::Broker => broker_rules(values),
         ConfigScope::Producer => producer_rules(values),
         ConfigScope::Consumer => consumer_rules(values),
@@ -92,8 +92,8 @@ fn broker_rules(values: &ConfigValues) -> Option<String> {
     }
 
     let dirs = data_dirs(values);
-    if let Some(message) = dirs.iter().find_map(|dir| check_data_dir("log.dirs", Path::new(dir)).err()) {
-        return Some(message);
+    if let Some(error) = dirs.iter().find_map(|dir| check_data_dir("log.dirs", Path::new(dir)).err()) {
+        return Some(error.0);
     }
     if dirs.len() != 1 {
         let dirs = dirs.join(",");
@@ -108,21 +108,22 @@ fn broker_rules(values: &ConfigValues) -> Option<String> {
         );
     }
 
-    connections_by_address(values).err().or_else(|| listener::check(values)).or_else(|| bucket::rules(values))
+    let invalid_limit = connections_by_address(values).err().map(String::from);
+    invalid_limit.or_else(|| listener::check(values)).or_else(|| bucket::rules(values))
 }
 
 /// Returns the per-address connection limits (`max.connections.per.ip.overrides`).
 ///
 /// # Errors
 /// Returns a message if the value is not a list of `address:limit` pairs.
-pub fn connections_by_address(values: &ConfigValues) -> Result<HashMap<IpAddr, usize>, String> {
+pub fn connections_by_address(values: &ConfigValues) -> Result<HashMap<IpAddr, usize>, ConfigRuleError> {
     let text = values.get(broker::MAX_CONNECTIONS_PER_IP_OVERRIDES);
 
     let mut limits = HashMap::new();
     for entry in split_list(&text) {
         let Some((address, limit)) = parse_address_limit(&entry) else {
             let expected = "it must be an address and its connection limit, as in 192.0.2.1:100";
-            return Err(format!("max.connections.per.ip.overrides has {entry:?}: {expected}"));
+            return Err(ConfigRuleError(format!("max.connections.per.ip.overrides has {entry:?}: {expected}")));
         };
         limits.insert(address, limit);
     }
@@ -142,13 +143,13 @@ fn quorum_rules(values: &ConfigValues) -> Option<String> {
     let roles_text = roles.join(",");
     let voters = match listener::voters(values) {
         Ok(voters) => voters,
-        Err(message) => return Some(message),
+        Err(error) => return Some(error.0),
     };
     let id = node_id(values);
     let is_voter = voters.iter().any(|(voter, ..)| *voter == id);
     let servers = match listener::bootstrap_servers(values) {
         Ok(servers) => servers,
-        Err(message) => return Some(message),
+        Err(error) => return Some(error.0),
     };
 
     if voters.is_empty() && servers.is_empty() && !has_role("controller") {
@@ -203,10 +204,10 @@ pub fn escape_data_dir(path: &str) -> String {
 ///
 /// # Errors
 /// The message includes only the URL's scheme, because the rest may contain a secret.
-pub fn check_local_dir(name: &str, path: &Path) -> Result<(), String> {
+pub fn check_local_dir(name: &str, path: &Path) -> Result<(), ConfigRuleError> {
     match scheme(&path.to_string_lossy()) {
         None => Ok(()),
-        Some(scheme) => Err(format!("{name} is a URL ({scheme}://...): it must be a path on this machine")),
+        Some(scheme) => Err(ConfigRuleError(format!("{name} is a URL ({scheme}://...): it must be a path on this machine"))),
     }
 }
 
@@ -214,16 +215,16 @@ pub fn check_local_dir(name: &str, path: &Path) -> Result<(), String> {
 ///
 /// # Errors
 /// The message includes only the URL's scheme.
-pub fn check_data_dir(name: &str, path: &Path) -> Result<(), String> {
+pub fn check_data_dir(name: &str, path: &Path) -> Result<(), ConfigRuleError> {
     let text = path.to_string_lossy();
     match scheme(&text).filter(|_| !bucket::is_url(&text)) {
         None => Ok(()),
-        Some(scheme) if text.contains("://") => Err(format!(
+        Some(scheme) if text.contains("://") => Err(ConfigRuleError(format!(
             "{name} is a URL ({scheme}://...): it must be a path on this machine, or begin with s3://, gs://, az:// or file:///"
-        )),
-        Some(scheme) => Err(format!(
+        ))),
+        Some(scheme) => Err(ConfigRuleError(format!(
             "{name} is a URL ({scheme}://...) with a missing slash: pass it as a string, not a path object"
-        )),
+        ))),
     }
 }
 
@@ -240,7 +241,7 @@ fn scheme(text: &str) -> Option<&str> {
 ///
 /// # Errors
 /// Returns a message that quotes the invalid value.
-pub fn check_cordoned(cordoned: &str, values: &ConfigValues) -> Result<(), String> {
+pub fn check_cordoned(cordoned: &str, values: &ConfigValues) -> Result<(), ConfigRuleError> {
     let named = split_list(cordoned);
     let dirs = data_dirs(values);
     // Also match by suffix: an embedded cluster has resolved the relative path that the user passed.
@@ -249,7 +250,7 @@ pub fn check_cordoned(cordoned: &str, values: &ConfigValues) -> Result<(), Strin
     if named == ["*"] || named.iter().all(is_data_dir) {
         return Ok(());
     }
-    Err(format!("cordoned.log.dirs is {cordoned}: it must be empty, * or the broker's data dir {}", dirs.join(",")))
+    Err(ConfigRuleError(format!("cordoned.log.dirs is {cordoned}: it must be empty, * or the broker's data dir {}", dirs.join(","))))
 }
 
 /// Copies the node id between `node.id` and `broker.id`, as Kafka does. If both are set, neither is changed.

@@ -1,6 +1,7 @@
 //! Validation rules and local retention limits for topics with tiered storage.
 
 pub use super::origin::{RolledBackRecords, TopicOrigin};
+use super::error::ConfigRuleError;
 use super::values::ConfigValues;
 use super::{broker, topic};
 
@@ -21,38 +22,36 @@ pub fn local_retention(values: &ConfigValues) -> (i64, i64) {
 ///
 /// # Errors
 /// Returns a message if `remote.log.restore.from` is not a value that `topics restore` would set for this topic.
-pub fn check_new_origin(name: &str, origin: &TopicOrigin) -> Result<(), String> {
+pub fn check_new_origin(name: &str, origin: &TopicOrigin) -> Result<(), ConfigRuleError> {
     // The key prefix ends with a hyphen and the 22-character topic id.
     let named = origin.folder.rsplit('/').next().and_then(|last| last.get(..last.len().checked_sub(23)?));
     if origin.ends.is_none() || named == Some(name) && !origin.is_fork && !origin.is_complete {
         return Ok(());
     }
-    Err(format!(
+    Err(ConfigRuleError(format!(
         "remote.log.restore.from for topic {name:?} belongs to another topic, whose records it would get from {}: \
          remove it, because only forks and restores set it",
         origin.folder
-    ))
+    )))
 }
 
 /// Checks that a config change does not accidentally lose the topic's records in the object store.
 ///
 /// # Errors
 /// Returns a message if the change sets a different origin, or disables tiering without `remote.log.delete.on.disable`.
-pub fn check_change(before: &ConfigValues, after: &ConfigValues) -> Result<(), String> {
+pub fn check_change(before: &ConfigValues, after: &ConfigValues) -> Result<(), ConfigRuleError> {
     let origin = after.get(topic::REMOTE_LOG_RESTORE_FROM);
     if origin.is_some() && origin != before.get(topic::REMOTE_LOG_RESTORE_FROM) {
-        return Err(
-            "remote.log.restore.from is read-only: remove it, because only forks and restores set it".to_owned()
-        );
+        return Err(ConfigRuleError("remote.log.restore.from is read-only: remove it, because only forks and restores set it".to_owned()));
     }
 
     let disables_tiering = before.get(topic::REMOTE_STORAGE_ENABLE) && !after.get(topic::REMOTE_STORAGE_ENABLE);
     if !disables_tiering || after.get(topic::REMOTE_LOG_DELETE_ON_DISABLE) {
         return Ok(());
     }
-    Err("remote.storage.enable cannot be set to false on its own: also set remote.log.delete.on.disable=true to \
+    Err(ConfigRuleError("remote.storage.enable cannot be set to false on its own: also set remote.log.delete.on.disable=true to \
          delete the records in the object store, or keep it and set remote.log.copy.disable=true to stop copying"
-        .to_owned())
+        .to_owned()))
 }
 
 /// Validates a tiered topic's configs, and returns the error message for the first violated rule.

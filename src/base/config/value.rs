@@ -196,7 +196,7 @@ impl KeyDef {
     }
 
     /// Parses and validates `text`. The error describes the valid values.
-    pub fn parse(&self, text: &str) -> Result<Value, String> {
+    pub(crate) fn parse(&self, text: &str) -> Result<Value, String> {
         // A password may begin or end with a space.
         let trimmed = if self.config_type == ConfigType::Password { text } else { text.trim() };
         let value = match self.config_type {

@@ -16,6 +16,17 @@ use strandline_python_runtime::{Close, CloseFuture};
 use crate::store_keys;
 use crate::time::ClusterTime;
 
+/// A broker failed while it ran or stopped, or its temporary data could not be removed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct UncleanStopError(pub String);
+
+impl From<String> for UncleanStopError {
+    fn from(message: String) -> UncleanStopError {
+        UncleanStopError(message)
+    }
+}
+
 /// A cluster's temporary data, which is deleted when the cluster is closed.
 pub struct TemporaryData {
     dir: TemporaryDir,
@@ -127,7 +138,7 @@ impl LocalBrokers {
     }
 
     /// Stops the brokers, then deletes the temporary data directory, if any.
-    pub async fn stop(local: Arc<LocalCluster>, temporary: Option<TemporaryData>) -> Result<(), String> {
+    pub async fn stop(local: Arc<LocalCluster>, temporary: Option<TemporaryData>) -> Result<(), UncleanStopError> {
         let failure = local.failure().or_else(|| local.panic());
         let stopped = if temporary.as_ref().is_some_and(|temporary| temporary.is_fork) {
             local.discard().await
@@ -139,9 +150,8 @@ impl LocalBrokers {
         let deleted =
             tokio::task::spawn_blocking(move || temporary.map_or(Ok(()), |temporary| temporary.dir.close())).await;
         stopped?;
-        deleted
-            .map_err(|error| error.to_string())?
-            .map_err(|error| format!("could not remove the temporary data directory: {error}"))
+        let deleted = deleted.map_err(|error| error.to_string())?;
+        deleted.map_err(|error| UncleanStopError(format!("could not remove the temporary data directory: {error}")))
     }
 
     /// Marks the cluster as closed. The first call returns the arguments for [`LocalBrokers::stop`], and later calls

@@ -20,6 +20,7 @@ use strandline_common::transport::{TcpTransport, Transport};
 use strandline_protocol::ErrorCode;
 use strandline_python_runtime::{self as runtime, errors, log};
 
+use crate::brokers::UncleanStopError;
 use self::host::DirectoryHost;
 use self::lease::CONNECT_WAIT;
 pub(crate) use self::lease::DirectoryLease;
@@ -62,13 +63,13 @@ impl ClusterSource {
 
     /// Releases the lease on a shared directory. Stops its brokers if they run in this process and have no other client
     /// here.
-    pub async fn release(&self) -> Result<(), String> {
+    pub async fn release(&self) -> Result<(), UncleanStopError> {
         let Some(lease) = &self.lease else { return Ok(()) };
         let was_held = lease.release().await?;
 
         // Like `Cluster.close`, the first call reports a failure of this client's own brokers.
         let failure = self.brokers.as_ref().filter(|_| was_held).and_then(|brokers| brokers.local.failure());
-        failure.map_or(Ok(()), Err)
+        failure.map(UncleanStopError).map_or(Ok(()), Err)
     }
 }
 

@@ -93,7 +93,7 @@ pub use error::{AppendError, ReadError, RecordValidationError, RecoveryReport, S
 pub use fs::file_cache::FileCache;
 pub use log::{Log, LogOptions, LogReader};
 pub use point_in_time::TruncateToTimeError;
-pub use read::{LogReadResult, TimestampAndOffset, first_record};
+pub use read::{LogReadResult, TimestampAndOffset, UnreadableBatch, first_record};
 pub use read_only::{ReadOnlyDataDir, ReadOnlyLog};
 pub use recovery::damage_in;
 pub use retention::{RemovedSegments, RetentionLimits};

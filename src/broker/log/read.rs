@@ -268,18 +268,23 @@ fn find_timestamp(segment: &Segment, timestamp: Timestamp, from: Offset) -> io::
         }
         matches!(found, Ok(None))
     })?;
-    found.map_err(|text| io::Error::new(io::ErrorKind::InvalidData, text))
+    found.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
+
+/// A stored batch cannot be parsed or decompressed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct UnreadableBatch(pub String);
 
 /// Returns the first record of the batch in `bytes` for which `wanted` is true.
 pub fn first_record(
     bytes: &[u8],
     wanted: impl Fn(&TimestampAndOffset) -> bool,
-) -> Result<Option<TimestampAndOffset>, String> {
-    let batch = Batch::parse(bytes).map_err(|error| error.to_string())?;
-    let body = batch.body(DECOMPRESSED_LIMIT).map_err(|error| error.to_string())?;
+) -> Result<Option<TimestampAndOffset>, UnreadableBatch> {
+    let batch = Batch::parse(bytes).map_err(|error| UnreadableBatch(error.to_string()))?;
+    let body = batch.body(DECOMPRESSED_LIMIT).map_err(|error| UnreadableBatch(error.to_string()))?;
     for record in body.iter() {
-        let record = record.map_err(|error| error.to_string())?;
+        let record = record.map_err(|error| UnreadableBatch(error.to_string()))?;
         let leader_epoch = batch.partition_leader_epoch();
         let found = TimestampAndOffset { timestamp: record.timestamp, offset: record.offset, leader_epoch };
         if wanted(&found) {

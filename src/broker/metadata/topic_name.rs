@@ -14,29 +14,42 @@ pub fn is_internal(name: &str) -> bool {
     INTERNAL_TOPICS.contains(&name)
 }
 
-/// Validates `name` against Kafka's rules. The error is a complete, user-facing message.
+/// A topic name that violates Kafka's rules. The message is complete and user-facing.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidTopicName(pub String);
+
+impl From<InvalidTopicName> for String {
+    fn from(error: InvalidTopicName) -> String {
+        error.0
+    }
+}
+
+/// Validates `name` against Kafka's rules.
 ///
 /// ```
-/// use strandline_metadata::topic_name::validate;
+/// use strandline_metadata::topic_name;
+///
+/// let validate = |name| topic_name::validate(name).map_err(|error| error.to_string());
 /// assert!(validate("flights.2013_v-1").is_ok());
 /// assert_eq!(
 ///     validate("a b").unwrap_err(),
 ///     "topic name \"a b\" has ' ': it may hold only ASCII letters, digits, '.', '_' and '-'"
 /// );
 /// ```
-pub fn validate(name: &str) -> Result<(), String> {
+pub fn validate(name: &str) -> Result<(), InvalidTopicName> {
     if name.is_empty() {
-        return Err("the topic name is empty: it must have from 1 to 249 characters".to_owned());
+        return Err(InvalidTopicName("the topic name is empty: it must have from 1 to 249 characters".to_owned()));
     }
     if name == "." || name == ".." {
-        return Err(format!("the topic name is {name:?}: it must not be '.' or '..'"));
+        return Err(InvalidTopicName(format!("the topic name is {name:?}: it must not be '.' or '..'")));
     }
     if name.len() > MAX_LENGTH {
-        return Err(format!("topic name {name:?} has {} characters: it may have at most {MAX_LENGTH}", name.len()));
+        return Err(InvalidTopicName(format!("topic name {name:?} has {} characters: it may have at most {MAX_LENGTH}", name.len())));
     }
     match name.chars().find(|c| !(c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-'))) {
         Some(c) => {
-            Err(format!("topic name {name:?} has {c:?}: it may hold only ASCII letters, digits, '.', '_' and '-'"))
+            Err(InvalidTopicName(format!("topic name {name:?} has {c:?}: it may hold only ASCII letters, digits, '.', '_' and '-'")))
         }
         None => Ok(()),
     }

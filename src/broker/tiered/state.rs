@@ -136,7 +136,7 @@ impl RemoteLogState {
     ///
     /// # Errors
     /// Returns an error message if the JSON is invalid or the segments are out of order.
-    pub fn decode(bytes: &[u8]) -> Result<RemoteLogState, String> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<RemoteLogState, String> {
         let state: RemoteLogState = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
         let is_ordered = state.segments.windows(2).all(|pair| pair[0].end <= pair[1].start);
         if !is_ordered || state.segments.iter().any(|segment| segment.start >= segment.end || segment.start < 0) {

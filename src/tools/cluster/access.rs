@@ -15,6 +15,23 @@ const OWN_USER: &str = "strandline";
 pub(super) const CONTROLLERS: &str = "CONTROLLER";
 const PLAIN: &str = "org.apache.kafka.common.security.plain.PlainLoginModule";
 
+/// The security options of a local cluster are invalid, or its certificates cannot be created.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct ClusterAccessError(pub String);
+
+impl From<String> for ClusterAccessError {
+    fn from(message: String) -> ClusterAccessError {
+        ClusterAccessError(message)
+    }
+}
+
+impl From<ClusterAccessError> for String {
+    fn from(error: ClusterAccessError) -> String {
+        error.0
+    }
+}
+
 /// The protocols, certificates and credentials that clients need to connect to a cluster.
 #[derive(Debug, Clone)]
 pub struct ClusterAccess {
@@ -63,7 +80,7 @@ impl ClusterAccess {
         settings: &mut BrokerSettings,
         host: &str,
         protection: ClusterSecurity,
-    ) -> Result<ClusterAccess, String> {
+    ) -> Result<ClusterAccess, ClusterAccessError> {
         let ClusterSecurity { has_tls, users, protocols, has_client_certificates } = protection;
         let protocol = match (has_tls, users.is_empty()) {
             (false, true) => SecurityProtocol::Plaintext,
@@ -91,7 +108,7 @@ impl ClusterAccess {
         }
 
         if has_client_certificates && !all_protocols.contains(&SecurityProtocol::Ssl) {
-            return Err("client_certificates requires an SSL listener: add protocols=['SSL']".to_owned());
+            return Err(ClusterAccessError("client_certificates requires an SSL listener: add protocols=['SSL']".to_owned()));
         }
         if all_protocols.iter().any(|protocol| protocol.has_tls()) {
             let authority = certify(settings, host)?;
@@ -150,9 +167,9 @@ impl ClusterAccess {
     ///
     /// # Errors
     /// Returns a message if the cluster has no users.
-    pub fn authorize(&self, settings: &mut BrokerSettings) -> Result<(), String> {
+    pub fn authorize(&self, settings: &mut BrokerSettings) -> Result<(), ClusterAccessError> {
         if self.users.is_empty() {
-            return Err("acls requires users: ACLs cannot identify a client without authentication".to_owned());
+            return Err(ClusterAccessError("acls requires users: ACLs cannot identify a client without authentication".to_owned()));
         }
         if !settings.is_set("authorizer.class.name") {
             settings.set("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer");
@@ -263,7 +280,7 @@ fn certify(settings: &mut BrokerSettings, host: &str) -> Result<CertificateAutho
 mod tests {
     use super::*;
 
-    fn protect(has_tls: bool, users: &[(&str, &str)]) -> Result<(ClusterAccess, BrokerSettings), String> {
+    fn protect(has_tls: bool, users: &[(&str, &str)]) -> Result<(ClusterAccess, BrokerSettings), ClusterAccessError> {
         let mut settings = BrokerSettings::new();
         let users = users.iter().map(|(user, password)| ((*user).to_owned(), Secret::new(*password))).collect();
         ClusterAccess::protect(
@@ -273,6 +290,12 @@ mod tests {
         )
         .map(|access| (access, settings))
     }
+
+    impl ClusterAccessError {
+ fn contains(&self, text: &str) -> bool {
+ self.0.contains(text)
+}
+}
 
     #[test]
     fn protocol_is_derived_from_tls_and_users() {

@@ -68,7 +68,7 @@ mod transition;
 mod waits;
 mod written_cluster;
 
-pub use access::{ClusterAccess, ClusterSecurity};
+pub use access::{ClusterAccess, ClusterAccessError, ClusterSecurity};
 pub use console::LocalControl;
 pub use controlled::{ControlError, serve_for_parent};
 pub use faults::{InterruptedRequests, RefusedRequests};
@@ -78,7 +78,7 @@ pub use local::{LocalCluster, LocalError};
 pub use members::check_single;
 pub use metrics::metrics_table;
 pub use network::Network;
-pub use new_cluster::{NewCluster, NewFile, NewNode};
+pub use new_cluster::{InitError, NewCluster, NewFile, NewNode};
 pub use runner::BrokerState;
 pub use running::{BoundBroker, RunningBroker, StartError};
 pub use settings::{BrokerSettings, SettingsError};

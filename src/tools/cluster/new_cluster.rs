@@ -32,6 +32,17 @@ const ADMIN: &str = "admin";
 const PLAIN: &str = "org.apache.kafka.common.security.plain.PlainLoginModule";
 const SCRAM: &str = "org.apache.kafka.common.security.scram.ScramLoginModule";
 
+/// `strandline init` cannot create or change a cluster's files.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InitError(pub String);
+
+impl From<String> for InitError {
+    fn from(message: String) -> InitError {
+        InitError(message)
+    }
+}
+
 /// The generated files and credentials of a new cluster.
 #[derive(Debug)]
 pub struct NewCluster {
@@ -96,8 +107,8 @@ impl NewCluster {
         target: &Path,
         now: Timestamp,
         days: u32,
-    ) -> Result<NewCluster, String> {
-        let target = target.to_str().ok_or("the directory path is not valid UTF-8")?;
+    ) -> Result<NewCluster, InitError> {
+        let target = target.to_str().ok_or_else(|| InitError("the directory path is not valid UTF-8".to_owned()))?;
         let validity = Validity::days(now, days);
         let authority = CertificateAuthority::new(ca::NAME, Some(validity.for_authority()))?;
 
@@ -106,7 +117,7 @@ impl NewCluster {
             let nodes_on_host = addresses.iter().filter(|address| address.host == *host).count();
             let next_port = u16::try_from(2 * nodes_on_host).ok().and_then(|offset| port.checked_add(offset));
             let port =
-                next_port.filter(|port| *port < u16::MAX).ok_or("the ports are too high: choose a lower --port")?;
+                next_port.filter(|port| *port < u16::MAX).ok_or_else(|| InitError("the ports are too high: choose a lower --port".to_owned()))?;
             addresses.push(NodeAddress { host: host.clone(), port });
         }
 
@@ -114,10 +125,10 @@ impl NewCluster {
         for user in [BROKER, ADMIN].into_iter().chain(users.iter().map(String::as_str)) {
             let is_name_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.' | '@');
             if user.is_empty() || !user.chars().all(is_name_char) {
-                return Err(format!("user {user:?}: a name may contain only letters, digits and _ - . @"));
+                return Err(InitError(format!("user {user:?}: a name may contain only letters, digits and _ - . @")));
             }
             if passwords.iter().any(|(known, _)| known == user) {
-                return Err(format!("user {user} already exists: {BROKER} and {ADMIN} are always created"));
+                return Err(InitError(format!("user {user} already exists: {BROKER} and {ADMIN} are always created")));
             }
             passwords.push((user.to_owned(), Secret::new(format!("{:032x}", rand::random::<u128>()))));
         }
@@ -164,7 +175,7 @@ impl NewCluster {
     ///
     /// # Errors
     /// File system errors.
-    pub fn format(&self, node: &NewNode, node_dir: &Path, fs: &dyn FileSystem, now: Timestamp) -> Result<(), String> {
+    pub fn format(&self, node: &NewNode, node_dir: &Path, fs: &dyn FileSystem, now: Timestamp) -> Result<(), InitError> {
         let voters: Vec<QuorumNode> = self.nodes.iter().map(|node| node.voter.clone()).collect();
         let root = node_dir.join("data");
         make_root(fs, &root).map_err(|error| format!("{}: {error}", root.display()))?;
@@ -175,7 +186,7 @@ impl NewCluster {
             node_id: node.voter.id,
             directory_id: node.voter.directory_id,
         };
-        meta.write(fs, &root).map_err(|error| error.to_string())
+        meta.write(fs, &root).map_err(|error| InitError(error.to_string()))
     }
 }
 
@@ -280,7 +291,7 @@ mod tests {
 
     use super::*;
 
-    fn cluster(hosts: &[&str], users: &[&str]) -> Result<NewCluster, String> {
+    fn cluster(hosts: &[&str], users: &[&str]) -> Result<NewCluster, InitError> {
         let owned = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>();
         NewCluster::new(&owned(hosts), 9092, &owned(users), Path::new("/srv"), 1_700_000_000_000, 365)
     }
@@ -315,7 +326,7 @@ mod tests {
         for users in [&["a b"][..], &["admin"], &["a", "a"]] {
             assert!(cluster(&["localhost"], users).is_err(), "{users:?}");
         }
-        let high = NewCluster::new(&["a".to_owned()], u16::MAX, &[], Path::new("/srv"), 0, 1);
+        let high = NewCluster::new(&["a".to_owned()], u16::MAX, &[], Path::new("/srv"), 0, 1).map_err(|error| error.0);
         assert!(high.unwrap_err().contains("--port"));
     }
 }

@@ -85,6 +85,12 @@ pub enum StartError {
     Ended(String),
 }
 
+impl From<listener::ListenerError> for StartError {
+    fn from(error: listener::ListenerError) -> StartError {
+        StartError::Listeners(error.0)
+    }
+}
+
 impl StartError {
     /// Returns Kafka's error code.
     pub fn code(&self) -> ErrorCode {
@@ -169,15 +175,15 @@ impl BoundBroker {
         }
 
         let properties = Arc::new(properties);
-        let listeners = bound(&properties, ListenerRole::Client).map_err(StartError::Listeners)?;
+        let listeners = bound(&properties, ListenerRole::Client)?;
         let mut clients = Vec::new();
         for spec in &listeners {
             clients.push(bind(&settings, &properties, spec.clone()).await?);
         }
 
-        let has_quorum_config = !listener::voters(&properties).map_err(StartError::Listeners)?.is_empty()
-            || !listener::bootstrap_servers(&properties).map_err(StartError::Listeners)?.is_empty();
-        let controller_specs = bound(&properties, ListenerRole::Controller).map_err(StartError::Listeners)?;
+        let has_quorum_config = !listener::voters(&properties)?.is_empty()
+            || !listener::bootstrap_servers(&properties)?.is_empty();
+        let controller_specs = bound(&properties, ListenerRole::Controller)?;
         let controllers = match controller_specs.as_slice() {
             // A broker-only node needs none, because it fetches the metadata.
             [] if has_quorum_config && listener::has_role(&properties, "controller") => {
@@ -343,11 +349,11 @@ async fn bind_implicit_controller_listener(
     settings: &BrokerSettings,
     properties: &ConfigValues,
 ) -> Result<Server, StartError> {
-    let listeners = bound(properties, ListenerRole::Client).map_err(StartError::Listeners)?;
+    let listeners = bound(properties, ListenerRole::Client)?;
     let host = listeners.first().map(|spec| spec.endpoint.host.clone()).unwrap_or_default();
     let names = properties.get(key::CONTROLLER_LISTENER_NAMES);
     let name = names.first().map_or_else(|| "CONTROLLER".to_owned(), |name| name.to_ascii_uppercase());
-    let protocol = listener::protocol_of(properties, &name).map_err(StartError::Listeners)?;
+    let protocol = listener::protocol_of(properties, &name)?;
 
     let endpoint = ListenerEndpoint { name, host, port: 0 };
     bind(settings, properties, ListenerSpec { endpoint, role: ListenerRole::Controller, protocol }).await
@@ -428,7 +434,7 @@ impl RunningBroker {
         settings: BrokerSettings,
     ) -> Result<RunningBroker, StartError> {
         let bound = BoundBroker::bind(settings).await?;
-        let voters = listener::voters(&bound.properties).map_err(StartError::Listeners)?;
+        let voters = listener::voters(&bound.properties)?;
         let voters =
             voters.into_iter().map(|(id, HostPort { host, port })| QuorumNode { id, host, port, ..Default::default() });
         let voters = voters.collect();
@@ -526,8 +532,7 @@ impl RunningBroker {
 /// Returns the advertised address of the controller listener. Host names are not resolved, because certificates and
 /// Kerberos principals contain the name, and its IP address may change. The host is empty for a wildcard listener.
 fn advertised_controller(properties: &ConfigValues, server: &Server) -> Result<HostPort, StartError> {
-    listener::advertised_controller(properties, &server.spec().endpoint.host, server.address().port())
-        .map_err(StartError::Listeners)
+    Ok(listener::advertised_controller(properties, &server.spec().endpoint.host, server.address().port())?)
 }
 
 /// Returns the endpoints to advertise: `advertised.listeners`, or else the bound listeners, with port 0 and wildcard

@@ -65,7 +65,7 @@ impl Service {
         }
     }
 
-    fn listener(self, properties: &ConfigValues) -> Result<Option<ListenerSpec>, String> {
+    fn listener(self, properties: &ConfigValues) -> Result<Option<ListenerSpec>, listener::ListenerError> {
         match self {
             Service::SchemaRegistry => listener::schema_registry(properties),
             Service::IcebergCatalog => listener::iceberg_catalog(properties),
@@ -120,7 +120,7 @@ impl ServiceServer {
         settings: &BrokerSettings,
         properties: &ConfigValues,
     ) -> Result<Option<ServiceServer>, StartError> {
-        let spec = service.listener(properties).map_err(StartError::Listeners)?;
+        let spec = service.listener(properties)?;
         let Some(spec) = spec.filter(|_| listener::has_role(properties, "broker")) else { return Ok(None) };
         let security =
             ListenerSecurity::from_config(properties, &spec).map_err(|error| StartError::Listeners(error.0))?;
@@ -129,7 +129,7 @@ impl ServiceServer {
             Service::SchemaRegistry => key::SCHEMA_REGISTRY_LISTENER,
             Service::IcebergCatalog => key::ICEBERG_CATALOG_LISTENER,
         };
-        let scheme = listener::parse(&properties.get(key).unwrap_or_default()).map_err(StartError::Listeners)?.name;
+        let scheme = listener::parse(&properties.get(key).unwrap_or_default())?.name;
         let names_listener = scheme == spec.endpoint.name;
         let login = ServiceLogin::from_config(properties, key.name(), &spec, &security, names_listener)
             .map_err(StartError::Listeners)?;

@@ -23,7 +23,7 @@ use strandline_security::expiry::CertificateSummary;
 
 use super::BrokerSettings;
 use super::ca::{self, CertificateAuthority, Validity, subject_alt_names};
-use super::new_cluster::{NewFile, as_value, bracketed};
+use super::new_cluster::{InitError, NewFile, as_value, bracketed};
 
 /// The maximum size of an input file.
 const MAX_LEN: usize = 1 << 20;
@@ -69,7 +69,7 @@ impl<'a> WrittenCluster<'a> {
     ///
     /// # Errors
     /// Returns a message if there are no nodes, or a file is unreadable or invalid.
-    pub fn read(fs: &'a dyn FileSystem, dir: &'a Path) -> Result<WrittenCluster<'a>, String> {
+    pub fn read(fs: &'a dyn FileSystem, dir: &'a Path) -> Result<WrittenCluster<'a>, InitError> {
         let mut cluster = WrittenCluster { fs, dir, nodes: Vec::new(), clients: Vec::new() };
         for entry in fs.list(dir).map_err(|cause| format!("{}: {cause}", dir.display()))? {
             match entry.name.strip_prefix("node-").and_then(|id| id.parse().ok()).filter(|_| entry.is_dir) {
@@ -82,10 +82,10 @@ impl<'a> WrittenCluster<'a> {
         }
 
         if cluster.nodes.is_empty() {
-            return Err(format!(
+            return Err(InitError(format!(
                 "{} contains no node directory such as node-1: specify a directory created by strandline init",
                 dir.display()
-            ));
+            )));
         }
 
         cluster.nodes.sort_by_key(|node| node.id);
@@ -98,12 +98,12 @@ impl<'a> WrittenCluster<'a> {
     ///
     /// # Errors
     /// Returns a message if a file is missing or invalid, or `port` is too high.
-    pub fn add(&self, host: &str, port: u16, now: Timestamp, days: u32) -> Result<AddedNode, String> {
+    pub fn add(&self, host: &str, port: u16, now: Timestamp, days: u32) -> Result<AddedNode, InitError> {
         let template = &self.nodes[0];
         let id = self.nodes.iter().map(|node| node.id).max().unwrap_or(0).saturating_add(1);
         let is_used = |port| self.nodes.iter().any(|node| node.addresses.contains(&HostPort::new(host, port)));
         let port = (port..u16::MAX).step_by(2).find(|port| !is_used(*port) && !is_used(port + 1));
-        let port = port.ok_or("the ports are too high: choose a lower --port")?;
+        let port = port.ok_or_else(|| InitError("the ports are too high: choose a lower --port".to_owned()))?;
 
         let template_dir = format!("node-{}/", template.id);
         let node_dir = format!("node-{id}/");
@@ -141,7 +141,7 @@ impl<'a> WrittenCluster<'a> {
     ///
     /// # Errors
     /// Returns a message if a file is missing or invalid.
-    pub fn renew(&self, now: Timestamp, days: u32) -> Result<(Vec<NewFile>, String), String> {
+    pub fn renew(&self, now: Timestamp, days: u32) -> Result<(Vec<NewFile>, String), InitError> {
         let (authority, authority_validity) = self.authority()?;
         let validity = Validity::days(now, days);
 
@@ -162,7 +162,7 @@ impl<'a> WrittenCluster<'a> {
     ///
     /// # Errors
     /// Returns a message if a file is missing or invalid.
-    pub fn new_authority(&self, now: Timestamp, days: u32) -> Result<Vec<NewFile>, String> {
+    pub fn new_authority(&self, now: Timestamp, days: u32) -> Result<Vec<NewFile>, InitError> {
         // The name must be unique, because clients look up a certificate's issuer by name.
         let name = format!("{} {:08x}", ca::NAME, rand::random::<u32>());
         let authority = CertificateAuthority::new(&name, Some(Validity::days(now, days).for_authority()))?;
@@ -175,12 +175,12 @@ impl<'a> WrittenCluster<'a> {
     ///
     /// # Errors
     /// Returns a message if a file is missing or invalid, or a node's certificate is still signed by an old CA.
-    pub fn drop_old_authorities(&self) -> Result<Vec<NewFile>, String> {
+    pub fn drop_old_authorities(&self) -> Result<Vec<NewFile>, InitError> {
         let (authority, summary) = self.authority()?;
         for WrittenNode { id, .. } in &self.nodes {
             let chain = CertificateSummary::all_in(&self.text(&format!("node-{id}/keystore.pem"))?);
             if chain.first().is_none_or(|certificate| certificate.issuer != summary.subject) {
-                return Err(format!("the certificate of node {id} is still signed by an old CA: use --renew first"));
+                return Err(InitError(format!("the certificate of node {id} is still signed by an old CA: use --renew first")));
             }
         }
 
@@ -188,7 +188,7 @@ impl<'a> WrittenCluster<'a> {
             .certificate
             .split_inclusive(END)
             .find(|block| CertificateSummary::all_in(block).contains(&summary));
-        self.trust_store_files(&format!("{}\n", block.unwrap_or(&authority.certificate).trim()))
+        Ok(self.trust_store_files(&format!("{}\n", block.unwrap_or(&authority.certificate).trim()))?)
     }
 
     /// Returns every file that lists the trusted CAs, updated to trust exactly `certificates`.

@@ -57,7 +57,7 @@ pub use buffers::ResponseBuffers;
 pub use connector::ConnectionFactory;
 pub use error::{ClientError, Result, lost};
 use login::{Reauthentication, renew};
-pub use node_dialer::NodeDialer;
+pub use node_dialer::{HostLookupError, NodeDialer};
 pub use progress::TransferProgress;
 use read::{is_other_server, read};
 pub use stage::ConnectStage;

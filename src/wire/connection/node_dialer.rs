@@ -25,6 +25,11 @@ const WRONG_NODE_BACKOFF: Duration = Duration::from_secs(1);
 /// A node ID and the `host:port` where the node is expected.
 type NodeRoute = (NodeId, Arc<str>);
 
+/// A host name cannot be resolved.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct HostLookupError(pub String);
+
 /// Connects to the other nodes of a cluster. Clones share their DNS cache.
 #[derive(Debug, Clone)]
 pub struct NodeDialer {
@@ -53,8 +58,8 @@ impl NodeDialer {
     }
 
     /// Returns the last known addresses of a host, or why its lookup failed.
-    pub fn resolve<'a>(&'a self, host: &'a str) -> BoxFuture<'a, std::result::Result<Vec<String>, String>> {
-        Box::pin(self.resolver.resolve(&self.connector, host))
+    pub fn resolve<'a>(&'a self, host: &'a str) -> BoxFuture<'a, std::result::Result<Vec<String>, HostLookupError>> {
+        Box::pin(async move { self.resolver.resolve(&self.connector, host).await.map_err(HostLookupError) })
     }
 
     /// Connects to `node` at `host:port`, or to any node at that address if `node` is `None`.
@@ -77,7 +82,7 @@ impl NodeDialer {
                 return Err(self.wrong_node(&route));
             }
 
-            let addresses = self.resolve(host).await.map_err(|cause| not_found(&address, cause))?;
+            let addresses = self.resolve(host).await.map_err(|error| not_found(&address, error.0))?;
             let connecting = self.connect(addresses, port);
             let expected = self.cluster_id.clone().zip(node);
             match Connection::establish(&self.connector, (host, port), connecting, expected, options, &|_| {}).await {

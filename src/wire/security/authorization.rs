@@ -15,6 +15,11 @@ use super::listener::SaslSettings;
 use super::sasl::{SaslMechanism, oauthbearer, scram};
 use super::session::{SaslLoginProgress, SaslSession, ScramCredentialLookup};
 
+/// Why the `Authorization` header of a request was rejected.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct HttpLoginError(pub String);
+
 /// Authenticates an `Authorization` header and returns the user. `wall` is the current time, for checking token expiry.
 ///
 /// # Errors
@@ -24,23 +29,23 @@ pub fn log_in(
     header: &str,
     users: &dyn ScramCredentialLookup,
     wall: Timestamp,
-) -> Result<String, String> {
-    let (scheme, value) = header.split_once(' ').ok_or("the header has no scheme")?;
+) -> Result<String, HttpLoginError> {
+    let (scheme, value) = header.split_once(' ').ok_or_else(|| HttpLoginError("the header has no scheme".to_owned()))?;
     let value = value.trim();
 
     if scheme.eq_ignore_ascii_case("bearer") {
         let message = oauthbearer::OAuthBearerClient::first(&Secret::new(value), &[]);
-        return exchange(logins, SaslMechanism::OauthBearer, users, wall, message, |_| None);
+        return exchange(logins, SaslMechanism::OauthBearer, users, wall, message, |_| None).map_err(HttpLoginError);
     }
     if !scheme.eq_ignore_ascii_case("basic") {
-        return Err(format!("the scheme is {scheme}: it must be Basic or Bearer"));
+        return Err(HttpLoginError(format!("the scheme is {scheme}: it must be Basic or Bearer")));
     }
 
     let credentials = STANDARD.decode(value).ok().and_then(|credentials| String::from_utf8(credentials).ok());
-    let credentials = credentials.ok_or("the header is not in base64")?;
-    let (user, password) = credentials.split_once(':').ok_or("the header has no password")?;
+    let credentials = credentials.ok_or_else(|| HttpLoginError("the header is not in base64".to_owned()))?;
+    let (user, password) = credentials.split_once(':').ok_or_else(|| HttpLoginError("the header has no password".to_owned()))?;
     if user.contains('\0') || password.contains('\0') {
-        return Err("the header has a zero byte".to_owned());
+        return Err(HttpLoginError("the header has a zero byte".to_owned()));
     }
 
     let mut last_error = "the listener has no mechanism for passwords".to_owned();
@@ -65,7 +70,7 @@ pub fn log_in(
             Err(cause) => last_error = cause,
         }
     }
-    Err(last_error)
+    Err(HttpLoginError(last_error))
 }
 
 /// Runs both sides of a SASL exchange in memory, and returns the authenticated user.

@@ -23,6 +23,7 @@ use pkcs5::der::{Decode, ErrorKind};
 use pkcs5::pbes2;
 use ring::digest::{self, SHA1_FOR_LEGACY_USE_ONLY};
 
+use super::KeyFileError;
 use super::der::{INTEGER, OBJECT_ID, OCTET_STRING, SEQUENCE, dotted, number, value};
 
 /// The maximum number of key derivation rounds. This many take about ten seconds.
@@ -94,7 +95,7 @@ fn damaged() -> String {
 ///
 /// # Errors
 /// A description of the problem, for the caller to append to its error message.
-pub fn traditional(cipher: &str, data: &[u8], password: &str) -> Result<Vec<u8>, String> {
+pub fn traditional(cipher: &str, data: &[u8], password: &str) -> Result<Vec<u8>, KeyFileError> {
     let (name, iv) = cipher.split_once(',').ok_or_else(damaged)?;
     let cipher = match name {
         "DES-CBC" => PrivateKeyCipher::Des,
@@ -102,7 +103,7 @@ pub fn traditional(cipher: &str, data: &[u8], password: &str) -> Result<Vec<u8>,
         "AES-128-CBC" => PrivateKeyCipher::Aes128,
         "AES-192-CBC" => PrivateKeyCipher::Aes192,
         "AES-256-CBC" => PrivateKeyCipher::Aes256,
-        _ => return Err(format!("its key is encrypted with {name}, which is not supported: {CONVERT}")),
+        _ => return Err(KeyFileError(format!("its key is encrypted with {name}, which is not supported: {CONVERT}"))),
     };
 
     let iv = hex::decode(iv).map_err(|_| damaged())?;
@@ -115,18 +116,18 @@ pub fn traditional(cipher: &str, data: &[u8], password: &str) -> Result<Vec<u8>,
         key.extend(&digest);
     }
 
-    cipher.decrypt(&key[..cipher.key_length()], &iv, data).ok_or_else(wrong_password)
+    Ok(cipher.decrypt(&key[..cipher.key_length()], &iv, data).ok_or_else(wrong_password)?)
 }
 
 /// Decrypts a key in PKCS#8.
 ///
 /// # Errors
 /// A description of the problem, for the caller to append to its error message.
-pub fn pkcs8(key: &[u8], password: &str) -> Result<Vec<u8>, String> {
+pub fn pkcs8(key: &[u8], password: &str) -> Result<Vec<u8>, KeyFileError> {
     let (algorithm, data) = parts(key).ok_or_else(damaged)?;
     let (name, parameters) = algorithm;
     let unsupported = |what: &str| format!("its key is encrypted with {what}, which is not supported: {CONVERT}");
-    match name.as_str() {
+    let decrypted = match name.as_str() {
         "1.2.840.113549.1.5.13" => pbes2(parameters, data, password),
         "1.2.840.113549.1.5.3" => pbes1(|bytes| Md5::digest(bytes).to_vec(), parameters, data, password),
         "1.2.840.113549.1.5.10" => pbes1(sha1, parameters, data, password),
@@ -134,7 +135,8 @@ pub fn pkcs8(key: &[u8], password: &str) -> Result<Vec<u8>, String> {
         "1.2.840.113549.1.12.1.5" | "1.2.840.113549.1.12.1.6" => Err(unsupported("RC2")),
         "1.2.840.113549.1.12.1.1" | "1.2.840.113549.1.12.1.2" => Err(unsupported("RC4")),
         other => Err(unsupported(&format!("the algorithm {other}"))),
-    }
+    };
+    decrypted.map_err(KeyFileError)
 }
 
 /// An algorithm's object identifier in dotted notation, and its parameters.
@@ -256,8 +258,8 @@ mod tests {
 
     fn decrypted(block: &pem::PemBlock, password: &str) -> Result<Vec<u8>, String> {
         match &block.cipher {
-            Some(cipher) => traditional(cipher, &block.bytes, password),
-            None => pkcs8(&block.bytes, password),
+            Some(cipher) => Ok(traditional(cipher, &block.bytes, password)?),
+            None => Ok(pkcs8(&block.bytes, password)?),
         }
     }
 
@@ -277,7 +279,7 @@ mod tests {
 
     #[test]
     fn unsupported_cipher_error_names_cipher_and_fix() {
-        let problem = traditional("CAMELLIA-256-CBC,00", &[], "hush").unwrap_err();
+        let problem = traditional("CAMELLIA-256-CBC,00", &[], "hush").unwrap_err().to_string();
         assert!(problem.contains("CAMELLIA-256-CBC") && problem.contains("openssl pkcs8"), "{problem}");
     }
 

@@ -24,6 +24,17 @@ use super::{Secret, tls_errors};
 /// The maximum size of a response from a token or JWKS endpoint.
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
+/// An HTTP request got no response. The message starts with the address of the server.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct HttpError(pub String);
+
+impl From<HttpError> for String {
+    fn from(error: HttpError) -> String {
+        error.0
+    }
+}
+
 /// The parts of a URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpUrl {
@@ -106,7 +117,7 @@ pub fn send<'a>(
     url: &'a HttpUrl,
     headers: &'a [(&'a str, String)],
     form: Option<&'a str>,
-) -> BoxFuture<'a, Result<HttpClientResponse, String>> {
+) -> BoxFuture<'a, Result<HttpClientResponse, HttpError>> {
     Box::pin(async move {
         let body = form.map(|form| ("application/x-www-form-urlencoded", form.as_bytes()));
         let method = if form.is_some() { "POST" } else { "GET" };
@@ -124,7 +135,7 @@ pub async fn exchange(
     url: &HttpUrl,
     headers: &[(&str, String)],
     content: HttpRequestSpec<'_>,
-) -> Result<HttpClientResponse, String> {
+) -> Result<HttpClientResponse, HttpError> {
     exchange_through(None, transport, tls, url, headers, content).await.map(|(response, _)| response)
 }
 
@@ -140,9 +151,9 @@ pub fn exchange_through<'a>(
     url: &'a HttpUrl,
     headers: &'a [(&'a str, String)],
     content: HttpRequestSpec<'a>,
-) -> BoxFuture<'a, Result<(HttpClientResponse, HeaderMap), String>> {
+) -> BoxFuture<'a, Result<(HttpClientResponse, HeaderMap), HttpError>> {
     Box::pin(async move {
-        let fail = |problem| describe_failure(proxy, url, problem);
+        let fail = |problem| HttpError(describe_failure(proxy, url, problem));
         let mut request = build_request(proxy, url, headers, content).map_err(fail)?;
         request.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
 

@@ -108,7 +108,7 @@ impl OAuthIssuer {
     ///
     /// # Errors
     /// The reason that the token was rejected.
-    pub fn check(&self, token: &str, now: Timestamp) -> Result<(String, Timestamp), String> {
+    pub(crate) fn check(&self, token: &str, now: Timestamp) -> Result<(String, Timestamp), String> {
         let checked = match self.source {
             JwksSource::Nowhere => jwt::check_claims(token, &self.expected, now),
             _ => jwt::check(token, &self.keys.read(), &self.expected, now),

@@ -10,6 +10,11 @@ use std::str::Chars;
 
 use super::Secret;
 
+/// An invalid JAAS configuration. The message never contains a secret.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct JaasSyntaxError(pub String);
+
 /// A login module.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JaasLoginModule {
@@ -34,9 +39,9 @@ impl JaasLoginModule {
 ///
 /// # Errors
 /// A description of the problem, for the caller to append to the name of the config key.
-pub fn parse(text: &str) -> Result<JaasLoginModule, String> {
-    let mut words = words(text)?.into_iter();
-    let syntax_error = || "it must be CLASS required key=\"value\" ... ;".to_owned();
+pub fn parse(text: &str) -> Result<JaasLoginModule, JaasSyntaxError> {
+    let mut words = words(text).map_err(JaasSyntaxError)?.into_iter();
+    let syntax_error = || JaasSyntaxError("it must be CLASS required key=\"value\" ... ;".to_owned());
 
     let class = words.next().ok_or_else(syntax_error)?;
     let flag = words.next().ok_or_else(syntax_error)?.to_ascii_lowercase();
@@ -46,7 +51,7 @@ pub fn parse(text: &str) -> Result<JaasLoginModule, String> {
 
     let mut options = Vec::new();
     loop {
-        let name = words.next().ok_or("it must end with a semicolon")?;
+        let name = words.next().ok_or_else(|| JaasSyntaxError("it must end with a semicolon".to_owned()))?;
         if name == ";" {
             break;
         }
@@ -55,12 +60,12 @@ pub fn parse(text: &str) -> Result<JaasLoginModule, String> {
         let value = words.next();
         match (equals.as_deref(), value) {
             (Some("="), Some(value)) if value != ";" => options.push((name, Secret::new(value))),
-            _ => return Err(format!("its option {name} must be {name}=\"value\"")),
+            _ => return Err(JaasSyntaxError(format!("its option {name} must be {name}=\"value\""))),
         }
     }
 
     if words.next().is_some() {
-        return Err("it must have one login module".to_owned());
+        return Err(JaasSyntaxError("it must have one login module".to_owned()));
     }
     Ok(JaasLoginModule { class, options })
 }
@@ -202,7 +207,7 @@ mod tests {
             ("A required x=\"hush", "not terminated"),
             ("A required; B required;", "one login module"),
         ] {
-            let error = parse(text).unwrap_err();
+            let error = parse(text).unwrap_err().to_string();
             assert!(error.contains(expected) && !error.contains("hush"), "{text}: {error}");
         }
     }

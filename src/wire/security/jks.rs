@@ -10,6 +10,7 @@
 
 use ring::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY};
 
+use super::KeyFileError;
 use super::der::{OCTET_STRING, SEQUENCE, value};
 
 /// The first bytes of a file in this format.
@@ -39,12 +40,12 @@ pub fn read(
     password: Option<&str>,
     key_password: Option<&str>,
     decrypts_keys: bool,
-) -> Result<KeystoreEntries, String> {
-    let body_len = bytes.len().checked_sub(DIGEST).filter(|body_len| *body_len >= 12).ok_or("it is truncated")?;
+) -> Result<KeystoreEntries, KeyFileError> {
+    let body_len = bytes.len().checked_sub(DIGEST).filter(|body_len| *body_len >= 12).ok_or_else(|| KeyFileError("it is truncated".to_owned()))?;
     if let Some(password) = password {
         let digest = sha1(&[&utf16(password), WHITENER, &bytes[..body_len]]);
         if digest != bytes[body_len..] {
-            return Err("the password is wrong, or the file is damaged".to_owned());
+            return Err(KeyFileError("the password is wrong, or the file is damaged".to_owned()));
         }
     }
 
@@ -68,11 +69,11 @@ pub fn read(
                     entries.certificates.extend(chain);
                     continue;
                 }
-                let password = key_password.or(password).ok_or("its key needs a password")?;
+                let password = key_password.or(password).ok_or_else(|| KeyFileError("its key needs a password".to_owned()))?;
                 entries.keys.push((unseal(sealed, password)?, chain));
             }
             2 => entries.certificates.push(certificate(&mut rest, version)?),
-            other => return Err(format!("it has an entry of the unknown kind {other}")),
+            other => return Err(KeyFileError(format!("it has an entry of the unknown kind {other}"))),
         }
     }
     Ok(entries)
@@ -171,6 +172,10 @@ mod tests {
         file.extend(sha1(&[&secret, WHITENER, &file]));
         file
     }
+
+    fn read(bytes: &[u8], password: Option<&str>, key_password: Option<&str>, decrypts_keys: bool) -> Result<KeystoreEntries, String> {
+ Ok(super::read(bytes, password, key_password, decrypts_keys)?)
+}
 
     #[test]
     fn keys_and_certificates_are_read_with_the_right_password() {

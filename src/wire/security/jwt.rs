@@ -10,6 +10,7 @@ use ring::signature::{
 use serde_json::Value;
 use strandline_common::ids::Timestamp;
 
+use super::KeyFileError;
 use super::token::claims;
 
 /// A public key of the issuer.
@@ -32,11 +33,11 @@ enum JwkKeyMaterial {
 ///
 /// # Errors
 /// If the input is not a key set, or contains no usable key.
-pub fn keys(json: &[u8]) -> Result<Vec<JsonWebKey>, String> {
-    let set: Value = serde_json::from_slice(json).map_err(|_| "it is not JSON")?;
-    let all = set.get("keys").and_then(Value::as_array).ok_or("it has no list of keys")?;
+pub fn keys(json: &[u8]) -> Result<Vec<JsonWebKey>, KeyFileError> {
+    let set: Value = serde_json::from_slice(json).map_err(|_| KeyFileError("it is not JSON".to_owned()))?;
+    let all = set.get("keys").and_then(Value::as_array).ok_or_else(|| KeyFileError("it has no list of keys".to_owned()))?;
     let keys: Vec<JsonWebKey> = all.iter().filter_map(key).collect();
-    if keys.is_empty() { Err("it has no RSA or EC key for signatures".to_owned()) } else { Ok(keys) }
+    if keys.is_empty() { Err(KeyFileError("it has no RSA or EC key for signatures".to_owned())) } else { Ok(keys) }
 }
 
 fn key(json: &Value) -> Option<JsonWebKey> {

@@ -93,6 +93,23 @@ impl fmt::Debug for Secret {
     }
 }
 
+/// A key, certificate or keystore cannot be decoded. The message continues a sentence about its file.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct KeyFileError(pub String);
+
+impl From<String> for KeyFileError {
+    fn from(message: String) -> KeyFileError {
+        KeyFileError(message)
+    }
+}
+
+impl From<KeyFileError> for String {
+    fn from(error: KeyFileError) -> String {
+        error.0
+    }
+}
+
 /// Invalid TLS or SASL settings. The message names the config key and explains how to fix it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
@@ -101,6 +118,12 @@ pub struct SecurityConfigError(pub String);
 impl From<String> for SecurityConfigError {
     fn from(message: String) -> SecurityConfigError {
         SecurityConfigError(message)
+    }
+}
+
+impl From<strandline_config::listener::ListenerError> for SecurityConfigError {
+    fn from(error: strandline_config::listener::ListenerError) -> SecurityConfigError {
+        SecurityConfigError(error.0)
     }
 }
 

@@ -18,6 +18,8 @@ use base64::alphabet;
 use base64::engine::{DecodePaddingMode, Engine, GeneralPurpose, GeneralPurposeConfig};
 use strandline_config::properties;
 
+use super::KeyFileError;
+
 /// The start of each block.
 const BEGIN: &str = "-----BEGIN ";
 
@@ -51,11 +53,11 @@ pub fn text(bytes: &[u8]) -> Option<Cow<'_, str>> {
 ///
 /// # Errors
 /// A description of the malformed block, for the caller to append to its error message.
-pub fn blocks(text: &str) -> Result<Vec<PemBlock>, String> {
+pub fn blocks(text: &str) -> Result<Vec<PemBlock>, KeyFileError> {
     let mut blocks = Vec::new();
     let mut rest = text;
     while let Some((_, after)) = rest.split_once(BEGIN) {
-        let (label, after) = after.split_once("-----").ok_or("it is truncated")?;
+        let (label, after) = after.split_once("-----").ok_or_else(|| KeyFileError("it is truncated".to_owned()))?;
         let end = format!("-----END {label}-----");
         let (body, after) =
             after.split_once(&end).ok_or_else(|| format!("its {label} is truncated: {end} is missing"))?;
@@ -111,9 +113,9 @@ mod tests {
 
     #[test]
     fn error_names_the_malformed_block() {
-        let missing = blocks("-----BEGIN CERTIFICATE-----\nMAA=").unwrap_err();
+        let missing = blocks("-----BEGIN CERTIFICATE-----\nMAA=").unwrap_err().to_string();
         assert_eq!(missing, "its CERTIFICATE is truncated: -----END CERTIFICATE----- is missing");
-        let damaged = blocks("-----BEGIN CERTIFICATE-----\nMA%=\n-----END CERTIFICATE-----").unwrap_err();
+        let damaged = blocks("-----BEGIN CERTIFICATE-----\nMA%=\n-----END CERTIFICATE-----").unwrap_err().to_string();
         assert!(damaged.contains("not valid base64"), "{damaged}");
     }
 

@@ -159,7 +159,7 @@ impl OAuthTokenSource for OAuthTokenEndpoint {
                 |message| OAuthTokenError { message: format!("the token endpoint at {message}"), retriable: true };
             let response = tokio::select! {
                 response = http::send(transport, self.tls.as_ref(), &self.url, &headers, Some(&form)) => {
-                    response.map_err(retriable_error)?
+                    response.map_err(|error| retriable_error(error.0))?
                 }
                 () = clock.sleep(self.timeout) => {
                     return Err(retriable_error(format!("{} did not respond within {:?}", self.url.host, self.timeout)));

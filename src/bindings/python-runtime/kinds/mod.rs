@@ -129,7 +129,7 @@ pub fn paths(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Vec<PathBuf>> {
 /// Returns the local path of a data directory or snapshot. URLs are rejected.
 pub fn local_path(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf> {
     let path = path(name, value)?;
-    strandline_config::rules::check_local_dir(name, &path).map_err(PyValueError::new_err)?;
+    strandline_config::rules::check_local_dir(name, &path).map_err(|error| PyValueError::new_err(error.0))?;
     Ok(path)
 }
 
@@ -145,7 +145,7 @@ pub fn data_dir(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf> {
             )))
         }
         _ => {
-            strandline_config::rules::check_data_dir(name, &directory).map_err(PyValueError::new_err)?;
+            strandline_config::rules::check_data_dir(name, &directory).map_err(|error| PyValueError::new_err(error.0))?;
             Ok(resolve(&directory)?)
         }
     }

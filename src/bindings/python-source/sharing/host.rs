@@ -11,7 +11,7 @@ use strandline_cluster::LocalError;
 use strandline_cluster::shared_dir::{BrokerLookup, DirectoryOwners, SharedDir};
 use strandline_python_runtime::{self as runtime, Close, CloseFuture};
 
-use crate::brokers::LocalBrokers;
+use crate::brokers::{LocalBrokers, UncleanStopError};
 
 #[derive(Default)]
 struct DirectoryHosts(Mutex<Vec<Weak<DirectoryHost>>>);
@@ -95,7 +95,7 @@ impl DirectoryHost {
     }
 
     /// Stops this process's brokers, unless another client uses them.
-    pub(super) async fn stop_if_unused(&self) -> Result<(), String> {
+    pub(super) async fn stop_if_unused(&self) -> Result<(), UncleanStopError> {
         let mut hosted = self.hosted.lock().await;
         let unused = hosted.take_if(|_| Arc::strong_count(&self.users) == 1);
         match unused.and_then(|hosted| hosted.brokers.take()) {

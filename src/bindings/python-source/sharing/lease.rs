@@ -14,6 +14,7 @@ use strandline_cluster::shared_dir::{BrokerLookup, DirectoryOwners, SharedDir, S
 use strandline_common::address::HostPort;
 use strandline_common::transport::{BoxStream, TcpTransport, Transport};
 
+use crate::brokers::UncleanStopError;
 use super::RETRY_INTERVAL;
 use super::host::DirectoryHost;
 use super::routes::BrokerRoutes;
@@ -73,7 +74,7 @@ impl DirectoryLease {
     }
 
     /// Stops this process's brokers if this was their last client. Returns whether the lease was held.
-    pub(super) async fn release(&self) -> Result<bool, String> {
+    pub(super) async fn release(&self) -> Result<bool, UncleanStopError> {
         let previous = std::mem::replace(&mut *self.state.lock(), LeaseState::Released);
         if !matches!(previous, LeaseState::Held { .. }) {
             return Ok(false);

@@ -20,6 +20,7 @@ use strandline_python_runtime::coroutine::Coroutine;
 use strandline_python_runtime::kinds::TopicsArgument;
 use strandline_python_runtime::tokens::PyTokenProvider;
 use strandline_python_runtime::{ProcessLocal, arg, convert, errors, kinds};
+use strandline_python_source::brokers::UncleanStopError;
 use strandline_python_source::settings::Config;
 use strandline_python_source::{CLOSE_CLIENTS, ClusterSource, PickleReduction, SourceHandle, store_keys};
 
@@ -155,10 +156,10 @@ impl Client {
             source.close(CLOSE_CLIENTS).await;
             source.release().await
         };
-        let closing = Call::raw(closing, move |py, released: Result<(), String>| {
+        let closing = Call::raw(closing, move |py, released: Result<(), UncleanStopError>| {
             closed.end_close(py)?;
             closed.raise_unsent()?;
-            released.map_err(errors::unclean_stop)?;
+            released.map_err(|error| errors::unclean_stop(error.0))?;
             Ok(py.None())
         });
         Ok(closing.whole().after(callbacks))

@@ -41,7 +41,7 @@ use strandline_python_runtime::errors::local;
 use strandline_python_runtime::kinds::TopicsArgument;
 use strandline_python_runtime::{ProcessLocal, arg, convert, errors, log, paths};
 use strandline_python_scan::batches::NativeBatch;
-use strandline_python_source::brokers::LocalBrokers;
+use strandline_python_source::brokers::{LocalBrokers, UncleanStopError};
 use strandline_python_source::settings::Config;
 use strandline_python_source::time::ClusterTime;
 use strandline_python_source::{CLOSE_CLIENTS, ClusterSource, SourceHandle};

@@ -97,8 +97,8 @@ impl AccessControl {
     pub(crate) async fn log_in_over_http(&self, logins: &Arc<SaslSettings>, header: &str) -> Option<Principal> {
         match authorization::log_in(logins, header, self, self.node.clock.now()) {
             Ok(user) => Some(Principal::user(user)),
-            Err(cause) => {
-                tracing::info!(cause, "rejected an HTTP request: authentication failed");
+            Err(error) => {
+                tracing::info!(cause = error.0, "rejected an HTTP request: authentication failed");
                 self.node.socket_clock.sleep(logins.delay).await;
                 None
             }

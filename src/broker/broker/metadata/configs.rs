@@ -167,7 +167,7 @@ impl ClusterMetadata {
         let values = self.node.properties.with_dynamic(ConfigSource::DynamicBroker, wanted);
         let values = values.map_err(|error| invalid_request(error.to_string()))?;
         for role in [ListenerRole::Client, ListenerRole::Controller] {
-            for spec in listener::bound(&values, role).map_err(invalid_request)? {
+            for spec in listener::bound(&values, role).map_err(|error| invalid_request(error.0))? {
                 let checked = ListenerSecurity::from_config(&values, &spec).and_then(|security| security.check(&spec));
                 checked.map_err(|error| invalid_request(error.0))?;
             }

@@ -33,7 +33,7 @@ impl OAuthTokenSource for Issuer {
             let sending =
                 exchange_through(self.proxy.as_ref(), transport, self.tls.as_ref(), &self.url, &headers, content);
             let response = tokio::select! {
-                response = sending => response,
+                response = sending => response.map_err(String::from),
                 () = clock.sleep(self.timeout) => Err(format!("{} did not respond within {:?}", self.url.host, self.timeout)),
             };
             let temporary =

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use strandline_common::clock::SharedClock;
 use strandline_common::transport::SharedTransport;
 
-use super::{
+use super::{HttpError, 
     HttpClientResponse, HttpConnection, HttpProxy, HttpRequestSpec, HttpUrl, build_request, connect, describe_failure,
     drive_while,
 };
@@ -52,9 +52,9 @@ impl HttpPool {
         url: &'a HttpUrl,
         headers: &'a [(&'a str, String)],
         content: HttpRequestSpec<'a>,
-    ) -> BoxFuture<'a, Result<(HttpClientResponse, HeaderMap), String>> {
+    ) -> BoxFuture<'a, Result<(HttpClientResponse, HeaderMap), HttpError>> {
         Box::pin(async move {
-            let fail = |problem| describe_failure(proxy, url, problem);
+            let fail = |problem| HttpError(describe_failure(proxy, url, problem));
             let origin = HttpUrl { path: String::new(), ..url.clone() };
             let request = build_request(proxy, url, headers, content).map_err(fail)?;
 

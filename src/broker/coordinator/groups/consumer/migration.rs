@@ -30,7 +30,7 @@ use crate::records::{ClassicGroupSnapshot, ClassicMemberSnapshot};
 ///
 /// # Errors
 /// The reason why the group must stay classic.
-pub fn upgrade(
+pub(crate) fn upgrade(
     classic: &ClassicGroup,
     image: &MetadataImage,
     config: &ConsumerGroupConfig,
