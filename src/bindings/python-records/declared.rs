@@ -54,7 +54,7 @@ impl<'a, 'py> Encoding<'a, 'py> {
                 "{what} is {format:?}, which uses no registry: pass {argument}="
             )));
         }
-        language(what, format).map_err(PyValueError::new_err)
+        language(what, format).map_err(|error| PyValueError::new_err(error.0))
     }
 
     /// Rejects an object that would not match its schema in any of the formats that the topic's subject could use.
@@ -87,7 +87,7 @@ impl<'a, 'py> Encoding<'a, 'py> {
         let declaration = names::schemas::declaration.call(schema.py(), (schema, self.format, topic, self.is_key))?;
         let (text, format, message, imports, defaults, model) = declaration.extract()?;
         let declared = DeclaredSchema::new(Declaration { text, format, message, imports, defaults, model });
-        declared.map(Arc::new).map_err(PyValueError::new_err)
+        declared.map(Arc::new).map_err(|error| PyValueError::new_err(error.0))
     }
 }
 

@@ -375,7 +375,7 @@ impl Message {
         let subject = format!("{topic}-{part}");
         let schema =
             runtime::wait(py, async move { registry.schema_of(&key, &subject).await })?.map_err(errors::registry)?;
-        match single(&schema.parsed, framed).map_err(|reason| decode_error(&reason))? {
+        match single(&schema.parsed, framed).map_err(|error| decode_error(&error.0))? {
             Some(row) => objects::object(py, &row, 0),
             None => objects::json(py, framed.data, &json_type(&schema.parsed)).map_err(|error| {
                 if error.is_instance_of::<PyArithmeticError>(py) {

@@ -11,6 +11,7 @@ use arrow_select::filter::filter;
 use strandline_registry::ParsedSchema;
 use strandline_registry::framing::{self, FramedPayload, SchemaKey};
 
+use crate::ValueMismatch;
 use crate::Error;
 use crate::budget::OVERFLOW;
 use crate::builder::new_cells;
@@ -29,13 +30,13 @@ use strandline_columns::types::{MAX_DIGITS, per_second, widened, wider, with_chi
 ///
 /// # Errors
 /// Returns the reason the value cannot be decoded.
-pub fn single(schema: &ParsedSchema, framed: FramedPayload<'_>) -> Result<Option<ArrayRef>, String> {
+pub fn single(schema: &ParsedSchema, framed: FramedPayload<'_>) -> Result<Option<ArrayRef>, ValueMismatch> {
     let (indexes, data) = match schema {
-        ParsedSchema::Protobuf(_) => framed.message()?,
+        ParsedSchema::Protobuf(_) => framed.message().map_err(|reason| ValueMismatch(reason.to_owned()))?,
         ParsedSchema::Avro(_) => (&[][..], framed.data),
         ParsedSchema::Json(_) => return Ok(None),
     };
-    single_message(schema, indexes, data)
+    Ok(single_message(schema, indexes, data)?)
 }
 
 /// Like [`single`], for data without framing. `indexes` select the Protobuf message.

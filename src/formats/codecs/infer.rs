@@ -265,7 +265,7 @@ impl Sample<'_> {
         }
         let observed;
         (observed, self.marks.untyped) =
-            self.objects.finish(rows, &declared.clone().unwrap_or_default()).map_err(Error::Invalid)?;
+            self.objects.finish(rows, &declared.clone().unwrap_or_default()).map_err(|error| Error::Invalid(error.0))?;
         let fields = match declared.map(|declared| json_schema::with_observed(&declared, &observed.fields)) {
             Some(row) if form == ColumnForm::Debezium => debezium::with_metadata_columns(&row),
             fields => fields.unwrap_or_default(),

@@ -66,6 +66,29 @@ pub enum Error {
     Arrow(#[from] ArrowError),
 }
 
+impl From<strandline_registry::SchemaParseError> for Error {
+    fn from(error: strandline_registry::SchemaParseError) -> Error {
+        Error::Invalid(error.0)
+    }
+}
+
+/// A value does not match its schema, and so cannot be encoded or decoded.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct ValueMismatch(pub String);
+
+impl From<String> for ValueMismatch {
+    fn from(message: String) -> ValueMismatch {
+        ValueMismatch(message)
+    }
+}
+
+impl From<ValueMismatch> for String {
+    fn from(error: ValueMismatch) -> String {
+        error.0
+    }
+}
+
 /// Checks that the client may register a new version of `subject`. `misfit` explains why the columns do not match the
 /// latest version.
 fn check_can_register(registry: &RegistryClient, subject: &str, misfit: &str) -> Result<(), Error> {

@@ -58,7 +58,7 @@ impl PlainSchema {
             return Err(Error::Invalid(message));
         }
 
-        let declared = DeclaredSchema::new(declaration.clone()).map_err(Error::Invalid)?;
+        let declared = DeclaredSchema::new(declaration.clone()).map_err(|error| Error::Invalid(error.0))?;
         let mut indexes = Vec::new();
         if let Some(path) = declared.message_path() {
             framing::put_indexes(&mut indexes, path);

@@ -12,6 +12,7 @@ use arrow_array::ArrayRef;
 use arrow_schema::{ArrowError, Schema, SchemaRef};
 use strandline_json::Reader;
 
+use super::infer::JsonColumnsError;
 use crate::cells::{Notes, Object};
 use crate::lists;
 use crate::modes::SchemaOrigin;
@@ -247,11 +248,12 @@ pub fn decode<'a>(schema: SchemaRef, values: impl Iterator<Item = &'a [u8]>) -> 
 ///
 /// # Errors
 /// Returns a message that names the first column with an unsupported type.
-pub fn check(schema: &Schema) -> Result<(), String> {
+pub fn check(schema: &Schema) -> Result<(), JsonColumnsError> {
     schema.fields().iter().try_for_each(|field| {
         let built = JsonBuilder::new(&Schema::new(vec![Arc::clone(field)]), SchemaOrigin::No).finish();
         built.map(drop).map_err(|error| {
-            format!("JSON cannot be read into column {:?} of type {}: {error}", field.name(), field.data_type())
+            let name = field.name();
+            JsonColumnsError(format!("JSON cannot be read into column {name:?} of type {}: {error}", field.data_type()))
         })
     })
 }

@@ -46,6 +46,11 @@ const MAX_LEVELS: usize = 60;
 /// JSON string.
 pub const WITHOUT_STRINGS: &str = "strandline.without_strings";
 
+/// JSON values cannot be read as columns, because they have too many fields or a column has an unsupported type.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct JsonColumnsError(pub String);
+
 /// Infers a schema from JSON values. Fields appear in order of first occurrence, with types that can represent all
 /// their values. Values that are not JSON objects are skipped.
 #[derive(Debug, Default)]
@@ -130,12 +135,12 @@ impl Inference {
     ///
     /// # Errors
     /// Fails if the values have too many distinct top-level fields for a table.
-    pub fn finish(mut self, rows: u64, declared: &Fields) -> Result<(Schema, HashSet<String>), String> {
+    pub fn finish(mut self, rows: u64, declared: &Fields) -> Result<(Schema, HashSet<String>), JsonColumnsError> {
         if self.root.has_too_many_names() {
-            return Err(format!(
+            return Err(JsonColumnsError(format!(
                 "the values have more than {MANY_FIELDS} different fields, and each value has only a few of them: \
                  pass a schema with the fields to read, or read the value as text"
-            ));
+            )));
         }
         if let DateFields::Named(paths) = &self.date_fields {
             // As in `columns`, the prefix `value.` is optional.

@@ -246,7 +246,8 @@ fn nested_utc_times_are_read_and_keep_their_time_zone_name() {
 
 #[test]
 fn check_rejects_unsupported_column_types() {
-    let error = check(&single_column_schema(DataType::Interval(arrow_schema::IntervalUnit::DayTime))).unwrap_err();
+    let error =
+        check(&single_column_schema(DataType::Interval(arrow_schema::IntervalUnit::DayTime))).unwrap_err().to_string();
     assert!(error.contains("column \"a\"") && error.contains("Interval"), "{error}");
     assert!(check(&single_column_schema(DataType::Decimal128(10, 2))).is_ok());
 }

@@ -8,6 +8,17 @@ use serde_json::{Value, json};
 use super::metadata::{OFFSETS, TableMetadata};
 use super::schema::Schema;
 
+/// The external catalog's table is not a copy of the topic's table.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct TableConflict(pub String);
+
+impl From<TableConflict> for String {
+    fn from(error: TableConflict) -> String {
+        error.0
+    }
+}
+
 /// Returns the request that stages a table. The catalog validates the table, and then waits for the [`create`] commit.
 pub fn stage(name: &str, own: &TableMetadata) -> Value {
     json!({
@@ -84,9 +95,9 @@ pub fn origin<'a>(own: &TableMetadata, copy: &'a TableMetadata, replaced: Option
 ///
 /// # Errors
 /// Fails if `copy` is a different table, or if another application has changed it.
-pub fn update(own: &TableMetadata, copy: &TableMetadata) -> Result<Option<Value>, String> {
+pub fn update(own: &TableMetadata, copy: &TableMetadata) -> Result<Option<Value>, TableConflict> {
     if own.location != copy.location {
-        return Err(format!("the external catalog has another table with this name, in {}", copy.location));
+        return Err(TableConflict(format!("the external catalog has another table with this name, in {}", copy.location)));
     }
 
     // Some catalogs use -1 for "no snapshot".
@@ -94,9 +105,9 @@ pub fn update(own: &TableMetadata, copy: &TableMetadata) -> Result<Option<Value>
     let is_ours = |id: i64| own.snapshots.iter().any(|snapshot| snapshot.snapshot_id == id);
     let is_older = own.snapshots.first().is_some_and(|first| first.sequence_number > copy.last_sequence_number);
     if let Some(id) = current.filter(|id| !is_ours(*id) && !is_older) {
-        return Err(format!(
+        return Err(TableConflict(format!(
             "another program has changed the table there: its snapshot {id} is not one of the topic's"
-        ));
+        )));
     }
 
     let mut updates = Vec::new();
@@ -143,6 +154,10 @@ mod tests {
     use super::*;
     use crate::metadata::{NewSnapshot, Partitioning};
     use crate::schema::{Field, PrimitiveType};
+
+    fn update(own: &TableMetadata, copy: &TableMetadata) -> Result<Option<Value>, String> {
+Ok(super::update(own, copy)?)
+}
 
     #[test]
     fn origin_identifies_table_owner_from_location() {

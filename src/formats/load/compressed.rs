@@ -8,6 +8,8 @@ use flate2::bufread::MultiGzDecoder;
 use zip::ZipArchive;
 use zip::result::ZipError;
 
+use super::InputError;
+
 /// The number of leading bytes used to detect a file's format.
 const MAGIC_PREFIX_BYTES: usize = 512;
 
@@ -62,7 +64,7 @@ impl InputFile {
     ///
     /// # Errors
     /// Returns a message with advice if the file is an archive that cannot be read as a single file.
-    pub fn new(mut file: File) -> Result<InputFile, String> {
+    pub fn new(mut file: File) -> Result<InputFile, InputError> {
         let to_message = |error: io::Error| error.to_string();
         let beginning = beginning(&mut file).map_err(to_message)?;
         let (packing, inner_name) = match &beginning[..] {
@@ -82,7 +84,7 @@ impl InputFile {
                 let has_extra_entries = archive.offset() > 0
                     || count_zip_entries(&file, archive.central_directory_start()).map_err(to_message)? > archive.len();
                 if has_extra_entries {
-                    return Err("it contains multiple zip archives or duplicate file names: unpack it first".to_owned());
+                    return Err(InputError("it contains multiple zip archives or duplicate file names: unpack it first".to_owned()));
                 }
                 (Packing::Zip(archive, index), Some(name))
             }
@@ -105,10 +107,10 @@ impl InputFile {
     ///
     /// # Errors
     /// Returns a message that names the format and suggests a fix.
-    pub fn check_text(&mut self) -> Result<(), String> {
+    pub fn check_text(&mut self) -> Result<(), InputError> {
         let beginning = beginning_of(&mut self.read().map_err(|error| error.to_string())?);
         binary_format_error(&beginning.map_err(|error| error.to_string())?)
-            .map_or(Ok(()), |message| Err(message.to_owned()))
+            .map_or(Ok(()), |message| Err(InputError(message.to_owned())))
     }
 
     /// Returns a reader over the decompressed content, from the start.

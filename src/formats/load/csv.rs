@@ -13,6 +13,7 @@ use std::io::{Chain, Cursor, Read};
 use arrow_schema::ArrowError;
 use strandline_json::{raw, write};
 
+use super::InputError;
 use super::cells::{Odd, Seen, Type, boolean, is_missing, trimmed};
 use super::fence::Fence;
 pub use super::numbers::DecimalSeparator;
@@ -275,7 +276,7 @@ impl Csv {
     ///
     /// # Errors
     /// Returns a message with the line number and a suggested fix if the file is not a valid table.
-    pub fn inspect(source: Box<dyn Read + '_>, options: &CsvOptions) -> Result<Csv, String> {
+    pub fn inspect(source: Box<dyn Read + '_>, options: &CsvOptions) -> Result<Csv, InputError> {
         let mut rows = Rows::new(source, options.separator)?;
         let mut notices = Vec::new();
         let (header_names, above) = header(&mut rows, options.header, &mut notices)?;
@@ -285,7 +286,7 @@ impl Csv {
         let key = options.key.as_ref().map(as_field);
         let options = &CsvOptions { key, text: options.text.iter().map(as_field).collect(), ..options.clone() };
         if let Some(unknown) = options.text.iter().find(|name| !names.contains(name)) {
-            return Err(format!("it has no column {unknown:?}: its columns are {}", names.join(", ")));
+            return Err(InputError(format!("it has no column {unknown:?}: its columns are {}", names.join(", "))));
         }
 
         let Survey { mut seen, odd, count } = survey(&mut rows, &names, options, &mut notices)?;
@@ -315,7 +316,7 @@ impl Csv {
     ///
     /// # Errors
     /// Fails if the source cannot be read.
-    pub fn records<'a>(&'a self, source: Box<dyn Read + 'a>) -> Result<RecordBatches<'a>, String> {
+    pub fn records<'a>(&'a self, source: Box<dyn Read + 'a>) -> Result<RecordBatches<'a>, InputError> {
         let mut rows = Rows::new(source, Some(self.separator))?;
         for _ in 0..self.above {
             rows.next()?;

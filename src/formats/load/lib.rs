@@ -52,6 +52,23 @@ pub type RecordBatches<'a> = Box<dyn Iterator<Item = Result<RecordBatch, ArrowEr
 /// The number of records per batch.
 const ROWS: usize = 4096;
 
+/// An input file cannot be read. The message continues a sentence about the file.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InputError(pub String);
+
+impl From<String> for InputError {
+    fn from(message: String) -> InputError {
+        InputError(message)
+    }
+}
+
+impl From<InputError> for String {
+    fn from(error: InputError) -> String {
+        error.0
+    }
+}
+
 /// Returns the schema of the output batches: a key column and a value column.
 pub fn schema() -> SchemaRef {
     let fields = [Field::new(KEY, DataType::LargeUtf8, true), Field::new(VALUE, DataType::LargeUtf8, false)];

@@ -8,6 +8,8 @@ use std::io::{self, Error, ErrorKind, Read};
 
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
 
+use super::InputError;
+
 /// The read size, in bytes.
 const BLOCK: usize = 64 << 10;
 
@@ -27,11 +29,11 @@ pub struct Utf8Reader<'a> {
 ///
 /// # Errors
 /// Fails if the name is not a known encoding.
-pub fn encoding(name: &str) -> Result<&'static Encoding, String> {
+pub fn encoding(name: &str) -> Result<&'static Encoding, InputError> {
     Encoding::for_label(name.as_bytes()).ok_or_else(|| {
-        format!(
+        InputError(format!(
             "unknown encoding {name:?}: expected a name such as utf-8, utf-16, windows-1252, iso-8859-2 or shift_jis"
-        )
+        ))
     })
 }
 

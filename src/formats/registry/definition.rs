@@ -7,6 +7,7 @@ use md5::{Digest, Md5};
 use serde_json::{Map, Value, json};
 use strandline_common::ids::Uuid;
 
+use crate::error::SchemaParseError;
 use super::avro::{self, AvroSchema};
 use super::difference::{Difference, SchemaPair};
 use super::json::{self, JsonSchema};
@@ -148,11 +149,11 @@ impl Definition {
     ///
     /// # Errors
     /// Fails if the schema is invalid.
-    pub fn parsed(
+    pub(crate) fn parsed(
         &self,
         resolve: impl FnOnce() -> Result<Vec<(String, Arc<Definition>)>, String>,
     ) -> Result<Arc<ParsedSchema>, String> {
-        let parse = || ParsedSchema::read(self.kind, &self.text, &resolve()?).map(Arc::new);
+        let parse = || Ok(Arc::new(ParsedSchema::read(self.kind, &self.text, &resolve()?)?));
         self.parsed.get_or_init(parse).clone()
     }
 
@@ -200,7 +201,7 @@ impl ParsedSchema {
         kind: SchemaType,
         text: &str,
         references: &[(String, Arc<Definition>)],
-    ) -> Result<ParsedSchema, String> {
+    ) -> Result<ParsedSchema, SchemaParseError> {
         let parsed = ParsedSchema::read(kind, text, references)?;
         parsed.check()?;
         Ok(parsed)
@@ -210,7 +211,7 @@ impl ParsedSchema {
     ///
     /// # Errors
     /// Returns the rule that the schema violates.
-    pub fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), String> {
         match self {
             ParsedSchema::Avro(schema) => schema.check(),
             ParsedSchema::Json(schema) => schema.check(),
@@ -226,18 +227,18 @@ impl ParsedSchema {
         kind: SchemaType,
         text: &str,
         references: &[(String, Arc<Definition>)],
-    ) -> Result<ParsedSchema, String> {
+    ) -> Result<ParsedSchema, SchemaParseError> {
         let named: Vec<(&str, &str)> =
             references.iter().map(|(name, schema)| (name.as_str(), schema.text.as_str())).collect();
         if named.iter().map(|(_, text)| text.len()).sum::<usize>() > MAX_REFERENCED {
-            return Err("the schemas that it refers to have more than 16 MiB in total: refer to fewer".to_owned());
+            return Err(SchemaParseError("the schemas that it refers to have more than 16 MiB in total: refer to fewer".to_owned()));
         }
         match kind {
             SchemaType::Avro => {
                 let texts: Vec<&str> = named.iter().map(|(_, text)| *text).collect();
-                AvroSchema::read(text, &texts).map(ParsedSchema::Avro)
+                Ok(ParsedSchema::Avro(AvroSchema::read(text, &texts)?))
             }
-            SchemaType::Json => JsonSchema::read(text, &named).map(ParsedSchema::Json),
+            SchemaType::Json => Ok(ParsedSchema::Json(JsonSchema::read(text, &named)?)),
             SchemaType::Protobuf => ProtoSchema::parse(text, &named).map(ParsedSchema::Protobuf),
         }
     }

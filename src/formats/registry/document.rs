@@ -11,6 +11,8 @@ use serde_json::{Map, Value};
 use strandline_json::number::NumberParts;
 use strandline_json::{MAX_DEPTH, Reader, Strictness};
 
+use crate::error::SchemaParseError;
+
 /// A parsed JSON document with exact numbers.
 #[derive(Debug, Clone)]
 pub struct Document {
@@ -39,7 +41,7 @@ impl Document {
     ///
     /// # Errors
     /// Fails if the text is not valid JSON or is nested too deeply.
-    pub fn parse(text: &[u8]) -> Result<Document, String> {
+    pub fn parse(text: &[u8]) -> Result<Document, SchemaParseError> {
         let mut parser = Parser::default();
         let root = Arc::new(parser.whole(text)?);
         let mut digits = HashMap::new();

@@ -25,6 +25,7 @@ pub mod client;
 pub mod definition;
 pub mod difference;
 pub mod document;
+mod error;
 pub mod framing;
 mod image;
 pub mod json;
@@ -41,6 +42,7 @@ pub mod validation;
 mod write;
 
 pub use definition::{Definition, ParsedSchema, Reference, SchemaType};
+pub use error::{InvalidRegistryRecord, SchemaParseError, SchemaViolation};
 pub use image::RegistryImage;
 pub use problem::RegistryApiError;
 pub use read::{RegistryEnvironment, RegistryResponse};

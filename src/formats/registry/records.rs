@@ -14,6 +14,7 @@ use serde_json::{Map, Value, json};
 use strandline_json::raw::{self, Member};
 use strandline_json::{Strictness, check};
 
+use crate::error::InvalidRegistryRecord;
 use super::definition::{Definition, SchemaType};
 use super::document::Document;
 
@@ -96,7 +97,7 @@ impl Record {
     ///
     /// # Errors
     /// Fails if the record is malformed.
-    pub fn decode(key: &[u8], value: Option<&[u8]>) -> Result<Option<Record>, String> {
+    pub fn decode(key: &[u8], value: Option<&[u8]>) -> Result<Option<Record>, InvalidRegistryRecord> {
         let key = Object::parse(key)?;
         let value = value.map(Object::parse).transpose()?;
         let subject = key.text("subject");
@@ -104,7 +105,7 @@ impl Record {
         Ok(match key.text("keytype").as_deref().unwrap_or_default() {
             "SCHEMA" => Some(Record::Schema {
                 subject: named()?,
-                version: key.number("version").ok_or("its key has no version")?,
+                version: key.number("version").ok_or_else(|| InvalidRegistryRecord("its key has no version".to_owned()))?,
                 schema: value.as_ref().map(StoredSchema::read).transpose()?,
             }),
             "CONFIG" => {

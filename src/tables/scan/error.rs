@@ -114,6 +114,12 @@ pub enum ScanError {
     Arrow(#[from] ArrowError),
 }
 
+impl From<strandline_columns::JsonColumnsError> for ScanError {
+    fn from(error: strandline_columns::JsonColumnsError) -> ScanError {
+        ScanError::Invalid(error.0)
+    }
+}
+
 impl From<strandline_codecs::Error> for ScanError {
     fn from(error: strandline_codecs::Error) -> ScanError {
         match error {

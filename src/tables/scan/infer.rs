@@ -186,7 +186,7 @@ impl TopicScan {
             self.scan_schema.infer_from_value(&mut inference, value);
             Ok(())
         })?;
-        let (schema, untyped) = inference.finish(rows, &Fields::empty()).map_err(ScanError::Invalid)?;
+        let (schema, untyped) = inference.finish(rows, &Fields::empty())?;
         if self.scan_schema.is_json_list && lists::is_untyped(&schema) {
             return Ok(lists::schema_of(DataType::Null));
         }

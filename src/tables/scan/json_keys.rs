@@ -41,7 +41,7 @@ pub(super) fn infer_from(payloads: Payloads<'_>, date_fields: &DateFields) -> Re
         inference.push(key);
         Ok(())
     })?;
-    let (schema, _) = inference.finish(0, &Fields::empty()).map_err(ScanError::Invalid)?;
+    let (schema, _) = inference.finish(0, &Fields::empty())?;
     Ok(schema.fields().iter().map(|field| Field::new(field.name(), settled(field.data_type()), true)).collect())
 }
 

@@ -427,7 +427,7 @@ impl ScanSchema {
             }
         }
         match self.json_wanted(false).filter(|_| self.schemas.is_none()) {
-            Some((_, fields)) => strandline_columns::check(&fields).map_err(ScanError::Invalid),
+            Some((_, fields)) => Ok(strandline_columns::check(&fields)?),
             None => Ok(()),
         }
     }

@@ -125,13 +125,13 @@ impl Load {
         let status = &StatusLine::start();
 
         let handle = open(&self.file).map_err(|error| file_error(error.to_string()))?;
-        let mut file = InputFile::new(handle.try_clone()?).map_err(file_error)?;
+        let mut file = InputFile::new(handle.try_clone()?).map_err(|error| file_error(error.0))?;
         let format = self.format(file.inner_name()).or_else(|error| {
             // If the content is not text, report that instead: it is more informative than an unknown extension.
-            file.check_text().map_err(file_error).and(Err(error))
+            file.check_text().map_err(|error| file_error(error.0)).and(Err(error))
         })?;
         if let Format::Jsonl | Format::Csv = format {
-            file.check_text().map_err(file_error)?;
+            file.check_text().map_err(|error| file_error(error.0))?;
         }
 
         match format {
@@ -165,7 +165,7 @@ impl Load {
             Format::Csv => {
                 let options = self.csv_options(&declared)?;
                 let source = ProgressReader { source: self.decode(&mut file)?, file: handle, status };
-                let csv = Csv::inspect(Box::new(source), &options).map_err(file_error)?;
+                let csv = Csv::inspect(Box::new(source), &options).map_err(|error| file_error(error.0))?;
                 status.clear();
                 csv.notices.iter().for_each(|notice| eprintln!("strandline: {name}: {notice}"));
                 self.send_text(&mut file, Some(&csv), csv.record_count(), declared, status)

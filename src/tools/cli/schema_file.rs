@@ -37,8 +37,8 @@ impl SchemaFile {
     /// Reads and compiles the schema, if there is one.
     pub(super) fn read(&self) -> Result<Option<Arc<DeclaredSchema>>, Failure> {
         let Some(path) = &self.schema else { return Ok(None) };
-        let declared =
-            read_declaration(path, self.value_format.clone(), self.message.clone()).and_then(DeclaredSchema::new);
+        let declaration = read_declaration(path, self.value_format.clone(), self.message.clone());
+        let declared = declaration.and_then(|declaration| DeclaredSchema::new(declaration).map_err(|error| error.0));
         Ok(Some(Arc::new(declared.map_err(|problem| format!("{}: {problem}", path.display()))?)))
     }
 

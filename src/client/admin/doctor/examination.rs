@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use strandline_common::address::HostPort;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{Offset, ProducerId, Timestamp, TopicPartition};
 use strandline_common::job_names::STATE_SUFFIX;

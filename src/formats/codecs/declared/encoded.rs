@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use crate::ValueMismatch;
 use super::{DeclaredSchema, FieldWarnings};
 use crate::EncodeResult;
 
@@ -57,7 +58,7 @@ impl EncodedValues {
     ///
     /// # Errors
     /// Returns the reason the row does not match the schema.
-    pub fn value<'a>(&self, row: usize, out: &'a mut Vec<u8>) -> Result<Option<&'a [u8]>, String> {
+    pub fn value<'a>(&self, row: usize, out: &'a mut Vec<u8>) -> Result<Option<&'a [u8]>, ValueMismatch> {
         match self.rows.get(row) {
             Some(Encoded::Value(range)) => {
                 out.clear();
@@ -66,8 +67,8 @@ impl EncodedValues {
                 Ok(Some(out))
             }
             Some(Encoded::Null) => Ok(None),
-            Some(Encoded::Misfit(problem)) => Err(problem.clone()),
-            None => Err("the table has more rows than values".to_owned()),
+            Some(Encoded::Misfit(problem)) => Err(ValueMismatch(problem.clone())),
+            None => Err(ValueMismatch("the table has more rows than values".to_owned())),
         }
     }
 

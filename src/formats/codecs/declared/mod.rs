@@ -43,6 +43,17 @@ pub use vectors::Vector;
 /// Maps a field to a warning that one of its values was encoded but probably misinterpreted.
 pub type FieldWarnings = BTreeMap<String, String>;
 
+/// A declared schema or its format is not valid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidDeclaration(pub String);
+
+impl From<String> for InvalidDeclaration {
+    fn from(message: String) -> InvalidDeclaration {
+        InvalidDeclaration(message)
+    }
+}
+
 /// A schema as supplied by the user.
 #[derive(Debug, Clone, Default)]
 pub struct Declaration {
@@ -76,16 +87,16 @@ pub struct DeclaredSchema {
 ///
 /// # Errors
 /// Fails if the format is unknown.
-pub fn language(what: &str, format: &str) -> Result<Option<SchemaType>, String> {
+pub fn language(what: &str, format: &str) -> Result<Option<SchemaType>, InvalidDeclaration> {
     match format {
         "json" => Ok(None),
         "json-schema" => Ok(Some(SchemaType::Json)),
         "avro" | plain::PLAIN_AVRO => Ok(Some(SchemaType::Avro)),
         "protobuf" | plain::PLAIN_PROTOBUF => Ok(Some(SchemaType::Protobuf)),
-        other => Err(format!(
+        other => Err(InvalidDeclaration(format!(
             "{what} is {other:?}: it must be 'json', 'json-schema', 'avro' or 'protobuf', or without a registry \
              'plain-avro' or 'plain-protobuf'"
-        )),
+        ))),
     }
 }
 
@@ -131,7 +142,7 @@ impl DeclaredSchema {
     ///
     /// # Errors
     /// Fails if the text is not a valid schema or does not match the declared format.
-    pub fn new(declaration: Declaration) -> Result<DeclaredSchema, String> {
+    pub fn new(declaration: Declaration) -> Result<DeclaredSchema, InvalidDeclaration> {
         let named = declaration.format.as_deref().map(|format| language("the format", format)).transpose()?;
         let detected = language_of(&declaration.text);
         let kind = named.map_or(detected, |named| named.unwrap_or(SchemaType::Json));
@@ -141,7 +152,7 @@ impl DeclaredSchema {
             && (detected != SchemaType::Avro || kind != SchemaType::Json || declaration.text.contains("\"fields\""))
         {
             let format = declaration.format.unwrap_or_default();
-            return Err(format!("the schema is in {detected}, but the format is {format:?}: omit the format"));
+            return Err(InvalidDeclaration(format!("the schema is in {detected}, but the format is {format:?}: omit the format")));
         }
         let imports =
             declaration.imports.iter().map(|(path, text)| (path.clone(), Arc::new(Definition::new(kind, text))));

@@ -6,6 +6,7 @@ use arrow_array::{Array, ArrayRef, RecordBatch, StructArray};
 use arrow_schema::{ArrowError, DataType, Field, Fields};
 use parking_lot::Mutex;
 
+use crate::ValueMismatch;
 use super::cells::Cells;
 use super::types::{Record, Type};
 use super::view::View;
@@ -126,7 +127,7 @@ impl RowWriter<'_> {
     ///
     /// # Errors
     /// Returns a message that names the mismatched field, its value and its type.
-    pub fn write(&mut self, row: usize) -> Result<Option<&[u8]>, String> {
+    pub fn write(&mut self, row: usize) -> Result<Option<&[u8]>, ValueMismatch> {
         let DeclaredRows { declared, is_alone, writes_null, warnings, .. } = self.rows;
         if *is_alone && !writes_null && self.cells.is_null(row) {
             return Ok(None);

@@ -30,6 +30,7 @@ use strandline_registry::json::validate::Validator;
 use strandline_registry::json::{JsonSchema, Node};
 use strandline_registry::{Definition, ParsedSchema, SchemaType};
 
+use crate::ValueMismatch;
 use crate::avro::schema_proposal::record_name;
 use crate::column_hints::{
     TEXT, for_new_field, has_objects, has_union, is_empty, is_from_dicts, may_be_text, merged_field,
@@ -134,7 +135,7 @@ pub async fn framing(
     generated.insert("$schema".to_owned(), "http://json-schema.org/draft-07/schema#".into());
     generated.insert("title".to_owned(), title.into());
     let generated = Value::Object(generated);
-    let schema = JsonSchema::parse(&generated.to_string(), &[]).map(ParsedSchema::Json).map_err(Error::Invalid)?;
+    let schema = JsonSchema::parse(&generated.to_string(), &[]).map(ParsedSchema::Json)?;
     let invalid = |problem: String| Error::Invalid(format!("the columns do not match subject {subject}: {problem}"));
     let done = |id: i32, reader: Arc<ParsedSchema>| {
         let mut prefix = Vec::new();
@@ -162,7 +163,7 @@ pub async fn framing(
             if let Some(name) = name {
                 misfit = format!("it does not allow the property {name:?} with the type of its column");
             }
-            next = latest.changed(known.edited(&edits(changes))).map_err(invalid)?;
+            next = latest.changed(known.edited(&edits(changes))).map_err(|error| invalid(error.0))?;
         }
     }
     check_can_register(registry, &subject, &misfit)?;
@@ -410,7 +411,7 @@ impl<'a> RowValidator<'a> {
     ///
     /// # Errors
     /// Returns the violated constraint.
-    pub fn check(&mut self, buffer: &mut Vec<u8>, start: usize, warning: &OnceLock<String>) -> Result<(), String> {
+    pub fn check(&mut self, buffer: &mut Vec<u8>, start: usize, warning: &OnceLock<String>) -> Result<(), ValueMismatch> {
         let root = self.schema.root();
         if let Some(restorer) = &self.restorer {
             let json = buffer.split_off(start);
@@ -421,7 +422,7 @@ impl<'a> RowValidator<'a> {
         }
         let json = buffer.split_off(start);
         self.repair(Some(root), &json, buffer);
-        self.validator.check(root, &buffer[start..])
+        self.validator.check(root, &buffer[start..]).map_err(|error| ValueMismatch(error.0))
     }
 
     fn repair(&mut self, node: Option<Node<'a>>, json: &[u8], out: &mut Vec<u8>) {

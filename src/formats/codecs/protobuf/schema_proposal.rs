@@ -105,16 +105,15 @@ pub async fn protobuf_rows<E: From<Error>>(
                 .map(|((name, new), own)| (*name, if exists(name) { own } else { *new }))
                 .collect();
             let next =
-                extended(schema, &path, &named, &history, is_pipeline_result).and_then(|text| latest.changed(text));
+                extended(schema, &path, &named, &history, is_pipeline_result).and_then(|text| Ok(latest.changed(text)?));
             (path, next.map_err(Error::Invalid)?)
         }
         _ => {
             check_can_register(registry, &subject, "it does not exist")?;
             let empty = ProtoSchema::parse(&format!("syntax = \"proto3\"; message {} {{}}", record_name(topic)), &[]);
-            let text = empty
-                .and_then(|empty| extended(&empty, &[0], &named, &[], is_pipeline_result))
-                .map_err(Error::Invalid)?;
-            let schema = ProtoSchema::parse(&text, &[]).map_err(Error::Invalid)?;
+            let empty = empty.map_err(Error::from)?;
+            let text = extended(&empty, &[0], &named, &[], is_pipeline_result).map_err(Error::Invalid)?;
+            let schema = ProtoSchema::parse(&text, &[]).map_err(Error::from)?;
             (vec![0], (Definition::new(SchemaType::Protobuf, text), ParsedSchema::Protobuf(schema)))
         }
     };

@@ -18,7 +18,7 @@ impl AvroSchema {
     ///
     /// # Errors
     /// Returns a message that identifies the invalid part of the schema.
-    pub fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), String> {
         let mut steps_left = MAX_STEPS;
         for known in &self.types[self.referenced..] {
             let Some(name) = known.kind.named().map(|named| &named.name) else { continue };

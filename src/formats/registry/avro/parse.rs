@@ -8,6 +8,7 @@ use std::collections::{HashMap, HashSet};
 use serde_json::{Map, Value};
 use strandline_json::Reader;
 
+use crate::error::SchemaParseError;
 use super::{AvroSchema, Enum, Field, Fixed, Kind, Name, Named, Record, Type, TypeId};
 use crate::document::Document;
 
@@ -30,7 +31,7 @@ impl AvroSchema {
     ///
     /// # Errors
     /// Returns a message that identifies the invalid part of the schema.
-    pub fn parse(text: &str, references: &[&str]) -> Result<AvroSchema, String> {
+    pub fn parse(text: &str, references: &[&str]) -> Result<AvroSchema, SchemaParseError> {
         let schema = AvroSchema::read(text, references)?;
         schema.check()?;
         Ok(schema)
@@ -40,7 +41,7 @@ impl AvroSchema {
     ///
     /// # Errors
     /// Returns a message that identifies the invalid part of the schema.
-    pub fn read(text: &str, references: &[&str]) -> Result<AvroSchema, String> {
+    pub(crate) fn read(text: &str, references: &[&str]) -> Result<AvroSchema, String> {
         let mut parser = Parser { types: Vec::new(), names: HashMap::new(), left: MAX_NAMESPACES };
         for reference in references {
             parser.text(reference).map_err(|problem| format!("in a referenced schema: {problem}"))?;

@@ -21,6 +21,7 @@ use strandline_common::clock::SharedClock;
 use strandline_common::transport::SharedTransport;
 use strandline_security::http::HttpPool;
 
+use crate::error::SchemaParseError;
 use super::definition::{Definition, ParsedSchema, Reference, SchemaType, guid};
 use super::framing::SchemaKey;
 use super::image::{AMBIGUOUS_SUBJECTS_FIELD, ambiguous};
@@ -102,7 +103,7 @@ impl LatestVersion {
     ///
     /// # Errors
     /// Fails if `text` is not a valid schema.
-    pub fn changed(&self, text: String) -> std::result::Result<(Definition, ParsedSchema), String> {
+    pub fn changed(&self, text: String) -> std::result::Result<(Definition, ParsedSchema), SchemaParseError> {
         let parsed = ParsedSchema::read(self.definition.kind, &text, &self.referenced)?;
         Ok((Definition { text, ..self.definition.clone() }, parsed))
     }
@@ -358,7 +359,7 @@ impl RegistryClient {
             pending.push((name, Some(schema), reference));
             pending.extend(inner);
         }
-        let parsed = ParsedSchema::read(definition.kind, &definition.text, &found).map_err(unusable)?;
+        let parsed = ParsedSchema::read(definition.kind, &definition.text, &found).map_err(|error| unusable(error.0))?;
         Ok(LatestVersion { id, parsed: Arc::new(parsed), definition, referenced: found })
     }
 }

@@ -20,6 +20,7 @@ pub mod validate;
 
 use serde_json::Value;
 
+use crate::error::SchemaParseError;
 use self::anchors::Anchors;
 use crate::document::{Document, DocumentEdits};
 
@@ -46,7 +47,7 @@ impl JsonSchema {
     ///
     /// # Errors
     /// Returns a message that identifies the invalid part of the schema.
-    pub fn parse(text: &str, references: &[(&str, &str)]) -> Result<JsonSchema, String> {
+    pub fn parse(text: &str, references: &[(&str, &str)]) -> Result<JsonSchema, SchemaParseError> {
         let schema = JsonSchema::read(text, references)?;
         schema.check()?;
         Ok(schema)
@@ -56,7 +57,7 @@ impl JsonSchema {
     ///
     /// # Errors
     /// Fails if the schema or one of its references is not valid JSON.
-    pub fn read(text: &str, references: &[(&str, &str)]) -> Result<JsonSchema, String> {
+    pub(crate) fn read(text: &str, references: &[(&str, &str)]) -> Result<JsonSchema, String> {
         let parse = |text: &str| Document::parse(text.as_bytes());
         let mut documents = vec![(String::new(), parse(text)?)];
         for (name, text) in references {

@@ -9,6 +9,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 
 use serde_json::{Map, Value};
 
+use crate::error::SchemaViolation;
 use super::pattern::Patterns;
 use super::{JsonSchema, Node};
 use crate::document::{Document, DocumentEdits, address};
@@ -82,19 +83,19 @@ impl<'a> Validator<'a> {
     ///
     /// # Errors
     /// Returns the violated constraint and the path to the offending value.
-    pub fn check(&mut self, node: Node<'a>, json: &[u8]) -> Result<(), String> {
-        let document = Document::parse(json)?;
+    pub fn check(&mut self, node: Node<'a>, json: &[u8]) -> Result<(), SchemaViolation> {
+        let document = Document::parse(json).map_err(|error| SchemaViolation(error.0))?;
         let mut run = Run { validator: self, document: &document, known: HashMap::new(), left: MAX_STEPS };
         let valid = run.node(node, document.root(), 0);
         if run.left == 0 {
-            return Err("the schema is too complex to check it: use fewer choices and smaller patterns".to_owned());
+            return Err(SchemaViolation("the schema is too complex to check it: use fewer choices and smaller patterns".to_owned()));
         }
         let Err(Violation { path, value, condition }) = valid else { return Ok(()) };
         let path: String = path.iter().rev().flat_map(|name| [*name, ": "]).collect();
-        let Some((keyword, wanted)) = condition else { return Err(format!("{path}the schema allows no value here")) };
+        let Some((keyword, wanted)) = condition else { return Err(SchemaViolation(format!("{path}the schema allows no value here"))) };
         let value = document.text(value, false, &DocumentEdits::new());
         let wanted = self.schema.documents[wanted.document].1.text(wanted.value, false, &DocumentEdits::new());
-        Err(format!("{path}{value:.80} does not satisfy {keyword:?}: {wanted:.200}"))
+        Err(SchemaViolation(format!("{path}{value:.80} does not satisfy {keyword:?}: {wanted:.200}")))
     }
 }
 

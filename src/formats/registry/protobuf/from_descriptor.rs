@@ -3,6 +3,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
+use crate::error::SchemaParseError;
 use super::descriptor::{EDITIONS, ENUM, GROUP, MESSAGE, json_name};
 use super::file::{
     Constant, Enum, EnumValue, Extension, Field, FieldType, Import, ImportKind, Label, Message, Method, Oneof,
@@ -18,9 +19,9 @@ const MAX_DEPTH: usize = 32;
 impl ProtoFile {
     /// Parses a base64-encoded descriptor. Returns `None` if `text` is not base64, which means that it is `.proto`
     /// source.
-    pub fn from_base64(text: &str) -> Option<Result<ProtoFile, String>> {
+    pub fn from_base64(text: &str) -> Option<Result<ProtoFile, SchemaParseError>> {
         let bytes = STANDARD.decode(text.trim()).ok().filter(|bytes| !bytes.is_empty())?;
-        Some(decode_file(&bytes).map_err(|problem| format!("the descriptor is invalid: {problem}")))
+        Some(decode_file(&bytes).map_err(|problem| SchemaParseError(format!("the descriptor is invalid: {problem}"))))
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use crate::error::SchemaParseError;
 use super::descriptor::entry_name;
 use super::file::{Enum, Extension, Field, FieldType, Label, Message, ProtoFile, ProtoOption, Syntax};
 use super::options::{custom, feature};
@@ -48,7 +49,7 @@ impl ProtoSchema {
     ///
     /// # Errors
     /// Fails on a syntax error, reported with its line number, or on a missing import or type.
-    pub fn parse(text: &str, references: &[(&str, &str)]) -> Result<ProtoSchema, String> {
+    pub fn parse(text: &str, references: &[(&str, &str)]) -> Result<ProtoSchema, SchemaParseError> {
         let mut files = vec![(String::new(), parse(text)?)];
         let mut at = 0;
         while let Some((_, file)) = files.get(at) {
@@ -70,13 +71,13 @@ impl ProtoSchema {
             }
             files.extend(found);
             if files.len() > MAX_FILES {
-                return Err(format!("it imports more than {MAX_FILES} files"));
+                return Err(SchemaParseError(format!("it imports more than {MAX_FILES} files")));
             }
             at += 1;
         }
         if files.iter().map(|(_, file)| file.size_of_names()).fold(0, usize::saturating_add) > MAX_NAMES {
             let advice = "use shorter names for packages and messages";
-            return Err(format!("the full names of its types and fields take more than 64 MiB in total: {advice}"));
+            return Err(SchemaParseError(format!("the full names of its types and fields take more than 64 MiB in total: {advice}")));
         }
         let written = files[0].1.clone();
         files.iter_mut().for_each(|(_, file)| file.messages.iter_mut().for_each(find_all_maps));
@@ -336,7 +337,7 @@ fn find_all_maps(message: &mut Message) {
     message.messages.iter_mut().for_each(find_all_maps);
 }
 
-fn parse(text: &str) -> Result<ProtoFile, String> {
+fn parse(text: &str) -> Result<ProtoFile, SchemaParseError> {
     match ProtoFile::from_base64(text) {
         Some(file) => file,
         None => ProtoFile::parse(text),

@@ -7,6 +7,7 @@ use super::file::{
     ProtoFile, ProtoOption, Scalar, Service, Syntax,
 };
 use super::tokens::{Token, TokenKind, tokens};
+use crate::error::SchemaParseError;
 
 /// Maximum nesting depth of messages.
 const MAX_DEPTH: usize = 32;
@@ -18,11 +19,11 @@ impl ProtoFile {
     ///
     /// # Errors
     /// Returns a message that includes the line number.
-    pub fn parse(text: &str) -> Result<ProtoFile, String> {
+    pub fn parse(text: &str) -> Result<ProtoFile, SchemaParseError> {
         let tokens = tokens(text)?;
         let mut parser = Parser { tokens, at: 0, is_proto3: false };
         let file = parser.file();
-        file.map_err(|problem| format!("line {}: {problem}", parser.line()))
+        file.map_err(|problem| SchemaParseError(format!("line {}: {problem}", parser.line())))
     }
 }
 

@@ -30,7 +30,7 @@ pub enum TokenKind {
 ///
 /// # Errors
 /// Returns a message that includes the line number.
-pub fn tokens(text: &str) -> Result<Vec<Token>, String> {
+pub(crate) fn tokens(text: &str) -> Result<Vec<Token>, String> {
     let mut lexer = Lexer { rest: text.trim_start_matches('\u{feff}'), line: 1 };
     let mut tokens: Vec<Token> = Vec::new();
     let mut doc = Comment::default();
