@@ -286,10 +286,10 @@ mod tests {
     }
 
     impl PartialEq<&str> for UnknownLevelError {
- fn eq(&self, text: &&str) -> bool {
- self.0 == *text
-}
-}
+        fn eq(&self, text: &&str) -> bool {
+            self.0 == *text
+        }
+    }
 
     // This is a single test, because all threads share the call site cache of `tracing`.
     #[test]

@@ -133,8 +133,11 @@ impl fmt::Display for ListenerEndpoint {
 
 /// Parses `NAME://host:port`. An IPv6 address must be in brackets. The error describes the valid format.
 pub fn parse(text: &str) -> Result<ListenerEndpoint, ListenerError> {
-    let syntax_error =
-        || ListenerError(format!("{text} is not a listener: it must be NAME://host:port, as in PLAINTEXT://127.0.0.1:9092"));
+    let syntax_error = || {
+        ListenerError(format!(
+            "{text} is not a listener: it must be NAME://host:port, as in PLAINTEXT://127.0.0.1:9092"
+        ))
+    };
     let (name, rest) = text.split_once("://").ok_or_else(syntax_error)?;
     let (host, port) = rest.rsplit_once(':').ok_or_else(syntax_error)?;
     let host = match host.strip_prefix('[') {
@@ -355,17 +358,23 @@ fn try_check(values: &ConfigValues) -> Result<(), ListenerError> {
     }
 
     if bound.is_empty() {
-        return Err(ListenerError("all listeners are in controller.listener.names: a broker needs one for clients".to_owned()));
+        return Err(ListenerError(
+            "all listeners are in controller.listener.names: a broker needs one for clients".to_owned(),
+        ));
     }
 
     for (index, endpoint) in bound.iter().enumerate() {
         for other in &bound[..index] {
             if other.name == endpoint.name {
-                return Err(ListenerError(format!("listeners contains {other} and {endpoint}: they must have different names")));
+                return Err(ListenerError(format!(
+                    "listeners contains {other} and {endpoint}: they must have different names"
+                )));
             }
             let same_host = other.host == endpoint.host || other.host.is_empty() || endpoint.host.is_empty();
             if other.port == endpoint.port && endpoint.port != 0 && same_host {
-                return Err(ListenerError(format!("listeners contains {other} and {endpoint}: they must have different ports")));
+                return Err(ListenerError(format!(
+                    "listeners contains {other} and {endpoint}: they must have different ports"
+                )));
             }
         }
     }

@@ -118,15 +118,17 @@ pub fn check_change(before: &ConfigValues, after: &ConfigValues) -> Result<(), C
     match (mirrored_cluster(before), mirrored_cluster(after)) {
         (Some(_), _) if !is_same_source => {
             let advice = "change its other configs one by one, or run strandline mirror promote";
-            Err(ConfigRuleError(format!("mirror.source and mirror.state of a mirror topic must be preserved: {advice}")))
+            Err(ConfigRuleError(format!(
+                "mirror.source and mirror.state of a mirror topic must be preserved: {advice}"
+            )))
         }
         (None, Some(_)) => {
             let state = after.get(MIRROR_STATE).unwrap_or_default();
             Err(ConfigRuleError(format!("mirror.state cannot become {state}: only a new topic can be a mirror topic")))
         }
-        (Some(_), Some(_)) if is_stopping(before) && !is_stopping(after) => {
-            Err(ConfigRuleError("mirror.state is stopping, and can only become stopped: run strandline mirror failover".to_owned()))
-        }
+        (Some(_), Some(_)) if is_stopping(before) && !is_stopping(after) => Err(ConfigRuleError(
+            "mirror.state is stopping, and can only become stopped: run strandline mirror failover".to_owned(),
+        )),
         _ => Ok(()),
     }
 }

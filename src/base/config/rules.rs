@@ -207,7 +207,9 @@ pub fn escape_data_dir(path: &str) -> String {
 pub fn check_local_dir(name: &str, path: &Path) -> Result<(), ConfigRuleError> {
     match scheme(&path.to_string_lossy()) {
         None => Ok(()),
-        Some(scheme) => Err(ConfigRuleError(format!("{name} is a URL ({scheme}://...): it must be a path on this machine"))),
+        Some(scheme) => {
+            Err(ConfigRuleError(format!("{name} is a URL ({scheme}://...): it must be a path on this machine")))
+        }
     }
 }
 
@@ -250,7 +252,10 @@ pub fn check_cordoned(cordoned: &str, values: &ConfigValues) -> Result<(), Confi
     if named == ["*"] || named.iter().all(is_data_dir) {
         return Ok(());
     }
-    Err(ConfigRuleError(format!("cordoned.log.dirs is {cordoned}: it must be empty, * or the broker's data dir {}", dirs.join(","))))
+    Err(ConfigRuleError(format!(
+        "cordoned.log.dirs is {cordoned}: it must be empty, * or the broker's data dir {}",
+        dirs.join(",")
+    )))
 }
 
 /// Copies the node id between `node.id` and `broker.id`, as Kafka does. If both are set, neither is changed.

@@ -1,7 +1,7 @@
 //! Validation rules and local retention limits for topics with tiered storage.
 
-pub use super::origin::{RolledBackRecords, TopicOrigin};
 use super::error::ConfigRuleError;
+pub use super::origin::{RolledBackRecords, TopicOrigin};
 use super::values::ConfigValues;
 use super::{broker, topic};
 
@@ -42,16 +42,20 @@ pub fn check_new_origin(name: &str, origin: &TopicOrigin) -> Result<(), ConfigRu
 pub fn check_change(before: &ConfigValues, after: &ConfigValues) -> Result<(), ConfigRuleError> {
     let origin = after.get(topic::REMOTE_LOG_RESTORE_FROM);
     if origin.is_some() && origin != before.get(topic::REMOTE_LOG_RESTORE_FROM) {
-        return Err(ConfigRuleError("remote.log.restore.from is read-only: remove it, because only forks and restores set it".to_owned()));
+        return Err(ConfigRuleError(
+            "remote.log.restore.from is read-only: remove it, because only forks and restores set it".to_owned(),
+        ));
     }
 
     let disables_tiering = before.get(topic::REMOTE_STORAGE_ENABLE) && !after.get(topic::REMOTE_STORAGE_ENABLE);
     if !disables_tiering || after.get(topic::REMOTE_LOG_DELETE_ON_DISABLE) {
         return Ok(());
     }
-    Err(ConfigRuleError("remote.storage.enable cannot be set to false on its own: also set remote.log.delete.on.disable=true to \
+    Err(ConfigRuleError(
+        "remote.storage.enable cannot be set to false on its own: also set remote.log.delete.on.disable=true to \
          delete the records in the object store, or keep it and set remote.log.copy.disable=true to stop copying"
-        .to_owned()))
+            .to_owned(),
+    ))
 }
 
 /// Validates a tiered topic's configs, and returns the error message for the first violated rule.

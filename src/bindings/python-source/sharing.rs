@@ -20,11 +20,11 @@ use strandline_common::transport::{TcpTransport, Transport};
 use strandline_protocol::ErrorCode;
 use strandline_python_runtime::{self as runtime, errors, log};
 
-use crate::brokers::UncleanStopError;
 use self::host::DirectoryHost;
 use self::lease::CONNECT_WAIT;
 pub(crate) use self::lease::DirectoryLease;
 use crate::ClusterSource;
+use crate::brokers::UncleanStopError;
 
 /// How long `open_cluster` waits for a broker that is starting or stopping in another process.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(60);

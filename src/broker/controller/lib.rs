@@ -11,6 +11,7 @@
 //! | storage of entries, snapshots and votes; crash recovery | `journal`, `snapshot`, `vote`, `control` |
 //! | the openraft storage adapters | `storage`, `state_machine` |
 //! | communication between controllers | [`network`], `transport`, `wire`, `handlers` |
+//! | opening the log and choosing the address at startup | `startup` |
 //! | leader election | `election` |
 //! | leader activation and resignation | `leadership`, `reachability` |
 //! | quorum contact and metadata age | `contact` |
@@ -61,6 +62,7 @@ mod runtime;
 pub mod sessions;
 mod snapshot;
 mod staleness;
+mod startup;
 mod state_machine;
 mod storage;
 #[cfg(test)]
@@ -83,11 +85,9 @@ use openraft::Config;
 use openraft::error::{ClientWriteError, Fatal};
 use openraft::raft::ClientWriteResponse;
 use parking_lot::{Mutex, RwLock};
-use strandline_common::address::HostPort;
 use strandline_common::blocking::in_place;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{NodeId, Offset, Uuid};
-use strandline_common::os::host_name;
 use strandline_common::shutdown::Shutdown;
 use strandline_common::supervisor::Supervisor;
 use strandline_log::LogDir;
@@ -99,14 +99,12 @@ use contact::LeaderContactState;
 use generations::VoterGenerations;
 use identity::QuorumIdentity;
 use joining::QuorumJoinState;
-use journal::MetadataLog;
 use network::QuorumPeers;
 use reachability::LeaderReachability;
-use repair::MetadataRepairPeerFinder;
 use staleness::StaleVoterDetector;
+use startup::ControllerStartup;
 use state_machine::AppliedMetadataState;
 use storage::SharedMetadataLog;
-use transport::QuorumConnections;
 use types::{MetadataProposal, Raft, RaftApplyOutcome};
 
 pub use bootstrap::{format_dir, has_lost_metadata, metadata_dir, read_metadata, write_metadata};
@@ -199,69 +197,25 @@ impl Controller {
         bootstrap: Box<dyn FnOnce() -> Vec<MetadataRecord> + Send + 'a>,
     ) -> BoxFuture<'a, Result<Arc<Controller>, ControllerError>> {
         Box::pin(async move {
-            let ControllerOptions { mut node, cluster_id, voters, bootstrap_servers, wants_vote, dialer, .. } = options;
-            let ControllerOptions { network, clock, durable, limits, timing, repair_timeout, fetches, .. } = options;
+            let mut startup = ControllerStartup::new(options);
+            let (journal, mut restored) = startup.open_log(dir).await?;
+            let fs = dir.file_cache().fs().clone();
+            let generations = in_place(|| staleness::load(fs.as_ref(), &journal, &startup.options.node))?;
+            startup.adopt_stored_identity(&mut restored);
 
-            let is_wildcard_listener = node.host.is_empty() && node.port != 0;
-            if is_wildcard_listener {
-                node.host = host_name();
-            }
-
-            let servers: Vec<QuorumNode> = bootstrap_servers.iter().cloned().map(joining::server).collect();
-            let timer_clock = dialer.connector().clock.clone();
-            let network =
-                network.unwrap_or_else(|| Arc::new(QuorumConnections::new(dialer, timing.request, 2 * timing.answer)));
-            let new_peers = |node: &QuorumNode, voters: &[QuorumNode], staleness| {
-                QuorumPeers::new(
-                    node.clone(),
-                    cluster_id.clone(),
-                    network.clone(),
-                    timer_clock.clone(),
-                    voters,
-                    staleness,
-                    fetches,
-                )
-            };
-
-            let open = || in_place(|| MetadataLog::open(dir, &node, clock.now(), limits));
-            let (journal, mut restored) = match open() {
-                Err(damage @ ControllerError::Damaged { .. }) => {
-                    let repair = MetadataRepairPeerFinder {
-                        peers: new_peers(&node, &voters, StaleVoterDetector::default()),
-                        named: identity::other_nodes(&node, voters.iter().chain(&servers).cloned()),
-                        clock: timer_clock.clone(),
-                        timeout: repair_timeout,
-                    };
-                    repair.run(dir, damage).await?;
-                    open()?
-                }
-                opened => opened?,
-            };
-            let generations = in_place(|| staleness::load(dir.file_cache().fs().as_ref(), &journal, &node))?;
-
-            // The machine's hostname is only a guess at how peers reach it, so prefer a name from the settings.
-            let is_bootstrap_server = |own: &QuorumNode| {
-                own.host != "localhost" && bootstrap_servers.contains(&HostPort::new(&own.host, node.port))
-            };
-            if let Some(own) = restored.own.take().filter(|own| is_wildcard_listener && is_bootstrap_server(own)) {
-                node.host = own.host;
-            }
-
-            let voters =
-                if restored.initial_voters.is_empty() { voters } else { std::mem::take(&mut restored.initial_voters) };
             let is_new = journal.is_pristine() && !generations.is_stale();
+            let peers = Arc::new(startup.peers(StaleVoterDetector::new(generations.clone(), is_new)));
+            let ControllerStartup { options, servers, timer_clock, .. } = startup;
+            let ControllerOptions { node, cluster_id, voters, wants_vote, clock, durable, timing, .. } = options;
+
             let is_initial_voter = voters.iter().any(|voter| voter.id == node.id);
             let restored_records = std::mem::take(&mut restored.bootstrap_records);
             let has_restored_topics = restored_records.iter().any(|record| matches!(record, MetadataRecord::Topic(_)));
             let bootstrap = || bootstrap().into_iter().chain(restored_records).collect();
 
             let tasks = Shutdown::new();
-            let fs = dir.file_cache().fs().clone();
             let store = Arc::new(SharedMetadataLog::new(fs, journal, clock, durable, tasks.clone(), voters.clone()));
             let state = Arc::new(AppliedMetadataState::new(restored));
-
-            let staleness = StaleVoterDetector::new(generations.clone(), is_new);
-            let peers = Arc::new(new_peers(&node, &voters, staleness));
 
             let is_sole_voter = is_initial_voter && voters.len() == 1;
             let config = timing.openraft(is_sole_voter)?;

@@ -45,12 +45,15 @@ pub fn validate(name: &str) -> Result<(), InvalidTopicName> {
         return Err(InvalidTopicName(format!("the topic name is {name:?}: it must not be '.' or '..'")));
     }
     if name.len() > MAX_LENGTH {
-        return Err(InvalidTopicName(format!("topic name {name:?} has {} characters: it may have at most {MAX_LENGTH}", name.len())));
+        return Err(InvalidTopicName(format!(
+            "topic name {name:?} has {} characters: it may have at most {MAX_LENGTH}",
+            name.len()
+        )));
     }
     match name.chars().find(|c| !(c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-'))) {
-        Some(c) => {
-            Err(InvalidTopicName(format!("topic name {name:?} has {c:?}: it may hold only ASCII letters, digits, '.', '_' and '-'")))
-        }
+        Some(c) => Err(InvalidTopicName(format!(
+            "topic name {name:?} has {c:?}: it may hold only ASCII letters, digits, '.', '_' and '-'"
+        ))),
         None => Ok(()),
     }
 }

@@ -211,7 +211,8 @@ impl RemoteLog<'_> {
                     offset = batch.next_offset();
                     let wanted = |record: &TimestampAndOffset| record.timestamp >= timestamp && record.offset >= from;
                     if batch.max_timestamp() >= timestamp
-                        && let Some(found) = first_record(batch.as_bytes(), wanted).map_err(|error| CorruptSegment(error.0))?
+                        && let Some(found) =
+                            first_record(batch.as_bytes(), wanted).map_err(|error| CorruptSegment(error.0))?
                     {
                         return Ok(Some(found));
                     }

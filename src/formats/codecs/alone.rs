@@ -11,8 +11,8 @@ use arrow_select::filter::filter;
 use strandline_registry::ParsedSchema;
 use strandline_registry::framing::{self, FramedPayload, SchemaKey};
 
-use crate::ValueMismatch;
 use crate::Error;
+use crate::ValueMismatch;
 use crate::budget::OVERFLOW;
 use crate::builder::new_cells;
 use crate::catalog::{ColumnForm, ValueSchemas};

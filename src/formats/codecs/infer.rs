@@ -264,8 +264,10 @@ impl Sample<'_> {
             schemas.get(key).map_err(Error::from)?;
         }
         let observed;
-        (observed, self.marks.untyped) =
-            self.objects.finish(rows, &declared.clone().unwrap_or_default()).map_err(|error| Error::Invalid(error.0))?;
+        (observed, self.marks.untyped) = self
+            .objects
+            .finish(rows, &declared.clone().unwrap_or_default())
+            .map_err(|error| Error::Invalid(error.0))?;
         let fields = match declared.map(|declared| json_schema::with_observed(&declared, &observed.fields)) {
             Some(row) if form == ColumnForm::Debezium => debezium::with_metadata_columns(&row),
             fields => fields.unwrap_or_default(),

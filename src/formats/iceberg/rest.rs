@@ -97,7 +97,10 @@ pub fn origin<'a>(own: &TableMetadata, copy: &'a TableMetadata, replaced: Option
 /// Fails if `copy` is a different table, or if another application has changed it.
 pub fn update(own: &TableMetadata, copy: &TableMetadata) -> Result<Option<Value>, TableConflict> {
     if own.location != copy.location {
-        return Err(TableConflict(format!("the external catalog has another table with this name, in {}", copy.location)));
+        return Err(TableConflict(format!(
+            "the external catalog has another table with this name, in {}",
+            copy.location
+        )));
     }
 
     // Some catalogs use -1 for "no snapshot".
@@ -156,8 +159,8 @@ mod tests {
     use crate::schema::{Field, PrimitiveType};
 
     fn update(own: &TableMetadata, copy: &TableMetadata) -> Result<Option<Value>, String> {
-Ok(super::update(own, copy)?)
-}
+        Ok(super::update(own, copy)?)
+    }
 
     #[test]
     fn origin_identifies_table_owner_from_location() {

@@ -84,7 +84,9 @@ impl InputFile {
                 let has_extra_entries = archive.offset() > 0
                     || count_zip_entries(&file, archive.central_directory_start()).map_err(to_message)? > archive.len();
                 if has_extra_entries {
-                    return Err(InputError("it contains multiple zip archives or duplicate file names: unpack it first".to_owned()));
+                    return Err(InputError(
+                        "it contains multiple zip archives or duplicate file names: unpack it first".to_owned(),
+                    ));
                 }
                 (Packing::Zip(archive, index), Some(name))
             }

@@ -7,11 +7,11 @@ use md5::{Digest, Md5};
 use serde_json::{Map, Value, json};
 use strandline_common::ids::Uuid;
 
-use crate::error::SchemaParseError;
 use super::avro::{self, AvroSchema};
 use super::difference::{Difference, SchemaPair};
 use super::json::{self, JsonSchema};
 use super::protobuf::{self, ProtoSchema};
+use crate::error::SchemaParseError;
 
 /// Limit on the total size of a schema's references in bytes. The same text may be referenced under many names.
 const MAX_REFERENCED: usize = 16 << 20;
@@ -231,7 +231,9 @@ impl ParsedSchema {
         let named: Vec<(&str, &str)> =
             references.iter().map(|(name, schema)| (name.as_str(), schema.text.as_str())).collect();
         if named.iter().map(|(_, text)| text.len()).sum::<usize>() > MAX_REFERENCED {
-            return Err(SchemaParseError("the schemas that it refers to have more than 16 MiB in total: refer to fewer".to_owned()));
+            return Err(SchemaParseError(
+                "the schemas that it refers to have more than 16 MiB in total: refer to fewer".to_owned(),
+            ));
         }
         match kind {
             SchemaType::Avro => {

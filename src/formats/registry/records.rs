@@ -14,9 +14,9 @@ use serde_json::{Map, Value, json};
 use strandline_json::raw::{self, Member};
 use strandline_json::{Strictness, check};
 
-use crate::error::InvalidRegistryRecord;
 use super::definition::{Definition, SchemaType};
 use super::document::Document;
+use crate::error::InvalidRegistryRecord;
 
 /// A record in the `_schemas` topic.
 #[derive(Debug, Clone)]
@@ -105,7 +105,9 @@ impl Record {
         Ok(match key.text("keytype").as_deref().unwrap_or_default() {
             "SCHEMA" => Some(Record::Schema {
                 subject: named()?,
-                version: key.number("version").ok_or_else(|| InvalidRegistryRecord("its key has no version".to_owned()))?,
+                version: key
+                    .number("version")
+                    .ok_or_else(|| InvalidRegistryRecord("its key has no version".to_owned()))?,
                 schema: value.as_ref().map(StoredSchema::read).transpose()?,
             }),
             "CONFIG" => {

@@ -240,7 +240,9 @@ impl KeyOrValueRowEncoder<'_> {
             KeyOrValueRowEncoder::Cells(cells) => return Ok(cells.get(row)),
             KeyOrValueRowEncoder::Object(objects) => objects.write(row).map(Some),
             KeyOrValueRowEncoder::Schema(writer) => writer.write(row).map_err(String::from),
-            KeyOrValueRowEncoder::Encoded(values, first, buffer) => values.value(*first + row, buffer).map_err(String::from),
+            KeyOrValueRowEncoder::Encoded(values, first, buffer) => {
+                values.value(*first + row, buffer).map_err(String::from)
+            }
             KeyOrValueRowEncoder::Lacking => Err(NO_VALUE.to_owned()),
         };
         encoded.map_err(|reason| match advice {

@@ -108,7 +108,9 @@ impl ClusterAccess {
         }
 
         if has_client_certificates && !all_protocols.contains(&SecurityProtocol::Ssl) {
-            return Err(ClusterAccessError("client_certificates requires an SSL listener: add protocols=['SSL']".to_owned()));
+            return Err(ClusterAccessError(
+                "client_certificates requires an SSL listener: add protocols=['SSL']".to_owned(),
+            ));
         }
         if all_protocols.iter().any(|protocol| protocol.has_tls()) {
             let authority = certify(settings, host)?;
@@ -169,7 +171,9 @@ impl ClusterAccess {
     /// Returns a message if the cluster has no users.
     pub fn authorize(&self, settings: &mut BrokerSettings) -> Result<(), ClusterAccessError> {
         if self.users.is_empty() {
-            return Err(ClusterAccessError("acls requires users: ACLs cannot identify a client without authentication".to_owned()));
+            return Err(ClusterAccessError(
+                "acls requires users: ACLs cannot identify a client without authentication".to_owned(),
+            ));
         }
         if !settings.is_set("authorizer.class.name") {
             settings.set("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer");
@@ -292,10 +296,10 @@ mod tests {
     }
 
     impl ClusterAccessError {
- fn contains(&self, text: &str) -> bool {
- self.0.contains(text)
-}
-}
+        fn contains(&self, text: &str) -> bool {
+            self.0.contains(text)
+        }
+    }
 
     #[test]
     fn protocol_is_derived_from_tls_and_users() {

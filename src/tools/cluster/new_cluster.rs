@@ -116,8 +116,9 @@ impl NewCluster {
         for host in hosts {
             let nodes_on_host = addresses.iter().filter(|address| address.host == *host).count();
             let next_port = u16::try_from(2 * nodes_on_host).ok().and_then(|offset| port.checked_add(offset));
-            let port =
-                next_port.filter(|port| *port < u16::MAX).ok_or_else(|| InitError("the ports are too high: choose a lower --port".to_owned()))?;
+            let port = next_port
+                .filter(|port| *port < u16::MAX)
+                .ok_or_else(|| InitError("the ports are too high: choose a lower --port".to_owned()))?;
             addresses.push(NodeAddress { host: host.clone(), port });
         }
 
@@ -175,7 +176,13 @@ impl NewCluster {
     ///
     /// # Errors
     /// File system errors.
-    pub fn format(&self, node: &NewNode, node_dir: &Path, fs: &dyn FileSystem, now: Timestamp) -> Result<(), InitError> {
+    pub fn format(
+        &self,
+        node: &NewNode,
+        node_dir: &Path,
+        fs: &dyn FileSystem,
+        now: Timestamp,
+    ) -> Result<(), InitError> {
         let voters: Vec<QuorumNode> = self.nodes.iter().map(|node| node.voter.clone()).collect();
         let root = node_dir.join("data");
         make_root(fs, &root).map_err(|error| format!("{}: {error}", root.display()))?;

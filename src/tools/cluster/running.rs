@@ -181,8 +181,8 @@ impl BoundBroker {
             clients.push(bind(&settings, &properties, spec.clone()).await?);
         }
 
-        let has_quorum_config = !listener::voters(&properties)?.is_empty()
-            || !listener::bootstrap_servers(&properties)?.is_empty();
+        let has_quorum_config =
+            !listener::voters(&properties)?.is_empty() || !listener::bootstrap_servers(&properties)?.is_empty();
         let controller_specs = bound(&properties, ListenerRole::Controller)?;
         let controllers = match controller_specs.as_slice() {
             // A broker-only node needs none, because it fetches the metadata.

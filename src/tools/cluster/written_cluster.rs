@@ -180,7 +180,9 @@ impl<'a> WrittenCluster<'a> {
         for WrittenNode { id, .. } in &self.nodes {
             let chain = CertificateSummary::all_in(&self.text(&format!("node-{id}/keystore.pem"))?);
             if chain.first().is_none_or(|certificate| certificate.issuer != summary.subject) {
-                return Err(InitError(format!("the certificate of node {id} is still signed by an old CA: use --renew first")));
+                return Err(InitError(format!(
+                    "the certificate of node {id} is still signed by an old CA: use --renew first"
+                )));
             }
         }
 

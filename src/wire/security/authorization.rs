@@ -30,7 +30,8 @@ pub fn log_in(
     users: &dyn ScramCredentialLookup,
     wall: Timestamp,
 ) -> Result<String, HttpLoginError> {
-    let (scheme, value) = header.split_once(' ').ok_or_else(|| HttpLoginError("the header has no scheme".to_owned()))?;
+    let (scheme, value) =
+        header.split_once(' ').ok_or_else(|| HttpLoginError("the header has no scheme".to_owned()))?;
     let value = value.trim();
 
     if scheme.eq_ignore_ascii_case("bearer") {
@@ -43,7 +44,8 @@ pub fn log_in(
 
     let credentials = STANDARD.decode(value).ok().and_then(|credentials| String::from_utf8(credentials).ok());
     let credentials = credentials.ok_or_else(|| HttpLoginError("the header is not in base64".to_owned()))?;
-    let (user, password) = credentials.split_once(':').ok_or_else(|| HttpLoginError("the header has no password".to_owned()))?;
+    let (user, password) =
+        credentials.split_once(':').ok_or_else(|| HttpLoginError("the header has no password".to_owned()))?;
     if user.contains('\0') || password.contains('\0') {
         return Err(HttpLoginError("the header has a zero byte".to_owned()));
     }

@@ -41,7 +41,11 @@ pub fn read(
     key_password: Option<&str>,
     decrypts_keys: bool,
 ) -> Result<KeystoreEntries, KeyFileError> {
-    let body_len = bytes.len().checked_sub(DIGEST).filter(|body_len| *body_len >= 12).ok_or_else(|| KeyFileError("it is truncated".to_owned()))?;
+    let body_len = bytes
+        .len()
+        .checked_sub(DIGEST)
+        .filter(|body_len| *body_len >= 12)
+        .ok_or_else(|| KeyFileError("it is truncated".to_owned()))?;
     if let Some(password) = password {
         let digest = sha1(&[&utf16(password), WHITENER, &bytes[..body_len]]);
         if digest != bytes[body_len..] {
@@ -69,7 +73,8 @@ pub fn read(
                     entries.certificates.extend(chain);
                     continue;
                 }
-                let password = key_password.or(password).ok_or_else(|| KeyFileError("its key needs a password".to_owned()))?;
+                let password =
+                    key_password.or(password).ok_or_else(|| KeyFileError("its key needs a password".to_owned()))?;
                 entries.keys.push((unseal(sealed, password)?, chain));
             }
             2 => entries.certificates.push(certificate(&mut rest, version)?),
@@ -173,9 +178,14 @@ mod tests {
         file
     }
 
-    fn read(bytes: &[u8], password: Option<&str>, key_password: Option<&str>, decrypts_keys: bool) -> Result<KeystoreEntries, String> {
- Ok(super::read(bytes, password, key_password, decrypts_keys)?)
-}
+    fn read(
+        bytes: &[u8],
+        password: Option<&str>,
+        key_password: Option<&str>,
+        decrypts_keys: bool,
+    ) -> Result<KeystoreEntries, String> {
+        Ok(super::read(bytes, password, key_password, decrypts_keys)?)
+    }
 
     #[test]
     fn keys_and_certificates_are_read_with_the_right_password() {

@@ -35,7 +35,8 @@ enum JwkKeyMaterial {
 /// If the input is not a key set, or contains no usable key.
 pub fn keys(json: &[u8]) -> Result<Vec<JsonWebKey>, KeyFileError> {
     let set: Value = serde_json::from_slice(json).map_err(|_| KeyFileError("it is not JSON".to_owned()))?;
-    let all = set.get("keys").and_then(Value::as_array).ok_or_else(|| KeyFileError("it has no list of keys".to_owned()))?;
+    let all =
+        set.get("keys").and_then(Value::as_array).ok_or_else(|| KeyFileError("it has no list of keys".to_owned()))?;
     let keys: Vec<JsonWebKey> = all.iter().filter_map(key).collect();
     if keys.is_empty() { Err(KeyFileError("it has no RSA or EC key for signatures".to_owned())) } else { Ok(keys) }
 }

@@ -145,7 +145,8 @@ pub fn data_dir(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf> {
             )))
         }
         _ => {
-            strandline_config::rules::check_data_dir(name, &directory).map_err(|error| PyValueError::new_err(error.0))?;
+            strandline_config::rules::check_data_dir(name, &directory)
+                .map_err(|error| PyValueError::new_err(error.0))?;
             Ok(resolve(&directory)?)
         }
     }

@@ -14,10 +14,10 @@ use strandline_cluster::shared_dir::{BrokerLookup, DirectoryOwners, SharedDir, S
 use strandline_common::address::HostPort;
 use strandline_common::transport::{BoxStream, TcpTransport, Transport};
 
-use crate::brokers::UncleanStopError;
 use super::RETRY_INTERVAL;
 use super::host::DirectoryHost;
 use super::routes::BrokerRoutes;
+use crate::brokers::UncleanStopError;
 
 /// The config key under which a pickled client or scan stores its [`PickledLease`].
 const PICKLE_KEY: &str = "shared.directory";

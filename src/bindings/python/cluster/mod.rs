@@ -193,9 +193,9 @@ impl Cluster {
                 None => Ok(()),
             }
         };
-        let closing = Call::raw(closing, move |py, closed: Result<(), String>| match closed {
+        let closing = Call::raw(closing, move |py, closed: Result<(), UncleanStopError>| match closed {
             Ok(()) => closed_source.end_close(py).map(|()| py.None()),
-            Err(message) => Err(errors::unclean_stop(message)),
+            Err(error) => Err(errors::unclean_stop(error.0)),
         });
         Ok(closing.whole().after(callbacks))
     }

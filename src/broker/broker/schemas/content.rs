@@ -88,7 +88,11 @@ impl SchemaRegistryState {
                         Ok(None) => {}
                         // The other records still apply.
                         Err(problem) => {
-                            tracing::warn!(offset = record.offset, problem = problem.0, "skipped an unreadable record in _schemas");
+                            tracing::warn!(
+                                offset = record.offset,
+                                problem = problem.0,
+                                "skipped an unreadable record in _schemas"
+                            );
                         }
                     }
                 }

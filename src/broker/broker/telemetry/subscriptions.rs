@@ -85,7 +85,8 @@ impl ClientMetricsSubscriptions {
             let values = plan::client_metrics_values(image, broker, name);
             let patterns = key::patterns(&values);
             // Ignore a subscription with an invalid pattern, rather than letting it match every client.
-            let patterns = patterns.inspect_err(|problem| tracing::warn!(name, problem = problem.0, "ignored a subscription"));
+            let patterns =
+                patterns.inspect_err(|problem| tracing::warn!(name, problem = problem.0, "ignored a subscription"));
             let metrics = values.get(key::METRICS);
             Some(ClientMetricsSubscription {
                 interval_ms: interval(values.get(key::INTERVAL_MS)),

@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use strandline_metadata::records::RemoveTopicRecord;
 
 use super::*;
-use crate::journal::RECENT;
+use crate::journal::{MetadataLog, RECENT};
 use crate::state_machine::MAX_DELETED;
 use crate::types::{EntryPayload, LogEntry, log_id};
 

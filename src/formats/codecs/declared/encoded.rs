@@ -3,9 +3,9 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::ValueMismatch;
 use super::{DeclaredSchema, FieldWarnings};
 use crate::EncodeResult;
+use crate::ValueMismatch;
 
 /// The encoded values for all rows of a table.
 #[derive(Debug)]

@@ -152,7 +152,9 @@ impl DeclaredSchema {
             && (detected != SchemaType::Avro || kind != SchemaType::Json || declaration.text.contains("\"fields\""))
         {
             let format = declaration.format.unwrap_or_default();
-            return Err(InvalidDeclaration(format!("the schema is in {detected}, but the format is {format:?}: omit the format")));
+            return Err(InvalidDeclaration(format!(
+                "the schema is in {detected}, but the format is {format:?}: omit the format"
+            )));
         }
         let imports =
             declaration.imports.iter().map(|(path, text)| (path.clone(), Arc::new(Definition::new(kind, text))));

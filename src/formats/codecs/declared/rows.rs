@@ -6,11 +6,11 @@ use arrow_array::{Array, ArrayRef, RecordBatch, StructArray};
 use arrow_schema::{ArrowError, DataType, Field, Fields};
 use parking_lot::Mutex;
 
-use crate::ValueMismatch;
 use super::cells::Cells;
 use super::types::{Record, Type};
 use super::view::View;
 use super::{DeclaredSchema, FieldWarnings, TypeCoercion, described, write};
+use crate::ValueMismatch;
 use crate::decoded::VALUE;
 use crate::write_cells::{recast, widest};
 

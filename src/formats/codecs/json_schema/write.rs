@@ -411,7 +411,12 @@ impl<'a> RowValidator<'a> {
     ///
     /// # Errors
     /// Returns the violated constraint.
-    pub fn check(&mut self, buffer: &mut Vec<u8>, start: usize, warning: &OnceLock<String>) -> Result<(), ValueMismatch> {
+    pub fn check(
+        &mut self,
+        buffer: &mut Vec<u8>,
+        start: usize,
+        warning: &OnceLock<String>,
+    ) -> Result<(), ValueMismatch> {
         let root = self.schema.root();
         if let Some(restorer) = &self.restorer {
             let json = buffer.split_off(start);

@@ -104,8 +104,8 @@ pub async fn protobuf_rows<E: From<Error>>(
                 .zip(&typed)
                 .map(|((name, new), own)| (*name, if exists(name) { own } else { *new }))
                 .collect();
-            let next =
-                extended(schema, &path, &named, &history, is_pipeline_result).and_then(|text| Ok(latest.changed(text)?));
+            let next = extended(schema, &path, &named, &history, is_pipeline_result)
+                .and_then(|text| Ok(latest.changed(text)?));
             (path, next.map_err(Error::Invalid)?)
         }
         _ => {

@@ -8,9 +8,9 @@ use std::collections::{HashMap, HashSet};
 use serde_json::{Map, Value};
 use strandline_json::Reader;
 
-use crate::error::SchemaParseError;
 use super::{AvroSchema, Enum, Field, Fixed, Kind, Name, Named, Record, Type, TypeId};
 use crate::document::Document;
+use crate::error::SchemaParseError;
 
 /// Maximum nesting depth of types.
 pub(super) const MAX_DEPTH: usize = 100;

@@ -21,12 +21,12 @@ use strandline_common::clock::SharedClock;
 use strandline_common::transport::SharedTransport;
 use strandline_security::http::HttpPool;
 
-use crate::error::SchemaParseError;
 use super::definition::{Definition, ParsedSchema, Reference, SchemaType, guid};
 use super::framing::SchemaKey;
 use super::image::{AMBIGUOUS_SUBJECTS_FIELD, ambiguous};
 use super::percent;
 use super::subject::{DEFAULT_CONTEXT, Subject};
+use crate::error::SchemaParseError;
 use settings::Settings;
 
 /// Maximum number of schemas that one schema may reference, directly or transitively.
@@ -359,7 +359,8 @@ impl RegistryClient {
             pending.push((name, Some(schema), reference));
             pending.extend(inner);
         }
-        let parsed = ParsedSchema::read(definition.kind, &definition.text, &found).map_err(|error| unusable(error.0))?;
+        let parsed =
+            ParsedSchema::read(definition.kind, &definition.text, &found).map_err(|error| unusable(error.0))?;
         Ok(LatestVersion { id, parsed: Arc::new(parsed), definition, referenced: found })
     }
 }

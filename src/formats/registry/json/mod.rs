@@ -20,9 +20,9 @@ pub mod validate;
 
 use serde_json::Value;
 
-use crate::error::SchemaParseError;
 use self::anchors::Anchors;
 use crate::document::{Document, DocumentEdits};
+use crate::error::SchemaParseError;
 
 /// A JSON Schema and the schemas that it references.
 #[derive(Debug, Clone, PartialEq)]

@@ -9,10 +9,10 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 
 use serde_json::{Map, Value};
 
-use crate::error::SchemaViolation;
 use super::pattern::Patterns;
 use super::{JsonSchema, Node};
 use crate::document::{Document, DocumentEdits, address};
+use crate::error::SchemaViolation;
 
 /// Limits on the recursion depth and on the number of steps for validating one value.
 const MAX_DEPTH: usize = 150;
@@ -88,11 +88,15 @@ impl<'a> Validator<'a> {
         let mut run = Run { validator: self, document: &document, known: HashMap::new(), left: MAX_STEPS };
         let valid = run.node(node, document.root(), 0);
         if run.left == 0 {
-            return Err(SchemaViolation("the schema is too complex to check it: use fewer choices and smaller patterns".to_owned()));
+            return Err(SchemaViolation(
+                "the schema is too complex to check it: use fewer choices and smaller patterns".to_owned(),
+            ));
         }
         let Err(Violation { path, value, condition }) = valid else { return Ok(()) };
         let path: String = path.iter().rev().flat_map(|name| [*name, ": "]).collect();
-        let Some((keyword, wanted)) = condition else { return Err(SchemaViolation(format!("{path}the schema allows no value here"))) };
+        let Some((keyword, wanted)) = condition else {
+            return Err(SchemaViolation(format!("{path}the schema allows no value here")));
+        };
         let value = document.text(value, false, &DocumentEdits::new());
         let wanted = self.schema.documents[wanted.document].1.text(wanted.value, false, &DocumentEdits::new());
         Err(SchemaViolation(format!("{path}{value:.80} does not satisfy {keyword:?}: {wanted:.200}")))

@@ -3,7 +3,6 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use crate::error::SchemaParseError;
 use super::descriptor::{EDITIONS, ENUM, GROUP, MESSAGE, json_name};
 use super::file::{
     Constant, Enum, EnumValue, Extension, Field, FieldType, Import, ImportKind, Label, Message, Method, Oneof,
@@ -12,6 +11,7 @@ use super::file::{
 use super::names::find_maps;
 use super::options::{self, OptionTarget};
 use super::wire::{self, Value};
+use crate::error::SchemaParseError;
 
 /// Maximum nesting depth of messages.
 const MAX_DEPTH: usize = 32;

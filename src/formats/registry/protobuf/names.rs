@@ -2,12 +2,12 @@
 
 use std::collections::HashMap;
 
-use crate::error::SchemaParseError;
 use super::descriptor::entry_name;
 use super::file::{Enum, Extension, Field, FieldType, Label, Message, ProtoFile, ProtoOption, Syntax};
 use super::options::{custom, feature};
 use super::sizes::MAX_NAMES;
 use super::well_known;
+use crate::error::SchemaParseError;
 
 /// Maximum number of files that a schema may import, directly or transitively.
 const MAX_FILES: usize = 1000;
@@ -77,7 +77,9 @@ impl ProtoSchema {
         }
         if files.iter().map(|(_, file)| file.size_of_names()).fold(0, usize::saturating_add) > MAX_NAMES {
             let advice = "use shorter names for packages and messages";
-            return Err(SchemaParseError(format!("the full names of its types and fields take more than 64 MiB in total: {advice}")));
+            return Err(SchemaParseError(format!(
+                "the full names of its types and fields take more than 64 MiB in total: {advice}"
+            )));
         }
         let written = files[0].1.clone();
         files.iter_mut().for_each(|(_, file)| file.messages.iter_mut().for_each(find_all_maps));

@@ -8,9 +8,9 @@ use parking_lot::Mutex;
 use strandline_common::clock::SharedClock;
 use strandline_common::transport::SharedTransport;
 
-use super::{HttpError, 
-    HttpClientResponse, HttpConnection, HttpProxy, HttpRequestSpec, HttpUrl, build_request, connect, describe_failure,
-    drive_while,
+use super::{
+    HttpClientResponse, HttpConnection, HttpError, HttpProxy, HttpRequestSpec, HttpUrl, build_request, connect,
+    describe_failure, drive_while,
 };
 use crate::tls::TlsClient;
 
