@@ -182,6 +182,7 @@ impl Table {
         if options.allow_nan && value.schema.is_some() {
             return Err(PyValueError::new_err("allow_nan works only without a schema"));
         }
+
         let key_format = key.format.take_if(|_| !is_framed).unwrap_or("binary");
         let mut spec = TableSpec::new(options, key_format, keep_key, value.format.unwrap_or("json"))?.at_pace(pace)?;
         let schema = |encoding: Encoding<'_, '_>| {
@@ -195,31 +196,8 @@ impl Table {
             Ok(declared.map(Schema::Declared).or(language.map(Schema::OfTopic)).unwrap_or(Schema::None))
         };
         let schemas = [schema(key)?, schema(value)?];
-        let is_list = data.is_instance_of::<PyList>() || data.is_instance_of::<PyTuple>();
-        let read = match &schemas[1] {
-            Schema::Declared(declared) => {
-                let fields = declared.fields().unwrap_or_default();
-                if spec.options.value == KeyOrValueColumnMapping::Rest
-                    && key_format != "binary"
-                    && spec.options.key.names().iter().any(|column| fields.contains(column))
-                {
-                    spec.options.value = KeyOrValueColumnMapping::RestAndKey;
-                }
-                // Unlike with plain JSON, each object in a column keeps its own type.
-                (if declared.is_json() { "json-schema" } else { "avro" }).clone_into(&mut spec.format);
-                let read = if is_list { encode_object_rows(data, &spec, declared, TypeCoercion::Exact)? } else { None };
-                read.map(Rows::Read)
-            }
-            Schema::OfTopic(kind)
-                if is_list
-                    && *kind != SchemaType::Json
-                    && !matches!(spec.options.value, KeyOrValueColumnMapping::Column(_)) =>
-            {
-                let rows = if waits { Some(data.clone()) } else { objects::copied(data, 0) };
-                rows.map(|rows| Rows::Objects(rows.unbind(), spec.clone(), *kind))
-            }
-            _ => None,
-        };
+
+        let read = rows_for_schema(data, &schemas[1], &mut spec, key_format, waits)?;
         // Skip the check if the topic's schema is used: it may accept the scan's reported column types but not the
         // widened types.
         let is_checked = !matches!(schemas[1], Schema::OfTopic(_));
@@ -236,6 +214,7 @@ impl Table {
                 Rows::Read(read)
             }
         };
+
         let admin = matches!(schemas[1], Schema::OfTopic(_)).then(|| inner.source.admin()).transpose()?;
         let records = admin.map(|client| {
             Arc::new(KafkaFetchSource::new(client.network().clone(), &topic, client.timeout())) as SharedScanSource
@@ -349,6 +328,42 @@ impl Table {
         let summary = report.summary(topic.name.clone()).filter(|_| producer.failures().allow_summary(now));
         Ok((summary, report, oldest, warnings))
     }
+}
+
+/// Returns the rows of a list that is encoded directly with `schema`, or `None` if the data is read as Arrow batches.
+/// Adapts `spec` to a declared schema.
+fn rows_for_schema(
+    data: &Bound<'_, PyAny>,
+    schema: &Schema,
+    spec: &mut TableSpec,
+    key_format: &str,
+    waits: bool,
+) -> PyResult<Option<Rows>> {
+    let is_list = data.is_instance_of::<PyList>() || data.is_instance_of::<PyTuple>();
+    Ok(match schema {
+        Schema::Declared(declared) => {
+            let fields = declared.fields().unwrap_or_default();
+            if spec.options.value == KeyOrValueColumnMapping::Rest
+                && key_format != "binary"
+                && spec.options.key.names().iter().any(|column| fields.contains(column))
+            {
+                spec.options.value = KeyOrValueColumnMapping::RestAndKey;
+            }
+            // Unlike with plain JSON, each object in a column keeps its own type.
+            (if declared.is_json() { "json-schema" } else { "avro" }).clone_into(&mut spec.format);
+            let read = if is_list { encode_object_rows(data, spec, declared, TypeCoercion::Exact)? } else { None };
+            read.map(Rows::Read)
+        }
+        Schema::OfTopic(kind)
+            if is_list
+                && *kind != SchemaType::Json
+                && !matches!(spec.options.value, KeyOrValueColumnMapping::Column(_)) =>
+        {
+            let rows = if waits { Some(data.clone()) } else { objects::copied(data, 0) };
+            rows.map(|rows| Rows::Objects(rows.unbind(), spec.clone(), *kind))
+        }
+        _ => None,
+    })
 }
 
 /// Sends all rows, and waits for their results.

@@ -75,6 +75,34 @@ struct Inner {
 }
 
 impl Inner {
+    fn new(
+        source: &ClusterSource,
+        follow: TopicTailReader,
+        scan_schema: ScanSchema,
+        on_revoke: Option<Py<PyAny>>,
+        named: Option<Vec<(String, String)>>,
+    ) -> Inner {
+        Inner {
+            positions: Mutex::new(follow.positions().clone()),
+            follow: Arc::new(tokio::sync::Mutex::new(follow)),
+            on_revoke,
+            announced: Mutex::default(),
+            taker: MessageRecipient::default(),
+            is_unfinished: AtomicBool::new(false),
+            is_ending: AtomicBool::new(false),
+            is_revoking: watch::Sender::new(false),
+            scan_schema: Mutex::new(scan_schema),
+            is_at_end: AtomicBool::new(false),
+            closed: AtomicBool::new(false),
+            left: AtomicBool::new(false),
+            closing: Notify::new(),
+            failure: source.failure().clone(),
+            warned: Mutex::default(),
+            named,
+            as_text: Mutex::default(),
+        }
+    }
+
     fn follow(&self, py: Python<'_>) -> PyResult<OwnedMutexGuard<TopicTailReader>> {
         self.check_open()?;
         handlers::end_interrupted_waits(py);
@@ -213,7 +241,8 @@ pub fn make<'py>(
     let is_strict = given.strict;
     let has_default_start = given.start.is_none();
     let isolation = given.isolation.to_owned();
-    if let (false, Some(group)) = (reads_all_partitions, group_id) {
+
+    if !reads_all_partitions && let Some(group) = group_id {
         let message = format!(
             "partitions and group_id cannot be used together, because group {group:?} assigns the partitions: remove \
              one of them"
@@ -221,20 +250,14 @@ pub fn make<'py>(
         return Err(PyValueError::new_err(message));
     }
     let has_callbacks = following.callbacks.iter().any(Option::is_some);
-    if has_callbacks && group_id.is_none() {
-        return Err(PyValueError::new_err("on_assign, on_revoke and on_lost require a consumer group: pass group_id"));
-    }
-    if let Some(wrong) = following.callbacks.iter().flatten().find(|callback| !callback.is_callable()) {
-        return Err(PyTypeError::new_err(format!(
-            "a callback is {wrong:?}: it must be a function that accepts the partitions"
-        )));
-    }
+    check_callbacks(&following.callbacks, group_id)?;
     let max_wait = match following.max_wait {
         None => MAX_WAIT,
         Some(seconds) => Duration::try_from_secs_f64(seconds).map_err(|_| {
             PyValueError::new_err(format!("max_wait is {seconds}: it must be a non-negative number of seconds"))
         })?,
     };
+
     let ResolvedScan { scan, auto, lacks_fields, columns, least, member_offsets, start_group, .. } =
         scan::resolve_scan(py, &TopicOrigin::Cluster(source), topic, given)?;
     let mut parts: TopicScanSpec = scan.parts();
@@ -245,20 +268,8 @@ pub fn make<'py>(
         // Use large binary columns, because pyarrow cannot process view types.
         parts.scan_schema.binary = Binary::Large;
     }
-    // If retention has removed the next records, a group member logs a warning and resets its position. A strict stream,
-    // or one without a group, returns an error.
-    let reset = if group_id.is_some() && !is_strict { "earliest" } else { "none" };
-    let overrides = [
-        ("enable.auto.commit", "false"),
-        ("auto.offset.reset", reset),
-        ("isolation.level", &isolation),
-        // Following a deleted topic must not create it again.
-        ("allow.auto.create.topics", "false"),
-    ];
-    // Always override `group.id`, so that a stream without a group does not inherit the client's.
-    let overrides: Vec<_> = overrides.into_iter().chain([("group.id", group_id.unwrap_or_default())]).collect();
-    let values = source.values(py, ConfigScope::Consumer, None, None, &overrides)?;
-    let consumer = Consumer::new(source.connector()?, &values).map_err(errors::client)?;
+
+    let consumer = stream_consumer(py, source, group_id, is_strict, &isolation)?;
     let scan_schema = parts.scan_schema.clone();
     let mut follow = TopicTailReader::new(consumer, &parts, reads_all_partitions, max_wait, following.commit)
         .map_err(errors::scan)?;
@@ -279,6 +290,7 @@ pub fn make<'py>(
             runtime::log::now(py, runtime::log::Level::Warning, &warning)?;
         }
     }
+
     follow.expect_committed(member_offsets);
     if lacks_fields {
         follow.infer_from_first_rows(columns.clone());
@@ -286,25 +298,9 @@ pub fn make<'py>(
     if has_callbacks {
         follow.report_rebalances();
     }
-    let inner = Arc::new(Inner {
-        positions: Mutex::new(follow.positions().clone()),
-        follow: Arc::new(tokio::sync::Mutex::new(follow)),
-        on_revoke: following.callbacks[1].clone().map(Bound::unbind),
-        announced: Mutex::default(),
-        taker: MessageRecipient::default(),
-        is_unfinished: AtomicBool::new(false),
-        is_ending: AtomicBool::new(false),
-        is_revoking: watch::Sender::new(false),
-        scan_schema: Mutex::new(scan_schema),
-        is_at_end: AtomicBool::new(false),
-        closed: AtomicBool::new(false),
-        left: AtomicBool::new(false),
-        closing: Notify::new(),
-        failure: source.failure().clone(),
-        warned: Mutex::default(),
-        named: columns.filter(|_| lacks_fields),
-        as_text: Mutex::default(),
-    });
+
+    let on_revoke = following.callbacks[1].clone().map(Bound::unbind);
+    let inner = Arc::new(Inner::new(source, follow, scan_schema, on_revoke, columns.filter(|_| lacks_fields)));
     source.register(&inner)?;
     let native = NativeStream {
         inner: ProcessLocal::new("stream", inner),
@@ -312,6 +308,43 @@ pub fn make<'py>(
         group_id: group_id.map(ToOwned::to_owned),
     };
     names::stream::Stream.call(py, (native, following.callbacks))
+}
+
+fn check_callbacks(callbacks: &[Option<Bound<'_, PyAny>>], group_id: Option<&str>) -> PyResult<()> {
+    if callbacks.iter().any(Option::is_some) && group_id.is_none() {
+        return Err(PyValueError::new_err("on_assign, on_revoke and on_lost require a consumer group: pass group_id"));
+    }
+    if let Some(wrong) = callbacks.iter().flatten().find(|callback| !callback.is_callable()) {
+        return Err(PyTypeError::new_err(format!(
+            "a callback is {wrong:?}: it must be a function that accepts the partitions"
+        )));
+    }
+    Ok(())
+}
+
+/// Creates the consumer that a stream reads through.
+fn stream_consumer(
+    py: Python<'_>,
+    source: &Arc<ClusterSource>,
+    group_id: Option<&str>,
+    is_strict: bool,
+    isolation: &str,
+) -> PyResult<Consumer> {
+    // If retention has removed the next records, a group member logs a warning and resets its position. A strict stream,
+    // or one without a group, returns an error.
+    let reset = if group_id.is_some() && !is_strict { "earliest" } else { "none" };
+    let overrides = [
+        ("enable.auto.commit", "false"),
+        ("auto.offset.reset", reset),
+        ("isolation.level", isolation),
+        // Following a deleted topic must not create it again.
+        ("allow.auto.create.topics", "false"),
+    ];
+    // Always override `group.id`, so that a stream without a group does not inherit the client's.
+    let overrides: Vec<_> = overrides.into_iter().chain([("group.id", group_id.unwrap_or_default())]).collect();
+
+    let values = source.values(py, ConfigScope::Consumer, None, None, &overrides)?;
+    Consumer::new(source.connector()?, &values).map_err(errors::client)
 }
 
 /// Returns the consumer group metadata and the offsets that a transaction commits for a `Stream`, or `None` if `given`

@@ -119,6 +119,7 @@ pub fn by_schema<'a>(
         }
     }
     groups.push(Group::Typed(nulls, Fields::empty(), Vec::new()));
+
     for (key, rows) in by_key {
         let schema = match schemas.get(&key) {
             Ok(schema) => schema.parsed,
@@ -128,6 +129,7 @@ pub fn by_schema<'a>(
             }
             Err(error) => return Err(error.into()),
         };
+
         let mut by_message: BTreeMap<&[u8], Vec<(u32, FramedPayload<'a>)>> = BTreeMap::new();
         for (row, framed) in rows {
             match if let ParsedSchema::Protobuf(_) = *schema {
@@ -139,6 +141,7 @@ pub fn by_schema<'a>(
                 Err(reason) => groups.push(Group::Bad(row, reason.to_owned())),
             }
         }
+
         for (indexes, rows) in by_message {
             let fields = columns::columns(&schema, indexes, ColumnForm::Value).unwrap_or_default();
             let row = DataType::Struct(fields);
@@ -153,47 +156,64 @@ pub fn by_schema<'a>(
                 groups.push(Group::Json(rows.into_iter().filter_map(object).collect(), fields));
                 continue;
             }
-            let mut pending = vec![(rows.into_iter().map(|(row, _)| row).collect::<Vec<u32>>(), fields)];
-            while let Some((mut rows, fields)) = pending.pop() {
-                let mut builder =
-                    SchemaBuilder::new(schemas, Arc::new(Schema::new(fields.clone())), SchemaOrigin::Types);
-                let mut count = 0;
-                while count < rows.len() && builder.size() < infer::PIECE {
-                    builder.push_with(Some(values.value(rows[count] as usize)), header(rows[count]));
-                    count += 1;
-                }
-                if count < rows.len() {
-                    pending.push((rows.split_off(count), fields.clone()));
-                }
-                let finished = builder.finish()?;
-                let mut is_good = vec![true; rows.len()];
-                let mut overflowed = Vec::new();
-                for bad in finished.bad {
-                    is_good[bad.row] = false;
-                    match bad.reason.to_string() {
-                        reason if reason == OVERFLOW => overflowed.push(rows[bad.row]),
-                        reason => groups.push(Group::Bad(rows[bad.row], reason)),
-                    }
-                }
-                match (&overflowed[..], finished.overflows.len()) {
-                    ([], _) => {}
-                    // Retry each row separately if several columns overflowed, so that a value widens only the columns
-                    // it needs.
-                    ([_], _) if rows.len() == 1 => {
-                        pending.push((overflowed, widened(&fields, &finished.overflows, &wider)))
-                    }
-                    (_, 1) => pending.push((overflowed, widened(&fields, &finished.overflows, &wider))),
-                    _ => pending.extend(overflowed.into_iter().map(|row| (vec![row], fields.clone()))),
-                }
-                let rows =
-                    rows.into_iter().zip(&is_good).filter(|(_, is_good)| **is_good).map(|(row, _)| row).collect();
-                let is_good = BooleanArray::from(is_good);
-                let columns = finished.columns.iter().map(|column| filter(column, &is_good));
-                groups.push(Group::Typed(rows, fields, columns.collect::<Result<_, _>>()?));
-            }
+
+            let rows = rows.into_iter().map(|(row, _)| row).collect();
+            decode_typed(schemas, values, headers, rows, fields, &mut groups)?;
         }
     }
     Ok(groups)
+}
+
+/// Decodes rows that share a schema into `fields`, and adds them to `groups`. A row that overflows a column is decoded
+/// again with a wider type.
+fn decode_typed(
+    schemas: &Arc<ValueSchemas>,
+    values: &BinaryArray,
+    headers: &ListArray,
+    rows: Vec<u32>,
+    fields: Fields,
+    groups: &mut Vec<Group<'_>>,
+) -> Result<(), Error> {
+    let header = |row: u32| infer::header(headers, row as usize, ColumnForm::Value.header());
+
+    let mut pending = vec![(rows, fields)];
+    while let Some((mut rows, fields)) = pending.pop() {
+        let mut builder = SchemaBuilder::new(schemas, Arc::new(Schema::new(fields.clone())), SchemaOrigin::Types);
+        let mut count = 0;
+        while count < rows.len() && builder.size() < infer::PIECE {
+            builder.push_with(Some(values.value(rows[count] as usize)), header(rows[count]));
+            count += 1;
+        }
+        if count < rows.len() {
+            pending.push((rows.split_off(count), fields.clone()));
+        }
+
+        let finished = builder.finish()?;
+        let mut is_good = vec![true; rows.len()];
+        let mut overflowed = Vec::new();
+        for bad in finished.bad {
+            is_good[bad.row] = false;
+            match bad.reason.to_string() {
+                reason if reason == OVERFLOW => overflowed.push(rows[bad.row]),
+                reason => groups.push(Group::Bad(rows[bad.row], reason)),
+            }
+        }
+
+        match (&overflowed[..], finished.overflows.len()) {
+            ([], _) => {}
+            // Retry each row separately if several columns overflowed, so that a value widens only the columns
+            // it needs.
+            ([_], _) if rows.len() == 1 => pending.push((overflowed, widened(&fields, &finished.overflows, &wider))),
+            (_, 1) => pending.push((overflowed, widened(&fields, &finished.overflows, &wider))),
+            _ => pending.extend(overflowed.into_iter().map(|row| (vec![row], fields.clone()))),
+        }
+
+        let rows = rows.into_iter().zip(&is_good).filter(|(_, is_good)| **is_good).map(|(row, _)| row).collect();
+        let is_good = BooleanArray::from(is_good);
+        let columns = finished.columns.iter().map(|column| filter(column, &is_good));
+        groups.push(Group::Typed(rows, fields, columns.collect::<Result<_, _>>()?));
+    }
+    Ok(())
 }
 
 /// Converts a type for storage in a table. Millisecond timestamps become microseconds. A nested type becomes a string

@@ -208,32 +208,9 @@ impl ArrowProducePlan {
             }
             KeyOrValueColumnMapping::Rest | KeyOrValueColumnMapping::RestAndKey => object(&columns, what, &rest),
         };
-        let partition = match &options.partition {
-            PartitioningStrategy::ByKey => ResolvedPartitioning::ByKey,
-            PartitioningStrategy::At(partition) => ResolvedPartitioning::At(*partition),
-            PartitioningStrategy::Column(name) => {
-                let (index, field) = columns.find("partition", name)?;
-                let kind = flat(field.data_type());
-                if !(kind.is_integer() || kind.is_null()) {
-                    return Err(invalid_column("partition", field, "it must contain integers"));
-                }
-                ResolvedPartitioning::Column(index)
-            }
-        };
-        let timestamp = options.timestamp.as_ref().map(|name| {
-            let (index, field) = columns.find("timestamp", name)?;
-            match flat(field.data_type()) {
-                DataType::Timestamp(..) | DataType::Date32 | DataType::Date64 | DataType::Int64 | DataType::Null => {
-                    Ok(index)
-                }
-                kind if kind.is_string() => Ok(index),
-                _ => Err(invalid_column(
-                    "timestamp",
-                    field,
-                    "it must contain timestamps, dates, ISO 8601 strings, or milliseconds since 1970 as int64",
-                )),
-            }
-        });
+
+        let partition = resolve_partitioning(&columns, &options.partition)?;
+        let timestamp = options.timestamp.as_ref().map(|name| timestamp_column(&columns, name));
         let headers = options.headers.as_ref().map(|name| {
             let (index, field) = columns.find("headers", name)?;
             if is_headers(&flat(field.data_type())) {
@@ -249,11 +226,13 @@ impl ArrowProducePlan {
                 _ => Err(invalid_column("tombstones", field, "it must contain booleans")),
             }
         });
+
         let key = make("key", &options.key)?;
         let mut value = make("value", &options.value)?;
         if let (KeyOrValueEncodingPlan::Object(object), true) = (&mut value, options.allow_nan) {
             object.format.options.allow_nan = true;
         }
+
         let timestamp = timestamp.transpose()?;
         let has_time = |encoding: &KeyOrValueEncodingPlan| matches!(encoding, KeyOrValueEncodingPlan::Object(object) if timestamp.is_some_and(|at| object.columns.contains(&at)));
         let only_timestamp = options.timestamp.clone().filter(|_| !has_time(&key) && !has_time(&value));
@@ -261,6 +240,7 @@ impl ArrowProducePlan {
             matches!(options.value, KeyOrValueColumnMapping::Rest | KeyOrValueColumnMapping::RestAndKey)
                 && rest.iter().any(|column| column == name)
         };
+
         Ok(ArrowProducePlan {
             untyped: None,
             declaration: None,
@@ -284,6 +264,38 @@ impl ArrowProducePlan {
             ResolvedPartitioning::At(partition) => Some(partition),
             ResolvedPartitioning::ByKey | ResolvedPartitioning::Column(_) => None,
         }
+    }
+}
+
+fn resolve_partitioning(
+    columns: &ColumnIndexByName<'_>,
+    strategy: &PartitioningStrategy,
+) -> Result<ResolvedPartitioning, ArrowProduceError> {
+    Ok(match strategy {
+        PartitioningStrategy::ByKey => ResolvedPartitioning::ByKey,
+        PartitioningStrategy::At(partition) => ResolvedPartitioning::At(*partition),
+        PartitioningStrategy::Column(name) => {
+            let (index, field) = columns.find("partition", name)?;
+            let kind = flat(field.data_type());
+            if !(kind.is_integer() || kind.is_null()) {
+                return Err(invalid_column("partition", field, "it must contain integers"));
+            }
+            ResolvedPartitioning::Column(index)
+        }
+    })
+}
+
+/// Returns the index of the column that provides the record timestamps.
+fn timestamp_column(columns: &ColumnIndexByName<'_>, name: &str) -> Result<usize, ArrowProduceError> {
+    let (index, field) = columns.find("timestamp", name)?;
+    match flat(field.data_type()) {
+        DataType::Timestamp(..) | DataType::Date32 | DataType::Date64 | DataType::Int64 | DataType::Null => Ok(index),
+        kind if kind.is_string() => Ok(index),
+        _ => Err(invalid_column(
+            "timestamp",
+            field,
+            "it must contain timestamps, dates, ISO 8601 strings, or milliseconds since 1970 as int64",
+        )),
     }
 }
 

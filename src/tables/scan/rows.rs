@@ -99,6 +99,14 @@ impl DecodedArrowRows {
     }
 }
 
+/// The decoded columns of a batch, before they are put in the order of the scan's schema.
+struct FinishedColumns {
+    key: Option<ArrayRef>,
+    value: Option<ArrayRef>,
+    fields: BTreeMap<usize, ArrayRef>,
+    header_values: BTreeMap<usize, ArrayRef>,
+}
+
 impl<'a> ArrowRowsBuilder<'a> {
     /// Creates a builder for up to `max_rows` rows. With `strict_nulls`, a value in a field inferred as always null is
     /// a type mismatch. Otherwise the field is read as text.
@@ -391,51 +399,14 @@ impl<'a> ArrowRowsBuilder<'a> {
                 && self.json.as_ref().is_some_and(|(_, json)| json.has_loose_values()));
         let mut notices = DecodeWarnings::default();
         if let Some((projected, json)) = self.json.take() {
-            let mut decoded = json.finish()?;
-            notices.warnings.extend(decoded.warnings.into_iter().chain(self.scan_schema.text_warnings()));
-            for bad in &mut decoded.bad {
-                if let MismatchReason::Field(misfit) = &mut bad.reason
-                    && self.scan_schema.inferred != SchemaOrigin::No
-                    && !misfit.is_unreadable
-                {
-                    misfits = true;
-                    match self.scan_schema.on_error {
-                        DecodeErrorPolicy::Raise => {
-                            misfit.problem = format!("{}: {INFERRED_TYPE_HINT}", misfit.problem)
-                        }
-                        DecodeErrorPolicy::Null => {
-                            let warning = format!("values of {} are read as null: {INFERRED_TYPE_HINT}", misfit.field);
-                            notices.warnings.insert(warning);
-                        }
-                        DecodeErrorPolicy::Column => {}
-                    }
-                }
-            }
-            notices.warnings.extend(explain_json_lists(self.scan_schema, &mut decoded.bad));
-            problems.note("value", "json", decoded.bad);
-            fields = projected.into_iter().zip(decoded.columns).collect();
-            notices.left_out = decoded.left_out;
+            let (columns, has_misfits) = self.finish_json_values(json, &mut problems, &mut notices)?;
+            fields = projected.into_iter().zip(columns).collect();
+            misfits = has_misfits;
         }
-
         if let Some((projected, values)) = self.schema_values.take() {
-            let mut decoded = values.finish()?;
-            if self.scan_schema.inferred == SchemaOrigin::No
-                && let Some((_, declared)) = self.scan_schema.json_wanted(false)
-            {
-                for (column, field) in decoded.columns.iter_mut().zip(declared.fields()) {
-                    if declared_types::needs_cast(field) {
-                        let raw = self.uncast_values.as_deref().unwrap_or_default();
-                        if decoded.is_protobuf {
-                            *column = declared_types::with_null_vectors(column, field)?;
-                        }
-                        *column = declared_types::narrow(column, field, raw, &mut decoded.bad)?;
-                    }
-                }
-            }
-            problems.note("value", "valid for its schema", decoded.bad);
-            fields = projected.into_iter().zip(decoded.columns).collect();
-            misfits = decoded.outgrown;
-            notices.left_out = decoded.left_out;
+            let (columns, has_misfits) = self.finish_schema_values(values, &mut problems, &mut notices)?;
+            fields = projected.into_iter().zip(columns).collect();
+            misfits = has_misfits;
         }
 
         if let Some(declared) =
@@ -471,9 +442,94 @@ impl<'a> ArrowRowsBuilder<'a> {
         };
 
         let offsets = ScalarBuffer::from(std::mem::take(&mut self.offsets));
+        let key = keys.or(key.map(|key| key.array));
+        let value = value.map(|value| value.array);
+        let arrays = self.output_columns(FinishedColumns { key, value, fields, header_values }, &offsets, &problems)?;
+
+        let options = RecordBatchOptions::new().with_row_count(Some(rows));
+        let batch = RecordBatch::try_new_with_options(self.schema.clone(), arrays, &options)?;
+        let (batch, failed) = match failed {
+            Some((row, error)) => (batch.slice(0, row), Some(error)),
+            None => (batch, None),
+        };
+        let partition_runs = self.partition_runs.iter().map(|(name, end)| (name.partition, *end)).collect();
+        let positions = RowPositions { partition_runs, offsets };
+        Ok(DecodedArrowRows { batch, failed, misfits, has_loose_values, notices, positions })
+    }
+
+    /// Returns the columns of the JSON values, and whether a value does not match its inferred type.
+    fn finish_json_values(
+        &self,
+        json: JsonBuilder,
+        problems: &mut DecodeFailures,
+        notices: &mut DecodeWarnings,
+    ) -> Result<(Vec<ArrayRef>, bool), ScanError> {
+        let mut decoded = json.finish()?;
+        notices.warnings.extend(decoded.warnings.into_iter().chain(self.scan_schema.text_warnings()));
+
+        let mut misfits = false;
+        for bad in &mut decoded.bad {
+            if let MismatchReason::Field(misfit) = &mut bad.reason
+                && self.scan_schema.inferred != SchemaOrigin::No
+                && !misfit.is_unreadable
+            {
+                misfits = true;
+                match self.scan_schema.on_error {
+                    DecodeErrorPolicy::Raise => misfit.problem = format!("{}: {INFERRED_TYPE_HINT}", misfit.problem),
+                    DecodeErrorPolicy::Null => {
+                        let warning = format!("values of {} are read as null: {INFERRED_TYPE_HINT}", misfit.field);
+                        notices.warnings.insert(warning);
+                    }
+                    DecodeErrorPolicy::Column => {}
+                }
+            }
+        }
+
+        notices.warnings.extend(explain_json_lists(self.scan_schema, &mut decoded.bad));
+        problems.note("value", "json", decoded.bad);
+        notices.left_out = decoded.left_out;
+        Ok((decoded.columns, misfits))
+    }
+
+    /// Returns the columns of the values that have a schema, and whether a value has outgrown its column.
+    fn finish_schema_values(
+        &self,
+        values: SchemaBuilder,
+        problems: &mut DecodeFailures,
+        notices: &mut DecodeWarnings,
+    ) -> Result<(Vec<ArrayRef>, bool), ScanError> {
+        let mut decoded = values.finish()?;
+        if self.scan_schema.inferred == SchemaOrigin::No
+            && let Some((_, declared)) = self.scan_schema.json_wanted(false)
+        {
+            for (column, field) in decoded.columns.iter_mut().zip(declared.fields()) {
+                if declared_types::needs_cast(field) {
+                    let raw = self.uncast_values.as_deref().unwrap_or_default();
+                    if decoded.is_protobuf {
+                        *column = declared_types::with_null_vectors(column, field)?;
+                    }
+                    *column = declared_types::narrow(column, field, raw, &mut decoded.bad)?;
+                }
+            }
+        }
+
+        problems.note("value", "valid for its schema", decoded.bad);
+        notices.left_out = decoded.left_out;
+        Ok((decoded.columns, decoded.outgrown))
+    }
+
+    /// Returns the arrays of the batch, in the order of the scan's schema.
+    fn output_columns(
+        &mut self,
+        finished: FinishedColumns,
+        offsets: &ScalarBuffer<Offset>,
+        problems: &DecodeFailures,
+    ) -> Result<Vec<ArrayRef>, ScanError> {
+        let FinishedColumns { mut key, mut value, fields, mut header_values } = finished;
         let mut headers = self.headers.take().map(HeadersBuilder::finish).transpose()?;
         let mut timestamp_validity = self.timestamp_validity.finish();
         let missing = || ArrowError::InvalidArgumentError("a column is shown twice".to_owned());
+
         let mut arrays: Vec<ArrayRef> = Vec::with_capacity(self.scan_schema.columns.len());
         for ((_, column), field) in self.scan_schema.columns.iter().zip(self.schema.fields()) {
             arrays.push(match column {
@@ -485,11 +541,8 @@ impl<'a> ArrowRowsBuilder<'a> {
                         TimestampMillisecondArray::new(values.into(), timestamp_validity.take()).with_timezone("UTC"),
                     )
                 }
-                ScanColumn::Key => match keys.take() {
-                    Some(keys) => keys,
-                    None => key.take().ok_or_else(missing)?.array,
-                },
-                ScanColumn::Value => value.take().ok_or_else(missing)?.array,
+                ScanColumn::Key => key.take().ok_or_else(missing)?,
+                ScanColumn::Value => value.take().ok_or_else(missing)?,
                 ScanColumn::Headers => headers.take().ok_or_else(missing)?,
                 ScanColumn::Header(index) => header_values.remove(index).ok_or_else(missing)?,
                 ScanColumn::Field(index) => match fields.get(index).cloned().ok_or_else(missing)? {
@@ -507,16 +560,7 @@ impl<'a> ArrowRowsBuilder<'a> {
                 ScanColumn::Error => problems.column()?,
             });
         }
-
-        let options = RecordBatchOptions::new().with_row_count(Some(rows));
-        let batch = RecordBatch::try_new_with_options(self.schema.clone(), arrays, &options)?;
-        let (batch, failed) = match failed {
-            Some((row, error)) => (batch.slice(0, row), Some(error)),
-            None => (batch, None),
-        };
-        let partition_runs = self.partition_runs.iter().map(|(name, end)| (name.partition, *end)).collect();
-        let positions = RowPositions { partition_runs, offsets };
-        Ok(DecodedArrowRows { batch, failed, misfits, has_loose_values, notices, positions })
+        Ok(arrays)
     }
 
     fn partition_column(&self) -> Int32Array {

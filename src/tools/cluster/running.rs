@@ -314,16 +314,7 @@ impl BoundBroker {
             schema_registry_url,
             ..RunningBroker::new(broker, data_dir, settings.socket_clock, address, http_address, advertised)
         };
-        let owner = DirectoryOwner {
-            process: std::process::id().to_string(),
-            bootstrap_servers: running.bootstrap_servers(),
-            is_plaintext,
-            schema_registry: running.schema_registry_url.clone(),
-            shared_dir: settings.shared_dir,
-            network: Some(super::owner::network_identity()),
-        };
-
-        owner.publish(&properties);
+        running.directory_owner(is_plaintext, settings.shared_dir).publish(&properties);
         Ok(running)
     }
 }
@@ -413,6 +404,18 @@ impl RunningBroker {
         let at = running.bootstrap_servers();
         tracing::info!(node = node.id, at, cluster = %node.cluster_id, version = env!("CARGO_PKG_VERSION"), "node is ready");
         running
+    }
+
+    /// Returns the record that tells other processes how to reach this broker.
+    fn directory_owner(&self, is_plaintext: bool, shared_dir: Option<(u64, u64)>) -> DirectoryOwner {
+        DirectoryOwner {
+            process: std::process::id().to_string(),
+            bootstrap_servers: self.bootstrap_servers(),
+            is_plaintext,
+            schema_registry: self.schema_registry_url.clone(),
+            shared_dir,
+            network: Some(super::owner::network_identity()),
+        }
     }
 
     /// Binds and starts a broker on the current tokio runtime, and returns once it serves requests. The initial voters

@@ -25,7 +25,7 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple};
 use strandline_cluster::temporary::TemporaryDir;
-use strandline_cluster::{BrokerSettings, ClusterAccess, ClusterSecurity, LocalError, metrics_table};
+use strandline_cluster::{ClusterAccess, ClusterSecurity, LocalError, metrics_table};
 use strandline_common::ids::NodeId;
 use strandline_config::bucket;
 use strandline_config::listener::SecurityProtocol;
@@ -234,27 +234,12 @@ impl Cluster {
             let message = format!("brokers is {brokers}: it must be from 1 to {MAX_BROKERS}");
             return Err(errors::invalid(message));
         }
+
         log::show(py)?;
         runtime::raise_open_files_limit();
         let time = ClusterTime::named(clock)?;
-        let mut settings = BrokerSettings::new().with_metrics();
-        match (isolation, &time) {
-            ("thread", _) => {}
-            ("process", ClusterTime::System) => settings = settings.in_processes(process::command(py)?),
-            ("process", ClusterTime::Manual(_)) => {
-                let message = "clock='manual' does not work with isolation='process', where brokers use the system \
-                                clock: use isolation='thread'";
-                return Err(errors::invalid(message));
-            }
-            (other, _) => {
-                let message = format!("isolation is {other:?}: it must be 'thread' or 'process'");
-                return Err(PyValueError::new_err(message));
-            }
-        }
-        if let ClusterTime::Manual(clock) = &time {
-            settings = settings.with_moved_clock(clock.clone());
-        }
-        settings.set("group.initial.rebalance.delay.ms", "0");
+        let mut settings = startup::initial_settings(py, isolation, &time)?;
+
         let host = listen.rsplit_once(':').map_or(listen, |(host, _)| host);
         let users = users.into_iter().flatten().map(|(user, password)| (user, Secret::new(password)));
         let protocols = protocols.iter().flatten().map(|name| access::protocol_named(name, SecurityProtocol::ALL));
@@ -265,50 +250,24 @@ impl Cluster {
             has_client_certificates: client_certificates,
         };
         let access = ClusterAccess::protect(&mut settings, host, protection).map_err(errors::invalid)?;
-        let further: String = access.further.iter().map(|protocol| format!(",{protocol}://{host}:0")).collect();
-        settings.set("listeners", &format!("{}://{listen}{further}", access.protocol));
-        if schema_registry {
-            settings.set("schema.registry.listener", &format!("{}://{host}:0", access.protocol));
-        }
-        if iceberg {
-            settings.set("iceberg.catalog.listener", &format!("{}://{host}:0", access.protocol));
-        }
-        for (key, value) in paths::resolve_configs(convert::configs(config.as_deref(), configs)?)? {
-            if brokers > 1 && PER_BROKER_KEYS.contains(&key.as_str()) {
-                let message = format!("{key} is a per-broker setting: with brokers={brokers}, the cluster assigns it");
-                return Err(errors::invalid(message));
-            }
-            settings.set(&key, &value);
-        }
+        startup::set_listeners(&mut settings, &access, listen, schema_registry, iceberg);
+
+        let configs = paths::resolve_configs(convert::configs(config.as_deref(), configs)?)?;
+        startup::apply_configs(&mut settings, configs, brokers)?;
         if acls.is_some() || settings.is_set("authorizer.class.name") && !access.users.is_empty() {
             access.authorize(&mut settings).map_err(errors::invalid)?;
         }
         access.protect_controllers(&mut settings);
-        let named = settings.is_set("log.dirs") || settings.is_set("log.dir");
-        let temporary = match (&data_dir, named) {
-            (None, false) => Some(TemporaryDir::new()?),
-            _ => None,
-        };
-        let data_dir = match (&temporary, data_dir) {
-            (Some(directory), _) => directory.path().to_owned(),
-            (None, Some(directory)) => directory,
-            (None, None) => PathBuf::new(),
-        };
-        if !named {
-            let text = data_dir.to_str().ok_or_else(|| errors::invalid("data_dir is not valid UTF-8"))?;
-            settings.set_data_dir(text.as_ref());
-        }
+
+        let (data_dir, temporary) = startup::choose_data_dir(&mut settings, data_dir)?;
         let url = data_dir.to_str().filter(|data_dir| bucket::is_url(data_dir));
         if let Some(url) = url.filter(|_| brokers > 1) {
             return Err(errors::invalid(bucket::only_one_broker(url)));
         }
         let is_in_bucket = settings.is_in_bucket();
         if iceberg && !settings.is_set("object.store.url") && !is_in_bucket {
-            settings = settings.with_store_in(&paths::resolve(if data_dir.as_os_str().is_empty() {
-                ".".as_ref()
-            } else {
-                &data_dir
-            })?);
+            let root = if data_dir.as_os_str().is_empty() { ".".as_ref() } else { data_dir.as_path() };
+            settings = settings.with_store_in(&paths::resolve(root)?);
         }
         if temporary.is_some() {
             settings = settings.without_sync();
@@ -316,12 +275,14 @@ impl Cluster {
         let durable_dirs = temporary.is_none().then(|| startup::dirs_with_default_retention(&settings));
         // Some clients need certificate files, which cannot be stored in a bucket.
         let temporary = if is_in_bucket { Some(TemporaryDir::new()?) } else { temporary };
+
         if let Some(from) = from_snapshot {
             if data_dir.as_os_str().is_empty() {
                 return Err(errors::invalid("from_snapshot needs the argument data_dir, not log_dirs"));
             }
             restore::restore(py, &settings, &from, &data_dir, NodeId::try_from(brokers).unwrap_or(NodeId::MAX))?;
         }
+
         let starting =
             startup::start_brokers(settings, NodeId::try_from(brokers).unwrap_or(NodeId::MAX), listen, &data_dir);
         let started = Arc::new(runtime::wait(py, starting)?.map_err(|error| match error {
@@ -338,6 +299,7 @@ impl Cluster {
             let admin = source.owned_admin()?;
             runtime::wait(py, async move { admin.create_acls(&acls).await })?.map_err(errors::client)?;
         }
+
         let cluster = Cluster::from_parts(brokers, source.clone());
         if let Some(Err(raised)) = durable_dirs.map(|dirs| startup::warn_of_expired(py, &source, dirs)) {
             cluster.close(py)?;

@@ -1,13 +1,102 @@
-//! Starts a cluster's brokers, and runs the checks that follow.
+//! Configures and starts a cluster's brokers, and runs the checks that follow.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use strandline_cluster::{BrokerSettings, LocalCluster, LocalError};
+use strandline_cluster::temporary::TemporaryDir;
+use strandline_cluster::{BrokerSettings, ClusterAccess, LocalCluster, LocalError};
 use strandline_common::ids::NodeId;
 use strandline_python_names as names;
+use strandline_python_runtime::errors;
+use strandline_python_source::time::ClusterTime;
 use strandline_python_source::{ClusterSource, SourceHandle};
+
+use super::{PER_BROKER_KEYS, process};
+
+/// Returns the settings for brokers with this isolation and clock.
+pub(super) fn initial_settings(py: Python<'_>, isolation: &str, time: &ClusterTime) -> PyResult<BrokerSettings> {
+    let mut settings = BrokerSettings::new().with_metrics();
+    match (isolation, time) {
+        ("thread", _) => {}
+        ("process", ClusterTime::System) => settings = settings.in_processes(process::command(py)?),
+        ("process", ClusterTime::Manual(_)) => {
+            let message = "clock='manual' does not work with isolation='process', where brokers use the system \
+                           clock: use isolation='thread'";
+            return Err(errors::invalid(message));
+        }
+        (other, _) => {
+            let message = format!("isolation is {other:?}: it must be 'thread' or 'process'");
+            return Err(PyValueError::new_err(message));
+        }
+    }
+
+    if let ClusterTime::Manual(clock) = time {
+        settings = settings.with_moved_clock(clock.clone());
+    }
+    settings.set("group.initial.rebalance.delay.ms", "0");
+    Ok(settings)
+}
+
+/// Configures a listener for each protocol of `access`, and for the enabled HTTP services.
+pub(super) fn set_listeners(
+    settings: &mut BrokerSettings,
+    access: &ClusterAccess,
+    listen: &str,
+    schema_registry: bool,
+    iceberg: bool,
+) {
+    let host = listen.rsplit_once(':').map_or(listen, |(host, _)| host);
+    let further: String = access.further.iter().map(|protocol| format!(",{protocol}://{host}:0")).collect();
+    settings.set("listeners", &format!("{}://{listen}{further}", access.protocol));
+
+    if schema_registry {
+        settings.set("schema.registry.listener", &format!("{}://{host}:0", access.protocol));
+    }
+    if iceberg {
+        settings.set("iceberg.catalog.listener", &format!("{}://{host}:0", access.protocol));
+    }
+}
+
+/// Applies the user's settings, which must suit a cluster with this many `brokers`.
+pub(super) fn apply_configs(
+    settings: &mut BrokerSettings,
+    configs: impl IntoIterator<Item = (String, String)>,
+    brokers: u32,
+) -> PyResult<()> {
+    for (key, value) in configs {
+        if brokers > 1 && PER_BROKER_KEYS.contains(&key.as_str()) {
+            let message = format!("{key} is a per-broker setting: with brokers={brokers}, the cluster assigns it");
+            return Err(errors::invalid(message));
+        }
+        settings.set(&key, &value);
+    }
+    Ok(())
+}
+
+/// Returns the data directory, and its guard if it is temporary. The path is empty if only `settings` name a directory.
+pub(super) fn choose_data_dir(
+    settings: &mut BrokerSettings,
+    data_dir: Option<PathBuf>,
+) -> PyResult<(PathBuf, Option<TemporaryDir>)> {
+    let named = settings.is_set("log.dirs") || settings.is_set("log.dir");
+    let temporary = match (&data_dir, named) {
+        (None, false) => Some(TemporaryDir::new()?),
+        _ => None,
+    };
+    let data_dir = match (&temporary, data_dir) {
+        (Some(directory), _) => directory.path().to_owned(),
+        (None, Some(directory)) => directory,
+        (None, None) => PathBuf::new(),
+    };
+
+    if !named {
+        let text = data_dir.to_str().ok_or_else(|| errors::invalid("data_dir is not valid UTF-8"))?;
+        settings.set_data_dir(text.as_ref());
+    }
+    Ok((data_dir, temporary))
+}
 
 /// Starts `count` brokers. A single broker takes its address and data directory from `settings`.
 pub(super) async fn start_brokers(

@@ -87,6 +87,7 @@ pub(super) async fn handle(
     // fetch.
     let mut turn = pin!(maybe_done(tokio::task::unconstrained(context.connection.reading.lock())));
     poll_immediate(turn.as_mut()).await;
+
     let sessions: &FetchSessions = context.part();
     let config = context.connection.fetch_config.get(&partitions.node.values());
     let by_id = context.version >= 13;
@@ -109,28 +110,9 @@ pub(super) async fn handle(
     {
         return outcome;
     }
-    let key = |name: &strandline_protocol::Str, id| {
-        if by_id { FetchTopicKey::Id(id) } else { FetchTopicKey::Name(name.clone()) }
-    };
-    let targets = request.topics.iter().flat_map(|topic| {
-        topic.partitions.iter().map(|partition| PartitionFetchTarget {
-            topic: key(&topic.topic, topic.topic_id),
-            partition: partition.partition,
-            current_leader_epoch: partition.current_leader_epoch,
-            fetch_offset: partition.fetch_offset,
-            last_fetched_epoch: partition.last_fetched_epoch,
-            max_bytes: partition.partition_max_bytes,
-            log_start_offset: partition.log_start_offset,
-            high_watermark: partition.high_watermark,
-            sent: None,
-        })
-    });
-    let targets: Vec<PartitionFetchTarget> = targets.collect();
-    let forgotten: Vec<(FetchTopicKey, i32)> = request
-        .forgotten_topics_data
-        .iter()
-        .flat_map(|topic| topic.partitions.iter().map(|partition| (key(&topic.topic, topic.topic_id), *partition)))
-        .collect();
+
+    let targets = requested_targets(&request, by_id);
+    let forgotten = forgotten_partitions(&request, by_id);
     let session = (request.session_id, request.session_epoch);
     let fetch_context = match sessions.next_context(session, targets, &forgotten, clock.monotonic()) {
         Ok(fetch_context) => fetch_context,
@@ -145,15 +127,58 @@ pub(super) async fn handle(
             }
         }
     }
-    if node < 0 && !partitions.node.has_lease() {
-        for (target, found) in fetch_context.targets.iter().zip(&mut found) {
+
+    fn topic_key(name: &strandline_protocol::Str, id: strandline_common::ids::Uuid, by_id: bool) -> FetchTopicKey {
+        if by_id { FetchTopicKey::Id(id) } else { FetchTopicKey::Name(name.clone()) }
+    }
+
+    /// Returns the partitions that `request` lists.
+    fn requested_targets(request: &FetchRequest, by_id: bool) -> Vec<PartitionFetchTarget> {
+        let targets = request.topics.iter().flat_map(|topic| {
+            topic.partitions.iter().map(|partition| PartitionFetchTarget {
+                topic: topic_key(&topic.topic, topic.topic_id, by_id),
+                partition: partition.partition,
+                current_leader_epoch: partition.current_leader_epoch,
+                fetch_offset: partition.fetch_offset,
+                last_fetched_epoch: partition.last_fetched_epoch,
+                max_bytes: partition.partition_max_bytes,
+                log_start_offset: partition.log_start_offset,
+                high_watermark: partition.high_watermark,
+                sent: None,
+            })
+        });
+        targets.collect()
+    }
+
+    /// Returns the partitions that `request` removes from its session.
+    fn forgotten_partitions(request: &FetchRequest, by_id: bool) -> Vec<(FetchTopicKey, i32)> {
+        let mut forgotten = Vec::new();
+        for topic in &request.forgotten_topics_data {
+            let key = topic_key(&topic.topic, topic.topic_id, by_id);
+            forgotten.extend(topic.partitions.iter().map(|partition| (key.clone(), *partition)));
+        }
+        forgotten
+    }
+
+    /// Fails the partitions that a broker without a lease must not serve to a consumer.
+    fn reject_stale_reads(
+        context: &RequestContext,
+        targets: &[PartitionFetchTarget],
+        found: &mut [Result<Arc<Partition>, ErrorCode>],
+        read_committed: bool,
+    ) {
+        for (target, found) in targets.iter().zip(found) {
             if let Ok(partition) = found
-                && stale_leader::rejects_fetch(context, partition, target.fetch_offset, request.isolation_level == 1)
+                && stale_leader::rejects_fetch(context, partition, target.fetch_offset, read_committed)
             {
                 *found = Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
             }
         }
     }
+    if node < 0 && !partitions.node.has_lease() {
+        reject_stale_reads(context, &fetch_context.targets, &mut found, request.isolation_level == 1);
+    }
+
     turn.as_mut().await;
     let quota = if node < 0 { context.limit(CONSUMER_BYTE_RATE) } else { None };
     let reader = match node {
@@ -172,6 +197,7 @@ pub(super) async fn handle(
         now: clock.monotonic(),
         skips_remote: false,
     };
+
     // Take the versions before the read, so that a concurrent change is detected.
     let versions = found.iter().map(|found| found.as_deref().map_or(0, Partition::commit_version)).collect();
     let read = read_params.read_all(&fetch_context.targets, &found, std::iter::empty());
@@ -184,6 +210,7 @@ pub(super) async fn handle(
         waiter: PartitionWaiter::new(),
         read,
     };
+
     if !fetch_context.targets.is_empty() {
         // With a larger `min_bytes`, an early response could contain less data than the consumer asked to wait for.
         let may_yield = request.min_bytes <= 1;
@@ -196,6 +223,7 @@ pub(super) async fn handle(
     if !fetch.read.remote.is_empty() {
         remote::read(&mut fetch).await;
     }
+
     if let Some(quota) = quota.filter(|_| fetch.read.bytes > 0)
         && let Err(pause) = context.allow_bytes(&quota, fetch.read.bytes)
     {
