@@ -242,6 +242,7 @@ impl Schemas {
         let what = if encoding.is_key { "key" } else { "value" };
         let write = |declared: &DeclaredSchema| write_object(declared, value, what);
         let registry = || cluster.registry().ok_or_else(source::no_registry);
+
         if let Some(declared) = self.declared(cluster, topic, encoding)? {
             if declared.needs_id() {
                 runtime::wait(py, declared.register(registry()?, (topic, encoding.is_key)))?
@@ -249,9 +250,11 @@ impl Schemas {
             }
             return write(&declared)?;
         }
+
         if let Some(Ok(bytes)) = self.known(topic, encoding).map(|known| write(&known)).transpose()? {
             return Ok(bytes);
         }
+
         let kind = encoding.language()?.unwrap_or(SchemaType::Json);
         let latest = runtime::wait(py, DeclaredSchema::latest(registry()?, (topic, encoding.is_key), kind))?;
         let Some(latest) = latest.map_err(send_table::error)?.map(Arc::new) else {
@@ -259,6 +262,7 @@ impl Schemas {
                 names::declared::undeclared.call(py, (topic, what, kind.to_string(), value))?,
             ));
         };
+
         self.keep(topic, encoding, &latest);
         write(&latest)?
     }

@@ -162,6 +162,7 @@ impl Object<'_, '_> {
         } else {
             return self.other(&mut take).unwrap_or_else(|error| take(Datum::Other(&self.failure(error))));
         };
+
         take(datum)
     }
 
@@ -189,17 +190,20 @@ impl Object<'_, '_> {
                     class.call1((1970, 1, 1, 0, 0, 0, 0, utc))?.unbind(),
                 ])
             })?;
+
             let has_zone = !value.getattr(intern!(py, "tzinfo"))?.is_none();
-            let since = value.sub(&epochs[usize::from(has_zone)])?;
-            let part = |name| since.getattr(name)?.extract::<i64>().map(i128::from);
+            let since_epoch = value.sub(&epochs[usize::from(has_zone)])?;
+            let part = |name| since_epoch.getattr(name)?.extract::<i64>().map(i128::from);
             let seconds = part(intern!(py, "days"))? * 86_400 + part(intern!(py, "seconds"))?;
             let micros = seconds * 1_000_000 + part(intern!(py, "microseconds"))?;
             return Ok(take(Datum::Timestamp(micros * 1_000, has_zone)));
         }
+
         let (form, name, simple): (Bound<'_, PyString>, Bound<'_, PyString>, Bound<'_, PyAny>) =
             names::declared::reduced.call(py, (value,))?.extract()?;
         let name = name.to_str()?;
         let inner = Object(&simple, self.1);
+
         Ok(match form.to_str()? {
             "value" => inner.visit(take),
             "record" => take(Datum::Map(&inner, name)),

@@ -61,6 +61,7 @@ pub(crate) fn options(
             return Err(PyTypeError::new_err(format!("partition is {kind}: it must be a number or a column's name")));
         }
     };
+
     Ok(ArrowProduceOptions {
         key: column_mapping(key, "key", KeyOrValueColumnMapping::Null)?,
         value: column_mapping(value, "value", KeyOrValueColumnMapping::Rest)?,
@@ -185,6 +186,7 @@ impl Table {
 
         let key_format = key.format.take_if(|_| !is_framed).unwrap_or("binary");
         let mut spec = TableSpec::new(options, key_format, keep_key, value.format.unwrap_or("json"))?.at_pace(pace)?;
+
         let schema = |encoding: Encoding<'_, '_>| {
             let declared = schemas.declared(&inner.source, &topic, encoding)?;
             let language = encoding.language()?;
@@ -197,7 +199,32 @@ impl Table {
         };
         let schemas = [schema(key)?, schema(value)?];
 
-        let read = rows_for_schema(data, &schemas[1], &mut spec, key_format, waits)?;
+        let is_list = data.is_instance_of::<PyList>() || data.is_instance_of::<PyTuple>();
+        let read = match &schemas[1] {
+            Schema::Declared(declared) => {
+                let fields = declared.fields().unwrap_or_default();
+                if spec.options.value == KeyOrValueColumnMapping::Rest
+                    && key_format != "binary"
+                    && spec.options.key.names().iter().any(|column| fields.contains(column))
+                {
+                    spec.options.value = KeyOrValueColumnMapping::RestAndKey;
+                }
+                // Unlike with plain JSON, each object in a column keeps its own type.
+                (if declared.is_json() { "json-schema" } else { "avro" }).clone_into(&mut spec.format);
+                let read = if is_list { encode_object_rows(data, &spec, declared, TypeCoercion::Exact)? } else { None };
+                read.map(Rows::Read)
+            }
+            Schema::OfTopic(kind)
+                if is_list
+                    && *kind != SchemaType::Json
+                    && !matches!(spec.options.value, KeyOrValueColumnMapping::Column(_)) =>
+            {
+                let rows = if waits { Some(data.clone()) } else { objects::copied(data, 0) };
+                rows.map(|rows| Rows::Objects(rows.unbind(), spec.clone(), *kind))
+            }
+            _ => None,
+        };
+
         // Skip the check if the topic's schema is used: it may accept the scan's reported column types but not the
         // widened types.
         let is_checked = !matches!(schemas[1], Schema::OfTopic(_));
@@ -507,10 +534,11 @@ fn encode_object_rows(
 ) -> PyResult<Option<Read>> {
     let py = rows.py();
     let given = &spec.options;
-    let mut others = spec.clone();
-    others.options.value = KeyOrValueColumnMapping::Null;
-    others.options.keeps_timestamp = false;
-    let used = Vec::from_iter(others.options.used());
+    let mut other_columns = spec.clone();
+    other_columns.options.value = KeyOrValueColumnMapping::Null;
+    other_columns.options.keeps_timestamp = false;
+
+    let used = Vec::from_iter(other_columns.options.used());
     let left_out = Vec::from_iter(given.used());
     let kept = declared.fields().filter(|_| coercion == TypeCoercion::Exact).unwrap_or_default();
     let is_alone = matches!(given.value, KeyOrValueColumnMapping::Column(_));
@@ -520,6 +548,7 @@ fn encode_object_rows(
     let Some((values, rest)) = split.extract::<Option<(Bound<'_, PyList>, Bound<'_, PyAny>)>>()? else {
         return Ok(None);
     };
+
     let mut encoded = EncodedValues::new(declared.clone());
     for value in &values {
         py.check_signals()?;
@@ -531,16 +560,18 @@ fn encode_object_rows(
             return Ok(None);
         }
     }
+
     let is_field = |name: &String| given.keeps_timestamp || given.value.names().contains(name) || kept.contains(name);
     let encoded = Some((encoded, given.timestamp.as_ref().is_some_and(is_field)));
     if !used.is_empty() {
-        return Ok(Some(Read { values: encoded, ..Read::new(&rest, &others)? }));
+        return Ok(Some(Read { values: encoded, ..Read::new(&rest, &other_columns)? }));
     }
+
     let schema = Arc::new(arrow_schema::Schema::empty());
-    let count = RecordBatchOptions::new().with_row_count(Some(values.len()));
-    let batch = RecordBatch::try_new_with_options(schema.clone(), Vec::new(), &count);
+    let batch_options = RecordBatchOptions::new().with_row_count(Some(values.len()));
+    let batch = RecordBatch::try_new_with_options(schema.clone(), Vec::new(), &batch_options);
     let batches = Box::new(RecordBatchIterator::new([batch], schema));
-    Ok(Some(Read { batches, options: others.options.clone(), values: encoded }))
+    Ok(Some(Read { batches, options: other_columns.options.clone(), values: encoded }))
 }
 
 /// Return the first row of a table that does not fit a schema, with the reason; `None` if all fit. Nothing is registered.
@@ -566,11 +597,13 @@ fn report(py: Python<'_>, (summary, report, oldest, warnings): Sent) -> PyResult
         report.mark_observed();
         log::now(py, log::Level::Error, &format!("send_table: {summary}"))?;
     }
+
     let partitions = PyDict::new(py);
     for (partition, written) in &report.written {
         let fields = (written.count, written.first_offset, written.last_offset);
         partitions.set_item(partition, names::types::SentPartition.call(py, fields)?)?;
     }
+
     let rows: u64 = report.written.values().map(|written| written.count).sum();
     let failed = report.failed.into_iter().map(|(row, error)| (row, errors::client(error).into_value(py)));
     names::types::SentTable.call(py, (rows, partitions, PyList::new(py, failed.collect::<Vec<_>>())?))

@@ -38,6 +38,7 @@ pub fn import(data: &Bound<'_, PyAny>, spec: &TableSpec) -> PyResult<InputBatche
     if let PartitioningStrategy::Column(name) = &options.partition {
         whole_columns.push(name);
     }
+
     let keys = options.key.names();
     let values = options.value.names();
     let timestamp = options.timestamp.as_deref();
@@ -46,10 +47,12 @@ pub fn import(data: &Bound<'_, PyAny>, spec: &TableSpec) -> PyResult<InputBatche
         (data, whole_columns, timestamp, keys, values, is_json, &spec.format, options.allow_nan, &options.headers);
     let exported = names::frames::exported.call(data.py(), arguments)?;
     let (data, json_columns): (Bound<'_, PyAny>, Vec<String>) = exported.extract()?;
+
     let batches = read(&data)?;
     if json_columns.is_empty() {
         return Ok(batches);
     }
+
     let schema = batches.schema();
     let fields = schema.fields().iter().map(|field| {
         if json_columns.contains(field.name()) {
@@ -69,6 +72,7 @@ pub fn read(data: &Bound<'_, PyAny>) -> PyResult<InputBatches> {
         let type_name = data.get_type().name().map_or_else(|_| "?".to_owned(), |name| name.to_string());
         PyValueError::new_err(format!("data is {type_name}, which is not a table: {cause}"))
     };
+
     if data.hasattr("read_next_batch")?
         && let Some(schema) = data.getattr_opt("schema")?
         && schema.hasattr("__arrow_c_schema__")?
@@ -80,6 +84,7 @@ pub fn read(data: &Bound<'_, PyAny>) -> PyResult<InputBatches> {
             move || Python::attach(|py| next_batch(reader.bind(py))).unwrap_or_else(|error| Some(Err(raise(error))));
         return Ok(Box::new(RecordBatchIterator::new(std::iter::from_fn(next), schema)));
     }
+
     if data.hasattr("__arrow_c_stream__")? {
         return capsules::batches(data)?.map_err(not_a_table);
     }
@@ -88,6 +93,7 @@ pub fn read(data: &Bound<'_, PyAny>) -> PyResult<InputBatches> {
         let schema = batch.schema();
         return Ok(Box::new(RecordBatchIterator::new([Ok(batch)], schema)));
     }
+
     let type_name = data.get_type().name()?;
     Err(PyTypeError::new_err(format!(
         "data is {type_name}: it must support Arrow (__arrow_c_stream__ or __arrow_c_array__), as pyarrow tables, polars \

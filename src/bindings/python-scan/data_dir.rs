@@ -95,6 +95,7 @@ pub fn open_log(
     options: Option<BTreeMap<String, String>>,
 ) -> PyResult<DataDir> {
     let options = BTreeMap::from_iter(runtime::paths::resolve_configs(options.unwrap_or_default())?);
+
     if let Some(url) = data_dir.to_str().filter(|url| url.contains("://") || is_store(&RealFs, &data_dir)) {
         let location = StoreLocation { url: url.to_owned(), options, cluster_id };
         if let Some(dir) = location.data_dir(py)? {
@@ -104,17 +105,20 @@ pub fn open_log(
         let topics = location.list(py)?;
         return Ok(DataDir { inner: ProcessLocal::new("object store", Arc::new(Logs::Store(topics, location))) });
     }
+
     if let Some(name) = options.keys().next().map_or(cluster_id.as_ref().map(|_| "cluster_id"), |name| Some(name)) {
         let message =
             format!("{name} is for object stores, whose address contains ://: {} is a directory", data_dir.display());
         return Err(PyValueError::new_err(message));
     }
+
     // An archive is extracted to a temporary directory, which exists for as long as its topics are in use.
     let unpacked = if is_archive(&data_dir) { Some(Arc::new(TemporaryDir::new()?)) } else { None };
     if let Some(temp_dir) = &unpacked {
-        let done = runtime::outside(py, || unpack(&RealFs, &data_dir, temp_dir.path()));
-        done.map_err(|error| strandline_python_runtime::errors::copy(&error))?;
+        let result = runtime::outside(py, || unpack(&RealFs, &data_dir, temp_dir.path()));
+        result.map_err(|error| strandline_python_runtime::errors::copy(&error))?;
     }
+
     let root = unpacked.as_ref().map_or(data_dir.as_path(), |temp_dir| temp_dir.path());
     let opened = runtime::outside(py, || ReadOnlyDataDir::open(RealFs::shared(), root));
     let logs = Logs::Dir(opened.map_err(errors::storage)?, TopicLocation::DataDir(root.to_owned()), unpacked);
@@ -241,15 +245,18 @@ impl DataDir {
                 });
             }
         };
+
         let Some(source) = dir_topic(py, dir, &location, name)? else {
             let known: Vec<_> = topics(dir)?.into_keys().filter(|known| !known.starts_with(INTERNAL)).collect();
             let message = format!("topic {name}: {} has {}", dir.root().display(), known.join(", "));
             return Err(errors::coded(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message));
         };
+
         // Log the notes, because users of `sql` and `find` never see the topic object that carries them.
         for note in source.notes() {
             log::now(py, log::Level::Warning, note)?;
         }
+
         let source = match unpacked {
             Some(temp_dir) => source.keeping(temp_dir),
             None => source,

@@ -37,15 +37,17 @@ const FORMAT: u32 = 1;
 /// Converts a scan to a dict.
 pub(crate) fn write<'py>(
     py: Python<'py>,
-    place: &TopicLocation,
+    location: &TopicLocation,
     scan: &TopicScan,
     auto: bool,
 ) -> PyResult<Bound<'py, PyDict>> {
     let TopicScanSpec { topic, topic_id, ranges, scan_schema, batch_rows, limit, read_committed, times, selection } =
         scan.parts();
+
     let dict = PyDict::new(py);
     dict.set_item("format", FORMAT)?;
-    match place {
+
+    match location {
         TopicLocation::Cluster { bootstrap, config } => {
             dict.set_item("bootstrap_servers", &**bootstrap)?;
             dict.set_item("config", PyList::new(py, config.iter())?)?;
@@ -57,8 +59,10 @@ pub(crate) fn write<'py>(
             dict.set_item("cluster_id", cluster_id)?;
         }
     }
+
     dict.set_item("topic", topic)?;
     dict.set_item("topic_id", topic_id.to_string())?;
+
     let selected = |offsets: &SelectedOffsetsByPartition| {
         let partition_selection = |span: &PartitionOffsetRange| {
             (span.partition, offsets.within(span.partition, &(span.start..span.end)).to_vec())
@@ -68,6 +72,7 @@ pub(crate) fn write<'py>(
     dict.set_item("selection", selection.as_ref().map(selected))?;
     let ranges = ranges.iter().map(|range| (range.partition, range.start, range.end));
     dict.set_item("ranges", PyList::new(py, ranges.collect::<Vec<_>>())?)?;
+
     let columns = PyList::empty(py);
     for (name, column) in &scan_schema.columns {
         match column {
@@ -78,6 +83,7 @@ pub(crate) fn write<'py>(
         }
     }
     dict.set_item("columns", columns)?;
+
     dict.set_item("paths", scan_schema.paths.iter().map(|path| (path.field, path.names.clone())).collect::<Vec<_>>())?;
     dict.set_item("header_columns", scan_schema.header_columns.iter().map(HeaderColumn::source).collect::<Vec<_>>())?;
     dict.set_item("is_json_list", scan_schema.is_json_list)?;
@@ -86,15 +92,18 @@ pub(crate) fn write<'py>(
     dict.set_item("key_schema", key_schemas.and_then(UnregisteredSchemas::of))?;
     dict.set_item("key", scan_schema.key.name())?;
     dict.set_item("value", scan_schema.value.name())?;
+
     let json = scan_schema.json.as_deref().map(schema_bytes).transpose().map_err(arrow)?;
     dict.set_item("json", json.as_deref().map(|bytes| PyBytes::new(py, bytes)))?;
     dict.set_item("inferred", scan_schema.inferred.name())?;
     dict.set_item("parse_dates", crate::parse_dates::to_python(py, &scan_schema.date_fields)?)?;
     dict.set_item("schemas", scan_schema.schemas.as_ref().map(|schemas| schemas.form() == ColumnForm::Debezium))?;
+
     let key = scan_schema.key_schemas.map(|(_, kind)| schema_bytes(&Schema::new(vec![Field::new("key", kind, true)])));
     dict.set_item("key_type", key.transpose().map_err(arrow)?.as_deref().map(|bytes| PyBytes::new(py, bytes)))?;
     let key = scan_schema.key_json.map(|fields| schema_bytes(&Schema::new(fields))).transpose().map_err(arrow)?;
     dict.set_item("key_json", key.as_deref().map(|bytes| PyBytes::new(py, bytes)))?;
+
     dict.set_item("binary", if auto { "auto" } else { scan_schema.binary.name() })?;
     dict.set_item("errors", scan_schema.on_error.name())?;
     dict.set_item("batch_rows", batch_rows)?;
@@ -103,6 +112,7 @@ pub(crate) fn write<'py>(
     dict.set_item("check_crcs", scan.source().checks_crcs())?;
     dict.set_item("times", (times.start, times.end))?;
     dict.set_item("fails_at_gaps", scan.gap_policy() == GapPolicy::Fail)?;
+
     Ok(dict)
 }
 
@@ -125,6 +135,7 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<Restore
              the same version in both processes"
         )));
     }
+
     let binary: String = item(dict, "binary")?;
     let errors: String = item(dict, "errors")?;
     let json: Option<Vec<u8>> = item(dict, "json")?;
@@ -148,6 +159,7 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<Restore
         binary: origin::layout(&binary)?,
         on_error: DecodeErrorPolicy::parse(&errors).map_err(errors::scan)?,
     };
+
     let ranges: Vec<(i32, Offset, Offset)> = item(dict, "ranges")?;
     let topic_id: String = item(dict, "topic_id")?;
     let topic_id: Uuid = topic_id.parse().map_err(|error| PyValueError::new_err(format!("topic_id: {error}")))?;
@@ -167,21 +179,24 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<Restore
         limit: item(dict, "limit")?,
         read_committed: item(dict, "read_committed")?,
     };
+
     let form = item::<Option<bool>>(dict, "schemas")?
         .map(|changes| if changes { ColumnForm::Debezium } else { ColumnForm::Value });
-    let key: Option<Vec<u8>> = item(dict, "key_type")?;
+    let key_type: Option<Vec<u8>> = item(dict, "key_type")?;
     let OpenedTopic { place, source, schemas, cluster } = open(py, dict, &parts)?;
     let check_crcs = optional::<bool>(dict, "check_crcs")?.unwrap_or(true);
     let source = if check_crcs { source } else { source.without_crc_checks().unwrap_or(source) };
+
     let restore_schemas = |name, form| match optional::<UnregisteredSchemas>(dict, name)? {
         Some(unregistered) => unregistered.restore(form),
         None => schemas(form),
     };
     parts.scan_schema.schemas = form.map(|form| restore_schemas("value_schema", form)).transpose()?;
-    if let Some(bytes) = key {
+    if let Some(bytes) = key_type {
         let kind = schema(&bytes).map_err(arrow)?.field(0).data_type().clone();
         parts.scan_schema.key_schemas = Some((restore_schemas("key_schema", ColumnForm::Key)?, kind));
     }
+
     let fails_at_gaps = optional(dict, "fails_at_gaps")?.unwrap_or(dict.contains("strict")?);
     let gap_policy = if fails_at_gaps { GapPolicy::Fail } else { GapPolicy::Skip };
     let scan = TopicScan::from_parts(source, parts).map_err(errors::scan)?.with_gap_policy(gap_policy);
@@ -228,6 +243,7 @@ fn open<'py>(py: Python<'py>, dict: &Bound<'_, PyDict>, parts: &TopicScanSpec) -
         let dir = runtime::outside(py, || ReadOnlyDataDir::open(RealFs::shared(), &path)).map_err(errors::storage)?;
         return open_in_dir(py, dir, TopicLocation::DataDir(path), &parts.topic);
     }
+
     if let Some(url) = dict.get_item("object_store")? {
         let options = item(dict, "options")?;
         let cluster_id = item(dict, "cluster_id")?;
@@ -240,12 +256,14 @@ fn open<'py>(py: Python<'py>, dict: &Bound<'_, PyDict>, parts: &TopicScanSpec) -
         let schemas = Box::new(origin::store_schemas);
         return Ok(OpenedTopic { place: location, source: Arc::new(source), schemas, cluster: None });
     }
+
     let bootstrap: String = item(dict, "bootstrap_servers")?;
     let config: Vec<(String, String)> = item(dict, "config")?;
     let source = ClusterSource::new(py, bootstrap.clone(), config.clone(), None, None)?;
     let admin = source.admin()?;
     let fetched = KafkaFetchSource::new(admin.network().clone(), &parts.topic, admin.timeout()).with_id(parts.topic_id);
     let fetched = store_logs::joined(&source, fetched)?;
+
     let cluster = Some(source.clone());
     let schemas = move |form| origin::TopicOrigin::Cluster(&source).schemas(py, form);
     let location = TopicLocation::Cluster { bootstrap: bootstrap.into(), config: config.into() };

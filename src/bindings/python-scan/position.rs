@@ -44,6 +44,7 @@ pub fn parse(
     if convert::is_integer(given)? {
         return offset(given, what).map(ScanBound::Offset);
     }
+
     let now = match origin {
         TopicOrigin::Cluster(source) => source.now(),
         TopicOrigin::Logs(..) | TopicOrigin::Store(..) => SystemClock::shared().now(),
@@ -55,6 +56,7 @@ pub fn parse(
     } else if let Some(offsets) = by_partition(given, topic, what)? {
         return Ok(ScanBound::Offsets(offsets));
     }
+
     if given.is_instance(&py.import("datetime")?.getattr("timedelta")?)? {
         let seconds = kinds::seconds(what, given)?;
         if seconds < 0.0 {
@@ -65,6 +67,7 @@ pub fn parse(
         }
         return Ok(ScanBound::Time(now.saturating_sub((seconds * 1000.0).round() as i64)));
     }
+
     if let Some(group) = group(given)? {
         let TopicOrigin::Cluster(source) = origin else {
             return Err(PyValueError::new_err(format!(
@@ -73,6 +76,7 @@ pub fn parse(
         };
         return Ok(ScanBound::Offsets(GroupOffsets::fetch(py, source, &group, (topic, partitions))?.offsets));
     }
+
     match convert::timestamp(given) {
         Ok(timestamp) => Ok(ScanBound::Time(timestamp)),
         Err(_) => Err(PyValueError::new_err(format!(
@@ -131,14 +135,15 @@ fn offset(given: &Bound<'_, PyAny>, what: &str) -> PyResult<Offset> {
 fn by_partition(given: &Bound<'_, PyAny>, topic: &str, what: &str) -> PyResult<Option<BTreeMap<i32, Offset>>> {
     let mut offsets = BTreeMap::new();
     let label = |partition: i32| format!("{what} of partition {partition}");
+
     if given.hasattr("items")? {
         for pair in given.call_method0("items")?.try_iter()? {
             let (key, value): (Bound<'_, PyAny>, Bound<'_, PyAny>) = pair?.extract()?;
             // Accept string keys too, because JSON object keys are always strings.
             let number = key.extract::<i32>().ok().or_else(|| key.extract::<String>().ok()?.parse().ok());
-            let named =
+            let from_topic_partition =
                 || key.extract::<(String, i32)>().ok().filter(|(name, _)| name == topic).map(|(_, index)| index);
-            let Some(partition) = number.or_else(named) else {
+            let Some(partition) = number.or_else(from_topic_partition) else {
                 let message = format!("{what} has the key {}: it must be a partition of topic {topic}", key.repr()?);
                 return Err(PyValueError::new_err(message));
             };
@@ -146,6 +151,7 @@ fn by_partition(given: &Bound<'_, PyAny>, topic: &str, what: &str) -> PyResult<O
         }
         return Ok(Some(offsets));
     }
+
     if !given.hasattr("__getitem__")? || given.is_instance_of::<PyBytes>() || given.is_instance_of::<PyByteArray>() {
         return Ok(None);
     }
@@ -202,15 +208,18 @@ pub(crate) fn resumed(
     let mut scan = TopicScan::searching(source.clone(), options.clone(), read_to_end)?;
     let unchanged = |scan| Resumed { scan, ahead: Vec::new(), least: BTreeMap::new() };
     let ScanBound::Offsets(starts) = &options.start else { return Ok(unchanged(scan)) };
+
     let start = |partition: i32| starts.get(&partition).copied().unwrap_or(0);
     if scan.ranges().iter().all(|range| start(range.partition) <= range.end) {
         return Ok(unchanged(scan));
     }
+
     if !matches!(options.end, ScanBound::Time(_) | ScanBound::Latest) {
         let ends = scan.ranges().iter().map(|range| (range.partition, range.end.max(start(range.partition))));
         let options = ScanOptions { end: ScanBound::Offsets(ends.collect()), ..options.clone() };
         scan = TopicScan::new(source.clone(), options)?;
     }
+
     let is_read = |partition: i32| scan.ranges().iter().any(|range| range.partition == partition);
     let bounds = source.bounds(false)?;
     let ahead = bounds.iter().filter(|bound| is_read(bound.partition) && start(bound.partition) > bound.end);
@@ -225,6 +234,7 @@ pub(crate) fn resumed(
         )
     });
     let ahead = ahead.collect();
+
     let inside = bounds.iter().filter(|bound| start(bound.partition) <= bound.end);
     let min_positions = inside.map(|bound| (bound.partition, start(bound.partition))).collect();
     Ok(Resumed { scan, ahead, least: min_positions })

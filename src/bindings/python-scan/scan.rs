@@ -48,11 +48,13 @@ pub fn make<'py>(
     let [is_key_unnamed, is_value_unnamed] = [given.key.is_none(), given.value.is_none()];
     let range_check = RangeCheck::new(origin, given.strict);
     let ResolvedScan { scan, auto, least, start_group, .. } = resolve_scan(py, origin, topic, given)?;
+
     let group = match (origin, start_group) {
         (TopicOrigin::Cluster(source), Some(start)) => Some(GroupRun::new(Arc::clone(source), start)),
         _ => None,
     };
     let unnamed = Some(([is_key_unnamed, is_value_unnamed && scan.scan_schema().json.is_none()], origin.catalog()?));
+
     let native = NativeScan {
         tracker: group.is_some().then(|| ReadTracker::new(&scan)),
         scan: ProcessLocal::new("scan", scan),

@@ -223,6 +223,7 @@ macro_rules! scannable {
                 unknown: Option<&Bound<'py, pyo3::types::PyDict>>,
             ) -> PyResult<Bound<'py, PyAny>> {
                 $crate::guesses::reject_unknown(stringify!($class), "scan", unknown)?;
+
                 // `key`, `value` and `isolation` are legacy aliases, which are hidden from the text signature.
                 let (origin, name) = self.origin()?;
                 let given = ScanArguments {

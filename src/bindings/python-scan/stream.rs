@@ -242,15 +242,24 @@ pub fn make<'py>(
     let has_default_start = given.start.is_none();
     let isolation = given.isolation.to_owned();
 
-    if !reads_all_partitions && let Some(group) = group_id {
+    if let (false, Some(group)) = (reads_all_partitions, group_id) {
         let message = format!(
             "partitions and group_id cannot be used together, because group {group:?} assigns the partitions: remove \
              one of them"
         );
         return Err(PyValueError::new_err(message));
     }
+
     let has_callbacks = following.callbacks.iter().any(Option::is_some);
-    check_callbacks(&following.callbacks, group_id)?;
+    if has_callbacks && group_id.is_none() {
+        return Err(PyValueError::new_err("on_assign, on_revoke and on_lost require a consumer group: pass group_id"));
+    }
+    if let Some(invalid) = following.callbacks.iter().flatten().find(|callback| !callback.is_callable()) {
+        return Err(PyTypeError::new_err(format!(
+            "a callback is {invalid:?}: it must be a function that accepts the partitions"
+        )));
+    }
+
     let max_wait = match following.max_wait {
         None => MAX_WAIT,
         Some(seconds) => Duration::try_from_secs_f64(seconds).map_err(|_| {
@@ -269,10 +278,25 @@ pub fn make<'py>(
         parts.scan_schema.binary = Binary::Large;
     }
 
-    let consumer = stream_consumer(py, source, group_id, is_strict, &isolation)?;
+    // If retention has removed the next records, a group member logs a warning and resets its position. A strict stream,
+    // or one without a group, returns an error.
+    let reset = if group_id.is_some() && !is_strict { "earliest" } else { "none" };
+    let overrides = [
+        ("enable.auto.commit", "false"),
+        ("auto.offset.reset", reset),
+        ("isolation.level", &isolation),
+        // Following a deleted topic must not create it again.
+        ("allow.auto.create.topics", "false"),
+    ];
+    // Always override `group.id`, so that a stream without a group does not inherit the client's.
+    let overrides: Vec<_> = overrides.into_iter().chain([("group.id", group_id.unwrap_or_default())]).collect();
+    let values = source.values(py, ConfigScope::Consumer, None, None, &overrides)?;
+    let consumer = Consumer::new(source.connector()?, &values).map_err(errors::client)?;
+
     let scan_schema = parts.scan_schema.clone();
     let mut follow = TopicTailReader::new(consumer, &parts, reads_all_partitions, max_wait, following.commit)
         .map_err(errors::scan)?;
+
     if following.stop_at_end {
         follow.stop_at(parts.ranges.iter().map(|range| (range.partition, range.end)).collect());
         if has_default_start && member_offsets.is_empty() && scan.initial_logs().iter().any(|log| log.start < log.end) {
@@ -299,9 +323,27 @@ pub fn make<'py>(
         follow.report_rebalances();
     }
 
-    let on_revoke = following.callbacks[1].clone().map(Bound::unbind);
-    let inner = Arc::new(Inner::new(source, follow, scan_schema, on_revoke, columns.filter(|_| lacks_fields)));
+    let inner = Arc::new(Inner {
+        positions: Mutex::new(follow.positions().clone()),
+        follow: Arc::new(tokio::sync::Mutex::new(follow)),
+        on_revoke: following.callbacks[1].clone().map(Bound::unbind),
+        announced: Mutex::default(),
+        taker: MessageRecipient::default(),
+        is_unfinished: AtomicBool::new(false),
+        is_ending: AtomicBool::new(false),
+        is_revoking: watch::Sender::new(false),
+        scan_schema: Mutex::new(scan_schema),
+        is_at_end: AtomicBool::new(false),
+        closed: AtomicBool::new(false),
+        left: AtomicBool::new(false),
+        closing: Notify::new(),
+        failure: source.failure().clone(),
+        warned: Mutex::default(),
+        named: columns.filter(|_| lacks_fields),
+        as_text: Mutex::default(),
+    });
     source.register(&inner)?;
+
     let native = NativeStream {
         inner: ProcessLocal::new("stream", inner),
         topic: topic.to_owned(),

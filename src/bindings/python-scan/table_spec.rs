@@ -44,6 +44,7 @@ impl TableSpec {
                 "key_format is {key_format:?}: it must be 'binary' or 'text', or 'json', 'json-schema', 'avro' or 'protobuf' with a schema"
             ));
         }
+
         if options.key == KeyOrValueColumnMapping::Null && (keep_key || key_format == "text") {
             return reject("key_format and keep_key need a key: name its column with key=".to_owned());
         }
@@ -56,6 +57,7 @@ impl TableSpec {
         if options.allow_nan && format != "json" {
             return reject(format!("allow_nan works only with value_format='json': value_format is {format:?}"));
         }
+
         if keep_key || (options.keeps_timestamp && options.key != KeyOrValueColumnMapping::Null) {
             options.value = KeyOrValueColumnMapping::RestAndKey;
         }
@@ -82,6 +84,7 @@ impl TableSpec {
         let (true, KeyOrValueColumnMapping::Column(name)) = (self.has_text_key, &self.options.key) else {
             return Ok((batches, options));
         };
+
         // A missing column is reported later, when the encoding plan is built.
         let Some((index, field)) = schema.column_with_name(name) else { return Ok((batches, options)) };
         let kind = field.data_type();
@@ -91,6 +94,7 @@ impl TableSpec {
             );
             return Err(PyValueError::new_err(message));
         }
+
         // Keep the original column if the value, the timestamp or the partition may also use it.
         let keeps_original = options.value != KeyOrValueColumnMapping::Rest
             || options.timestamp.as_ref() == Some(name)
@@ -98,6 +102,7 @@ impl TableSpec {
         if options.value == KeyOrValueColumnMapping::RestAndKey {
             options.value = KeyOrValueColumnMapping::Rest;
         }
+
         options.key = KeyOrValueColumnMapping::Column(TEXT_KEY.to_owned());
         let key = Field::new(TEXT_KEY, DataType::LargeUtf8, true);
         Ok((Box::new(with_key(batches, (index, keeps_original), key)), options))

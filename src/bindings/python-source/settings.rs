@@ -40,6 +40,7 @@ pub(crate) fn adopted(
 fn push(pairs: &mut Vec<(String, String)>, name: &Bound<'_, PyAny>, value: &Bound<'_, PyAny>) -> PyResult<()> {
     let name = name.cast::<PyString>().map_err(|_| PyTypeError::new_err("config keys must be str"))?;
     let name = name.to_str()?.replace('_', ".");
+
     if value.is_none() || is_provider(&name) {
         return Ok(());
     }
@@ -47,14 +48,16 @@ fn push(pairs: &mut Vec<(String, String)>, name: &Bound<'_, PyAny>, value: &Boun
         pairs.extend(context(value)?);
         return Ok(());
     }
+
     if name.ends_with("serializer") && value.is_callable() {
-        let does =
+        let reason =
             if name.ends_with("deserializer") { "messages contain raw bytes" } else { "send() accepts bytes or str" };
         return Err(errors::invalid(format!(
-            "{} is a function, which is not supported: {does}, so call it yourself",
+            "{} is a function, which is not supported: {reason}, so call it yourself",
             name.replace('.', "_")
         )));
     }
+
     let text = match is_foreign(&name) {
         // This is another client library's setting. Ignore its value, which may be a callback or a class.
         Some(_) => String::new(),

@@ -108,6 +108,7 @@ pub fn by_schema<'a>(
     let mut nulls = Vec::new();
     let mut by_key: BTreeMap<SchemaKey, Vec<(u32, FramedPayload<'a>)>> = BTreeMap::new();
     let header = |row: u32| infer::header(headers, row as usize, ColumnForm::Value.header());
+
     for (row, value) in (0..).zip(values) {
         let Some(value) = value else {
             nulls.push(row);

@@ -298,30 +298,34 @@ impl SchemaBuilder {
     }
 
     fn plan(&mut self, key: SchemaKey, indexes: &[u8], schema: RegisteredSchema) -> usize {
-        if let Some(known) = self.by_key.get(&(key, indexes.to_vec())) {
-            return *known;
+        if let Some(index) = self.by_key.get(&(key, indexes.to_vec())) {
+            return *index;
         }
+
         let form = self.schemas.form();
         let fields = self.wanted.fields();
         let mut left_out = Vec::new();
-        let mut spare = Vec::new();
+        let mut temporary_cells = Vec::new();
         let cells = match &mut self.part {
             Part::Cells(cells) => cells,
             // Compile against temporary cells. The plan is recompiled for the next part, which has its own
             // dictionaries.
             Part::Json(_) => {
-                spare.extend(new_cells(fields));
-                &mut spare
+                temporary_cells.extend(new_cells(fields));
+                &mut temporary_cells
             }
         };
+
         let read = Read::compile(&schema.parsed, form, indexes, fields, cells, &mut left_out);
         self.outgrown |= read.is_err();
+
         if self.inferred != SchemaOrigin::Fields {
             left_out.clear();
         }
         cells.iter_mut().zip(fields).for_each(|(cells, field)| cells.take_lacks(field.name(), &mut left_out));
         left_out.sort_unstable();
         left_out.dedup();
+
         let needs_fields = matches!(read, Ok(Read::Json(_))) && !self.byte_columns.is_empty();
         let schema_name = if key == PLAIN_KEY { "the schema".to_owned() } else { key.to_string() };
         self.plans.push(Plan {
@@ -369,6 +373,7 @@ impl SchemaBuilder {
         if before == self.rows {
             return Ok(());
         }
+
         let columns = match part {
             Part::Cells(mut cells) => {
                 (0..).zip(&mut cells).for_each(|(index, cells)| cells.overflows(&mut vec![index], &mut self.overflows));
@@ -383,8 +388,9 @@ impl SchemaBuilder {
                         self.overflows.extend(self.overflow_of(misfit));
                     }
                     let reason = MismatchReason::Value(bad.reason.to_string());
-                    self.bad.push(BadValue { row: before + bad.row, bytes: bad.bytes, reason });
+                    self.bad.push(BadValue { row: first_row + bad.row, bytes: bad.bytes, reason });
                 }
+
                 // Assuming that inference saw every record, a key without a column means that its parent object has too
                 // many distinct keys for a struct. Mark the parent column for widening.
                 let parents = decoded.left_out.keys().filter_map(|field| Some(field.rsplit_once('.')?.0));
@@ -397,6 +403,7 @@ impl SchemaBuilder {
                 decoded.columns
             }
         };
+
         self.parts.push(columns);
         Ok(())
     }

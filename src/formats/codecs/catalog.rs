@@ -178,6 +178,7 @@ impl ValueSchemas {
         if let Some(error) = self.missing.lock().get(key) {
             return Err(error.clone());
         }
+
         let wanted = *key;
         let found = match &self.catalog {
             Catalog::Registry(client, runtime) => {
@@ -197,6 +198,7 @@ impl ValueSchemas {
                  schema_registry=...)"
             ))),
         };
+
         self.record_lookup(key, found)
     }
 

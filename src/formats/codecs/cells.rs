@@ -140,11 +140,13 @@ impl Cells {
             }
             _ => Store::Null,
         };
+
         let width = match &store {
             Store::Struct(children) => 1 + children.iter().map(Cells::width).sum::<usize>(),
             Store::Fixed(width, _) => 1 + *width,
             _ => kind.primitive_width().unwrap_or(4),
         };
+
         let valid = NullBufferBuilder::new(0);
         Cells { kind: kind.clone(), store, valid, len: 0, width, overflowed: false, unmapped_fields: Vec::new() }
     }
@@ -289,6 +291,7 @@ impl Cells {
             }
             Store::Struct(children) => children.iter_mut().for_each(|child| child.truncate(len)),
         }
+
         if self.len > len {
             self.len = len;
             self.valid.truncate(len);
@@ -298,19 +301,20 @@ impl Cells {
     /// Returns the column as an array.
     pub(crate) fn finish(mut self) -> Result<ArrayRef, ArrowError> {
         let nulls = self.valid.finish();
-        let data = || ArrayData::builder(self.kind.clone()).len(self.len).nulls(nulls.clone());
-        let numbers = |values: Buffer| data().add_buffer(values).build().map(make_array);
+        let builder = || ArrayData::builder(self.kind.clone()).len(self.len).nulls(nulls.clone());
+        let primitive_array = |values: Buffer| builder().add_buffer(values).build().map(make_array);
+
         Ok(match self.store {
             Store::Null => Arc::new(NullArray::new(self.len)),
             Store::Bool(mut values) => Arc::new(BooleanArray::new(values.finish(), nulls)),
-            Store::I32(values) => numbers(Buffer::from_vec(values))?,
-            Store::I64(values) => numbers(Buffer::from_vec(values))?,
-            Store::U32(values) => numbers(Buffer::from_vec(values))?,
-            Store::U64(values) => numbers(Buffer::from_vec(values))?,
-            Store::F32(values) => numbers(Buffer::from_vec(values))?,
-            Store::F64(values) => numbers(Buffer::from_vec(values))?,
-            Store::I128(values) => numbers(Buffer::from_vec(values))?,
-            Store::I256(values) => numbers(Buffer::from_vec(values))?,
+            Store::I32(values) => primitive_array(Buffer::from_vec(values))?,
+            Store::I64(values) => primitive_array(Buffer::from_vec(values))?,
+            Store::U32(values) => primitive_array(Buffer::from_vec(values))?,
+            Store::U64(values) => primitive_array(Buffer::from_vec(values))?,
+            Store::F32(values) => primitive_array(Buffer::from_vec(values))?,
+            Store::F64(values) => primitive_array(Buffer::from_vec(values))?,
+            Store::I128(values) => primitive_array(Buffer::from_vec(values))?,
+            Store::I256(values) => primitive_array(Buffer::from_vec(values))?,
             Store::Text(run) | Store::Binary(run) => run.finish(&self.kind, nulls)?,
             Store::Fixed(width, bytes) => {
                 let width = i32::try_from(width).unwrap_or(i32::MAX);

@@ -186,17 +186,20 @@ pub fn declaration(columns: &[Field], format: SchemaType) -> String {
             |column: &Field| format!("{:?}: {}", column.name(), spelled(&merged(column.data_type()), is_protobuf));
         format!("{{{}}}", all.map(field).collect::<Vec<_>>().join(", "))
     }
+
     fn spelled(kind: &DataType, is_protobuf: bool) -> String {
         use DataType::*;
         let unit = |unit: &TimeUnit| format!("{:?}", unit.to_string().replace('µ', "u"));
         let (name, arguments) = match &flat(kind) {
             Boolean => ("bool_".to_owned(), String::new()),
-            Struct(own) => ("struct".to_owned(), fields(&mut own.iter().map(AsRef::as_ref), is_protobuf)),
+            Struct(children) => ("struct".to_owned(), fields(&mut children.iter().map(AsRef::as_ref), is_protobuf)),
             List(item) => ("list_".to_owned(), spelled(item.data_type(), is_protobuf)),
             Date32 | Date64 if is_protobuf => ("timestamp".to_owned(), "\"us\", \"UTC\"".to_owned()),
-            Timestamp(own, zone) => ("timestamp".to_owned(), unit(own) + if zone.is_some() { ", \"UTC\"" } else { "" }),
-            Duration(own) => ("duration".to_owned(), unit(own)),
-            Time64(own) => ("time64".to_owned(), unit(own)),
+            Timestamp(time_unit, zone) => {
+                ("timestamp".to_owned(), unit(time_unit) + if zone.is_some() { ", \"UTC\"" } else { "" })
+            }
+            Duration(time_unit) => ("duration".to_owned(), unit(time_unit)),
+            Time64(time_unit) => ("time64".to_owned(), unit(time_unit)),
             Time32(_) => ("time64".to_owned(), "\"us\"".to_owned()),
             Decimal32(_, scale) | Decimal64(_, scale) | Decimal128(_, scale) | Decimal256(_, scale) => {
                 ("decimal128".to_owned(), format!("38, {scale}"))
@@ -212,13 +215,16 @@ pub fn declaration(columns: &[Field], format: SchemaType) -> String {
                 None => ("string".to_owned(), String::new()),
             },
         };
+
         format!("pa.{name}({arguments})")
     }
+
     let argument = columns.iter().find_map(|field| field.metadata().get(RESULT)).map_or("schema", String::as_str);
     let is_protobuf = format == SchemaType::Protobuf;
     let column_with = |test: fn(&DataType) -> bool| {
         columns.iter().find(|column| contains_type(&merged(column.data_type()), test)).map(Field::name)
     };
+
     let unsupported_time = match format {
         SchemaType::Avro => column_with(|kind| *kind == DataType::Time64(TimeUnit::Nanosecond)),
         SchemaType::Protobuf => column_with(|kind| matches!(kind, DataType::Time32(_) | DataType::Time64(_))),
@@ -231,17 +237,20 @@ pub fn declaration(columns: &[Field], format: SchemaType) -> String {
             format!("Avro cannot store nanosecond times: round the times in column {name:?} to microseconds first")
         };
     }
+
     if format == SchemaType::Avro
         && let Some(name) = column_with(|kind| matches!(kind, DataType::Duration(_)))
     {
         return format!("Avro cannot store durations: cast the durations in column {name:?} to integers first");
     }
+
     if let Some(name) = column_with(DataType::is_null) {
         return format!(
             "Or declare the types with {argument}=. The type of column {name:?} cannot be inferred from nulls: declare \
              it as nullable, with the type that it has in the topic's schema"
         );
     }
+
     format!("Or declare the types explicitly: {argument}=pa.schema({})", fields(&mut columns.iter(), is_protobuf))
 }
 

@@ -74,7 +74,8 @@ impl<'a> Sample<'a> {
     /// Fails if the registry is unavailable.
     pub fn add(&mut self, data: &[u8], header: Option<&[u8]>) -> Result<(), Error> {
         let form = self.schemas.form();
-        let before = Arc::as_ptr(&self.changes.row);
+        let previous_row = Arc::as_ptr(&self.changes.row);
+
         let object = match framing::split(data, header) {
             _ if self.schemas.plain().is_some() => return Ok(()),
             _ if self.schemas.is_connect() => {
@@ -96,6 +97,7 @@ impl<'a> Sample<'a> {
                     self.found.insert(key, (schema, BTreeMap::new()));
                 }
                 let Some((Some(schema), messages)) = self.found.get_mut(&key) else { return Ok(()) };
+
                 let indexes = match **schema {
                     ParsedSchema::Protobuf(_) => framed.message().map(|(indexes, _)| indexes).unwrap_or_default(),
                     _ => &[],
@@ -103,6 +105,7 @@ impl<'a> Sample<'a> {
                 if !messages.contains_key(indexes) {
                     messages.insert(indexes.to_vec(), (schema.clone(), AsJson::for_schema(schema, form, indexes)));
                 }
+
                 let Some((_, Some(as_json))) = messages.get(indexes) else { return Ok(()) };
                 if matches!(as_json, AsJson::Value(preparer) if preparer.spreads()) {
                     self.marks.see(framed.data);
@@ -116,11 +119,12 @@ impl<'a> Sample<'a> {
                 }
             }
         };
+
         match object {
             Ok(Some(object)) => {
                 self.objects.push(&object);
                 let declared = self.declared.get_or_insert_default();
-                if before != Arc::as_ptr(&self.changes.row) {
+                if previous_row != Arc::as_ptr(&self.changes.row) {
                     *declared = joined_fields(declared, &self.changes.row.columns());
                 }
             }
@@ -133,34 +137,38 @@ impl<'a> Sample<'a> {
     /// Returns the combined columns of all schemas, newest first, or `None` if no schema defines columns.
     fn columns(&self, latest: Option<(SchemaKey, &ParsedSchema)>) -> Option<Fields> {
         let form = self.schemas.form();
-        let mut all: Vec<(&ParsedSchema, &[u8])> = Vec::new();
+        let mut versions: Vec<(&ParsedSchema, &[u8])> = Vec::new();
         if let Some((key, parsed)) = latest {
-            let own = self
+            let indexes = self
                 .found
                 .get(&key)
                 .or(self.found.values().next_back())
                 .and_then(|(_, by_indexes)| by_indexes.keys().next());
-            all.push((parsed, own.map_or(&[], Vec::as_slice)));
+            versions.push((parsed, indexes.map_or(&[], Vec::as_slice)));
         }
         let found = self.found.values().rev().flat_map(|(_, messages)| messages.iter().rev());
-        all.extend(found.map(|(indexes, (parsed, _))| (&**parsed, indexes.as_slice())));
-        let of_avro = all
+        versions.extend(found.map(|(indexes, (parsed, _))| (&**parsed, indexes.as_slice())));
+
+        let avro_schemas = versions
             .iter()
             .filter_map(|(parsed, _)| if let ParsedSchema::Avro(schema) = parsed { Some(schema) } else { None });
         let is_wanted = |schema: &&AvroSchema| form != ColumnForm::Debezium || avro_columns(&[schema], form).is_some();
-        let mut of_avro: Option<Vec<&AvroSchema>> = Some(of_avro.filter(is_wanted).collect());
-        let is_protobuf = all.iter().all(|(parsed, _)| matches!(parsed, ParsedSchema::Protobuf(_)));
-        let each = all.iter().filter_map(|(parsed, indexes)| match parsed {
-            ParsedSchema::Avro(_) => avro_columns(&of_avro.take()?, form),
+        let mut avro_schemas: Option<Vec<&AvroSchema>> = Some(avro_schemas.filter(is_wanted).collect());
+
+        let is_protobuf = versions.iter().all(|(parsed, _)| matches!(parsed, ParsedSchema::Protobuf(_)));
+        let version_columns = versions.iter().filter_map(|(parsed, indexes)| match parsed {
+            ParsedSchema::Avro(_) => avro_columns(&avro_schemas.take()?, form),
             _ => joinable_columns(parsed, indexes, form),
         });
         let join = if is_protobuf { joined_messages } else { joined_fields };
-        let fields = resolved_fields(&each.chain(self.declared.clone()).reduce(|one, other| join(&one, &other))?);
+        let fields =
+            resolved_fields(&version_columns.chain(self.declared.clone()).reduce(|one, other| join(&one, &other))?);
+
         // When JSON is mixed with another format, avoid binary columns: a JSON string would be parsed as hex.
-        let of_json = all.iter().filter(|(parsed, _)| matches!(parsed, ParsedSchema::Json(_))).count();
-        let is_mixed = form != ColumnForm::Debezium && of_json > 0 && of_json < all.len();
-        let texts = || fields.iter().map(|field| retyped(field, without_bytes(field.data_type()))).collect();
-        Some(if is_mixed { texts() } else { fields.clone() })
+        let json_count = versions.iter().filter(|(parsed, _)| matches!(parsed, ParsedSchema::Json(_))).count();
+        let is_mixed = form != ColumnForm::Debezium && json_count > 0 && json_count < versions.len();
+        let without_binary = || fields.iter().map(|field| retyped(field, without_bytes(field.data_type()))).collect();
+        Some(if is_mixed { without_binary() } else { fields.clone() })
     }
 }
 
@@ -258,11 +266,13 @@ impl Sample<'_> {
         let form = self.schemas.form();
         let latest = self.latest.take();
         let declared = self.columns(latest.as_ref().map(|latest| (SchemaKey::Id(latest.id), &*latest.parsed)));
+
         // Among JSON change events, a value that starts with a zero byte is just a corrupt record. Only report the
         // missing registry if no columns were found.
         if let Some(key) = self.found.keys().next().filter(|_| declared.is_none() && schemas.has_no_registry()) {
             schemas.get(key).map_err(Error::from)?;
         }
+
         let observed;
         (observed, self.marks.untyped) = self
             .objects
@@ -272,6 +282,7 @@ impl Sample<'_> {
             Some(row) if form == ColumnForm::Debezium => debezium::with_metadata_columns(&row),
             fields => fields.unwrap_or_default(),
         };
+
         if let Some(reason) = self.other.filter(|_| fields.is_empty()) {
             let what = if form == ColumnForm::Key { KEY } else { VALUE };
             return Err(Error::Invalid(format!(
@@ -279,27 +290,30 @@ impl Sample<'_> {
             ))
             .into());
         }
-        let all = self.found.values().filter_map(|(schema, _)| schema.as_deref());
+
+        let versions = self.found.values().filter_map(|(schema, _)| schema.as_deref());
         // The latest version can have a smaller ID than older versions if another subject registered it first.
         let is_latest_used = latest.as_ref().is_some_and(|version| self.found.contains_key(&SchemaKey::Id(version.id)));
-        let used = all.clone().count() + usize::from(is_latest_used);
-        let all = all.chain(latest.as_ref().map(|version| &*version.parsed));
-        let of_json: Option<Vec<_>> = all
+        let used = versions.clone().count() + usize::from(is_latest_used);
+        let versions = versions.chain(latest.as_ref().map(|version| &*version.parsed));
+        let json_schemas: Option<Vec<_>> = versions
             .map(
                 |parsed_schema| {
                     if let ParsedSchema::Json(parsed_schema) = parsed_schema { Some(parsed_schema) } else { None }
                 },
             )
             .collect();
-        let of_json = of_json.filter(|_| form == ColumnForm::Value && !schemas.is_connect());
+        let json_schemas = json_schemas.filter(|_| form == ColumnForm::Value && !schemas.is_connect());
+
         let has_text_times = |fields: &Fields| {
             let row = DataType::Struct(fields.clone());
-            let mut each = of_json.iter().flatten().map(|schema| DataType::Struct(json_schema::columns(schema)));
-            of_json.is_some() && !each.any(|own| has_numbers_as_times(&own, &row))
+            let mut declared_rows =
+                json_schemas.iter().flatten().map(|schema| DataType::Struct(json_schema::columns(schema)));
+            json_schemas.is_some() && !declared_rows.any(|declared_row| has_numbers_as_times(&declared_row, &row))
         };
         let fields = widen_to_fit(schemas, fields, has_text_times, each)?;
-        Ok(Schema::new(match of_json {
-            Some(of_json) => self.marks.put(&fields, &of_json, used),
+        Ok(Schema::new(match json_schemas {
+            Some(json_schemas) => self.marks.put(&fields, &json_schemas, used),
             None => fields,
         }))
     }

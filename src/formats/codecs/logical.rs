@@ -25,12 +25,13 @@ pub(crate) enum Logical {
 impl Logical {
     /// Returns an Avro type's logical type. As the Avro specification requires, a logical type that is invalid for its
     /// underlying type is ignored.
-    pub(crate) fn of_avro(known: &Type) -> Option<Logical> {
+    pub(crate) fn of_avro(avro_type: &Type) -> Option<Logical> {
         use TimeUnit::{Microsecond, Millisecond, Nanosecond};
-        if known.properties.is_empty() {
+        if avro_type.properties.is_empty() {
             return None;
         }
-        let logical = match known.logical() {
+
+        let logical = match avro_type.logical() {
             Some("date") => Logical::Date,
             Some("time-millis") => Logical::Time(Millisecond),
             Some("time-micros") => Logical::Time(Microsecond),
@@ -41,12 +42,14 @@ impl Logical {
             Some("local-timestamp-micros") => Logical::Timestamp(Microsecond, false),
             Some("local-timestamp-nanos") => Logical::Timestamp(Nanosecond, false),
             Some("uuid") => Logical::Uuid,
-            Some("decimal") => {
-                Logical::Decimal { precision: known.number("precision")?, scale: known.number("scale").unwrap_or(0) }
-            }
-            _ => Logical::of_connect(known.properties.get("connect.name")?.as_str()?)?,
+            Some("decimal") => Logical::Decimal {
+                precision: avro_type.number("precision")?,
+                scale: avro_type.number("scale").unwrap_or(0),
+            },
+            _ => Logical::of_connect(avro_type.properties.get("connect.name")?.as_str()?)?,
         };
-        let fits = match (logical, &known.kind) {
+
+        let fits = match (logical, &avro_type.kind) {
             (Logical::Date | Logical::Time(Millisecond), kind) => matches!(kind, Kind::Int),
             (Logical::Time(_) | Logical::Timestamp(..), kind) => matches!(kind, Kind::Long),
             (Logical::Uuid, Kind::Fixed(fixed)) => fixed.size == 16,

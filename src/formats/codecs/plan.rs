@@ -92,6 +92,7 @@ impl Read {
             }
             return Ok(Read::Json(as_json));
         }
+
         let no_column = "there is no column for it";
         match (schema, form) {
             (ParsedSchema::Avro(schema), ColumnForm::Debezium) => {

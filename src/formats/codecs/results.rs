@@ -32,10 +32,12 @@ pub async fn written_columns(
     {
         return Ok(columns);
     }
+
     columns.iter_mut().for_each(|(_, column)| set_null_as_text(column));
     if columns.iter().all(|(_, column)| is_untyped(column)) {
         return Ok(columns);
     }
+
     let latest = registry.latest(&settings.subjects.subject(topic, &record_name(topic))).await?;
     if latest.is_some() || kind == SchemaType::Avro {
         let known = latest

@@ -44,6 +44,7 @@ pub(crate) fn decimal(bytes: &[u8], scale: i64) -> Decoded<String> {
     if bytes.len() > MAX_DECIMAL || scale.unsigned_abs() > MAX_DECIMAL as u64 {
         return Err("a decimal has more than 1024 bytes, or a scale above 1024");
     }
+
     let is_negative = bytes.first().is_some_and(|first| first & 0x80 != 0);
     // Compute the magnitude in base 10^9, least significant group first. For a negative number, invert the bits and add
     // one.
@@ -57,6 +58,7 @@ pub(crate) fn decimal(bytes: &[u8], scale: i64) -> Decoded<String> {
         }
         groups.extend((carry > 0).then_some(carry));
     }
+
     let mut digits = groups.iter().rev().map(|group| format!("{group:09}")).collect::<Vec<_>>().concat();
     digits.push_str(&"0".repeat(usize::try_from(-scale).unwrap_or(0)));
     let scale = usize::try_from(scale).unwrap_or(0);

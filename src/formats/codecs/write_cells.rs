@@ -52,6 +52,7 @@ pub fn recast(column: &ArrayRef, kind: &DataType) -> Result<ArrayRef, ArrowError
     if column.data_type() == kind {
         return Ok(column.clone());
     }
+
     // Arrow's cast gives the same result, but is compiled without optimizations by `pip install .`.
     match (column.data_type(), kind) {
         (DataType::Int32, DataType::Int64) => {
@@ -65,9 +66,11 @@ pub fn recast(column: &ArrayRef, kind: &DataType) -> Result<ArrayRef, ArrowError
         }
         _ => {}
     }
+
     if !has_union(kind) {
         return cast_with_options(column, kind, &CastOptions { safe: false, ..CastOptions::default() });
     }
+
     let data = column.to_data();
     let parts = data.child_data().iter().zip(children(kind));
     let parts = parts.map(|(part, field)| Ok(recast(&make_array(part.clone()), field.data_type())?.to_data()));

@@ -54,6 +54,7 @@ pub fn map_array(entry: FieldRef, sorted: bool, ends: Vec<i32>, pair: [ArrayRef;
     if maps.offsets().lengths().all(|length| length < 2) {
         return Ok(Arc::new(maps));
     }
+
     let keys = cast(maps.keys(), &DataType::Utf8)?;
     let keys = keys.as_string::<i32>();
     let mut seen_keys = HashSet::new();
@@ -61,11 +62,10 @@ pub fn map_array(entry: FieldRef, sorted: bool, ends: Vec<i32>, pair: [ArrayRef;
     let mut lengths = Vec::with_capacity(maps.len());
     for (start, length) in maps.offsets().iter().zip(maps.offsets().lengths()) {
         let (start, end) = (*start as usize, *start as usize + length);
-        for at in (start..end).rev().filter(|at| keys.is_valid(*at)) {
-            is_kept[at] = if length < HASH_LOOKUP_THRESHOLD {
-                (at + 1..end).all(|other| keys.value(other) != keys.value(at))
-            } else {
-                seen_keys.insert(keys.value(at))
+        for index in (start..end).rev().filter(|index| keys.is_valid(*index)) {
+            is_kept[index] = match length < HASH_LOOKUP_THRESHOLD {
+                true => (index + 1..end).all(|other| keys.value(other) != keys.value(index)),
+                false => seen_keys.insert(keys.value(index)),
             };
         }
         if length >= HASH_LOOKUP_THRESHOLD {
@@ -74,6 +74,7 @@ pub fn map_array(entry: FieldRef, sorted: bool, ends: Vec<i32>, pair: [ArrayRef;
         }
         lengths.push(is_kept[start..end].iter().filter(|is_kept| **is_kept).count());
     }
+
     if !is_kept.contains(&false) {
         return Ok(Arc::new(maps));
     }

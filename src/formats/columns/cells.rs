@@ -138,6 +138,7 @@ impl Column {
             },
             _ => item_of(&kind).map_or(Cells::Unsupported, |item| Cells::Lists(Box::new(inner(item)), vec![0])),
         };
+
         let checks_unit = matches!(kind, Timestamp(..) | Date64) && !rules.has_schema;
         let nulls = NullBufferBuilder::new(0);
         let field = field.clone();
@@ -205,6 +206,7 @@ impl Column {
             (b'[', Cells::Lists(..)) | (b'{', Cells::Maps(..)) => return self.read_parts(json, notes),
             _ => return self.read_other(json, notes),
         }
+
         self.rows += 1;
         Some(())
     }
@@ -213,7 +215,7 @@ impl Column {
     #[inline(never)]
     fn read_parts(&mut self, json: &mut Reader<'_>, notes: &mut Notes) -> Option<()> {
         let start = json.position();
-        let noted = notes.misfits.len();
+        let misfit_count = notes.misfits.len();
         let (mut keys, items, ends, close) = match &mut self.cells {
             Cells::Lists(items, ends) => (None, &mut **items, ends, b']'),
             Cells::Maps(pair, ends) => {
@@ -222,7 +224,8 @@ impl Column {
             }
             _ => return None,
         };
-        let before = items.rows;
+
+        let first_item = items.rows;
         let mut has_more = json.open(close)?;
         while has_more {
             if let Some(keys) = &mut keys {
@@ -233,11 +236,13 @@ impl Column {
             items.read(json, notes)?;
             has_more = json.more(close)?;
         }
-        if matches!(self.kind, DataType::FixedSizeList(_, size) if items.rows - before != size as usize) {
-            items.truncate(before);
-            notes.misfits.truncate(noted);
+
+        if matches!(self.kind, DataType::FixedSizeList(_, size) if items.rows - first_item != size as usize) {
+            items.truncate(first_item);
+            notes.misfits.truncate(misfit_count);
             return self.misfit(json.since(start), json, notes);
         }
+
         ends.push(i32::try_from(items.rows).ok()?);
         self.rows += 1;
         Some(())
@@ -327,6 +332,7 @@ impl Column {
     fn finish(mut self) -> Result<ArrayRef, ArrowError> {
         self.nulls.append_n_non_nulls(self.rows - self.nulls.len());
         let nulls = self.nulls.finish();
+
         let array: ArrayRef = match (self.cells, self.kind) {
             (Cells::Nothing, _) => Arc::new(NullArray::new(self.rows)),
             (Cells::Booleans(mut cells), _) => Arc::new(BooleanArray::new(cells.finish(), nulls)),
@@ -353,6 +359,7 @@ impl Column {
             }
             (_, kind) => return Err(ArrowError::JsonError(format!("it has no values of type {kind}"))),
         };
+
         match self.field.data_type() {
             wanted if wanted == array.data_type() => Ok(array),
             wanted => cast_with_options(&array, wanted, &CastOptions { safe: false, ..CastOptions::default() }),
@@ -402,19 +409,21 @@ impl Object {
     pub(crate) fn read(&mut self, json: &mut Reader<'_>, row: usize, notes: &mut Notes) -> Option<()> {
         let start = json.position();
         json.closes(b'{')?;
+
         let mut filled = 0;
         let mut guess = 0;
         for position in 0.. {
-            let before = json.position();
+            let name_start = json.position();
             let column = match self.expected.get(position) {
                 Some((lead, column)) if (column.is_some() || !self.notes_others) && json.lead(lead) => *column,
                 _ if json.closes(b'}')? || position > 0 && !json.more(b'}')? => break,
-                _ => self.read_name(json, before, position, guess, notes)?,
+                _ => self.read_name(json, name_start, position, guess, notes)?,
             };
             let Some(Target { index, rank }) = column else {
                 json.skip()?;
                 continue;
             };
+
             let index = index as usize;
             let column = &mut self.columns[index];
             if column.rows > row {
@@ -425,10 +434,12 @@ impl Object {
                 discard_duplicate(column, row, start, notes);
                 filled -= 1;
             }
+
             column.rank = rank;
             column.read(json, notes)?;
             (filled, guess) = (filled + 1, index + 1);
         }
+
         if filled < self.columns.len() {
             for (index, default) in &self.defaults {
                 let column = &mut self.columns[*index];
@@ -453,7 +464,7 @@ impl Object {
     fn read_name(
         &mut self,
         json: &mut Reader<'_>,
-        before: usize,
+        name_start: usize,
         position: usize,
         guess: usize,
         notes: &mut Notes,
@@ -473,11 +484,12 @@ impl Object {
             }
             notes.left_out.extend((column.is_none() && self.notes_others).then(|| format!("{}{name}", self.prefix)));
         }
+
         if position == self.expected.len() && position < MAX_EXPECTED {
             self.expected.push(Default::default());
         }
         if let Some(expected) = self.expected.get_mut(position) {
-            expected.0.set(json.since(before));
+            expected.0.set(json.since(name_start));
             expected.1 = column;
         }
         Some(column)

@@ -126,8 +126,8 @@ impl JsonBuilder {
         if read.is_err() || !self.notes.is_empty() {
             self.report(value, read);
         }
-        self.rows += 1;
-        self.size += value.len();
+
+        (self.rows, self.size) = (self.rows + 1, self.size + value.len());
     }
 
     /// Adds the value of a record as a [list of objects](lists).

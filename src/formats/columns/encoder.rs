@@ -162,25 +162,30 @@ macro_rules! with {
 fn scalar_cells(extension: Option<&str>, column: &ArrayRef, format: Format) -> Option<Cells> {
     use DataType::*;
     let options = format.options;
-    let finite = move |is_infinite: bool| {
-        if is_infinite && format.refuses_infinity {
+    let check_finite = move |is_infinite: bool| match is_infinite && format.refuses_infinity {
+        true => {
             Err("a number is infinite, which JSON does not support: replace it, or send Avro or Protobuf".to_owned())
         } else {
             Ok(())
         }
     };
-    let float =
-        move |number: f32, out: &mut Vec<u8>| finite(number.is_infinite()).map(|()| write::float(number, options, out));
-    let boolean = |is_true: bool, out: &mut Vec<u8>| out.extend_from_slice(if is_true { b"true" } else { b"false" });
-    let json = move |text: &str, out: &mut Vec<u8>| {
+    let write_float = move |number: f32, out: &mut Vec<u8>| {
+        check_finite(number.is_infinite()).map(|()| write::float(number, options, out))
+    };
+    let write_boolean =
+        |is_true: bool, out: &mut Vec<u8>| out.extend_from_slice(if is_true { b"true" } else { b"false" });
+    let write_json = move |text: &str, out: &mut Vec<u8>| {
         let checked = check(text.as_bytes(), if options.allow_nan { Strictness::Python } else { Strictness::Standard });
         out.extend_from_slice(text.trim_ascii().as_bytes());
         checked.map_err(|error| format!("a value in a JSON column is not valid JSON: {error}"))
     };
+
     macro_rules! texts {
         ($typed:expr) => {
             match extension {
-                Some(JSON) => with!(typed_array = $typed, fallible(move |row, out| json(typed_array.value(row), out))),
+                Some(JSON) => {
+                    with!(typed_array = $typed, fallible(move |row, out| write_json(typed_array.value(row), out)))
+                }
                 _ => with!(typed_array = $typed, infallible(move |row, out| write::text(typed_array.value(row), out))),
             }
         };
@@ -190,23 +195,26 @@ fn scalar_cells(extension: Option<&str>, column: &ArrayRef, format: Format) -> O
             with!(typed_array = $typed, infallible(move |row, out| $write(typed_array.value(row), out)))
         };
     }
+
     fn integers<T: ArrowPrimitiveType<Native: Into<i64>>>(column: &ArrayRef) -> Cells {
         with!(
             typed_array = column.as_primitive::<T>(),
             infallible(move |row, out| write::long(typed_array.value(row).into(), out))
         )
     }
+
     fn decimals<T: DecimalType>(column: &ArrayRef) -> Cells {
         with!(
             typed_array = column.as_primitive::<T>(),
             infallible(move |row, out| out.extend(typed_array.value_as_string(row).bytes()))
         )
     }
+
     Some(match column.data_type() {
         Null => infallible(|_, out| out.extend_from_slice(b"null")),
-        Boolean => values!(column.as_boolean(), boolean),
+        Boolean => values!(column.as_boolean(), write_boolean),
         Int8 if extension == Some("arrow.bool8") => {
-            values!(column.as_primitive::<Int8Type>(), |number: i8, out| boolean(number != 0, out))
+            values!(column.as_primitive::<Int8Type>(), |number: i8, out| write_boolean(number != 0, out))
         }
         Int8 => integers::<Int8Type>(column),
         Int16 => integers::<Int16Type>(column),
@@ -219,17 +227,17 @@ fn scalar_cells(extension: Option<&str>, column: &ArrayRef, format: Format) -> O
         Float16 => {
             with!(
                 typed_array = column.as_primitive::<Float16Type>(),
-                fallible(move |row, out| float(typed_array.value(row).into(), out))
+                fallible(move |row, out| write_float(typed_array.value(row).into(), out))
             )
         }
         Float32 => with!(
             typed_array = column.as_primitive::<Float32Type>(),
-            fallible(move |row, out| float(typed_array.value(row), out))
+            fallible(move |row, out| write_float(typed_array.value(row), out))
         ),
         Float64 => {
             let numbers = column.as_primitive::<Float64Type>().values().clone();
             fallible(move |row, out| {
-                finite(numbers[row].is_infinite()).map(|()| write::double(numbers[row], options, out))
+                check_finite(numbers[row].is_infinite()).map(|()| write::double(numbers[row], options, out))
             })
         }
         Decimal32(..) => decimals::<Decimal32Type>(column),
@@ -262,12 +270,14 @@ fn temporal_cells(column: &ArrayRef, style: write::Style) -> Option<Cells> {
         }
         _ => TimeUnit::Millisecond,
     };
+
     let is_short = kind.primitive_width()? == 4;
     let per_second = per_second(unit);
     Some(fallible(move |row, out| {
         let number = if is_short { data.buffer::<i32>(0)[row].into() } else { data.buffer::<i64>(0)[row] };
         let nanos = 1_000_000_000 / per_second;
         let parts = (number.div_euclid(per_second), (number.rem_euclid(per_second) * nanos) as u32);
+
         let written = match &kind {
             DataType::Date32 => time::date(number, out),
             DataType::Time32(_) | DataType::Time64(_) => time::time_of_day(parts, style, out),
@@ -282,27 +292,31 @@ fn temporal_cells(column: &ArrayRef, style: write::Style) -> Option<Cells> {
 }
 
 fn nested_cells(column: &ArrayRef, format: Format) -> Option<Cells> {
-    let inner = |field: &FieldRef, column: &ArrayRef| Encoder::new(field, column, format);
+    let encoder_for = |field: &FieldRef, column: &ArrayRef| Encoder::new(field, column, format);
+
     macro_rules! lists {
         ($item:expr, $typed:expr, $length:ident) => {{
             let lists = $typed.clone();
-            let items = inner($item, $typed.values())?;
+            let items = encoder_for($item, $typed.values())?;
             fallible(move |row, out| {
                 let start = lists.value_offsets()[row].as_usize();
-                separated(*b"[]", start..start + lists.$length(row).as_usize(), out, |at, out| items.write(at, out))
+                separated(*b"[]", start..start + lists.$length(row).as_usize(), out, |index, out| {
+                    items.write(index, out)
+                })
             })
         }};
     }
+
     Some(match column.data_type() {
         DataType::List(item) => lists!(item, column.as_list::<i32>(), value_length),
         DataType::LargeList(item) => lists!(item, column.as_list::<i64>(), value_length),
         DataType::ListView(item) => lists!(item, column.as_list_view::<i32>(), value_size),
         DataType::LargeListView(item) => lists!(item, column.as_list_view::<i64>(), value_size),
         DataType::FixedSizeList(item, size) => {
-            let items = inner(item, column.as_fixed_size_list().values())?;
+            let items = encoder_for(item, column.as_fixed_size_list().values())?;
             let size = size.as_usize();
             fallible(move |row, out| {
-                separated(*b"[]", row * size..(row + 1) * size, out, |at, out| items.write(at, out))
+                separated(*b"[]", row * size..(row + 1) * size, out, |index, out| items.write(index, out))
             })
         }
         DataType::Struct(fields) if fields.iter().any(|field| absent_id(field.data_type()).is_some()) => {
@@ -331,14 +345,14 @@ fn nested_cells(column: &ArrayRef, format: Format) -> Option<Cells> {
             let map = column.as_map();
             let ends = column.as_map().offsets().clone();
             let pair = map.entries().fields();
-            let keys = inner(pair.first()?, map.keys())?;
-            let values = inner(pair.get(1)?, map.values())?;
+            let keys = encoder_for(pair.first()?, map.keys())?;
+            let values = encoder_for(pair.get(1)?, map.values())?;
             fallible(move |row, out| {
-                separated(*b"{}", ends[row].as_usize()..ends[row + 1].as_usize(), out, |at, out| {
+                separated(*b"{}", ends[row].as_usize()..ends[row + 1].as_usize(), out, |index, out| {
                     let start = out.len();
-                    keys.write(at, out)?;
+                    keys.write(index, out)?;
                     write::end_name(start, out);
-                    values.write(at, out)
+                    values.write(index, out)
                 })
             })
         }
@@ -347,7 +361,7 @@ fn nested_cells(column: &ArrayRef, format: Format) -> Option<Cells> {
             let mut children = Vec::new();
             for (id, field) in fields.iter() {
                 children.resize_with(children.len().max(id.as_usize() + 1), || None);
-                children[id.as_usize()] = Some(inner(field, union.child(id))?);
+                children[id.as_usize()] = Some(encoder_for(field, union.child(id))?);
             }
             fallible(move |row, out| match children.get(union.type_id(row).as_usize()) {
                 Some(Some(child)) => child.write(union.value_offset(row), out),

@@ -219,6 +219,7 @@ impl Kind {
             },
             _ => {}
         }
+
         self.has_string |= value_type == Type::Text;
         self.has_negative |= value.starts_with(b"-");
         self.own = join_json(self.own, value_type).unwrap_or(Type::Json);
@@ -228,11 +229,13 @@ impl Kind {
         if self.fields.len() > MAX_FIELDS {
             return;
         }
+
         (self.objects, self.widest) = (self.objects + 1, self.widest.max(members.len()));
         let mut indexes: Vec<usize> = Vec::with_capacity(members.len());
         for (name, _) in members {
             indexes.push(self.index(name, indexes.last().map_or(0, |last| last + 1)));
         }
+
         for (index, (_, value)) in indexes.into_iter().zip(members).rev() {
             let field = &mut self.fields[index];
             if std::mem::replace(&mut field.last, self.objects) != self.objects {
@@ -264,6 +267,7 @@ impl Kind {
         if let Some(item) = &mut self.item {
             item.find_maps(self.items, max_cells);
         }
+
         let width: u64 = self.fields.iter_mut().map(|field| field.kind.find_maps(rows, max_cells)).sum();
         if !self.is_kept && (self.has_too_many_names() || width.saturating_mul(rows) > max_cells) {
             (self.own, self.fields) = (Type::Json, Vec::new());

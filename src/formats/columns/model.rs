@@ -63,6 +63,7 @@ impl ModelFindings {
         if field.metadata().is_empty() && !field.data_type().is_nested() {
             return;
         }
+
         let has_value = cells.logical_null_count() < cells.len();
         if field.metadata().contains_key(REQUIRED) {
             *self.required.entry(path.to_owned()).or_default() |= has_value;
@@ -70,6 +71,7 @@ impl ModelFindings {
         if !has_value {
             return;
         }
+
         if let Some(choices) = string_list(field, CHOICES)
             && let Ok(strings) = arrow_cast::cast(cells, &DataType::LargeUtf8)
         {
@@ -78,6 +80,7 @@ impl ModelFindings {
                 self.unlisted.insert(path.to_owned());
             }
         }
+
         let parts = children(field.data_type());
         if let Some(structs) = cells.as_struct_opt() {
             for (part, cells) in parts.iter().zip(structs.columns()) {

@@ -62,20 +62,22 @@ pub(crate) fn parser(kind: &DataType, rules: Rules) -> Option<Parse> {
     use DataType::*;
     let bits = 8 * kind.primitive_width()?.min(8);
     let utc = "+00:00".parse::<Tz>().ok()?;
-    let (mut first, mut last) = if kind.is_unsigned_integer() {
-        (0, (1i128 << bits) - 1)
-    } else {
-        (-(1i128 << (bits - 1)), (1i128 << (bits - 1)) - 1)
+
+    let (mut first, mut last) = match kind.is_unsigned_integer() {
+        true => (0, (1i128 << bits) - 1),
+        false => (-(1i128 << (bits - 1)), (1i128 << (bits - 1)) - 1),
     };
     if rules.has_schema && kind.is_temporal() {
         let range = range_of(kind);
         (first, last) = (first.max((*range.start()).into()), last.min((*range.end()).into()));
     }
+
     let integer =
         move |text: &[u8]| number::integer(text).filter(|value| (first..=last).contains(value)).map(i256::from_i128);
     // A temporal type that was inferred from strings rejects numbers, because their unit is unknown.
     let since_1970 =
         move |text: &[u8]| integer(text).filter(|_| rules.inferred == SchemaOrigin::No || rules.has_schema);
+
     Some(match *kind {
         // An inferred integer column rejects numeric strings, because the original string could not be recovered.
         _ if kind.is_integer() => Parse::new(integer, move |text| {

@@ -278,25 +278,27 @@ pub fn laid_out(kind: &DataType, binary: Binary) -> DataType {
 /// lists into their items, and stops at a map, which is returned for any path inside it.
 pub fn find(fields: &Fields, name: &str) -> Option<(Path, DataType)> {
     let mut kind = DataType::Struct(fields.clone());
-    let mut rest = format!(".{name}");
+    let mut remaining = format!(".{name}");
     let mut path = Path::new();
+
     loop {
         let (index, inner) = match &kind {
             DataType::List(item) => (0, item),
             DataType::Map(..) => return Some((path, kind)),
-            _ if rest.is_empty() => return Some((path, kind)),
+            _ if remaining.is_empty() => return Some((path, kind)),
             DataType::Struct(fields) => {
-                let after = |field_name: &str| rest.strip_prefix('.')?.strip_prefix(field_name);
-                let leads = |field_name: &str| {
+                let after = |field_name: &str| remaining.strip_prefix('.')?.strip_prefix(field_name);
+                let is_prefix = |field_name: &str| {
                     after(field_name).is_some_and(|after| after.is_empty() || after.starts_with('.'))
                 };
-                let found = fields.iter().enumerate().filter(|(_, field)| leads(field.name()));
+                let found = fields.iter().enumerate().filter(|(_, field)| is_prefix(field.name()));
                 let (index, field) = found.max_by_key(|(_, field)| field.name().len())?;
-                rest.drain(..=field.name().len());
+                remaining.drain(..=field.name().len());
                 (index, field)
             }
             _ => return None,
         };
+
         path.push(index);
         kind = inner.data_type().clone();
     }

@@ -95,15 +95,17 @@ impl Document {
 
     fn write(&self, value: &Value, sorts: bool, edits: &DocumentEdits, out: &mut String) {
         match value {
-            Value::Object(own) => {
+            Value::Object(object) => {
                 let edit = edits.get(&address(value));
-                let kept =
-                    own.iter().map(|(name, value)| (name, edit.and_then(|changes| changes.get(name)).unwrap_or(value)));
-                let added = edit.into_iter().flatten().filter(|(name, _)| !own.contains_key(*name));
+                let kept = object
+                    .iter()
+                    .map(|(name, value)| (name, edit.and_then(|changes| changes.get(name)).unwrap_or(value)));
+                let added = edit.into_iter().flatten().filter(|(name, _)| !object.contains_key(*name));
                 let mut members: Vec<_> = kept.chain(added).collect();
                 if sorts {
                     members.sort_by_key(|(name, _)| *name);
                 }
+
                 out.push('{');
                 for (index, (name, value)) in members.into_iter().enumerate() {
                     out.extend((index > 0).then_some(','));
@@ -186,6 +188,7 @@ impl Parser {
             _ => {
                 let text = str::from_utf8(json.skip()?).ok()?;
                 let value: Value = text.parse().ok()?;
+
                 let may_be_rounded = value.is_f64() && (text.len() > 15 || text.contains(['e', 'E']));
                 let is_rounded = may_be_rounded
                     && NumberParts::parse(text.as_bytes()) != NumberParts::parse(value.to_string().as_bytes());

@@ -291,10 +291,11 @@ impl RegistryImage {
         // Depth-first traversal: each reference stays on the stack until its own references are resolved.
         let mut pending: Vec<(Reference, Subject, bool)> =
             references.iter().rev().map(|reference| (reference.clone(), subject.clone(), false)).collect();
-        while let Some((reference, parent, is_open)) = pending.pop() {
+        while let Some((reference, parent, is_expanded)) = pending.pop() {
             if found.iter().any(|(name, _)| *name == reference.name) {
                 continue;
             }
+
             let (target, number) = referred(&reference, &parent);
             let version = match number {
                 -1 => self.live(&target).next_back().map(|(_, version)| version),
@@ -303,8 +304,9 @@ impl RegistryImage {
             let version = version.ok_or_else(|| {
                 format!("reference {:?} is version {number} of subject {target}, which does not exist", reference.name)
             })?;
+
             let definition = version.definition.clone();
-            if is_open || definition.references.is_empty() {
+            if is_expanded || definition.references.is_empty() {
                 found.push((reference.name, definition));
                 continue;
             }
@@ -314,6 +316,7 @@ impl RegistryImage {
             pending.push((reference, parent, true));
             pending.extend(definition.references.iter().rev().map(|inner| (inner.clone(), target.clone(), false)));
         }
+
         Ok(found)
     }
 }

@@ -18,7 +18,8 @@ fn compatibility_results_match_other_registries() {
     let mut kind = SchemaType::Avro;
     let mut source = "";
     let mut count = 0;
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
+
     for line in include_str!("pairs.txt").lines().skip_while(|line| !line.is_empty()) {
         let [backward, forward, old, new] = line.split('\t').collect::<Vec<_>>()[..] else {
             if let Some((name, text)) = line.split_once('\t') {
@@ -26,6 +27,7 @@ fn compatibility_results_match_other_registries() {
             }
             continue;
         };
+
         count += 1;
         let old = schema(kind, old);
         let new = schema(kind, new);
@@ -35,10 +37,11 @@ fn compatibility_results_match_other_registries() {
         ];
         for (expected, differences) in found {
             if expected != "-" && (expected == "yes") != differences.is_empty() {
-                wrong.push(format!("{line}\n  {source}\n  {differences:?}"));
+                mismatches.push(format!("{line}\n  {source}\n  {differences:?}"));
             }
         }
     }
-    assert!(wrong.is_empty(), "{} of {count} pairs:\n{}", wrong.len(), wrong.join("\n"));
+
+    assert!(mismatches.is_empty(), "{} of {count} pairs:\n{}", mismatches.len(), mismatches.join("\n"));
     assert!(count >= 200);
 }

@@ -100,6 +100,7 @@ impl RegistryImage {
                 response.insert("schemaType".to_owned(), definition.kind.name().into());
                 response.insert("schema".to_owned(), self.formatted(&definition, &scope, &hint.shown.format).into());
                 response.insert("guid".to_owned(), definition.guid().into());
+
                 let mut definition = (*definition).clone();
                 if context != hint.subject.context {
                     // Qualify the references, which the client would otherwise resolve in the context of its request.
@@ -109,6 +110,7 @@ impl RegistryImage {
                     }
                 }
                 definition.describe(&mut response);
+
                 // This field is a Strandline extension. Other clients ignore it, and get the schema that Confluent's
                 // registry would return.
                 let ambiguous_subjects = self.ambiguous_subjects(*id, &hint.subject);
@@ -333,28 +335,30 @@ impl RegistryImage {
         posted: &PostedSchema,
         is_lookup: bool,
     ) -> Result<Option<(i32, &Version)>, RegistryApiError> {
-        let deleted = is_lookup && posted.shown.deleted;
+        let includes_deleted = is_lookup && posted.shown.deleted;
         let wanted = self.prepared(subject, posted)?;
         let hash = wanted.hash();
-        let known = || self.versions(subject).rev().filter(|(_, version)| deleted || !version.is_deleted);
+        let known = || self.versions(subject).rev().filter(|(_, version)| includes_deleted || !version.is_deleted);
         if let Some(found) = known().find(|(_, version)| version.definition.hash() == hash) {
             return Ok(Some(found));
         }
+
         let parsed = self.parsed(&wanted, subject).map_err(|problem| invalid(&wanted, &problem))?;
         // A descriptor omits most custom options, so compare descriptors when one was posted.
         let is_same = |known: &ParsedSchema| match (known, &*parsed) {
-            (ParsedSchema::Protobuf(known), ParsedSchema::Protobuf(own))
+            (ParsedSchema::Protobuf(known), ParsedSchema::Protobuf(posted_schema))
                 if is_lookup && posted.definition.is_descriptor() =>
             {
-                known.descriptor_of_text() == own.descriptor_of_text()
+                known.descriptor_of_text() == posted_schema.descriptor_of_text()
             }
-            (ParsedSchema::Protobuf(known), ParsedSchema::Protobuf(own))
-                if posted.definition.is_descriptor() && own.custom_options().is_empty() =>
+            (ParsedSchema::Protobuf(known), ParsedSchema::Protobuf(posted_schema))
+                if posted.definition.is_descriptor() && posted_schema.custom_options().is_empty() =>
             {
-                known.descriptor() == own.descriptor()
+                known.descriptor() == posted_schema.descriptor()
             }
             _ => known.is_same(&parsed),
         };
+
         Ok(known().find(|(_, version)| {
             let definition = &version.definition;
             let has_same = (definition.references == wanted.references || wanted.references.is_empty())
@@ -451,6 +455,7 @@ impl RegistryImage {
         let new = self.parsed(definition, subject).map_err(|problem| invalid(definition, &problem))?;
         let policy = self.setting(subject, "compatibilityPolicy").and_then(Value::as_str).unwrap_or_default();
         let is_lenient = policy.eq_ignore_ascii_case("lenient");
+
         let mut messages = Vec::new();
         for (number, version) in versions {
             let name = format!("version {number}");
@@ -461,6 +466,7 @@ impl RegistryImage {
                     format!("version {number} of subject {subject} is not a valid schema: {problem}"),
                 )
             })?;
+
             let mut add =
                 |found: Vec<Difference>| {
                     let found = found.into_iter().take(MAX_DIFFERENCES);
@@ -468,16 +474,19 @@ impl RegistryImage {
                         format!("{} ({} at {})", difference.message, difference.code, difference.path)
                     }));
                 };
+
             if level.backward {
                 add(new.differences(&old, SchemaPair { old: &name, new_reads: true }, is_lenient));
             }
             if level.forward {
                 add(old.differences(&new, SchemaPair { old: &name, new_reads: false }, is_lenient));
             }
+
             if !messages.is_empty() {
                 break;
             }
         }
+
         Ok(messages)
     }
 }

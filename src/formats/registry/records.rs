@@ -54,7 +54,7 @@ pub struct StoredSchema {
 impl Record {
     /// Encodes the record as a key and an optional value.
     pub fn encode(&self) -> (Vec<u8>, Option<Vec<u8>>) {
-        let bytes = |value: Value| value.to_string().into_bytes();
+        let to_bytes = |value: Value| value.to_string().into_bytes();
         let key = |kind: &str, subject: Option<&str>| {
             let mut key = Map::new();
             key.insert("keytype".to_owned(), kind.into());
@@ -62,33 +62,34 @@ impl Record {
                 key.insert("subject".to_owned(), subject.into());
             }
             key.insert("magic".to_owned(), 0.into());
-            bytes(Value::Object(key))
+            to_bytes(Value::Object(key))
         };
+
         match self {
             Record::Schema { subject, version, schema } => {
                 let key = json!({"keytype": "SCHEMA", "subject": subject, "version": version, "magic": 1});
-                (bytes(key), schema.as_ref().map(|schema| bytes(schema.value(subject, *version))))
+                (to_bytes(key), schema.as_ref().map(|schema| to_bytes(schema.value(subject, *version))))
             }
             Record::Config(subject, config) => {
                 let value = config.as_ref().map(|config| {
                     let subject = subject.iter().map(|subject| ("subject".to_owned(), Value::from(subject.as_str())));
-                    bytes(subject.chain(config.clone()).collect::<Map<_, _>>().into())
+                    to_bytes(subject.chain(config.clone()).collect::<Map<_, _>>().into())
                 });
                 (key("CONFIG", subject.as_deref()), value)
             }
             Record::Mode(subject, mode) => {
                 let value = mode.as_ref().map(|mode| match subject {
-                    Some(subject) => bytes(json!({"subject": subject, "mode": mode})),
-                    None => bytes(json!({"mode": mode})),
+                    Some(subject) => to_bytes(json!({"subject": subject, "mode": mode})),
+                    None => to_bytes(json!({"mode": mode})),
                 });
                 (key("MODE", subject.as_deref()), value)
             }
             Record::DeleteSubject(subject, version) => {
-                let value = bytes(json!({"subject": subject, "version": version}));
+                let value = to_bytes(json!({"subject": subject, "version": version}));
                 (key("DELETE_SUBJECT", Some(subject)), Some(value))
             }
             Record::ClearSubject(subject) => {
-                (key("CLEAR_SUBJECT", Some(subject)), Some(bytes(json!({"subject": subject}))))
+                (key("CLEAR_SUBJECT", Some(subject)), Some(to_bytes(json!({"subject": subject}))))
             }
         }
     }
@@ -101,13 +102,12 @@ impl Record {
         let key = Object::parse(key)?;
         let value = value.map(Object::parse).transpose()?;
         let subject = key.text("subject");
-        let named = || subject.clone().ok_or_else(|| "its key has no subject".to_owned());
+        let required_subject = || subject.clone().ok_or_else(|| "its key has no subject".to_owned());
+
         Ok(match key.text("keytype").as_deref().unwrap_or_default() {
             "SCHEMA" => Some(Record::Schema {
-                subject: named()?,
-                version: key
-                    .number("version")
-                    .ok_or_else(|| InvalidRegistryRecord("its key has no version".to_owned()))?,
+                subject: required_subject()?,
+                version: key.number("version").ok_or("its key has no version")?,
                 schema: value.as_ref().map(StoredSchema::read).transpose()?,
             }),
             "CONFIG" => {
@@ -119,10 +119,12 @@ impl Record {
             )),
             // Ignore tombstones for these two types, because each version has its own record.
             "DELETE_SUBJECT" => match value {
-                Some(value) => Some(Record::DeleteSubject(named()?, value.number("version").unwrap_or(i32::MAX))),
+                Some(value) => {
+                    Some(Record::DeleteSubject(required_subject()?, value.number("version").unwrap_or(i32::MAX)))
+                }
                 None => None,
             },
-            "CLEAR_SUBJECT" if value.is_some() => Some(Record::ClearSubject(named()?)),
+            "CLEAR_SUBJECT" if value.is_some() => Some(Record::ClearSubject(required_subject()?)),
             _ => None,
         })
     }

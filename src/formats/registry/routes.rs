@@ -201,19 +201,20 @@ pub fn operation(method: &str, path: &str, query: &str, body: &[u8]) -> Result<O
         parts => (DEFAULT_CONTEXT.to_owned(), parts),
     };
     let query = Query::parse(query);
+
     let subject = |text: &str| -> Result<Subject, RegistryApiError> {
         let subject = Subject::parse(&part(text)?, &context);
-        let is_odd = subject.name.chars().any(char::is_control);
-        if is_odd {
+        let has_control_characters = subject.name.chars().any(char::is_control);
+        if has_control_characters {
             Err(RegistryApiError::new(42208, format!("The specified subject '{subject}' is not a valid.")))
         } else {
             Ok(subject)
         }
     };
-    let whole = || Subject::all_of(&context);
+    let whole_context = || Subject::all_of(&context);
     let posted = || PostedSchema::read(body, &query);
     let hint = || LookupHint {
-        subject: query.text("subject").map_or_else(whole, |text| Subject::parse(text, &context)),
+        subject: query.text("subject").map_or_else(whole_context, |text| Subject::parse(text, &context)),
         shown: query.shown(),
         with_max_id: query.is("fetchMaxId"),
     };
@@ -226,10 +227,11 @@ pub fn operation(method: &str, path: &str, query: &str, body: &[u8]) -> Result<O
     let prefix = || match query.text("subjectPrefix") {
         Some(prefix) => prefix.to_owned(),
         None if context == DEFAULT_CONTEXT => ":*:".to_owned(),
-        None => whole().to_string(),
+        None => whole_context().to_string(),
     };
     let or_global = query.is("defaultToGlobal");
     let permanent = query.is("permanent");
+
     Ok(match (method, parts) {
         ("GET" | "HEAD" | "POST", [""]) => Operation::Hello,
         ("GET", ["schemas", "types"]) => Operation::Types,
@@ -269,17 +271,17 @@ pub fn operation(method: &str, path: &str, query: &str, body: &[u8]) -> Result<O
         ("POST", ["compatibility", "subjects", name, "versions", version]) => {
             Operation::Check(subject(name)?, Some(number(version)?), posted()?)
         }
-        ("GET", ["config"]) => Operation::Config(whole(), true),
+        ("GET", ["config"]) => Operation::Config(whole_context(), true),
         ("GET", ["config", name]) => Operation::Config(subject(name)?, or_global),
-        ("PUT", ["config"]) => Operation::PutConfig(whole(), object(body)?),
+        ("PUT", ["config"]) => Operation::PutConfig(whole_context(), object(body)?),
         ("PUT", ["config", name]) => Operation::PutConfig(subject(name)?, object(body)?),
-        ("DELETE", ["config"]) => Operation::DeleteConfig(whole()),
+        ("DELETE", ["config"]) => Operation::DeleteConfig(whole_context()),
         ("DELETE", ["config", name]) => Operation::DeleteConfig(subject(name)?),
-        ("GET", ["mode"]) => Operation::Mode(whole(), true),
+        ("GET", ["mode"]) => Operation::Mode(whole_context(), true),
         ("GET", ["mode", name]) => Operation::Mode(subject(name)?, or_global),
-        ("PUT", ["mode"]) => Operation::PutMode(whole(), mode(body)?, query.is("force")),
+        ("PUT", ["mode"]) => Operation::PutMode(whole_context(), mode(body)?, query.is("force")),
         ("PUT", ["mode", name]) => Operation::PutMode(subject(name)?, mode(body)?, query.is("force")),
-        ("DELETE", ["mode"]) => Operation::DeleteMode(whole()),
+        ("DELETE", ["mode"]) => Operation::DeleteMode(whole_context()),
         ("DELETE", ["mode", name]) => Operation::DeleteMode(subject(name)?),
         (_, parts) if is_known(parts) => return Err(RegistryApiError::new(405, "HTTP 405 Method Not Allowed")),
         _ => return Err(RegistryApiError::new(404, "HTTP 404 Not Found")),
@@ -344,18 +346,22 @@ fn mode(body: &[u8]) -> Result<Mode, RegistryApiError> {
 impl PostedSchema {
     fn read(body: &[u8], query: &Query) -> Result<PostedSchema, RegistryApiError> {
         let object = object(body)?;
-        let wrong = |message: String| RegistryApiError::new(42201, message);
+        let invalid_schema = |message: String| RegistryApiError::new(42201, message);
+
         let kind = match object.get("schemaType") {
             None | Some(Value::Null) => SchemaType::Avro,
             Some(name) => {
                 let known = name.as_str().and_then(SchemaType::named);
-                known.ok_or_else(|| wrong(format!("Invalid schema type {name}: it must be AVRO, JSON or PROTOBUF")))?
+                known.ok_or_else(|| {
+                    invalid_schema(format!("Invalid schema type {name}: it must be AVRO, JSON or PROTOBUF"))
+                })?
             }
         };
+
         let text = match object.get("schema") {
             Some(Value::String(text)) if !text.trim().is_empty() => text,
-            Some(Value::String(_) | Value::Null) | None => return Err(wrong("Empty schema".to_owned())),
-            Some(_) => return Err(wrong("the schema is not text: it must be a JSON string".to_owned())),
+            Some(Value::String(_) | Value::Null) | None => return Err(invalid_schema("Empty schema".to_owned())),
+            Some(_) => return Err(invalid_schema("the schema is not text: it must be a JSON string".to_owned())),
         };
         if text.len() > MAX_SCHEMA {
             return Err(RegistryApiError::new(
@@ -363,20 +369,23 @@ impl PostedSchema {
                 format!("the schema has {} bytes: the limit is {MAX_SCHEMA}", text.len()),
             ));
         }
+
         let references = match object.get("references") {
             None | Some(Value::Null) => Vec::new(),
             Some(list) => {
                 let list = list.as_array().and_then(|list| list.iter().map(Reference::from_json).collect());
                 list.ok_or_else(|| {
-                    wrong("references must be a list of objects with name, subject and version".to_owned())
+                    invalid_schema("references must be a list of objects with name, subject and version".to_owned())
                 })?
             }
         };
+
         let extra = |key: &str| object.get(key).filter(|extra| !extra.is_null()).cloned();
         let positive = |key: &str| {
             let number = object.get(key).and_then(Value::as_i64).and_then(|number| i32::try_from(number).ok());
             number.filter(|number| *number > 0)
         };
+
         Ok(PostedSchema {
             definition: Definition {
                 references,

@@ -52,12 +52,14 @@ impl RegistryImage {
             Operation::PutConfig(scope, request) => {
                 self.check_writable(scope)?;
                 let config = levels::updated(self.own_config(scope), request)?;
+
                 // This request and its response use `compatibility`, while records and other responses use
                 // `compatibilityLevel`.
                 let level = config.get("compatibilityLevel").map(|level| ("compatibility".to_owned(), level.clone()));
                 let others = config.iter().filter(|(key, _)| *key != "compatibilityLevel");
                 let answer: Map<_, _> =
                     level.into_iter().chain(others.map(|(key, value)| (key.clone(), value.clone()))).collect();
+
                 let records = vec![Record::Config(name(scope), Some(config))];
                 Ok(WritePlan { records, answer: RegistryResponse::Json(Value::Object(answer)) })
             }
@@ -119,6 +121,7 @@ impl RegistryImage {
         {
             return Ok(WritePlan::answer(self.described(subject, number, version, &posted.shown.format)));
         }
+
         self.check_writable(subject)?;
         if let Some(id) = import {
             return self.import(subject, posted, id);
@@ -134,6 +137,7 @@ impl RegistryImage {
             }
             _ => {}
         }
+
         let definition = self.checked(subject, posted)?;
         let last = self.versions(subject).next_back().map_or(0, |(number, _)| number);
         if let Some(version) = posted.version.filter(|version| *version != last + 1) {
@@ -143,6 +147,7 @@ impl RegistryImage {
         if !posted.force {
             self.check_compatible(subject, &definition)?;
         }
+
         let context = &subject.context;
         let id = self.id_of(context, &definition).unwrap_or_else(|| self.next_id(context));
         let mut records = Vec::new();
@@ -153,6 +158,7 @@ impl RegistryImage {
                 records.push(Record::Schema { subject: subject.to_string(), version: number, schema: None });
             }
         }
+
         Ok(self.added(subject, last + 1, StoredSchema { id, definition, is_deleted: false }, records))
     }
 
@@ -219,6 +225,7 @@ impl RegistryImage {
         self.check_writable(subject)?;
         let all: Vec<i32> = self.versions(subject).map(|(number, _)| number).collect();
         let live: Vec<i32> = self.live(subject).map(|(number, _)| number).collect();
+
         match (all.last(), permanent, live.is_empty()) {
             (None, ..) => Err(RegistryApiError::no_subject(subject)),
             (_, true, false) => {
@@ -281,17 +288,19 @@ impl RegistryImage {
             None => self.version(subject, None, permanent)?,
             Some(_) => self.version(subject, number, true)?,
         };
-        let refuse = |code, message: &str| {
+
+        let reject = |code, message: &str| {
             Err(RegistryApiError::new(code, format!("Subject '{subject}' Version {number} was {message}")))
         };
         match (version.is_deleted, permanent) {
-            (true, false) => return refuse(40406, "soft deleted.Set permanent=true to delete permanently"),
-            (false, true) => return refuse(40407, "not deleted first before being permanently deleted"),
+            (true, false) => return reject(40406, "soft deleted.Set permanent=true to delete permanently"),
+            (false, true) => return reject(40407, "not deleted first before being permanently deleted"),
             _ => {}
         }
         if self.is_referenced(subject, number) {
             return Err(referenced(subject, number));
         }
+
         let records = if permanent {
             let mut records = self.removal(subject, &[number]);
             if self.versions(subject).count() == 1 {

@@ -138,6 +138,7 @@ impl ChunkReader {
         if let Some(rest) = self.rest.take() {
             return Ok(Some(rest));
         }
+
         let cursor = match &mut self.cursor {
             Some(cursor) => cursor,
             None if self.waiting.is_empty() => return Ok(None),
@@ -145,36 +146,39 @@ impl ChunkReader {
         };
         loop {
             monitor::report(self.progress.done(), self.progress.total());
-            let open = match &mut self.current {
-                Some(open) => open,
+            let active = match &mut self.current {
+                Some(active) => active,
                 None => {
                     let Some(range) = self.waiting.pop_front() else { return Ok(None) };
                     let partition = Arc::new(TopicPartition::new(self.source.topic(), range.partition));
                     self.current.insert(ActivePartitionScan { partition, range, at: range.start })
                 }
             };
+
             let Some(chunk) = cursor.next()? else {
-                self.progress.done.fetch_add((open.range.end - open.at) as u64, Ordering::Relaxed);
-                self.progress.has_gaps.fetch_or(open.at < open.range.end, Ordering::Relaxed);
+                self.progress.done.fetch_add((active.range.end - active.at) as u64, Ordering::Relaxed);
+                self.progress.has_gaps.fetch_or(active.at < active.range.end, Ordering::Relaxed);
                 self.current = None;
                 continue;
             };
-            let mut end = open.at;
+
+            let mut end = active.at;
             let mut has_gaps = false;
             // A cached chunk may begin with batches that have already been read.
-            let unread = open.at..open.range.end;
+            let unread = active.at..active.range.end;
             for batch in
                 batches(&chunk.batches).map_while(Result::ok).filter(|batch| batch.next_offset() > unread.start)
             {
-                let is_thinned = batch.record_count() <= batch.last_offset_delta();
-                has_gaps |= end < open.range.end && (end < batch.base_offset() || is_thinned);
-                end = batch.next_offset().clamp(open.at, open.range.end);
+                let is_compacted = batch.record_count() <= batch.last_offset_delta();
+                has_gaps |= end < active.range.end && (end < batch.base_offset() || is_compacted);
+                end = batch.next_offset().clamp(active.at, active.range.end);
             }
+
             self.progress.has_gaps.fetch_or(has_gaps, Ordering::Relaxed);
-            self.progress.done.fetch_add((end - open.at) as u64, Ordering::Relaxed);
-            open.at = end;
+            self.progress.done.fetch_add((end - active.at) as u64, Ordering::Relaxed);
+            active.at = end;
             return Ok(Some(PartitionBatchRange {
-                partition: open.partition.clone(),
+                partition: active.partition.clone(),
                 range: unread,
                 bytes: chunk.batches,
                 aborted: (!chunk.aborted.is_empty()).then(|| AbortedProducers::new(chunk.aborted)),

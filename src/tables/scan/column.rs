@@ -109,27 +109,29 @@ impl ColumnBuilder {
     /// Returns the column.
     pub(super) fn finish(mut self) -> Result<DecodedArrowColumn, ArrowError> {
         let nulls = self.nulls.finish();
-        let text = self.decoding == PrimitiveSerdeFormat::Utf8;
+        let is_text = self.decoding == PrimitiveSerdeFormat::Utf8;
         match self.cells {
             ColumnValueBuffer::Fixed { bytes, .. } => {
                 Ok(DecodedArrowColumn { array: numbers(self.decoding, &bytes, nulls), bad: self.bad })
             }
             ColumnValueBuffer::Views { mut views, .. } => {
                 let array = without_unused_blocks(views.finish())?;
-                if !text {
+                if !is_text {
                     return Ok(DecodedArrowColumn { array: Arc::new(array), bad: Vec::new() });
                 }
+
                 let bad = match array.clone().to_string_view() {
                     Ok(array) => return Ok(DecodedArrowColumn { array: Arc::new(array), bad: Vec::new() }),
                     Err(_) => invalid_utf8_rows((0..array.len()).map(|row| array.value(row))),
                 };
+
                 let nulls = without(array.nulls(), array.len(), &bad);
                 let mut views = array.views().to_vec();
                 bad.iter().for_each(|(row, _)| views[*row] = 0);
                 let array = BinaryViewArray::try_new(views.into(), array.data_buffers().to_vec(), nulls)?;
                 Ok(DecodedArrowColumn { array: Arc::new(array.to_string_view()?), bad })
             }
-            ColumnValueBuffer::Run { ends, bytes } => run(ends, bytes.finish(), nulls, text, self.binary),
+            ColumnValueBuffer::Run { ends, bytes } => run(ends, bytes.finish(), nulls, is_text, self.binary),
         }
     }
 }

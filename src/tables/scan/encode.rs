@@ -108,30 +108,32 @@ impl RowEncoder {
     /// Casts the columns of `batch`, which must match the plan's schema. `first` is the index of the batch's first row
     /// in the whole table.
     pub(super) fn new(plan: &ArrowProducePlan, batch: &RecordBatch, first: usize) -> Result<RowEncoder, ArrowError> {
-        let source = |encoding: &KeyOrValueEncodingPlan| -> Result<KeyOrValueArrowArrays, ArrowError> {
+        let arrays_for = |encoding: &KeyOrValueEncodingPlan| -> Result<KeyOrValueArrowArrays, ArrowError> {
             Ok(match encoding {
                 KeyOrValueEncodingPlan::Null => KeyOrValueArrowArrays::Cells(BinaryColumnValues::Null),
                 KeyOrValueEncodingPlan::Column(index) => {
                     KeyOrValueArrowArrays::Cells(BinaryColumnValues::new(batch.column(*index))?)
                 }
-                KeyOrValueEncodingPlan::Object(object) => {
-                    KeyOrValueArrowArrays::Object(object.columns.iter().map(|at| batch.column(*at).clone()).collect())
-                }
+                KeyOrValueEncodingPlan::Object(object) => KeyOrValueArrowArrays::Object(
+                    object.columns.iter().map(|index| batch.column(*index).clone()).collect(),
+                ),
                 KeyOrValueEncodingPlan::Schema(rows) => KeyOrValueArrowArrays::Schema(rows.prepared(batch)?),
                 KeyOrValueEncodingPlan::Encoded(_) => KeyOrValueArrowArrays::Encoded(first),
                 KeyOrValueEncodingPlan::Lacking => KeyOrValueArrowArrays::Lacking,
             })
         };
+
         let partition = match plan.partition {
             ResolvedPartitioning::Column(index) => Some(integers(batch.column(index))?),
             ResolvedPartitioning::ByKey | ResolvedPartitioning::At(_) => None,
         };
         let tombstones = plan.tombstones.map(|index| recast(&unpack(batch.column(index))?, &DataType::Boolean));
+
         Ok(RowEncoder {
             tombstones: tombstones.transpose()?.map(|marks| marks.as_boolean().clone()),
             count: batch.num_rows(),
-            key: source(&plan.key)?,
-            value: source(&plan.value)?,
+            key: arrays_for(&plan.key)?,
+            value: arrays_for(&plan.value)?,
             partition,
             timestamp: plan.timestamp.map(|index| millis(batch.column(index), plan)).transpose()?,
             headers: plan.headers.map(|index| HeaderColumnValues::new(batch.column(index))).transpose()?.flatten(),
@@ -156,6 +158,7 @@ impl RowEncoder {
         let mut value = self.value.next(&plan.value)?;
         let mut headers: Vec<Header<'_>> = Vec::new();
         let advice = plan.declaration.as_deref();
+
         for row in start..self.count {
             headers.clear();
             let mut problem = self.headers.as_ref().and_then(|cells| cells.get(row, &mut headers).err());
@@ -166,6 +169,7 @@ impl RowEncoder {
             if plan.has_key_id {
                 headers.retain(|header| header.key != KEY_HEADER);
             }
+
             let partition = self.partition(&plan.partition, row).unwrap_or_else(|error| {
                 problem = Some(error);
                 None
@@ -179,10 +183,12 @@ impl RowEncoder {
                     }
                     (Some(problem), ..) | (None, Err(problem), _) | (None, Ok(_), Err(problem)) => Err(problem),
                 };
+
             if !sink(row, record) {
                 return Ok(row);
             }
         }
+
         Ok(self.count)
     }
 
@@ -313,23 +319,27 @@ impl HeaderColumnValues {
                 )));
             }
         };
+
         // If the column is a slice, cast only the entries in that slice.
-        let from = ends[0];
-        let to = ends[ends.len() - 1];
-        let pairs = pairs.slice(from as usize, (to - from) as usize);
-        let ends = OffsetBuffer::new(ends.iter().map(|end| end - from).collect());
+        let first = ends[0];
+        let last = ends[ends.len() - 1];
+        let pairs = pairs.slice(first as usize, (last - first) as usize);
+        let ends = OffsetBuffer::new(ends.iter().map(|end| end - first).collect());
+
         let Some(fields) = pairs.as_struct_opt() else {
             // The item type is null, which usually means that all lists are empty.
-            let none = Some(NullBuffer::new_null(pairs.len()));
+            let all_null = Some(NullBuffer::new_null(pairs.len()));
             return Ok(Some(HeaderColumnValues {
                 ends,
                 nulls,
                 keys: BinaryColumnValues::Null,
                 values: BinaryColumnValues::Null,
-                pairs: none,
+                pairs: all_null,
             }));
         };
-        let named = |name: &str, at: usize| fields.column_by_name(name).unwrap_or(fields.column(at)).clone();
+
+        let named =
+            |name: &str, position: usize| fields.column_by_name(name).unwrap_or(fields.column(position)).clone();
         let (keys, values) = match column.data_type() {
             DataType::Map(..) => (fields.column(0).clone(), fields.column(1).clone()),
             _ => (named("key", 0), named("value", 1)),
@@ -412,6 +422,7 @@ fn millis(column: &ArrayRef, plan: &ArrowProducePlan) -> Result<Int64Array, Arro
         kind if kind.is_string() => return parse_millis(&flat, plan),
         _ => 1_000,
     };
+
     let numbers = recast(&flat, &DataType::Int64)?;
     let divisor = per_second / 1_000;
     let numbers = numbers.as_primitive::<Int64Type>();
@@ -429,6 +440,7 @@ fn millis(column: &ArrayRef, plan: &ArrowProducePlan) -> Result<Int64Array, Arro
         }
         _ => {}
     }
+
     Ok(numbers.unary(|number| number.div_euclid(divisor)))
 }
 

@@ -122,6 +122,7 @@ impl TopicScan {
             })?;
             Ok::<_, ScanError>(survey)
         };
+
         let mut surveyed = self.clone();
         let mut found = survey(self.sample_or_all(rows))?;
         if !found.has_data {
@@ -131,6 +132,7 @@ impl TopicScan {
         if !found.has_data || found.lacks_ids {
             return Ok(found.plain_format());
         }
+
         let Some(schemas) = catalog(form)? else { return Ok(found.plain_format()) };
         schemas.set_topic(self.topic());
         for (index, id) in found.ids.iter().enumerate() {
@@ -143,6 +145,7 @@ impl TopicScan {
                 return Ok(found.plain_format());
             }
         }
+
         // Unrelated bytes, such as the int64 16777216, can start with a valid schema ID.
         let is_usable = self.scan_schema.on_error != DecodeErrorPolicy::Raise || surveyed.sample_decodes(&schemas)?;
         Ok(if is_usable { DetectedPayloadFormat::Schema(schemas) } else { found.plain_format() })
@@ -205,6 +208,7 @@ impl TopicScan {
         let mut has_object = false;
         let mut ids = HashSet::new();
         let sample = self.sample_or_all(rows);
+
         // Check the first range on its own, because it is usually enough to decide.
         let first = sample.each_range().next().filter(|_| sample.ranges.len() > 1);
         for part in first.into_iter().chain([sample]) {
@@ -217,9 +221,11 @@ impl TopicScan {
                 return Ok(Some(DetectedPayloadFormat::Json));
             }
         }
+
         if ids.is_empty() {
             return Ok(None);
         }
+
         let Some(schemas) = catalog(ColumnForm::Value)? else { return Ok(None) };
         schemas.set_topic(self.topic());
         for id in &ids {

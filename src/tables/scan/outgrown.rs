@@ -191,21 +191,22 @@ fn widen_batch(batch: &RecordBatch, schema: &SchemaRef) -> Option<RecordBatch> {
 
 fn widen_array(array: &dyn Array, wanted: &DataType) -> Option<ArrayRef> {
     Some(match (array.data_type(), wanted) {
-        (own, _) if own == wanted => array.slice(0, array.len()),
+        (current, _) if current == wanted => array.slice(0, array.len()),
         _ if array.logical_null_count() == array.len() => new_null_array(wanted, array.len()),
-        (DataType::Struct(own), DataType::Struct(fields)) => {
+        (DataType::Struct(current_fields), DataType::Struct(fields)) => {
             let array = array.as_struct();
-            let mut known = by_name(own);
+            let mut indexes = by_name(current_fields);
             let mut columns = Vec::with_capacity(fields.len());
             for field in fields {
-                columns.push(match known.remove(field.name().as_str()) {
+                columns.push(match indexes.remove(field.name().as_str()) {
                     Some(index) => widen_array(array.column(index), field.data_type())?,
                     None => new_null_array(field.data_type(), array.len()),
                 });
             }
-            if !known.is_empty() {
+            if !indexes.is_empty() {
                 return None;
             }
+
             let nulls = array.nulls().cloned();
             Arc::new(StructArray::try_new_with_length(fields.clone(), columns, nulls, array.len()).ok()?)
         }

@@ -72,13 +72,17 @@ impl TopicScan {
             times,
             selection,
         } = parts;
+
         scan_schema.check()?;
         if batch_rows == 0 {
             return Err(ScanError::Invalid("batch_rows is 0: a record batch must have at least 1 row".to_owned()));
         }
-        let fields = scan_schema.json.as_ref().map_or(0, |json| json.fields().len());
-        if let Some((name, _)) =
-            scan_schema.columns.iter().find(|(_, shown)| matches!(shown, ScanColumn::Field(index) if *index >= fields))
+
+        let field_count = scan_schema.json.as_ref().map_or(0, |json| json.fields().len());
+        if let Some((name, _)) = scan_schema
+            .columns
+            .iter()
+            .find(|(_, column)| matches!(column, ScanColumn::Field(index) if *index >= field_count))
         {
             return Err(ScanError::Invalid(format!(
                 "column {name:?} refers to a field that is missing from the value"
@@ -90,6 +94,7 @@ impl TopicScan {
                 "the offsets of partition {partition} are {start} to {end}: they must be non-negative and ascending"
             )));
         }
+
         Ok(TopicScan {
             source,
             ranges,
@@ -120,26 +125,29 @@ impl TopicScan {
                 "a scan with a limit cannot be split: remove the limit, or set it for each part".to_owned(),
             ));
         }
+
         let total: u64 = self.ranges.iter().map(|range| (range.end - range.start).max(0) as u64).sum();
         let count = (count as u64).min(total).max(1);
         // The end of part number `part` (counting from 1), as a position in the concatenated ranges.
         let end_of = |part: u64| (u128::from(total) * u128::from(part) / u128::from(count)) as u64;
+
         let mut parts = Vec::new();
         let mut part = Vec::new();
-        let mut at = 0u64;
+        let mut position = 0u64;
         for range in &self.ranges {
             let mut start = range.start;
             while start < range.end {
-                let room = end_of(parts.len() as u64 + 1) - at;
-                let taken = room.min((range.end - start) as u64);
+                let capacity = end_of(parts.len() as u64 + 1) - position;
+                let taken = capacity.min((range.end - start) as u64);
                 let end = start + taken as i64;
                 part.push(PartitionOffsetRange { partition: range.partition, start, end });
-                (start, at) = (end, at + taken);
-                if taken == room {
+                (start, position) = (end, position + taken);
+                if taken == capacity {
                     parts.push(std::mem::take(&mut part));
                 }
             }
         }
+
         if parts.is_empty() {
             parts.push(Vec::new());
         }

@@ -189,7 +189,7 @@ impl ArrowProducePlan {
     pub fn new(schema: &Schema, options: &ArrowProduceOptions) -> Result<ArrowProducePlan, ArrowProduceError> {
         let columns = ColumnIndexByName::new(schema);
         let rest = options.rest(schema);
-        let make = |what: &str, mapping: &KeyOrValueColumnMapping| match mapping {
+        let encoding_plan = |what: &str, mapping: &KeyOrValueColumnMapping| match mapping {
             KeyOrValueColumnMapping::Null => Ok(KeyOrValueEncodingPlan::Null),
             KeyOrValueColumnMapping::Column(name) => {
                 let (index, field) = columns.find(what, name)?;
@@ -209,8 +209,34 @@ impl ArrowProducePlan {
             KeyOrValueColumnMapping::Rest | KeyOrValueColumnMapping::RestAndKey => object(&columns, what, &rest),
         };
 
-        let partition = resolve_partitioning(&columns, &options.partition)?;
-        let timestamp = options.timestamp.as_ref().map(|name| timestamp_column(&columns, name));
+        let partition = match &options.partition {
+            PartitioningStrategy::ByKey => ResolvedPartitioning::ByKey,
+            PartitioningStrategy::At(partition) => ResolvedPartitioning::At(*partition),
+            PartitioningStrategy::Column(name) => {
+                let (index, field) = columns.find("partition", name)?;
+                let kind = flat(field.data_type());
+                if !(kind.is_integer() || kind.is_null()) {
+                    return Err(invalid_column("partition", field, "it must contain integers"));
+                }
+                ResolvedPartitioning::Column(index)
+            }
+        };
+
+        let timestamp = options.timestamp.as_ref().map(|name| {
+            let (index, field) = columns.find("timestamp", name)?;
+            match flat(field.data_type()) {
+                DataType::Timestamp(..) | DataType::Date32 | DataType::Date64 | DataType::Int64 | DataType::Null => {
+                    Ok(index)
+                }
+                kind if kind.is_string() => Ok(index),
+                _ => Err(invalid_column(
+                    "timestamp",
+                    field,
+                    "it must contain timestamps, dates, ISO 8601 strings, or milliseconds since 1970 as int64",
+                )),
+            }
+        });
+
         let headers = options.headers.as_ref().map(|name| {
             let (index, field) = columns.find("headers", name)?;
             if is_headers(&flat(field.data_type())) {
@@ -219,6 +245,7 @@ impl ArrowProducePlan {
                 Err(invalid_column("headers", field, "it must be list<struct<key: text, value: bytes>>"))
             }
         });
+
         let tombstones = options.tombstones.as_ref().map(|name| {
             let (index, field) = columns.find("tombstones", name)?;
             match flat(field.data_type()) {
@@ -227,8 +254,8 @@ impl ArrowProducePlan {
             }
         });
 
-        let key = make("key", &options.key)?;
-        let mut value = make("value", &options.value)?;
+        let key = encoding_plan("key", &options.key)?;
+        let mut value = encoding_plan("value", &options.value)?;
         if let (KeyOrValueEncodingPlan::Object(object), true) = (&mut value, options.allow_nan) {
             object.format.options.allow_nan = true;
         }
@@ -319,14 +346,17 @@ pub fn with_key(
             _ => recast(keys, &kind),
         },
     };
-    let kept: Vec<usize> = (0..schema.fields().len()).filter(|at| keep_original || *at != index).collect();
-    let fields: Vec<Field> = kept.iter().map(|at| schema.field(*at).clone()).chain([key]).collect();
+
+    let kept: Vec<usize> = (0..schema.fields().len()).filter(|position| keep_original || *position != index).collect();
+    let fields: Vec<Field> = kept.iter().map(|position| schema.field(*position).clone()).chain([key]).collect();
     let batches = batches.map(move |batch| {
         let batch = batch?;
-        let columns = kept.iter().map(|at| batch.column(*at).clone()).chain([convert(batch.column(index))?]);
+        let columns =
+            kept.iter().map(|position| batch.column(*position).clone()).chain([convert(batch.column(index))?]);
         // The plan takes column names from the reader's schema, so the batches need no names.
         RecordBatch::try_from_iter(columns.map(|column| ("", column)))
     });
+
     RecordBatchIterator::new(batches, Schema::new(fields).into())
 }
 

@@ -37,6 +37,7 @@ impl ArrowProducePlan {
                 *mapping = KeyOrValueColumnMapping::Object(vec![name.clone()]);
             }
         }
+
         if let Some(fields) = value.as_ref().and_then(|declared| declared.fields()).filter(|_| {
             adjusted.value == KeyOrValueColumnMapping::Rest || adjusted.value == KeyOrValueColumnMapping::RestAndKey
         }) {
@@ -49,6 +50,7 @@ impl ArrowProducePlan {
                 .collect();
             adjusted.value = if names.is_empty() { adjusted.value } else { KeyOrValueColumnMapping::Object(names) };
         }
+
         let mut plan = ArrowProducePlan::new(schema, &adjusted)?;
         plan.is_declared = key.is_some() || value.is_some();
         for (encoding, mapping, declared) in
@@ -65,6 +67,7 @@ impl ArrowProducePlan {
                 *encoding = KeyOrValueEncodingPlan::Schema(Box::new(rows));
             }
         }
+
         [plan.has_key_id, plan.has_schema_id] = [key, value].map(|declared| {
             declared.is_some_and(|declared| declared.needs_id() || declared.is_plain() || !declared.prefix().is_empty())
         });
@@ -133,25 +136,28 @@ impl ArrowProducePlan {
                     return Ok(self);
                 }
             };
+
             let mut fields: Vec<Field> = indexes.iter().map(|index| schema.field(*index).clone()).collect();
             // No schema can be inferred from a table without rows or types, such as an empty list.
             if first.is_none() && fields.iter().all(|field| field.data_type().is_null()) {
                 return Ok(self);
             }
-            for (at, name) in names_in_value(&fields).into_iter().enumerate() {
+
+            for (position, name) in names_in_value(&fields).into_iter().enumerate() {
                 // Only JSON Schema allows dots in names. Keep the `value.` prefix if the existing schema has that
                 // property.
-                let is_renamed = name != *fields[at].name();
+                let is_renamed = name != *fields[position].name();
                 if is_renamed
                     && !(kind == SchemaType::Json
-                        && json_schema::has_property(registry, topic, fields[at].name()).await?)
+                        && json_schema::has_property(registry, topic, fields[position].name()).await?)
                 {
-                    fields[at].set_name(name);
+                    fields[position].set_name(name);
                 }
-                if let Some(cells) = first.and_then(|first| first.columns().get(indexes[at])) {
-                    fields[at] = column_hints::with_first_cells(&fields[at], cells);
+                if let Some(cells) = first.and_then(|first| first.columns().get(indexes[position])) {
+                    fields[position] = column_hints::with_first_cells(&fields[position], cells);
                 }
             }
+
             let untyped = fields.iter().find_map(annotations::warning);
             let declaration = column_hints::declaration(&fields, kind);
             let encoding = async {
@@ -176,6 +182,7 @@ impl ArrowProducePlan {
                     }
                 })
             };
+
             match encoding.await {
                 Ok(value) => {
                     Ok(ArrowProducePlan { value, has_schema_id: true, untyped, declaration: Some(declaration), ..self })

@@ -55,38 +55,45 @@ impl TopicScan {
     /// # Errors
     /// [`ScanError::Invalid`] if the names differ, or a column cannot be cast to the requested type.
     pub fn reader_in(&self, wanted: &Schema) -> Result<ScanReader, ScanError> {
-        let own = self.schema();
+        let scanned = self.schema();
         let names = |schema: &Schema| schema.fields().iter().map(|field| field.name().clone()).collect::<Vec<_>>();
-        if names(&own) != names(wanted) {
+        if names(&scanned) != names(wanted) {
             return Err(ScanError::Invalid(format!(
                 "the requested schema has the columns {:?}: it must have those of the scan, {:?}",
                 names(wanted),
-                names(&own)
+                names(&scanned)
             )));
         }
+
         let types = || wanted.fields().iter().map(|field| field.data_type());
         let mut scan_schema = self.scan_schema.clone();
-        if types().any(|t| matches!(t, DataType::BinaryView | DataType::Utf8View)) {
+        if types().any(|kind| matches!(kind, DataType::BinaryView | DataType::Utf8View)) {
             scan_schema.binary = Binary::View;
-        } else if types().any(|t| matches!(t, DataType::LargeBinary | DataType::LargeUtf8)) {
+        } else if types().any(|kind| matches!(kind, DataType::LargeBinary | DataType::LargeUtf8)) {
             scan_schema.binary = Binary::Large;
-        } else if types().any(|t| matches!(t, DataType::Binary | DataType::Utf8)) {
+        } else if types().any(|kind| matches!(kind, DataType::Binary | DataType::Utf8)) {
             scan_schema.binary = Binary::Small;
         }
-        let own = scan_schema.schema();
-        for (own, wanted) in own.fields().iter().zip(wanted.fields()) {
-            let from = own.data_type();
+
+        let scanned = scan_schema.schema();
+        for (scanned, wanted) in scanned.fields().iter().zip(wanted.fields()) {
+            let from = scanned.data_type();
             let to = wanted.data_type();
             if !(from.equals_datatype(to) || can_cast_types(from, to)) {
-                let name = own.name();
+                let name = scanned.name();
                 return Err(ScanError::Invalid(format!("column {name:?} is {from}: it cannot be read as {to}")));
             }
         }
+
         // Use the requested types, but keep the scan's nullability. Types that differ only in nested field names need
         // no cast.
-        let fields = own.fields().iter().zip(wanted.fields()).map(|(own, wanted)| {
-            let same = own.data_type().equals_datatype(wanted.data_type());
-            if same { own.as_ref().clone() } else { own.as_ref().clone().with_data_type(wanted.data_type().clone()) }
+        let fields = scanned.fields().iter().zip(wanted.fields()).map(|(scanned, wanted)| {
+            let same = scanned.data_type().equals_datatype(wanted.data_type());
+            if same {
+                scanned.as_ref().clone()
+            } else {
+                scanned.as_ref().clone().with_data_type(wanted.data_type().clone())
+            }
         });
         let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
         Ok(self.read_as(schema, scan_schema))

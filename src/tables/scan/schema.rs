@@ -282,11 +282,13 @@ impl ScanSchema {
         if let (Some(json), Some(wanted), true) = (&mut self.json, wanted, self.inferred != SchemaOrigin::No)
             && json.fields().is_empty()
         {
-            let is_other = |name: &&str| !is_record_column(name);
+            let is_value_field = |name: &&str| !is_record_column(name);
             let names = wanted.iter().map(|(_, source)| source.as_str());
-            let names = names.filter_map(|source| source.strip_prefix("value.").or(Some(source).filter(is_other)));
+            let names =
+                names.filter_map(|source| source.strip_prefix("value.").or(Some(source).filter(is_value_field)));
             *json = Arc::new(Schema::new(names.map(|name| Field::new(name, DataType::Null, true)).collect::<Fields>()));
         }
+
         let fields: Vec<String> =
             self.json.iter().flat_map(|json| json.fields()).map(|field| field.name().clone()).collect();
         let by_name: HashMap<&str, usize> =
@@ -300,6 +302,7 @@ impl ScanSchema {
                 .or_else(|| field(source))
                 .or_else(prefixed_field)
         };
+
         let mut columns = Vec::new();
         match wanted {
             None => columns.extend(ScanColumn::ALL.map(|column| (column.name().to_owned(), column))),
@@ -317,22 +320,25 @@ impl ScanSchema {
                 }
             }
         }
+
         columns.extend(self.columns.iter().filter(|(_, column)| *column == ScanColumn::Tombstone).cloned());
         if self.on_error == DecodeErrorPolicy::Column {
             columns.push((ScanColumn::Error.name().to_owned(), ScanColumn::Error));
         }
+
         let mut inferred = self.inferred;
         if self.json.is_some() {
             match columns.iter().position(|(_, column)| *column == ScanColumn::Value) {
-                Some(at) => {
-                    columns.remove(at);
-                    let others: Vec<usize> = (0..fields.len()).collect();
-                    insert_fields(&mut columns, at, &fields, &others);
+                Some(position) => {
+                    columns.remove(position);
+                    let indexes: Vec<usize> = (0..fields.len()).collect();
+                    insert_fields(&mut columns, position, &fields, &indexes);
                 }
                 None if inferred == SchemaOrigin::Fields => inferred = SchemaOrigin::Types,
                 None => {}
             }
         }
+
         let scan_schema = ScanSchema { columns, inferred, ..self };
         scan_schema.check()?;
         Ok(scan_schema)
@@ -407,7 +413,7 @@ impl ScanSchema {
     /// [`ScanError::Invalid`].
     pub fn check(&self) -> Result<(), ScanError> {
         let mut names = HashSet::new();
-        let mut shown = HashMap::new();
+        let mut selected = HashMap::new();
         for (name, column) in &self.columns {
             if !names.insert(name) {
                 let message = format!("two columns are named {name:?}: rename one of them");
@@ -419,13 +425,14 @@ impl ScanSchema {
                      a schema"
                 )));
             }
-            if let Some(other) = shown.insert(column, name) {
+            if let Some(other) = selected.insert(column, name) {
                 let column = column.name();
                 return Err(ScanError::Invalid(format!(
                     "{column} is selected twice, as {other:?} and as {name:?}: select it once"
                 )));
             }
         }
+
         match self.json_wanted(false).filter(|_| self.schemas.is_none()) {
             Some((_, fields)) => Ok(strandline_columns::check(&fields)?),
             None => Ok(()),
@@ -451,6 +458,7 @@ impl ScanSchema {
                 ScanColumn::Tombstone => (DataType::Boolean, false),
                 ScanColumn::Error => (DataType::Struct(error_fields()), true),
             };
+
             let value_field = if let ScanColumn::Field(index) = column {
                 self.json.as_ref().and_then(|json| json.fields().get(*index))
             } else {
@@ -462,6 +470,7 @@ impl ScanSchema {
             for (key, value) in declared.filter(|(key, _)| key.starts_with("_PL_")) {
                 metadata.insert(key.clone(), value.clone());
             }
+
             Field::new(name, data_type, nullable).with_metadata(metadata)
         });
         Arc::new(Schema::new(fields.collect::<Fields>()))

@@ -53,15 +53,16 @@ impl<'a> ArrowTableProducer<'a> {
     pub fn new(plan: ArrowProducePlan, bulk: BulkProducer<'a>) -> Result<ArrowTableProducer<'a>, ArrowProduceError> {
         if let Some(partition) = plan.fixed_partition() {
             let topic = bulk.topic();
-            let known = bulk.partition_count();
+            let partition_count = bulk.partition_count();
             if usize::try_from(partition).is_err() {
                 return Err(ArrowProduceError::Invalid(format!("partition is {partition}: it must be at least 0")));
             }
-            if partition as usize >= known {
-                let message = format!("topic {topic} has no partition {partition}: it has {known}");
+            if partition as usize >= partition_count {
+                let message = format!("topic {topic} has no partition {partition}: it has {partition_count}");
                 return Err(ArrowProduceError::Invalid(message));
             }
         }
+
         let clock = bulk.producer().network().connector().clock.clone();
         Ok(ArrowTableProducer {
             plan,
@@ -127,12 +128,14 @@ impl<'a> ArrowTableProducer<'a> {
         if let KeyOrValueEncodingPlan::Schema(keys) = &self.plan.key {
             cell_warnings.extend(keys.warnings());
         }
+
         let name_warning = self.plan.hiding.map(|name| {
             format!(
                 "value: the field {name:?} gets the column {name:?}, which a scan takes from the record, and not the column \
                  \"value.{name}\": omit or rename one of them"
             )
         });
+
         let timestamp_warning = self
             .plan
             .only_timestamp
@@ -144,6 +147,7 @@ impl<'a> ArrowTableProducer<'a> {
                  keep=True keeps them in the value; or round the column"
                 )
             });
+
         cell_warnings.into_iter().chain(name_warning).chain(timestamp_warning).collect()
     }
 
@@ -185,10 +189,12 @@ impl<'a> ArrowTableProducer<'a> {
         let clock = &self.clock;
         let first = self.sent;
         let topic = bulk.topic().clone();
+
         let mut now: Timestamp = clock.now();
         let mut failed: Option<ClientError> = None;
         let start = *next;
         let mut wait = Duration::ZERO;
+
         let stopped = rows.each(&self.plan, &topic, start, |row, encoded| {
             if row % ROWS_PER_CLOCK_CHECK == ROWS_PER_CLOCK_CHECK - 1 {
                 if row > start && clock.monotonic() >= deadline {
@@ -197,6 +203,7 @@ impl<'a> ArrowTableProducer<'a> {
                 now = clock.now();
                 bulk.adjust_batch_size();
             }
+
             let number = first + row as u64;
             let sent = match encoded {
                 Ok(record) => {
@@ -225,14 +232,17 @@ impl<'a> ArrowTableProducer<'a> {
                 false
             })
         });
+
         *next = stopped.map_err(|source| ArrowProduceError::Data { row: first, source })?;
         if let Some(error) = failed {
             return Err(error.into());
         }
+
         if !wait.is_zero() {
             let wait = wait.min(deadline.saturating_sub(clock.monotonic()));
             bulk.producer().network().connector().runtime.block_on(async { clock.sleep(wait).await });
         }
+
         if *next == rows.count() {
             self.sent += rows.count() as u64;
             self.slice = None;

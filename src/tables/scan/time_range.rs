@@ -61,6 +61,7 @@ impl TimeRange {
         if batch.is_control() || self.excludes(batch) {
             return Ok((count, last));
         }
+
         for record in batch.body(DECOMPRESSED_LIMIT)?.iter() {
             let record = record?;
             if range.contains(&record.offset) && self.contains(record.timestamp) {

@@ -162,6 +162,7 @@ impl ScanTopic {
         // Invalid options are reported before any request is sent.
         let now = SystemClock::shared().now();
         let options = self.options(now)?;
+
         let is_store = |url: &&str| url.contains("://") || strandline_tiered::topics::is_store(&RealFs, url.as_ref());
         let url = self.data_dir.as_ref().and_then(|dir| dir.to_str()).filter(is_store);
         let opened = match (url, &self.data_dir) {
@@ -169,12 +170,14 @@ impl ScanTopic {
             (None, Some(dir)) => Some(super::open_data_dir(dir)?),
             (None, None) => None,
         };
+
         if let Some(opened) = opened {
             let schemas = self.schemas(|form| in_dir(&opened, form))?;
             return connect::run_outside(|connector| {
                 self.write(self.topic_in(&opened, &connector)?, options, schemas, &catalog_in(&opened), &Ok)
             });
         }
+
         if let Some(url) = url {
             return connect::run_outside(|connector| {
                 let schemas = self.schemas(|form| match form {
@@ -201,6 +204,7 @@ impl ScanTopic {
                 self.write(Arc::new(source), options, schemas, &(Arc::new(|_| Ok(None)) as SchemaLookup), &Ok)
             });
         }
+
         let values = self.connect.values(ConfigScope::Admin, &[])?;
         connect::run_outside(|connector| {
             let admin = Admin::new(connector.clone(), &values)?;
@@ -209,9 +213,10 @@ impl ScanTopic {
             let catalog = || self.connect.catalog(self.schema_registry.as_deref(), &connector);
             let unexplained =
                 |expired| connector.runtime.block_on(without_old_expiries(expired, &admin, connector.clock.now()));
-            let done = schemas.and_then(|schemas| self.write(source, options, schemas, &catalog()?, &unexplained));
+            let result = schemas.and_then(|schemas| self.write(source, options, schemas, &catalog()?, &unexplained));
+
             admin.close();
-            done
+            result
         })
     }
 
@@ -321,9 +326,11 @@ impl ScanTopic {
                 "strandline: rows may be missing if timestamps are not sorted: pass --read-to-end to include them"
             );
         }
+
         // Read one extra row to detect whether the output is truncated.
         let max_rows = (self.format == Format::Table && self.limit.is_none()).then_some(TABLE_ROWS);
         let scan = max_rows.map_or(scan.clone(), |max_rows| scan.with_limit(max_rows + 1));
+
         // The schema cannot change once output has started, so infer the columns from all records.
         let [key, value] = self.formats()?;
         let key = if schemas.key.is_some() { ReadFormat::Registered } else { key };
@@ -337,12 +344,14 @@ impl ScanTopic {
             Some(schemas) => Some((schemas.clone(), scan.infer_key(&schemas, None)?)),
             None => None,
         };
+
         let columns = self.selected_columns();
         let inferred = if json.is_some() { SchemaOrigin::Fields } else { SchemaOrigin::No };
         let key_json = (key == ReadFormat::Json).then(|| scan.infer_json_key(None)).transpose()?;
         let scan_schema = ScanSchema { json, schemas: schemas.value, key_schemas, key_json, inferred, ..scan_schema };
         let mut scan_schema =
             scan.auto_shape(scan_schema, [key == ReadFormat::Auto, value == ReadFormat::Auto], catalog, None)?;
+
         if self.format == Format::Table {
             match scan.auto_shape(
                 scan_schema.clone(),
@@ -361,6 +370,7 @@ impl ScanTopic {
                 Err(_) => {}
             }
         }
+
         let scan = scan.with_shape(scan_schema.choose(columns.as_deref())?)?;
         let mut reader = scan.reader();
         let next_batch = || {

@@ -54,6 +54,7 @@ impl SchemaFile {
         let settings = settings.ok_or(
             "--schema needs a schema registry: pass --schema-registry URL, or a --value-format that needs none",
         )?;
+
         let registry = RegistryClient::new(settings, connector.transport.clone(), connector.clock.clone());
         Ok(declared.register(&registry, (topic, false)).await?)
     }

@@ -115,6 +115,7 @@ impl Sql {
         if self.watch && matches!(self.format, Format::Arrow | Format::Parquet) {
             return Err("--watch prints several results, so --format must be table, json or csv".into());
         }
+
         let keywords = self.keywords()?.to_string();
         let options = match self.data_dir {
             Some(_) => self.store.pairs()?,
@@ -123,10 +124,12 @@ impl Sql {
                 self.connect.pairs()?.into_iter().chain(registry).collect()
             }
         };
+
         // Read one extra row to detect whether the output is truncated.
         let max_rows = (self.format == Format::Table && self.limit.is_none()).then_some(TABLE_ROWS);
         let limit = self.limit.or(max_rows.map(|max_rows| max_rows + 1));
         let query = Query { text: self.query, keywords, data_dir: self.data_dir, options, limit };
+
         for rows in engine(query)? {
             let rows = rows?;
             if self.watch && stdout().is_terminal() {

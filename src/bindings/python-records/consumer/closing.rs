@@ -152,6 +152,7 @@ impl Close for Inner {
     fn close(self: Arc<Self>, timeout: Duration) -> CloseFuture {
         Box::pin(async move {
             let mut close = SlowClose::new("consumer", timeout);
+
             // Messages that are still being processed after this timeout are not committed.
             let idle = tokio::time::timeout(timeout.mul_f64(0.8), self.until_idle());
             let waited = close.wait(idle, || "running handlers and callbacks to finish and commit".to_owned()).await;
@@ -160,6 +161,7 @@ impl Close for Inner {
                     "close() stopped waiting for handlers and their commit, so messages may be delivered again";
                 log::soon(Level::Warning, message.to_owned());
             }
+
             self.stop_reading();
             self.closed.store(true, Ordering::Release);
             let claim = tokio::time::timeout(close.remaining(), self.claim());
@@ -167,6 +169,7 @@ impl Close for Inner {
             else {
                 return;
             };
+
             let is_undecided = self.buffer.lock().is_undecided();
             if let Some(group) = reader.config().group_id.as_ref().filter(|_| is_undecided)
                 && reader.config().auto_commit.is_some()
@@ -177,6 +180,7 @@ impl Close for Inner {
                 );
                 log::soon(Level::Warning, error_message);
             }
+
             self.prepare_last_commit(&mut reader);
             let group = reader.config().group_id.clone().unwrap_or_default();
             let network = reader.network().clone();

@@ -83,10 +83,12 @@ pub(super) fn later(
 ) -> PyResult<Coroutine> {
     let inner = consumer.get().0.inner()?.clone();
     inner.taker.note_task(consumer.py())?;
+
     let mut is_new = true;
     let mut running: Option<RunningFuture<strandline_client::Result<Advanced>>> = None;
     let mut deadline: Option<Option<Instant>> = None;
     let mut waited = false;
+
     Ok(Coroutine::new(name, consumer, move |py| {
         if let Some(ended) = running.take()
             && let Advanced::AtEnd = ended.output()?.map_err(errors::client)?
@@ -94,6 +96,7 @@ pub(super) fn later(
             inner.log_end_warnings(py)?;
             return Err(PyStopAsyncIteration::new_err(()));
         }
+
         if std::mem::take(&mut is_new) {
             inner.buffer.lock().finish();
         }
@@ -101,6 +104,7 @@ pub(super) fn later(
         if let Some(awaitable) = inner.run_callbacks(py)? {
             return Ok(CoroutineStep::Await(awaitable.unbind()));
         }
+
         let Some(timeout) = poll else {
             let message = inner.buffer.lock().pop(py);
             if let Some(message) = message {
@@ -110,12 +114,14 @@ pub(super) fn later(
                 running.insert(RunningFuture::start(py, inner.clone().advance(None, WAIT, inner.stop_at_end), false)?);
             return Ok(CoroutineStep::Await(started.awaited(py)));
         };
+
         let messages = inner.take(py, max_records.unwrap_or(usize::MAX));
         let deadline = *deadline.get_or_insert_with(|| timeout.map(|timeout| Instant::now() + timeout));
         let remaining = deadline.map_or(WAIT, |deadline| deadline.saturating_duration_since(Instant::now()));
         if !messages.is_empty() || (remaining.is_zero() && std::mem::replace(&mut waited, true)) {
             return Ok(CoroutineStep::Done(inner.taker.polled(messages.into_pyobject(py)?)?));
         }
+
         waited = true;
         let started =
             running.insert(RunningFuture::start(py, inner.clone().advance(max_records, remaining, false), false)?);

@@ -40,11 +40,13 @@ impl Shared {
     ) -> PyResult<()> {
         let inner = self.inner()?;
         let mut reader = inner.reader(py)?;
+
         inner.give_back(&mut reader, None);
         *inner.ends.lock() = Ends::default();
         inner.unresolved.lock().clear();
-        let before = std::mem::replace(&mut *inner.callbacks.lock(), Arc::new(callbacks));
-        drop(before);
+        let previous_callbacks = std::mem::replace(&mut *inner.callbacks.lock(), Arc::new(callbacks));
+        drop(previous_callbacks);
+
         match (topics, pattern) {
             (Some(topics), None) if reader.config().group_id.is_some() => {
                 reader.subscribe(topics).map_err(errors::client)
@@ -54,6 +56,7 @@ impl Shared {
                 if inner.shared {
                     return Ok(());
                 }
+
                 drop(reader);
                 let resolving = inner.clone();
                 let resolving = async move { resolving.acquire_resolved().await.map(drop) };

@@ -49,6 +49,7 @@ impl AcquiredMessage {
     pub(super) fn decide(&self, decision: ShareRecordOutcome) -> PyResult<bool> {
         let queue = self.queue.get().queue()?;
         let mut decided = self.decided.lock();
+
         match *decided {
             None => {
                 *decided = Some(decision);
@@ -63,15 +64,15 @@ impl AcquiredMessage {
                 }
                 Ok(queue.decide(self.id, decision))
             }
-            Some(before) if before == decision => Ok(true),
-            Some(before) => {
+            Some(previous) if previous == decision => Ok(true),
+            Some(previous) => {
                 drop(decided);
-                let done = match before {
+                let outcome = match previous {
                     ShareRecordOutcome::Accept | ShareRecordOutcome::DeadLetter => "accepted",
                     ShareRecordOutcome::Release | ShareRecordOutcome::HandBack => "released",
                     ShareRecordOutcome::Reject => "rejected",
                 };
-                Err(errors::invalid(format!("the job was {done} already: a job can only be acknowledged once")))
+                Err(errors::invalid(format!("the job was {outcome} already: a job can only be acknowledged once")))
             }
         }
     }

@@ -51,8 +51,10 @@ impl Console {
         let (host, port) = listen.rsplit_once(':').ok_or_else(invalid_address)?;
         let port: u16 = port.parse().map_err(|_| invalid_address())?;
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
+
         let values = source.values(py, ConfigScope::Admin, None, None, &[TIMEOUT])?;
         let admin = Admin::new(source.connector()?, &values).map_err(errors::client)?;
+
         let control = source.brokers().map(|brokers| {
             let clock = match brokers.time() {
                 ClusterTime::System => None,
@@ -66,6 +68,7 @@ impl Console {
             registry: source.registry().cloned(),
             pushed: control.map(|control| control as Arc<dyn PushedMetrics>),
         };
+
         let served = runtime::wait(py, async move { serve(admin, options, (&host, port)).await })??;
         let open = Arc::new(OpenConsole { url: served.url().to_owned(), served: Mutex::new(Some(served)) });
         source.keep(&open)?;

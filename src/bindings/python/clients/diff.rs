@@ -47,19 +47,22 @@ pub(crate) fn diff<'py>(
         let message = format!("other is a {}: it must be a Cluster or a Client", other.get_type().name()?);
         return Err(pyo3::exceptions::PyTypeError::new_err(message));
     };
+
     let there = handle.call0()?.cast::<SourceHandle>()?.get().0.clone();
     let brokers = (source.brokers().cloned(), there.brokers().cloned());
-    let here = source.owned_admin()?;
+    let our_admin = source.owned_admin()?;
     let there = there.owned_admin()?;
+
     let mut work = runtime::apart(move || {
         let shared = |partition: &TopicPartition, leaders| match &brokers {
             (Some(ours), Some(theirs)) => ours.local().shared_offsets(theirs.local(), partition, leaders),
             _ => Vec::new(),
         };
-        let found = strandline_snapshot::diff((&here, &there), &options, &shared)?;
+        let found = strandline_snapshot::diff((&our_admin, &their_admin), &options, &shared)?;
         let first: Vec<Vec<String>> = found.iter().take(MAX_PRINTED_ROWS).map(texts).collect();
         Ok::<_, DiffError>((diff_table(&found)?, first))
     })?;
+
     let (table, first) = runtime::join(py, &mut work)?.map_err(|error| match error {
         DiffError::Client(error) => errors::client(error),
         DiffError::Scan(error) => errors::scan(error),

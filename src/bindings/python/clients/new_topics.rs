@@ -38,14 +38,16 @@ pub(crate) fn create_topics(
         ..NewTopic::new(name, partitions)
     });
     let topics: Vec<_> = topics.collect();
+
     let admin = source.owned_admin()?;
     let source = source.clone();
     let brokers = source.brokers().cloned();
-    let making = async move {
+    let create = async move {
         let results = match &brokers {
             Some(brokers) => brokers.local().create_topics(&admin, &topics).await,
             None => admin.create_topics(&topics, false).await,
         }?;
+
         let mut names = Vec::new();
         for (name, created) in results {
             if let Err(error) = created
@@ -55,16 +57,20 @@ pub(crate) fn create_topics(
             }
             names.push(name);
         }
+
         if brokers.is_none() {
             admin.until_usable(&names).await;
         }
         Ok::<_, ClientError>(names)
     };
-    Ok(Call::new(making, move |py, made| {
-        let mut made = made.into_iter().map(|name| Topic::new(&source, &name));
-        match made.next() {
+
+    Ok(Call::new(create, move |py, created_topics| {
+        let mut created_topics = created_topics.into_iter().map(|name| Topic::new(&source, &name));
+        match created_topics.next() {
             Some(first) if is_single => Ok(Py::new(py, first)?.into_any()),
-            first => Ok(PyList::new(py, first.into_iter().chain(made).collect::<Vec<_>>())?.into_any().unbind()),
+            first => {
+                Ok(PyList::new(py, first.into_iter().chain(created_topics).collect::<Vec<_>>())?.into_any().unbind())
+            }
         }
     }))
 }

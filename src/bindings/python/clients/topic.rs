@@ -158,6 +158,7 @@ async fn summary(admin: &Client, name: &str) -> Result<String> {
         Err(error) if error.code() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => return Ok("not there".to_owned()),
         view => view?,
     };
+
     let count = view.partitions.len();
     let replicas = view.partitions.iter().map(|partition| partition.replicas.len()).max().unwrap_or(0);
     let behind = view.partitions.iter().filter(|partition| partition.isr.len() < partition.replicas.len()).count();
@@ -166,6 +167,7 @@ async fn summary(admin: &Client, name: &str) -> Result<String> {
         behind => format!("{behind} of them not in sync"),
     };
     let plural = if count == 1 { "" } else { "s" };
+
     let (records, sizes) =
         tokio::join!(estimated_record_count(admin, &view), tokio::time::timeout_at(deadline, sizes(admin, &view)));
     let records = records?;
@@ -179,6 +181,7 @@ async fn summary(admin: &Client, name: &str) -> Result<String> {
         Ok(Err(error)) => format!("size unknown ({error})"),
         Err(_) => "size unknown (a broker has not responded)".to_owned(),
     };
+
     Ok(format!("{count} partition{plural}, {records} records, {size}, replication {replicas}, {state}"))
 }
 
@@ -465,6 +468,7 @@ impl Topic {
     ) -> PyResult<Bound<'py, PyAny>> {
         guesses::reject_unknown("Topic", "stream", unknown)?;
         let (source, name) = self.parts()?;
+
         let end = None;
         let limit = None;
         let follows = true;
@@ -492,6 +496,7 @@ impl Topic {
             group_id,
             for_job: false,
         };
+
         let callbacks = [on_assign, on_revoke, on_lost];
         stream::make(py, source, name, given, StreamArguments { max_wait, commit, stop_at_end, callbacks })
     }
@@ -616,12 +621,13 @@ impl Topic {
     fn describe<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
         let (source, name) = self.parts()?;
         let admin = source.admin()?;
-        let asking = async {
+        let request = async {
             let view = only(admin.describe_topics(&[name.to_owned()]).await)?;
             let reach = admin.reach(&view).await;
             Ok((view, reach))
         };
-        let (view, reach) = runtime::wait(py, asking)?.map_err(errors::client)?;
+        let (view, reach) = runtime::wait(py, request)?.map_err(errors::client)?;
+
         let partitions = view.partitions.iter().zip(reach).enumerate().map(|(index, (partition, reach))| {
             let log_ends = PyDict::new(py);
             for node in &partition.replicas {
@@ -636,6 +642,7 @@ impl Topic {
             names::types::PartitionStatus.call(py, fields)
         });
         let partitions = PyList::new(py, partitions.collect::<PyResult<Vec<_>>>()?)?;
+
         let id = (!view.id.is_zero()).then(|| view.id.to_string());
         names::types::TopicStatus.call(py, (&*view.name, id, view.internal, partitions))
     }

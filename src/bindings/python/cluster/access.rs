@@ -87,9 +87,11 @@ pub(crate) fn client_config<'py>(
     let user = login(access, user)?;
     let login = user.filter(|_| listener.has_login());
     let certificate = access.certificate(listener, user.map(|(name, _)| name));
+
     let config = PyDict::new(py);
     let protocol = listener.name();
     let authority = access.authority.as_deref().filter(|_| listener.has_tls());
+
     match style {
         "strandline" => {
             config.set_item("bootstrap_servers", bootstrap)?;
@@ -162,5 +164,6 @@ pub(crate) fn client_config<'py>(
             return Err(PyValueError::new_err(message));
         }
     }
+
     Ok(config)
 }

@@ -87,6 +87,7 @@ impl Cluster {
             ClusterTime::System => ClusterTime::System,
             ClusterTime::Manual(clock) => ClusterTime::Manual(ManualClock::new(clock.now())),
         };
+
         let temporary = match &data_dir {
             None => Some(temporary_beside(brokers.data_dir())?),
             Some(_) => None,
@@ -95,6 +96,7 @@ impl Cluster {
             (Some(directory), _) => directory.path().to_owned(),
             (None, given) => given.unwrap_or_default(),
         };
+
         let mut options = ForkOptions { topics, clock: None, durable: temporary.is_none() };
         if let ClusterTime::Manual(clock) = &time {
             options.clock = Some(clock.clone());
@@ -108,6 +110,7 @@ impl Cluster {
             LocalError::Copy(error @ CopyError::NotEmpty { .. }) => errors::invalid(error.to_string()),
             other => local(other),
         })?);
+
         let copy = LocalBrokers::new(copy, temporary, data_dir, brokers.access().clone(), time)?;
         copy.mark_as_fork();
         let source = ClusterSource::of_brokers(&copy, py)?;

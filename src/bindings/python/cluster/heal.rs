@@ -31,22 +31,25 @@ impl Cluster {
                 local.resume_broker(*id)?;
             }
             local.change_links(LinkFaults::heal).await;
+
             let refusals = std::mem::take(&mut *brokers.refusals.lock());
             for (id, fault) in refusals {
                 // This fails if the fault has already ended, for example because its broker stopped.
                 let _ = local.end_refusal(id, fault).await;
             }
             local.advertise_own_versions().await;
-            let mut down = Vec::new();
+
+            let mut starts = Vec::new();
             for id in ids {
                 local.heal_disk(id).await?;
                 if !local.state(id)?.is_up() {
-                    down.push(local.start_broker(id));
+                    starts.push(local.start_broker(id));
                 }
             }
             // Start the brokers concurrently, because a broker may need a quorum to finish starting.
-            futures_util::future::join_all(down).await.into_iter().collect()
+            futures_util::future::join_all(starts).await.into_iter().collect()
         };
+
         let healed = |py: Python<'_>, done: Result<(), LocalError>| done.map(|()| py.None()).map_err(errors::local);
         Call::raw(healing, healed).whole().wait(py).map(drop)
     }

@@ -86,11 +86,13 @@ impl RequestFault {
         let api = api(name)?;
         let code = code(error)?;
         check_times(times)?;
+
         let local = brokers.local().clone();
         let limits = describe_filters(topic.as_deref(), client_id.as_deref());
         let requests = RefusedRequests { api, code, times, topic, client_id };
         let fault = runtime::wait(py, async move { local.refuse(id, requests).await })?.map_err(errors::local)?;
         brokers.refusals.lock().push((id, fault));
+
         let shown = format!("broker {id} refuses {api}{limits} with {}", code.name());
         Ok(RequestFault { inner: ProcessLocal::new("fault", (brokers.clone(), id, fault)), shown })
     }
@@ -104,11 +106,13 @@ impl RequestFault {
     ) -> PyResult<RequestFault> {
         let api = api(name)?;
         check_times(times)?;
+
         let local = brokers.local().clone();
         let limits = describe_filters(topic.as_deref(), client_id.as_deref());
         let requests = InterruptedRequests { api, interruption, times, topic, client_id, selection };
         let fault = runtime::wait(py, async move { local.interrupt(id, requests).await })?.map_err(errors::local)?;
         brokers.refusals.lock().push((id, fault));
+
         let action = match interruption {
             TransportFault::HoldRequest => "holds",
             TransportFault::DelayRequest(_) => "delays",

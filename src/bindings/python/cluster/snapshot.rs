@@ -30,6 +30,7 @@ fn mask(argument: Bound<'_, PyAny>) -> PyResult<Mask> {
     if !argument.is_callable() {
         return Ok(Mask::fields(argument.extract()?));
     }
+
     let takes_headers = takes_headers(&argument);
     let function = argument.unbind();
     Ok(Mask::with(Box::new(move |topic, content| {
@@ -41,14 +42,17 @@ fn mask(argument: Bound<'_, PyAny>) -> PyResult<Mask> {
                 let (key, value) = function.call1(py, (topic, key, value))?.extract(py)?;
                 return Ok(RecordKeyValueHeaders { key, value, headers: content.headers.clone() });
             }
+
             let headers = content.headers.iter();
             let headers = headers.map(|(name, value)| (String::from_utf8_lossy(name).into_owned(), bytes(value)));
-            let named = [("headers", headers.collect::<Vec<_>>())].into_py_dict(py)?;
-            let returned = function.bind(py).call((topic, key, value), Some(&named))?;
+            let keywords = [("headers", headers.collect::<Vec<_>>())].into_py_dict(py)?;
+            let returned = function.bind(py).call((topic, key, value), Some(&keywords))?;
+
             let (key, value, headers): (_, _, Bound<'_, PyAny>) = returned.extract()?;
             let headers = header_pairs(&headers)?.into_iter().map(|(name, value)| (name.into_bytes(), value));
             Ok(RecordKeyValueHeaders { key, value, headers: headers.collect() })
         };
+
         match Python::try_attach(call) {
             Some(result) => result.map_err(|error| format!("mask failed: {error}")),
             None => Err("the interpreter is shutting down".to_owned()),

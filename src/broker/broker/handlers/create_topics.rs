@@ -36,6 +36,7 @@ pub(super) async fn handle(
     for topic in &request.topics {
         *counts.entry(topic.name.clone()).or_default() += 1;
     }
+
     let mut accepted = Vec::new();
     let mut results = Vec::new();
     for topic in request.topics {
@@ -51,20 +52,22 @@ pub(super) async fn handle(
         }
         match new_topic(context, &topic) {
             Ok(new_topic) => accepted.push(new_topic),
-            Err(refusal) => results.push(error_result(topic.name, refusal)),
+            Err(error) => results.push(error_result(topic.name, error)),
         }
     }
+
     let names: Vec<Str> = accepted.iter().map(|new_topic| Str::from(new_topic.name.as_str())).collect();
     let quota = context.mutation_quota(6);
     let created = match metadata.create_topics(accepted, quota.clone(), request.validate_only).await? {
         Ok(created) => created,
         // Nothing was written, so all topics get the same error.
-        Err(refusal) => names.iter().map(|_| Err(refusal.clone())).collect(),
+        Err(error) => names.iter().map(|_| Err(error.clone())).collect(),
     };
     context.mute(quota.pause());
+
     for (name, created) in names.into_iter().zip(created) {
         results.push(match created {
-            Err(refusal) => error_result(name, refusal),
+            Err(error) => error_result(name, error),
             Ok(created)
                 if context.version >= 5
                     && !context.authorize(Operation::DescribeConfigs, AuthorizerResource::topic(&name)) =>
@@ -86,6 +89,7 @@ pub(super) async fn handle(
             },
         });
     }
+
     Ok(ApiHandlerOutcome::Reply(CreateTopicsResponse { topics: results, ..Default::default() }))
 }
 
@@ -97,6 +101,7 @@ fn new_topic(context: &RequestContext, topic: &CreatableTopic) -> Result<CreateT
             return Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
         }
     }
+
     let mut configs = BTreeMap::new();
     for config in &topic.configs {
         let Some(value) = &config.value else {
@@ -106,6 +111,7 @@ fn new_topic(context: &RequestContext, topic: &CreatableTopic) -> Result<CreateT
         config_references::authorize_new_topic(context, &config.name, value)?;
         configs.insert(config.name.to_string(), value.to_string());
     }
+
     Ok(CreateTopic {
         name: topic.name.to_string(),
         partitions: topic.num_partitions,

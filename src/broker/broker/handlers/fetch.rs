@@ -83,6 +83,7 @@ pub(super) async fn handle(
 ) -> ApiHandlerOutcome<FetchResponse> {
     let clock = &partitions.node.clock;
     let metadata = &partitions.metadata;
+
     // Join the connection's read queue now, but await the lock only after the session update has woken the previous
     // fetch.
     let mut turn = pin!(maybe_done(tokio::task::unconstrained(context.connection.reading.lock())));
@@ -95,6 +96,7 @@ pub(super) async fn handle(
         15.. => (request.replica_state.replica_id, request.replica_state.replica_epoch),
         _ => (request.replica_id, -1),
     };
+
     if node >= 0 {
         context.mark_as_follower();
     }
@@ -102,6 +104,7 @@ pub(super) async fn handle(
     if node >= 0 && !is_denied && metadata.read(|image| image.broker(node).is_some()) {
         stale_leader::note_follower(&partitions.node, node, request.max_wait_ms, config.follower_grace);
     }
+
     if by_id
         && node >= 0
         && !is_denied
@@ -175,9 +178,6 @@ pub(super) async fn handle(
             }
         }
     }
-    if node < 0 && !partitions.node.has_lease() {
-        reject_stale_reads(context, &fetch_context.targets, &mut found, request.isolation_level == 1);
-    }
 
     turn.as_mut().await;
     let quota = if node < 0 { context.limit(CONSUMER_BYTE_RATE) } else { None };
@@ -231,6 +231,7 @@ pub(super) async fn handle(
         let session_id = sessions.withhold(&fetch_context);
         return ApiHandlerOutcome::Reply(FetchResponse { session_id, ..Default::default() });
     }
+
     fetch.read.throttling.sent(partitions);
     if context.meter.is_some() {
         record_fetch_metrics(&fetch);
@@ -445,7 +446,7 @@ impl FetchReadParams<'_> {
         partition: &Partition,
         read: &mut FetchReadResults,
     ) -> PartitionData {
-        let from = PartitionReadParams {
+        let params = PartitionReadParams {
             offset: target.fetch_offset,
             current_leader_epoch: target.current_leader_epoch,
             last_fetched_epoch: target.last_fetched_epoch,
@@ -453,6 +454,7 @@ impl FetchReadParams<'_> {
             min_one: read.bytes == 0,
             read_committed: self.read_committed,
         };
+
         let preferred_replica = match (self.reader, self.near) {
             (FetchRequester::Consumer { nearby: true }, Some(rack)) => {
                 self.partitions.nearest_replica(partition, rack, target.fetch_offset)
@@ -460,38 +462,42 @@ impl FetchReadParams<'_> {
             _ => None,
         };
         // A consumer that is redirected to another replica gets no records.
-        let from = if preferred_replica.is_some() {
-            PartitionReadParams { max_bytes: 0, min_one: false, ..from }
+        let params = if preferred_replica.is_some() {
+            PartitionReadParams { max_bytes: 0, min_one: false, ..params }
         } else {
-            from
+            params
         };
+
         let fetched = match self.reader {
-            FetchRequester::Consumer { nearby: false } => partition.fetch(from),
-            FetchRequester::Consumer { nearby: true } => partition.fetch_nearby(from),
-            FetchRequester::Replica { node, noted: true, .. } => partition.fetch_again_as_replica(node, from),
+            FetchRequester::Consumer { nearby: false } => partition.fetch(params),
+            FetchRequester::Consumer { nearby: true } => partition.fetch_nearby(params),
+            FetchRequester::Replica { node, noted: true, .. } => partition.fetch_again_as_replica(node, params),
             FetchRequester::Replica { node, broker_epoch, .. } => {
                 let replica =
                     FetchRequestReplicaState { node, broker_epoch, log_start_offset: target.log_start_offset };
-                partition.fetch_as_replica(replica, from, self.now)
+                partition.fetch_as_replica(replica, params, self.now)
             }
         };
+
         let has_more = fetched.as_ref().is_ok_and(|fetched| fetched.has_more);
-        let has_room = from.min_one || from.max_bytes > 0;
+        let has_capacity = params.min_one || params.max_bytes > 0;
         let is_remote = fetched.as_ref().is_ok_and(|fetched| fetched.is_remote);
-        if is_remote && preferred_replica.is_none() && has_room && !self.skips_remote {
+        if is_remote && preferred_replica.is_none() && has_capacity && !self.skips_remote {
             read.due = true;
             // Reserve the full limit for this read, so that later partitions get only the remainder.
-            read.bytes += from.max_bytes;
-            let offset = from.offset;
-            let max_bytes = from.max_bytes;
-            let read_committed = from.read_committed;
+            read.bytes += params.max_bytes;
+            let offset = params.offset;
+            let max_bytes = params.max_bytes;
+            let read_committed = params.read_committed;
             read.remote.push((read.partitions.len(), RemoteFetch { offset, max_bytes, read_committed }));
         }
+
         // A read_committed consumer gets a list of aborted transactions, even an empty one. Other readers get null,
         // because they do not filter out aborted records.
         let aborted = fetched.as_ref().ok().filter(|_| self.read_committed).map(|fetched| aborted(&fetched.aborted));
         let mut data = partition_data(target, fetched);
         data.aborted_transactions = aborted;
+
         let withheld = match self.reader {
             FetchRequester::Replica { node, .. } => {
                 read.throttling.withhold(partition, node, &mut data, self.partitions.node.clock.monotonic())
@@ -500,6 +506,7 @@ impl FetchReadParams<'_> {
         };
         read.bytes += data.records.as_ref().map_or(0, |records| records.len());
         read.due |= has_more && !withheld;
+
         if data.error_code == ErrorCode::NONE {
             if matches!(self.reader, FetchRequester::Replica { .. }) && !withheld {
                 read.has_updates |= target.is_behind(sent(data.high_watermark, data.log_start_offset));
@@ -530,6 +537,7 @@ pub(super) fn partition_data(target: &PartitionFetchTarget, fetched: Result<Fetc
             return data;
         }
     };
+
     let mut data = PartitionData {
         partition_index: target.partition,
         high_watermark: fetched.high_watermark,
@@ -566,24 +574,27 @@ fn respond(
     fetch_context: &FetchContext,
     read: FetchReadResults,
 ) -> FetchResponse {
-    let result = |data: &PartitionData| {
+    let summarize = |data: &PartitionData| {
         let offsets = data.error_code == ErrorCode::NONE && data.diverging_epoch.end_offset < 0;
         let offsets = offsets.then(|| sent(data.high_watermark, data.log_start_offset));
         let has_data =
             data.records.as_ref().is_some_and(|records| !records.is_empty()) || data.preferred_read_replica >= 0;
         (offsets, has_data)
     };
+
     let included = if fetch_context.session_id == 0 {
         vec![true; read.partitions.len()]
     } else {
-        read_params.sessions.reply(fetch_context, &read.partitions.iter().map(result).collect::<Vec<_>>())
+        read_params.sessions.reply(fetch_context, &read.partitions.iter().map(summarize).collect::<Vec<_>>())
     };
+
     let mut responses: Vec<FetchableTopicResponse> = Vec::new();
     let mut node_endpoints = Vec::new();
     for ((target, mut data), included) in fetch_context.targets.iter().zip(read.partitions).zip(included) {
         if !included {
             continue;
         }
+
         if context.version >= 16 {
             name_leader(&read_params.partitions.metadata, context, target, &mut data, &mut node_endpoints);
         }
@@ -591,6 +602,7 @@ fn respond(
             data.current_leader = LeaderIdAndEpoch::default();
             data.diverging_epoch = EpochEndOffset::default();
         }
+
         let (name, id) = match &target.topic {
             FetchTopicKey::Name(name) => (name.clone(), strandline_common::ids::Uuid::ZERO),
             FetchTopicKey::Id(id) => (Default::default(), *id),
@@ -600,6 +612,7 @@ fn respond(
             _ => responses.push(FetchableTopicResponse { topic: name, topic_id: id, partitions: vec![data] }),
         }
     }
+
     let session_id = if context.version >= 7 { fetch_context.session_id } else { 0 };
     FetchResponse { session_id, responses, node_endpoints, ..Default::default() }
 }

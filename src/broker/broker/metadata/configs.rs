@@ -201,6 +201,7 @@ impl ClusterMetadata {
     fn resource(&self, (kind, name): (i8, &str)) -> Result<(ResourceType, String), ApiError> {
         let kind = ResourceType::from_code(kind)
             .ok_or_else(|| ApiError::new(ErrorCode::INVALID_REQUEST, unknown_type(kind)))?;
+
         // The controller changes the configs of any broker, but each broker describes only its own.
         if kind == ResourceType::Broker && !name.is_empty() {
             let is_controller = |id| {
@@ -213,6 +214,7 @@ impl ClusterMetadata {
                 return Err(ApiError::new(ErrorCode::INVALID_REQUEST, message));
             }
         }
+
         match kind {
             ResourceType::Group => check_name(name, "group")?,
             ResourceType::ClientMetrics => check_name(name, "subscription")?,
@@ -295,6 +297,7 @@ pub(crate) fn throttle_rates(values: &ConfigValues) -> ReplicationThrottleRates 
 pub(crate) fn log_config(values: &ConfigValues, broker: &ConfigValues) -> LogConfig {
     let bytes = |value: i64| u64::try_from(value).ok();
     let policy = values.get(topic::CLEANUP_POLICY);
+
     LogConfig {
         segment_bytes: values.get(topic::SEGMENT_BYTES) as u64,
         segment_ms: values.get(topic::SEGMENT_MS),

@@ -63,11 +63,13 @@ impl SchemaRegistryState {
         let state = &mut *self.0.write();
         let start = partition.local_log_start_offset();
         let end = partition.high_watermark();
+
         // The topic was recreated, or an unclean election truncated the log.
-        let is_other = state.topic_id != partition.topic_id() || state.next > partition.log_end_offset();
-        if is_other || state.next < start {
+        let is_replaced = state.topic_id != partition.topic_id() || state.next > partition.log_end_offset();
+        if is_replaced || state.next < start {
             *state = AppliedSchemaRegistryImage { topic_id: partition.topic_id(), next: start, ..Default::default() };
         }
+
         let reader = partition.log_reader();
         while state.next < end {
             let records = reader.read(state.next, READ_CHUNK_BYTES, end, true).map_err(FetchError::from)?.records;
@@ -76,13 +78,14 @@ impl SchemaRegistryState {
             }
             for batch in batches(&records) {
                 let batch = batch?;
-                let from = std::mem::replace(&mut state.next, batch.next_offset());
+                let first_unread = std::mem::replace(&mut state.next, batch.next_offset());
                 if batch.is_control() {
                     continue;
                 }
+
                 for record in batch.body(MAX_BATCH)?.iter() {
                     let record = record?;
-                    let Some(key) = record.key.filter(|_| record.offset >= from) else { continue };
+                    let Some(key) = record.key.filter(|_| record.offset >= first_unread) else { continue };
                     match Record::decode(key, record.value) {
                         Ok(Some(record)) => state.image.replay(record),
                         Ok(None) => {}
@@ -98,6 +101,7 @@ impl SchemaRegistryState {
                 }
             }
         }
+
         Ok(())
     }
 }

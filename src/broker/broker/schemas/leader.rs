@@ -55,10 +55,12 @@ impl SchemaRegistry {
     ) -> Result<Result<RegistryResponse, RegistryApiError>, ErrorCode> {
         let _turn = self.turn.lock().await;
         let partition = self.partitions.find(SCHEMAS.name, 0).await?;
+
         loop {
             if !partition.is_leader() {
                 return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
             }
+
             let epoch = partition.leader_epoch();
             let end = partition.log_end_offset();
             let refusal = partition.mirror_refusal();
@@ -66,6 +68,7 @@ impl SchemaRegistry {
                 self.append(&partition, vec![(NOOP_KEY.to_vec(), None)]).await?;
             }
             self.catch_up(&partition).await?;
+
             let content = self.content.clone();
             let operation = operation.clone();
             let end = partition.log_end_offset();
@@ -82,6 +85,7 @@ impl SchemaRegistry {
                     )));
                 }
             };
+
             if decision.records.is_empty() {
                 return Ok(Ok(decision.answer));
             }
@@ -92,6 +96,7 @@ impl SchemaRegistry {
                 // A concurrent write may have invalidated the decision.
                 continue;
             }
+
             let pairs = decision.records.iter().map(|record| record.encode()).collect();
             self.append(&partition, pairs).await?;
             self.catch_up(&partition).await?;

@@ -208,6 +208,7 @@ impl SchemaRegistry {
                     }
                 }
             }
+
             self.to_controller.rest().await;
         }
     }

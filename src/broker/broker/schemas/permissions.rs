@@ -188,6 +188,7 @@ impl SchemaRegistry {
                 (Permission::Describe, format!("the subjects of schema {guid}"))
             }
         };
+
         Err(denial(client.0, permission, &name))
     }
 

@@ -70,18 +70,21 @@ impl<'a> Compiler<'a> {
     /// position.
     pub(crate) fn compile(&mut self, id: TypeId, column: &DataType, all: &DataType) -> Result<View, Misfit> {
         use DataType::*;
+
         let schema = self.schema;
         let column = flat(column);
-        let known = schema.get(id);
-        let logical = Logical::of_avro(known);
+        let avro_type = schema.get(id);
+        let logical = Logical::of_avro(avro_type);
+
         let misfit = || {
             let meanings = branches(schema, id).filter_map(|branch| schema.get(branch).logical());
             let meaning: String = meanings.flat_map(|name| [" with ", name]).collect();
             Misfit::Type(format!("the column is {column}, but the schema has {}{meaning}", schema.described(id)))
         };
+
         let is_text = column.is_string();
         let is_binary = column.is_binary();
-        let fits = match (&known.kind, logical, &column) {
+        let fits = match (&avro_type.kind, logical, &column) {
             (.., Union(kinds, _)) => return self.kinds(id, kinds, all),
             (Kind::Union(branches), ..) => return self.union(id, branches, &column, all)?.ok_or_else(misfit),
             (Kind::Null, _, Null) | (Kind::Boolean, _, Boolean) => true,
@@ -99,7 +102,7 @@ impl<'a> Compiler<'a> {
                 !self.has_fractions && (column.is_integer() || may_be_whole(&column) && logical.is_none())
             }
             (Kind::Float | Kind::Double, ..) => column.is_numeric(),
-            (Kind::String, _, FixedSizeBinary(16)) if known.logical() == Some("uuid") => {
+            (Kind::String, _, FixedSizeBinary(16)) if avro_type.logical() == Some("uuid") => {
                 return Ok(View::Text(column.clone()));
             }
             (Kind::String, ..) if is_binary && *all != Utf8 => return Ok(View::Utf8),
@@ -119,6 +122,7 @@ impl<'a> Compiler<'a> {
             }
             _ => false,
         };
+
         if fits { Ok(View::Single(column.clone())) } else { Err(misfit()) }
     }
 
@@ -145,13 +149,15 @@ impl<'a> Compiler<'a> {
     fn kinds(&mut self, id: TypeId, kinds: &UnionFields, all: &DataType) -> Result<View, Misfit> {
         let mut views = Vec::new();
         let mut fits = false;
-        let mut first = None;
+        let mut first_misfit = None;
+
         // If the column also contains non-decimal numbers, they can match the field without a new schema version, so
         // its decimals must be converted to the field's type.
         let before = (self.converts_decimals, self.converts_zones);
         self.converts_decimals |=
             kinds.iter().any(|(_, field)| field.data_type().is_numeric() && !field.data_type().is_decimal());
         self.converts_zones |= kinds.iter().any(|(_, field)| matches!(field.data_type(), DataType::Timestamp(_, None)));
+
         for (number, kind) in kinds.iter() {
             if kind.name() == NAN && is_nullable(self.schema, id) {
                 views.push((number, View::Null));
@@ -162,13 +168,14 @@ impl<'a> Compiler<'a> {
             match view {
                 Ok(view) => views.push((number, view)),
                 Err(misfit) => {
-                    first.get_or_insert(misfit);
+                    first_misfit.get_or_insert(misfit);
                     views.push((number, View::Nothing));
                 }
             }
         }
         (self.converts_decimals, self.converts_zones) = before;
-        match first.filter(|_| !fits) {
+
+        match first_misfit.filter(|_| !fits) {
             Some(_) if has_mixed_numbers(kinds, all) => self.kinds(id, kinds, &DataType::Utf8),
             misfit => misfit.map_or(Ok(View::Kinds(views)), Err),
         }
@@ -177,45 +184,50 @@ impl<'a> Compiler<'a> {
     fn union(
         &mut self,
         id: TypeId,
-        all: &[TypeId],
+        branch_ids: &[TypeId],
         column: &DataType,
         whole: &DataType,
     ) -> Result<Option<View>, Misfit> {
         let schema = self.schema;
-        let null = all.iter().position(|branch| matches!(schema.kind(*branch), Kind::Null));
+        let null_index = branch_ids.iter().position(|branch| matches!(schema.kind(*branch), Kind::Null));
         if column.is_null() {
             return Ok(Some(self.with_nan_as_null(id, View::Nothing)));
         }
+
         // A struct with one field per branch, which is how a scan returns a union.
         if let (DataType::Struct(fields), true) = (column, branches(schema, id).count() > 1) {
-            let named = |name: &str| {
-                let names = || all.iter().map(|branch| branch_names(schema.kind(*branch)));
+            let branch_index = |name: &str| {
+                let names = || branch_ids.iter().map(|branch| branch_names(schema.kind(*branch)));
                 names().position(|(_, full)| full == name).or_else(|| names().position(|(short, _)| short == name))
             };
-            let found: Option<Vec<usize>> = fields.iter().map(|field| named(field.name())).collect();
-            if let Some(found) = found.filter(|found| !found.is_empty()) {
-                let views = found.into_iter().zip(fields).map(|(index, field)| {
-                    Ok((index, self.inner(all[index], field.data_type(), &merged(field.data_type()))?))
+            let indexes: Option<Vec<usize>> = fields.iter().map(|field| branch_index(field.name())).collect();
+            if let Some(indexes) = indexes.filter(|indexes| !indexes.is_empty()) {
+                let views = indexes.into_iter().zip(fields).map(|(index, field)| {
+                    Ok((index, self.inner(branch_ids[index], field.data_type(), &merged(field.data_type()))?))
                 });
                 return Ok(Some(View::Branches(views.collect::<Result<_, _>>()?)));
             }
         }
+
         let mut fitting = Vec::new();
-        let mut nearest = None::<Vec<Change>>;
-        let mut lacking = None;
+        let mut fewest_changes = None::<Vec<Change>>;
+        let mut field_misfit = None;
         let choices = || {
-            all.iter()
+            branch_ids
+                .iter()
                 .map(|branch| schema.kind(*branch))
                 .filter(|branch| matches!(branch, Kind::Record(_) | Kind::Map(_)))
         };
-        let has_place = |column: &FieldRef| {
+        let has_field = |column: &FieldRef| {
             choices().any(|kind| match kind {
                 Kind::Record(record) => record.fields.iter().any(|field| field.name == *column.name()),
                 _ => true,
             })
         };
-        let has_choice = choices().count() > 1 && matches!(column, DataType::Struct(own) if own.iter().all(has_place));
-        for (index, branch) in all.iter().enumerate() {
+        let has_choice =
+            choices().count() > 1 && matches!(column, DataType::Struct(columns) if columns.iter().all(has_field));
+
+        for (index, branch) in branch_ids.iter().enumerate() {
             let mut compiler = Compiler { changes: Vec::new(), ..*self };
             let view = match (schema.kind(*branch), column) {
                 (Kind::Record(record), DataType::Struct(fields)) => compiler.record(record, fields, whole, has_choice),
@@ -223,26 +235,28 @@ impl<'a> Compiler<'a> {
             };
             match view {
                 Ok(view) if compiler.changes.is_empty() => fitting.push((index, view)),
-                Ok(_) if nearest.as_ref().is_none_or(|best| compiler.changes.len() < best.len()) => {
-                    nearest = Some(compiler.changes)
+                Ok(_) if fewest_changes.as_ref().is_none_or(|best| compiler.changes.len() < best.len()) => {
+                    fewest_changes = Some(compiler.changes)
                 }
-                Err(misfit @ Misfit::Field(_)) => lacking = Some(misfit),
+                Err(misfit @ Misfit::Field(_)) => field_misfit = Some(misfit),
                 _ => {}
             }
         }
+
         // A mixed-type column can write a decimal to the union's string branch without losing digits, so discard every
         // candidate except the decimal branches.
         if column.is_decimal()
             && *whole == DataType::Utf8
-            && all.iter().any(|branch| matches!(schema.kind(*branch), Kind::String))
+            && branch_ids.iter().any(|branch| matches!(schema.kind(*branch), Kind::String))
         {
             fitting.retain(|(index, _)| {
-                matches!(Logical::of_avro(schema.get(all[*index])), Some(Logical::Decimal { .. }))
+                matches!(Logical::of_avro(schema.get(branch_ids[*index])), Some(Logical::Decimal { .. }))
             });
         }
+
         // Prefer a branch of the column's own type over a branch that requires a conversion.
         fitting.sort_by_key(|(index, view)| {
-            let branch = schema.get(all[*index]);
+            let branch = schema.get(branch_ids[*index]);
             match (&branch.kind, Logical::of_avro(branch), view) {
                 (_, Some(Logical::Decimal { .. }), _) if column.is_decimal() => -1,
                 (_, Some(Logical::Decimal { .. }), _) | (.., View::Utf8) => 4,
@@ -254,15 +268,17 @@ impl<'a> Compiler<'a> {
                 _ => 0,
             }
         });
-        match (fitting.is_empty(), nearest, lacking) {
+
+        match (fitting.is_empty(), fewest_changes, field_misfit) {
             (true, Some(changes), _) => self.changes.extend(changes),
-            (true, None, lacking) => return lacking.map_or(Ok(None), Err),
+            (true, None, field_misfit) => return field_misfit.map_or(Ok(None), Err),
             (false, ..) => {}
         }
+
         if branches(schema, id).count() == 1 {
             return Ok(Some(fitting.pop().map_or(View::Nothing, |(_, view)| view)));
         }
-        fitting.extend(null.map(|null| (null, View::NanAsNull(Box::new(View::Nothing)))));
+        fitting.extend(null_index.map(|null_index| (null_index, View::NanAsNull(Box::new(View::Nothing)))));
         Ok(Some(View::Choices(fitting)))
     }
 
@@ -279,9 +295,12 @@ impl<'a> Compiler<'a> {
         let name = &record.named.name;
         let mut by_name: HashMap<&String, usize> = columns.iter().map(|column| column.name()).zip(0..).collect();
         let mut fields = Vec::new();
-        let whole = |column: &FieldRef| retyped(column, merged_part(all, Some(column.name()), column.data_type()));
+
+        let merged_column =
+            |column: &FieldRef| retyped(column, merged_part(all, Some(column.name()), column.data_type()));
         let only_absent =
             |column: &FieldRef| absent_id(column.data_type()).filter(|_| has_choice).map(|_| View::Kinds(Vec::new()));
+
         for field in &record.fields {
             let Some(index) = by_name.remove(&field.name) else {
                 let default = field.default.as_ref().unwrap_or(&Value::Null);
@@ -296,20 +315,25 @@ impl<'a> Compiler<'a> {
                 )?;
                 continue;
             };
+
             let column = &columns[index];
             let changes = self.changes.len();
             let is_text =
                 branches(schema, field.schema).any(|branch| matches!(schema.kind(branch), Kind::String | Kind::Bytes));
-            let all = if is_text && may_be_text(column) { DataType::Utf8 } else { whole(column).data_type().clone() };
-            let is_in_objects = self.has_objects;
-            (self.has_fractions, self.has_objects) = (has_fractions(column), is_in_objects || has_objects(column));
+            let all =
+                if is_text && may_be_text(column) { DataType::Utf8 } else { merged_column(column).data_type().clone() };
+
+            let was_in_objects = self.has_objects;
+            (self.has_fractions, self.has_objects) = (has_fractions(column), was_in_objects || has_objects(column));
             let mut view = self.inner(field.schema, column.data_type(), written_as(column, &all));
-            (self.has_fractions, self.has_objects) = (false, is_in_objects);
+            (self.has_fractions, self.has_objects) = (false, was_in_objects);
+
             let is_optional = matches!(schema.kind(field.schema), Kind::Union(all) if all.len() > 1);
             if is_empty(column) && is_optional && (view.is_err() || self.changes.len() > changes) {
                 self.changes.truncate(changes);
                 view = self.inner(field.schema, &DataType::Null, &DataType::Null);
             }
+
             match view.or_else(|misfit| only_absent(column).ok_or(misfit)) {
                 Ok(view) => {
                     // Restore the NaN that pandas converted to null if the float field is not nullable.
@@ -320,19 +344,26 @@ impl<'a> Compiler<'a> {
                 }
                 Err(Misfit::Type(problem)) => {
                     let reason = format!("field {:?} of {name}: {problem}", field.name);
-                    self.changes.push(Change { record: name.clone(), column: whole(column), is_new: false, reason });
+                    self.changes.push(Change {
+                        record: name.clone(),
+                        column: merged_column(column),
+                        is_new: false,
+                        reason,
+                    });
                 }
                 Err(misfit) => return Err(misfit),
             }
         }
+
         for column in columns.iter().filter(|column| by_name.contains_key(column.name())) {
             if let Some(view) = only_absent(column) {
                 fields.push(Member { name: column.name().clone(), index: by_name[column.name()], view });
                 continue;
             }
             let reason = format!("record {name} has no field {:?}", column.name());
-            self.changes.push(Change { record: name.clone(), column: whole(column), is_new: true, reason });
+            self.changes.push(Change { record: name.clone(), column: merged_column(column), is_new: true, reason });
         }
+
         Ok(View::Record(fields))
     }
 }

@@ -15,6 +15,7 @@ pub(crate) fn put_default(
     remaining: &mut usize,
 ) -> EncodeResult {
     *remaining = remaining.checked_sub(1).ok_or("its default is too large")?;
+
     let invalid = || format!("the default {default} cannot be written");
     match (schema.kind(id), default) {
         (Kind::Union(branches), default) => {
@@ -80,5 +81,6 @@ pub(crate) fn put_default(
         }
         _ => return Err(invalid()),
     }
+
     Ok(())
 }

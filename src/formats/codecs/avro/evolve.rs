@@ -21,7 +21,8 @@ pub(crate) fn changed(
     converts_decimals: bool,
 ) -> Result<(String, Option<String>), String> {
     let text = schema.text();
-    let mut value = Document::parse(text.as_bytes())?.root().clone();
+    let mut root = Document::parse(text.as_bytes())?.root().clone();
+
     let taken = &mut HashSet::new();
     let mut replaces = None;
     let mut seen = HashSet::new();
@@ -30,28 +31,32 @@ pub(crate) fn changed(
         if !seen.insert((record.to_string(), column.name())) {
             continue;
         }
-        let fields = definition(&mut value, "", record).and_then(|record| record["fields"].as_array_mut());
+
+        let fields = definition(&mut root, "", record).and_then(|record| record["fields"].as_array_mut());
         let fields =
             fields.ok_or_else(|| format!("{reason}, and it is defined in a referenced schema: update that schema"))?;
+
         let mut path = record.name.clone();
         while text.contains(&format!("\"{path}_{}", column.name())) {
             path.push('_');
         }
-        let new = generate_fields([column.as_ref()].into_iter(), &path, taken)?[0].take();
+        let new_field = generate_fields([column.as_ref()].into_iter(), &path, taken)?[0].take();
+
         match fields.iter_mut().find(|field| field["name"] == *column.name()) {
-            None => fields.push(new),
+            None => fields.push(new_field),
             Some(field) if !is_new => {
                 let needs_doubles = has_fractions(column) && (converts_decimals || !has_decimal(column.data_type()));
                 let is_promoted = needs_doubles && promote(&mut field["type"], column.data_type());
-                if !is_promoted && !widen_null(&mut field["type"], &new["type"]) {
-                    (field["type"], field["default"]) = (new["type"].clone(), Value::Null);
+                if !is_promoted && !widen_null(&mut field["type"], &new_field["type"]) {
+                    (field["type"], field["default"]) = (new_field["type"].clone(), Value::Null);
                     replaces.get_or_insert_with(|| reason.clone());
                 }
             }
             Some(_) => {}
         }
     }
-    Ok((value.to_string(), replaces))
+
+    Ok((root.to_string(), replaces))
 }
 
 /// Widens the null type in a non-record schema to the type in `new`. Returns the new schema text, or `None` if there is
@@ -147,6 +152,7 @@ fn generate_fields<'a>(
 /// Returns the Avro type for a column. Nested named types get a name derived from `path` that is not yet in `taken`.
 fn avro_type(kind: &DataType, column: &str, path: &str, taken: &mut HashSet<String>) -> Result<Value, String> {
     use DataType::*;
+
     let is_name =
         column.chars().all(|c| c.is_alphanumeric() || c == '_') && !column.starts_with(|c: char| c.is_numeric());
     if !is_name || column.is_empty() {
@@ -155,10 +161,12 @@ fn avro_type(kind: &DataType, column: &str, path: &str, taken: &mut HashSet<Stri
              with a digit: rename it"
         ));
     }
+
     let mut path = format!("{path}_{column}");
     while matches!(flat(kind), Struct(_) | FixedSizeBinary(_)) && !taken.insert(path.clone()) {
         path.push('_');
     }
+
     let logical = |kind: &str, logical: &str| json!({"type": kind, "logicalType": logical});
     Ok(match flat(kind) {
         Null => json!("null"),

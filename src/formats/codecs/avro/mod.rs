@@ -195,12 +195,12 @@ impl<'a, 's> Input<'a, 's> {
                 return Ok(());
             }
             (Read::Record(fields), Store::Struct(columns)) => self.fields(fields, columns)?,
-            (Read::Branch(own, read), Store::Struct(columns)) => {
-                self.cell(read, &mut columns[*own])?;
+            (Read::Branch(selected, read), Store::Struct(columns)) => {
+                self.cell(read, &mut columns[*selected])?;
                 columns
                     .iter_mut()
                     .enumerate()
-                    .filter(|(index, _)| index != own)
+                    .filter(|(index, _)| index != selected)
                     .for_each(|(_, other)| other.push_null());
             }
             (Read::Json(id), Store::Text(run)) => run.write(|out| self.json(*id, out, 0))?,
@@ -209,6 +209,7 @@ impl<'a, 's> Input<'a, 's> {
             }
             _ => return Err(MISFIT),
         }
+
         cells.done();
         Ok(())
     }
@@ -218,6 +219,7 @@ impl<'a, 's> Input<'a, 's> {
         if depth > MAX_DEPTH {
             return Err(DEEP);
         }
+
         let schema = self.schema;
         match schema.kind(id) {
             Kind::Null => {}
@@ -241,6 +243,7 @@ impl<'a, 's> Input<'a, 's> {
                 record.fields.iter().try_for_each(|field| self.skip(field.schema, depth + 1))?;
             }
         }
+
         Ok(())
     }
 

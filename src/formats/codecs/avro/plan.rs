@@ -164,7 +164,8 @@ pub(crate) fn whole(
     let targets = Targets::new(fields);
     let root = schema.root();
     let is_choice = branches(schema, root).count() > 1;
-    let mut top = |id: TypeId| {
+
+    let mut compile_top = |id: TypeId| {
         let kind = schema.kind(id);
         let column = match (targets.branch(kind), kind) {
             (_, Kind::Null) => return Ok(Top::Skip(id)),
@@ -180,8 +181,9 @@ pub(crate) fn whole(
         };
         Ok(Top::Column(index, compile(schema, id, &mut cells[index])?))
     };
-    let Kind::Union(all) = schema.kind(root) else { return top(root).map(Whole::One) };
-    let tops = all.iter().map(|id| top(*id)).collect::<Decoded<Vec<Top>>>()?;
+
+    let Kind::Union(branch_ids) = schema.kind(root) else { return compile_top(root).map(Whole::One) };
+    let tops = branch_ids.iter().map(|id| compile_top(*id)).collect::<Decoded<Vec<Top>>>()?;
     check_distinct_columns(
         tops.iter().filter_map(|top| if let Top::Column(index, _) = top { Some(*index) } else { None }),
     )?;
@@ -200,6 +202,7 @@ pub(crate) fn compile(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Dec
         }
         _ => None,
     };
+
     let union = id;
     let is_choice = branches(schema, id).count() > 1;
     let mut compile_branch = |id: TypeId| match (schema.kind(id), &branch_columns, &mut cells.store) {
@@ -213,8 +216,9 @@ pub(crate) fn compile(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Dec
         _ if is_choice => Err(MISFIT),
         _ => single(schema, id, cells),
     };
-    let Kind::Union(all) = schema.kind(id) else { return compile_branch(id) };
-    let reads = all.iter().map(|id| compile_branch(*id)).collect::<Decoded<Vec<Read>>>()?;
+
+    let Kind::Union(branch_ids) = schema.kind(id) else { return compile_branch(id) };
+    let reads = branch_ids.iter().map(|id| compile_branch(*id)).collect::<Decoded<Vec<Read>>>()?;
     check_distinct_columns(
         reads.iter().filter_map(|read| if let Read::Branch(index, _) = read { Some(*index) } else { None }),
     )?;
@@ -224,40 +228,44 @@ pub(crate) fn compile(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Dec
 /// Compiles a type that is neither null nor a union. An integer without a logical type is assumed to be in the column's
 /// time unit.
 fn single(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Decoded<Read> {
-    let known = schema.get(id);
+    let avro_type = schema.get(id);
     let kind = cells.kind().clone();
-    let logical = Logical::of_avro(known);
-    let is_integer = matches!(known.kind, Kind::Int | Kind::Long);
-    let scaled = |own, unit, range| {
-        let own = per_second(own);
+    let logical = Logical::of_avro(avro_type);
+    let is_integer = matches!(avro_type.kind, Kind::Int | Kind::Long);
+
+    let scaled = |source_unit, unit, range| {
+        let source_unit = per_second(source_unit);
         let unit = per_second(unit);
-        Ok(Read::Scaled { times: (unit / own).max(1), by: (own / unit).max(1), range })
+        Ok(Read::Scaled { times: (unit / source_unit).max(1), by: (source_unit / unit).max(1), range })
     };
-    let day = |unit| 0..=86_400 * per_second(unit) - 1;
+    let day_range = |unit| 0..=86_400 * per_second(unit) - 1;
+
     match (logical, &kind) {
         (Some(Logical::Date), DataType::Date32) => return Ok(Read::Within(range_of(&kind))),
-        (None, DataType::Date32) if known.kind == Kind::Int => return Ok(Read::Within(range_of(&kind))),
+        (None, DataType::Date32) if avro_type.kind == Kind::Int => return Ok(Read::Within(range_of(&kind))),
         (None, DataType::Timestamp(..)) if is_integer => return Ok(Read::Within(range_of(&kind))),
-        (Some(Logical::Timestamp(own, is_utc)), DataType::Timestamp(unit, zone)) if is_utc == zone.is_some() => {
+        (Some(Logical::Timestamp(source_unit, is_utc)), DataType::Timestamp(unit, zone))
+            if is_utc == zone.is_some() =>
+        {
             let range = range_of(&kind);
-            return if own == *unit { Ok(Read::Within(range)) } else { scaled(own, *unit, range) };
+            return if source_unit == *unit { Ok(Read::Within(range)) } else { scaled(source_unit, *unit, range) };
         }
-        (Some(Logical::Time(own)), DataType::Time32(unit) | DataType::Time64(unit)) => {
-            return scaled(own, *unit, day(*unit));
+        (Some(Logical::Time(source_unit)), DataType::Time32(unit) | DataType::Time64(unit)) => {
+            return scaled(source_unit, *unit, day_range(*unit));
         }
         (None, DataType::Time32(unit) | DataType::Time64(unit)) if is_integer => {
-            return scaled(*unit, *unit, day(*unit));
+            return scaled(*unit, *unit, day_range(*unit));
         }
         (
-            Some(Logical::Decimal { scale: own, .. }),
+            Some(Logical::Decimal { scale: source_scale, .. }),
             DataType::Decimal128(digits, scale) | DataType::Decimal256(digits, scale),
         ) => {
-            let size = match &known.kind {
+            let size = match &avro_type.kind {
                 Kind::Fixed(fixed) => Some(fixed.size),
                 Kind::Bytes => None,
                 _ => return Err(MISFIT),
             };
-            let growth = u32::try_from(i64::from(*scale).saturating_sub(own)).ok();
+            let growth = u32::try_from(i64::from(*scale).saturating_sub(source_scale)).ok();
             let factor = growth.and_then(|growth| 10i128.checked_pow(growth));
             let factor = factor.ok_or("its decimals have a larger scale than the column")?;
             return Ok(Read::Decimal { size, factor, limit: i256::from_i128(10).wrapping_pow((*digits).into()) });
@@ -265,7 +273,8 @@ fn single(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Decoded<Read> {
         (Some(_), _) => return if matches!(cells.store, Store::Text(_)) { Ok(Read::Json(id)) } else { Err(MISFIT) },
         (None, _) => {}
     }
-    Ok(match (&known.kind, &mut cells.store) {
+
+    Ok(match (&avro_type.kind, &mut cells.store) {
         (Kind::Boolean, Store::Bool(_)) => Read::Boolean,
         (Kind::Int, Store::I32(_)) | (Kind::Int | Kind::Long, Store::I64(_) | Store::U64(_) | Store::F64(_)) => {
             Read::Integer

@@ -64,6 +64,7 @@ async fn find(
 ) -> Result<DeclaredRows, Error> {
     let subject = registry.settings().subjects.subject(topic, &record_name(topic));
     let latest = registry.latest_version(&subject).await?;
+
     let fields: Vec<&Field> = columns.iter().map(|(_, field)| *field).collect();
     // A scan returns non-record values in a column named `value`.
     let is_single = |latest: &LatestVersion| matches!(&*latest.parsed, ParsedSchema::Avro(schema) if is_single(schema));
@@ -72,7 +73,8 @@ async fn find(
         ([field], true) => field.data_type().clone(),
         _ => DataType::Struct(fields.iter().map(|field| (*field).clone()).collect::<Fields>()),
     };
-    let rows = |parsed: Arc<ParsedSchema>, id: i32, view: View| -> Result<DeclaredRows, Error> {
+
+    let declared_rows = |parsed: Arc<ParsedSchema>, id: i32, view: View| -> Result<DeclaredRows, Error> {
         let is_optional = matches!(&*parsed, ParsedSchema::Avro(schema) if is_nullable(schema, schema.root()));
         let writes_null = is_optional && !matches!(view, View::Kinds(_));
         let declared = DeclaredSchema::inferred(parsed, SchemaType::Avro, None)?;
@@ -80,27 +82,31 @@ async fn find(
         Ok(DeclaredRows::viewed(Arc::new(declared), columns, view, alone).writing_null(writes_null))
     };
     let invalid = |problem: String| Error::Invalid(format!("the columns do not match subject {subject}: {problem}"));
+
     let all = merged(&kind);
     let merged_fields = fields.iter().map(|field| merged_field(field)).collect::<Vec<_>>();
-    let new =
+    let generate =
         |name: &Name| generate_schema(&merged_fields.iter().collect::<Vec<_>>(), name, alone).map_err(Error::Invalid);
+
     let mut replaces = None;
     let (definition, parsed) = match latest.as_ref().map(|latest| (latest, &*latest.parsed)) {
         Some((latest, ParsedSchema::Avro(schema))) => {
             let mut compiler = Compiler::new(schema, converts_decimals);
             let text;
             (text, replaces) = match compiler.compile(schema.root(), &kind, &all) {
-                Ok(view) if compiler.changes.is_empty() => return rows(latest.parsed.clone(), latest.id, view),
+                Ok(view) if compiler.changes.is_empty() => {
+                    return declared_rows(latest.parsed.clone(), latest.id, view);
+                }
                 Ok(_) => {
                     check_can_register(registry, &subject, &compiler.changes[0].reason)?;
                     changed(schema, &compiler.changes, converts_decimals).map_err(invalid)?
                 }
                 Err(Misfit::Type(reason)) => {
                     check_can_register(registry, &subject, &reason)?;
-                    let known = schema.kind(schema.root()).named().map(|named| named.name.clone());
-                    let own = new(&known.unwrap_or_else(|| Name::new(&record_name(topic), "")))?;
-                    let wider = alone.then(|| widened(schema, own.clone())).flatten();
-                    wider.map_or_else(|| (own.to_string(), Some(reason)), |text| (text, None))
+                    let root_name = schema.kind(schema.root()).named().map(|named| named.name.clone());
+                    let generated = generate(&root_name.unwrap_or_else(|| Name::new(&record_name(topic), "")))?;
+                    let wider = alone.then(|| widened(schema, generated.clone())).flatten();
+                    wider.map_or_else(|| (generated.to_string(), Some(reason)), |text| (text, None))
                 }
                 Err(Misfit::Field(reason)) => return Err(invalid(reason)),
             };
@@ -108,11 +114,12 @@ async fn find(
         }
         _ => {
             check_can_register(registry, &subject, "it does not exist")?;
-            let text = new(&Name::new(&record_name(topic), ""))?.to_string();
-            let schema = AvroSchema::parse(&text, &[])?;
+            let text = generate(&Name::new(&record_name(topic), ""))?.to_string();
+            let schema = AvroSchema::parse(&text, &[]).map_err(Error::Invalid)?;
             (Definition::new(SchemaType::Avro, schema.text()), ParsedSchema::Avro(schema))
         }
     };
+
     let ParsedSchema::Avro(schema) = &parsed else { return Err(invalid("its schema is not Avro".to_owned())) };
     let mut compiler = Compiler::new(schema, converts_decimals);
     let view = compiler.compile(schema.root(), &kind, &all);
@@ -120,13 +127,14 @@ async fn find(
     if let Some(change) = compiler.changes.pop() {
         return Err(invalid(replaces.unwrap_or(change.reason)));
     }
+
     let mut id = registry.register(&subject, &definition).await;
     // The registry's error contains only a JSON pointer into the generated schema, so add the reason.
     if let (Err(RegistryError::Refused { code: 409 | 40901, message, .. }), Some(reason)) = (&mut id, replaces) {
         *message =
             format!("{reason}: cast the column. The registry rejected a version with the column's type: {message}");
     }
-    rows(Arc::new(parsed), id?, view)
+    declared_rows(Arc::new(parsed), id?, view)
 }
 
 pub(super) fn has_decimal(kind: &DataType) -> bool {

@@ -74,10 +74,12 @@ impl Input<'_, '_> {
         if depth > MAX_DEPTH {
             return Err(DEEP);
         }
+
         let schema = self.schema;
         if let Some(logical) = Logical::of_avro(schema.get(id)) {
             return self.logical_json(id, logical, out, depth);
         }
+
         match schema.kind(id) {
             Kind::Null => out.extend_from_slice(b"null"),
             Kind::Boolean => {
@@ -126,6 +128,7 @@ impl Input<'_, '_> {
                 out.push(b'}');
             }
         }
+
         Ok(())
     }
 }

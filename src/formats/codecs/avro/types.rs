@@ -89,10 +89,11 @@ fn grouped<'a>(named: impl Iterator<Item = (String, TypeInSchema<'a>)>) -> Vec<(
 }
 
 fn kind_of(types: &[TypeInSchema<'_>], enclosing: &mut Records) -> DataType {
-    let all = types.iter().flat_map(|(schema, id)| branches(schema, *id).map(|branch| (*schema, branch)));
+    let branch_types = types.iter().flat_map(|(schema, id)| branches(schema, *id).map(|branch| (*schema, branch)));
     if types.iter().all(|(schema, id)| branches(schema, *id).count() <= 1) {
-        return without_union(&all.collect::<Vec<_>>(), enclosing);
+        return without_union(&branch_types.collect::<Vec<_>>(), enclosing);
     }
+
     // Branches of one union that differ only in namespace use their full names.
     let mut ambiguous = HashSet::new();
     for (schema, id) in types {
@@ -100,10 +101,11 @@ fn kind_of(types: &[TypeInSchema<'_>], enclosing: &mut Records) -> DataType {
         let names = branches(schema, *id).map(|branch| branch_names(schema.kind(branch)).0);
         ambiguous.extend(names.filter(|name| !seen.insert(*name)));
     }
-    let groups = grouped(all.map(|branch_type| {
+    let groups = grouped(branch_types.map(|branch_type| {
         let (short, full) = branch_names(branch_type.0.kind(branch_type.1));
         (if ambiguous.contains(short) { full } else { short.to_owned() }, branch_type)
     }));
+
     // Add 1 to the schema address so that the union's key differs from the key of `types[0]`, which may be a record.
     let (address, id) = key(types[0]);
     enclosing.column((address + 1, id), groups.len(), |enclosing| {
@@ -125,8 +127,8 @@ fn without_union(types: &[TypeInSchema<'_>], enclosing: &mut Records) -> DataTyp
     let mut records = Vec::new();
     let mut kinds = Vec::new();
     for (schema, id) in types.iter().copied() {
-        let known = schema.get(id);
-        match (Logical::of_avro(known), &known.kind) {
+        let avro_type = schema.get(id);
+        match (Logical::of_avro(avro_type), &avro_type.kind) {
             (Some(logical), _) => kinds.push(logical.column()),
             (_, Kind::Array(inner)) => items.push((schema, *inner)),
             (_, Kind::Map(inner)) => values.push((schema, *inner)),
@@ -134,6 +136,7 @@ fn without_union(types: &[TypeInSchema<'_>], enclosing: &mut Records) -> DataTyp
             (_, kind) => kinds.push(plain(kind)),
         }
     }
+
     if !items.is_empty() {
         kinds.push(enclosing.inside(1, |enclosing| list(kind_of(&items, enclosing))));
     }
@@ -151,17 +154,20 @@ fn without_union(types: &[TypeInSchema<'_>], enclosing: &mut Records) -> DataTyp
             )
         }));
     }
+
     let kind = kinds.iter().fold(DataType::Null, |one, other| joined(&one, other));
+
     let is_string_or_bytes = |(schema, id): &TypeInSchema<'_>| {
-        let known = schema.get(*id);
-        matches!(known.kind, Kind::String | Kind::Bytes | Kind::Fixed(_)) && Logical::of_avro(known).is_none()
+        let avro_type = schema.get(*id);
+        matches!(avro_type.kind, Kind::String | Kind::Bytes | Kind::Fixed(_)) && Logical::of_avro(avro_type).is_none()
     };
     // A binary column can only store strings and bytes. A plain integer's unit is ambiguous when mixed with times of
     // several units.
     let is_ambiguous = match &kind {
         DataType::Binary => !types.iter().all(is_string_or_bytes),
         kind if kind.is_temporal() => {
-            kinds.iter().any(DataType::is_integer) && kinds.iter().any(|own| own.is_temporal() && own != kind)
+            kinds.iter().any(DataType::is_integer)
+                && kinds.iter().any(|candidate| candidate.is_temporal() && candidate != kind)
         }
         _ => false,
     };

@@ -74,28 +74,32 @@ impl Connect {
         if depth > MAX_DEPTH || *remaining == 0 {
             return Connect::Unknown;
         }
+
         let json = node.value;
-        let mut inner = |node| Connect::of_node(schema, node, depth + 1, remaining);
+        let mut convert = |node| Connect::of_node(schema, node, depth + 1, remaining);
         if let Some(target) = json["$ref"].as_str().and_then(|name| schema.resolve(name, node.document)) {
-            return inner(target);
+            return convert(target);
         }
+
         if let Some(choices) = json["oneOf"].as_array().or(json["anyOf"].as_array()) {
-            let mut others = choices.iter().filter(|choice| choice["type"] != "null");
-            let only = others.next().filter(|_| others.next().is_none());
-            return only.map_or(Connect::Unknown, |value| inner(Node { value, ..node }));
+            let mut non_null = choices.iter().filter(|choice| choice["type"] != "null");
+            let only = non_null.next().filter(|_| non_null.next().is_none());
+            return only.map_or(Connect::Unknown, |value| convert(Node { value, ..node }));
         }
+
         if let Some(properties) = json["properties"].as_object() {
-            let fields = properties.iter().map(|(name, value)| (name.clone(), inner(Node { value, ..node })));
+            let fields = properties.iter().map(|(name, value)| (name.clone(), convert(Node { value, ..node })));
             return Connect::Struct(fields.collect());
         }
+
         match json["connect.type"].as_str().or(json["type"].as_str()).unwrap_or_default() {
-            "array" => Connect::List(Box::new(inner(Node { value: &json["items"], ..node }))),
+            "array" => Connect::List(Box::new(convert(Node { value: &json["items"], ..node }))),
             "map" if json["items"].is_object() => {
-                Connect::List(Box::new(inner(Node { value: &json["items"], ..node })))
+                Connect::List(Box::new(convert(Node { value: &json["items"], ..node })))
             }
             "map" | "object" => Connect::map([
                 Connect::Plain(DataType::Utf8),
-                inner(Node { value: &json["additionalProperties"], ..node }),
+                convert(Node { value: &json["additionalProperties"], ..node }),
             ]),
             kind => Connect::single(kind, &json["title"], &json["connect.parameters"]),
         }
@@ -167,7 +171,8 @@ impl Connect {
 
     /// Writes a JSON value of this type, converted to the representation that the decoder expects.
     fn write(&self, value: &[u8], out: &mut Vec<u8>) -> Decoded {
-        let bytes = || STANDARD.decode(&*raw::string(value).unwrap_or_default()).map_err(|_| "bytes are not base64");
+        let decode_base64 =
+            || STANDARD.decode(&*raw::string(value).unwrap_or_default()).map_err(|_| "bytes are not base64");
         match (self, value.first()) {
             (Connect::Struct(_), Some(b'{')) => {
                 out.push(b'{');
@@ -206,14 +211,14 @@ impl Connect {
                 }
                 out.push(b'}');
             }
-            (Connect::Plain(DataType::Binary), Some(b'"')) => text(&hex(&bytes()?), out, 1),
+            (Connect::Plain(DataType::Binary), Some(b'"')) => text(&hex(&decode_base64()?), out, 1),
             (Connect::Plain(DataType::Float64), _)
                 if matches!(value, b"\"NaN\"" | b"\"Infinity\"" | b"\"-Infinity\"") =>
             {
                 out.extend_from_slice(&value[1..value.len() - 1]);
             }
             (Connect::Logical(Logical::Decimal { scale, .. }), Some(b'"')) => {
-                out.extend_from_slice(decimal(&bytes()?, *scale)?.as_bytes());
+                out.extend_from_slice(decimal(&decode_base64()?, *scale)?.as_bytes());
             }
             (Connect::Logical(logical @ (Logical::Date | Logical::Time(_) | Logical::Timestamp(..))), _) => {
                 match str::from_utf8(value).ok().and_then(|text| text.parse().ok()) {
@@ -223,6 +228,7 @@ impl Connect {
             }
             _ => out.extend_from_slice(value),
         }
+
         Ok(())
     }
 }
@@ -309,6 +315,7 @@ impl Changes {
         if json == b"null" {
             return Ok(None);
         }
+
         let mut change = raw::members(json).ok_or("it is not a JSON object")?;
         let mut row = row.unwrap_or(&Connect::Unknown);
         if raw::get(&change, OPERATION).is_none() && change.iter().any(|(name, _)| name == "payload") {
@@ -323,6 +330,7 @@ impl Changes {
             let Some(payload) = raw::get(&change, "payload") else { return Ok(None) };
             change = raw::members(payload).ok_or(NO_CHANGE)?;
         }
+
         let operation =
             raw::get(&change, OPERATION).filter(|json_value| json_value.starts_with(b"\"")).ok_or(NO_CHANGE)?;
         let mut names = change.iter().map(|(name, _)| &**name);
@@ -330,6 +338,7 @@ impl Changes {
         if !has_row && !names.all(|name| ENVELOPE.contains(&name) || DETAILS.contains(&name)) {
             return Err(FLATTENED);
         }
+
         let before = || raw::get(&change, "before").filter(|_| operation.get(1..operation.len() - 1) != Some(UPDATE));
         let content = raw::get(&change, "after").or_else(before).unwrap_or(b"{}");
         // MongoDB documents are strings that contain JSON.
@@ -341,6 +350,7 @@ impl Changes {
             let details: Vec<Member<'_>> = details.filter(|(name, _)| raw::get(&fields, name).is_none()).collect();
             fields.extend(details);
         }
+
         let mut out = Vec::with_capacity(content.len() + 64);
         out.push(b'{');
         for (index, (name, value)) in fields.iter().enumerate() {
@@ -353,6 +363,7 @@ impl Changes {
             }
             row.field(name, index).write(value, &mut out)?;
         }
+
         if let Some(name) = &self.own[0] {
             raw::put_name(&mut out, name);
             out.extend_from_slice(operation);
@@ -362,6 +373,7 @@ impl Changes {
             raw::put_name(&mut out, name);
             out.extend_from_slice(time);
         }
+
         out.push(b'}');
         Ok(Some(out))
     }

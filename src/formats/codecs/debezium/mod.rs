@@ -98,12 +98,14 @@ impl MetadataColumns {
         // Decoding the row appended nulls to the metadata columns, because they are not fields of the row. Remove those
         // nulls.
         [self.operation, self.time].into_iter().flatten().for_each(|index| cells[index].truncate(row));
+
         if let Some(index) = self.operation {
             match operation {
                 Some(text) => cells[index].push_bytes(text)?,
                 None => cells[index].push_null(),
             }
         }
+
         if let Some(index) = self.time {
             let range = range_of(cells[index].kind());
             let cells = &mut cells[index];
@@ -119,6 +121,7 @@ impl MetadataColumns {
                 _ => cells.overflow(budget)?,
             }
         }
+
         Ok(())
     }
 }
@@ -157,9 +160,10 @@ impl Plan {
     ) -> Decoded<Plan> {
         let root = branches(schema, schema.root()).next().ok_or(NO_CHANGE)?;
         let Kind::Record(record) = schema.kind(root) else { return Err(NO_CHANGE) };
+
         let own = MetadataColumns::find(columns);
         let targets = Targets::new(columns);
-        let mut row = |id: TypeId| -> Decoded<Option<Row>> {
+        let mut compile_row = |id: TypeId| -> Decoded<Option<Row>> {
             match branches(schema, id).collect::<Vec<_>>()[..] {
                 [] => Ok(None),
                 [record] => Ok(Some(Row {
@@ -169,17 +173,18 @@ impl Plan {
                 _ => Err("its rows have several types"),
             }
         };
+
         let mut before = None;
         let mut after = None;
         let mut steps = Vec::new();
         for field in &record.fields {
             steps.push(match field.name.as_str() {
                 "before" => {
-                    before = row(field.schema)?;
+                    before = compile_row(field.schema)?;
                     Step::Before(field.schema)
                 }
                 "after" => {
-                    after = row(field.schema)?;
+                    after = compile_row(field.schema)?;
                     Step::After(field.schema)
                 }
                 OPERATION => Step::Operation(field.schema),
@@ -187,6 +192,7 @@ impl Plan {
                 _ => Step::Skip(field.schema),
             });
         }
+
         let has_operation = steps.iter().any(|step| matches!(step, Step::Operation(_)));
         if !has_operation || after.is_none() && before.is_none() {
             return Err(NO_CHANGE);
@@ -232,6 +238,7 @@ impl Plan {
                 let mut time = None;
                 let mut input = avro::Input::new(schema, data);
                 let mut rows = [None; 2];
+
                 // A nullable envelope that is null has no fields to read.
                 let steps = if input.branch(schema.root())? == *record { steps.as_slice() } else { &[] };
                 for step in steps {
@@ -253,6 +260,7 @@ impl Plan {
                     }
                 }
                 input.end()?;
+
                 rows[1] = rows[1].filter(|_| operation != Some(UPDATE));
                 for (start, row_plan) in rows.into_iter().zip([after, before]) {
                     let (Some((start, id)), Some(row_plan)) = (start, row_plan) else { continue };
@@ -262,6 +270,7 @@ impl Plan {
                         break;
                     }
                 }
+
                 own.push(operation, time, cells, row, &input.budget)?;
                 input.budget.end()
             }
@@ -287,6 +296,7 @@ impl Plan {
                         _ => {}
                     }
                 }
+
                 let input = protobuf::Input::new(schema, data);
                 if let Some(bytes) = after.or(before.filter(|_| operation != Some(UPDATE))) {
                     input.message(bytes, plan, cells, row, 0)?;
@@ -296,6 +306,7 @@ impl Plan {
             }
             _ => Err(NO_CHANGE),
         }?;
+
         cells.iter_mut().filter(|cells| cells.len() == row).for_each(Cells::push_null);
         Ok(grown)
     }

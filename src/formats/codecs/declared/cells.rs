@@ -155,6 +155,7 @@ impl<'a> Cells<'a> {
             UInt64 => column.as_primitive::<UInt64Type>().value(row).into(),
             _ => column.as_primitive::<Int64Type>().value(row).into(),
         };
+
         match (view, column.data_type()) {
             (View::Single(Time32(unit) | Time64(unit)), Int32 | Int64) => {
                 take(Datum::Time(integer() * nanos(1, *unit)))
@@ -184,8 +185,8 @@ impl<'a> Cells<'a> {
                 } else {
                     take(Datum::Other("false, and a message without fields must be true, or null if it is missing"))
                 }
-            }
-            (View::Text(own), _) => match as_text(column, row, own) {
+            },
+            (View::Text(source_type), _) => match as_text(column, row, source_type) {
                 Ok(text) => take(text.as_deref().map_or(Datum::Null, Datum::Text)),
                 Err(problem) => take(Datum::Other(&format!("a value that cannot be converted to text ({problem})"))),
             },
@@ -216,11 +217,12 @@ impl<'a> Values<'a> {
                 .map(|member| (member.name.as_str(), Cells::new(&member.view, &fields[member.index])))
                 .collect::<Vec<_>>()
         };
+
         match (view, column.data_type()) {
             (View::Null, _) | (_, Null) => Values::Null,
             (View::NanAsNull(inner), _) => Values::NanAsNull(Box::new(Cells::new(inner, column))),
             (View::Choices(choices), _) => {
-                Values::Choices(choices.iter().map(|(at, view)| (*at, Cells::new(view, column))).collect())
+                Values::Choices(choices.iter().map(|(index, view)| (*index, Cells::new(view, column))).collect())
             }
             (View::Single(Date32), Int32) => Values::Date(column.as_primitive::<Int32Type>().values()),
             (View::Single(Date64), Int64) => Values::Timestamp(longs(), nanos(1, TimeUnit::Millisecond), false),
@@ -250,7 +252,7 @@ impl<'a> Values<'a> {
             (View::Entries(fields), Struct(_)) => Values::Entries(members(fields)),
             (View::Branches(branches), Struct(_)) => {
                 let pairs = branches.iter().zip(column.as_struct().columns());
-                Values::Branches(pairs.map(|((at, view), field)| (*at, Cells::new(view, field))).collect())
+                Values::Branches(pairs.map(|((index, view), field)| (*index, Cells::new(view, field))).collect())
             }
             (View::List(item), LargeList(_)) => {
                 let lists = column.as_list::<i64>();

@@ -211,6 +211,7 @@ impl DeclaredSchema {
             if latest_kind != kind {
                 return Ok(None);
             }
+
             let declared = DeclaredSchema::inferred(latest.parsed, kind, None)?;
             declared.set_id(latest.id);
             Ok(Some(declared))
@@ -249,7 +250,8 @@ impl DeclaredSchema {
         Box::pin(async move {
             let subject = subject(registry, topic, is_key, self.types.name.as_deref());
             let files = self.declaration.imports.iter().map(|(path, text)| (path, text));
-            let mut known = Vec::<Reference>::new();
+
+            let mut references = Vec::<Reference>::new();
             let mut id = 0;
             for (name, text) in files.chain([(&subject, &self.declaration.text)]) {
                 let mut definition = Definition::new(self.kind, text);
@@ -258,17 +260,19 @@ impl DeclaredSchema {
                 let imported = imports
                     .iter()
                     .flatten()
-                    .filter_map(|import| known.iter().find(|reference| reference.name == import.path));
+                    .filter_map(|import| references.iter().find(|reference| reference.name == import.path));
                 definition.references = imported.cloned().collect();
+
                 if registry.settings().registers {
                     id = registry.register(name, &definition).await?;
                 }
                 if !registry.settings().registers || *name != subject {
                     let version;
                     (id, version) = registry.look_up(name, &definition).await?;
-                    known.push(Reference { name: name.clone(), subject: name.clone(), version });
+                    references.push(Reference { name: name.clone(), subject: name.clone(), version });
                 }
             }
+
             self.set_id(id);
             Ok(())
         })

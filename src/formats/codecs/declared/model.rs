@@ -34,6 +34,7 @@ pub(super) fn restricted(nodes: &mut Vec<Node>, id: usize, model: &Value) -> usi
                     field.missing = Missing::Json(default.to_owned());
                 }
             }
+
             if let Type::Record(record) = &mut nodes[id].kind {
                 record.fields = fields;
                 for (name, index) in python_names {
@@ -68,6 +69,7 @@ pub(super) fn restricted(nodes: &mut Vec<Node>, id: usize, model: &Value) -> usi
         (Type::Choice(..), _) | (_, None) => return id,
         (_, Some(values)) => Type::Choice(id, values.iter().filter(|value| !value.is_null()).cloned().collect()),
     };
+
     nodes.push(Node { kind, name: nodes[id].name.clone(), scalar: nodes[id].scalar, length });
     nodes.len() - 1
 }

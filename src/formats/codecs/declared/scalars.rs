@@ -55,7 +55,7 @@ impl Writer<'_> {
             (Type::Enum(symbols), _) => {
                 let is_named = |(name, number): &&(String, i32)| match datum {
                     Datum::Text(text) => name == text,
-                    Datum::Int(own) => self.form == Protobuf && own == i128::from(*number),
+                    Datum::Int(given) => self.form == Protobuf && given == i128::from(*number),
                     _ => false,
                 };
                 self.integer(node, symbols.iter().find(is_named)?.1.into());
@@ -68,6 +68,7 @@ impl Writer<'_> {
                     Datum::Float(number) if converts => format!("{number:e}"),
                     _ => return None,
                 };
+
                 let digits = NumberParts::parse(digits.as_bytes())?.scaled(*scale, (*precision).min(76))?;
                 let bytes = i256::from_string(&digits)?.to_be_bytes();
                 match self.form {
@@ -95,6 +96,7 @@ impl Writer<'_> {
             }
             _ => return None,
         }
+
         Some(())
     }
 
@@ -179,10 +181,13 @@ impl Writer<'_> {
     /// Writes a date, time, timestamp or duration. A naive timestamp is treated as UTC.
     fn time(&mut self, kind: &DataType, datum: Datum<'_>) -> Option<()> {
         use DataType::{Date32, Duration, Time32, Time64, Timestamp};
-        let (unit, own) = match kind {
-            Timestamp(unit, _) | Time32(unit) | Time64(unit) | Duration(unit) => (nanos(1, *unit), Some(*unit)),
+        let (unit_nanos, time_unit) = match kind {
+            Timestamp(unit_nanos, _) | Time32(unit_nanos) | Time64(unit_nanos) | Duration(unit_nanos) => {
+                (nanos(1, *unit_nanos), Some(*unit_nanos))
+            }
             _ => (DAY, None),
         };
+
         let nanos = match (kind, datum) {
             (Timestamp(_, None), Datum::Timestamp(_, true)) if self.form == Avro && self.fit != TypeCoercion::Exact => {
                 return None;
@@ -202,21 +207,23 @@ impl Writer<'_> {
             // model, and for any field whose unit is milliseconds.
             (_, Datum::Int(number))
                 if self.form == Avro && self.declared.declaration.defaults.is_none()
-                    || own == Some(TimeUnit::Millisecond) =>
+                    || time_unit == Some(TimeUnit::Millisecond) =>
             {
                 if self.doubt.is_none() && self.time_unit_warning(number, kind, "").is_some() {
                     self.doubt = Some((number, kind.clone()));
                 }
-                number.checked_mul(unit)?
+                number.checked_mul(unit_nanos)?
             }
             _ => return None,
         };
-        if nanos % unit != 0 {
+
+        if nanos % unit_nanos != 0 {
             return None;
         }
+
         match (self.form, kind) {
-            (Avro, Date32 | Time32(_)) => long(self.out, i32::try_from(nanos / unit).ok()?.into()),
-            (Avro, _) => long(self.out, (nanos / unit).try_into().ok()?),
+            (Avro, Date32 | Time32(_)) => long(self.out, i32::try_from(nanos / unit_nanos).ok()?.into()),
+            (Avro, _) => long(self.out, (nanos / unit_nanos).try_into().ok()?),
             (Protobuf, _) => {
                 // In Protobuf, a timestamp's nanoseconds are never negative, while a duration's have the sign of its
                 // seconds.

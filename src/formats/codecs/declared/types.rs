@@ -131,6 +131,7 @@ impl CompiledTypes {
         let mut compiler = Compiler { nodes: Vec::new(), known: HashMap::new(), defaults, depth: 0 };
         compiler.add(Type::Any, "a JSON-compatible value");
         compiler.add(Type::Text, "string");
+
         let (root, name, path) = match parsed {
             ParsedSchema::Avro(schema) => (compiler.avro(schema, schema.root())?, schema.name(), None),
             ParsedSchema::Json(schema) => {
@@ -148,9 +149,11 @@ impl CompiledTypes {
                 (compiler.message(schema, &name, message)?, Some(name), path)
             }
         };
+
         let model = declaration.model.as_deref().and_then(|text| serde_json::from_str(text).ok());
         let root = model.map_or(root, |model| restricted(&mut compiler.nodes, root, &model));
         set_direct(&mut compiler.nodes, parsed);
+
         Ok(CompiledTypes { nodes: compiler.nodes, root, name, path })
     }
 
@@ -268,11 +271,11 @@ impl Compiler {
     }
 
     fn avro(&mut self, schema: &AvroSchema, id: TypeId) -> Result<usize, String> {
-        let known = schema.get(id);
-        self.once(std::ptr::from_ref(known) as usize, &mut |this| {
-            let size = if let Kind::Fixed(fixed) = &known.kind { Some(fixed.size) } else { None };
-            let logical = Logical::of_avro(known);
-            let kind = match (logical, &known.kind) {
+        let avro_type = schema.get(id);
+        self.once(std::ptr::from_ref(avro_type) as usize, &mut |this| {
+            let size = if let Kind::Fixed(fixed) = &avro_type.kind { Some(fixed.size) } else { None };
+            let logical = Logical::of_avro(avro_type);
+            let kind = match (logical, &avro_type.kind) {
                 (Some(Logical::Decimal { precision, scale }), _) => Type::Decimal(precision, scale, size),
                 (Some(Logical::Uuid), _) => Type::Uuid,
                 (Some(logical), _) => Type::Temporal(logical.column()),
@@ -284,15 +287,15 @@ impl Compiler {
                 (_, Kind::Double) => Type::Double,
                 (_, Kind::String) => Type::Text,
                 (_, Kind::Bytes | Kind::Fixed(_)) => Type::Bytes(size),
-                (_, Kind::Enum(own)) => Type::Enum(own.symbols.iter().cloned().zip(0..).collect()),
+                (_, Kind::Enum(enum_type)) => Type::Enum(enum_type.symbols.iter().cloned().zip(0..).collect()),
                 (_, Kind::Array(items)) => Type::List(this.avro(schema, *items)?),
                 (_, Kind::Map(values)) => Type::Map(TEXT, this.avro(schema, *values)?),
                 (_, Kind::Union(branches)) => {
                     Type::Union(branches.iter().map(|branch| this.avro(schema, *branch)).collect::<Result<_, _>>()?)
                 }
-                (_, Kind::Record(own)) => {
+                (_, Kind::Record(avro_record)) => {
                     let mut fields = Vec::new();
-                    for field in &own.fields {
+                    for field in &avro_record.fields {
                         let default = field.default.as_ref().unwrap_or(&Value::Null);
                         let mut bytes = Vec::new();
                         // A model's field may have a default that the generated schema cannot express, so do not
@@ -307,9 +310,10 @@ impl Compiler {
                     record(fields, None)
                 }
             };
-            let name = logical.and(known.logical()).map(str::to_owned);
-            let name = name.or_else(|| known.kind.named().map(|named| named.name.to_string()));
-            Ok((kind, name.unwrap_or_else(|| known.kind.word().to_owned())))
+
+            let name = logical.and(avro_type.logical()).map(str::to_owned);
+            let name = name.or_else(|| avro_type.kind.named().map(|named| named.name.to_string()));
+            Ok((kind, name.unwrap_or_else(|| avro_type.kind.word().to_owned())))
         })
     }
 
@@ -331,19 +335,21 @@ impl Compiler {
             let feature = |name| schema.feature(scope, field, name);
             let is_required =
                 field.label == Some(Label::Required) || feature("field_presence") == Some("LEGACY_REQUIRED");
-            let single = self.field_type(schema, scope, &field.kind)?;
+            let item_kind = self.field_type(schema, scope, &field.kind)?;
             let is_message = matches!(schema.type_of(&field.kind, scope), Some((_, ResolvedType::Message(_))));
             let is_many = field.is_repeated() || matches!(field.kind, FieldType::Map(..));
+
             let missing = match &self.defaults {
-                Some(all) => all
+                Some(defaults) => defaults
                     .get(full(scope, &field.name))
                     .map_or(Missing::Refused, |default| Missing::Json(default.to_string())),
                 None if is_required => Missing::Refused,
                 None => Missing::Bytes(Vec::new()),
             };
+
             fields.push(Field {
                 name: field.name.clone(),
-                kind: if field.is_repeated() { self.add(Type::List(single), "a list") } else { single },
+                kind: if field.is_repeated() { self.add(Type::List(item_kind), "a list") } else { item_kind },
                 omits_null: !matches!(missing, Missing::Refused)
                     && (is_many || is_message || schema.has_presence(scope, field)),
                 missing,
@@ -354,6 +360,7 @@ impl Compiler {
                 direct: None,
             });
         }
+
         Ok(fields)
     }
 
@@ -392,9 +399,11 @@ impl Compiler {
                 let kind = this.json_type(schema, node, name)?;
                 branches.push(this.add(kind, value[EXACT].as_str().filter(|_| name != "null").unwrap_or(name)));
             }
+
             if let (Type::Record(_), Some(title)) = (&this.nodes[this.nodes.len() - 1].kind, value["title"].as_str()) {
                 branches.last().into_iter().for_each(|id| this.nodes[*id].name = title.to_owned());
             }
+
             if branches.is_empty() {
                 let target = value["$ref"].as_str().and_then(|name| schema.resolve(name, node.document));
                 // Compile `anyOf` as a union only in a generated schema, or if it is one type followed by null.
@@ -406,6 +415,7 @@ impl Compiler {
                     branches.push(this.json(schema, inner)?);
                 }
             }
+
             Ok(match branches[..] {
                 [] => (Type::Any, this.nodes[ANY].name.clone()),
                 // The branch was just added and nothing else refers to it, so it can be moved.
@@ -420,8 +430,9 @@ impl Compiler {
     fn json_type(&mut self, schema: &JsonSchema, node: json::Node<'_>, name: &str) -> Result<Type, String> {
         let value = node.value;
         let is_generated = self.defaults.is_some();
-        let inner = |this: &mut Compiler, value| this.json(schema, json::Node { value, ..node });
+        let compile_child = |this: &mut Compiler, value| this.json(schema, json::Node { value, ..node });
         let limit = |name: &str| value[name].as_i64().filter(|_| is_generated).map(i128::from);
+
         Ok(match (name, value[EXACT].as_str().and_then(exact_type)) {
             ("null", _) => Type::Null,
             ("integer" | "number" | "string", Some(kind)) => of_column(kind),
@@ -429,18 +440,19 @@ impl Compiler {
             ("integer", _) => Type::Int(limit("minimum").unwrap_or(i128::MIN), limit("maximum").unwrap_or(i128::MAX)),
             ("number", _) if is_generated => Type::Double,
             ("string", _) if is_generated => Type::Text,
-            ("array", _) if value["prefixItems"].is_null() => Type::List(inner(self, &value["items"])?),
+            ("array", _) if value["prefixItems"].is_null() => Type::List(compile_child(self, &value["items"])?),
             ("object", _) if value["patternProperties"].is_null() => {
                 let others = Some(&value["additionalProperties"]).filter(|additional| **additional != false);
-                let others = others.map(|additional| inner(self, additional)).transpose()?;
+                let others = others.map(|additional| compile_child(self, additional)).transpose()?;
                 let Some(properties) = value["properties"].as_object() else {
                     return Ok(Type::Map(TEXT, others.unwrap_or(ANY)));
                 };
+
                 let mut fields = Vec::new();
                 for (name, property) in properties {
-                    let kind = inner(self, property)?;
+                    let kind = compile_child(self, property)?;
                     let is_required =
-                        value["required"].as_array().is_some_and(|all| all.iter().any(|required| required == name));
+                        value["required"].as_array().is_some_and(|names| names.iter().any(|required| required == name));
                     let missing = match (is_required, is_generated) {
                         (true, _) => Missing::Refused,
                         (false, true) => Missing::Json(property["default"].to_string()),

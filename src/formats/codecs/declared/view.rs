@@ -90,28 +90,32 @@ impl View {
     pub(crate) fn of_entries<E>(
         kind: &DataType,
         has_objects: bool,
-        mut value: impl FnMut(&DataType) -> Result<Option<View>, E>,
+        mut compile_value: impl FnMut(&DataType) -> Result<Option<View>, E>,
     ) -> Result<Option<View>, E> {
         let list = |item: View| View::List(Box::new(item));
         Ok(match (kind, item_of(kind).map(|item| item.data_type())) {
             (DataType::Struct(fields), _) => {
-                let views =
-                    fields.iter().map(|field| value(field.data_type())).collect::<Result<Option<Vec<_>>, E>>()?;
+                let views = fields
+                    .iter()
+                    .map(|field| compile_value(field.data_type()))
+                    .collect::<Result<Option<Vec<_>>, E>>()?;
                 let entries = views.map(|views| members(fields, views.into_iter()));
                 entries.map(if has_objects { View::Record } else { View::Entries })
             }
             // Polars represents a map as a list of key-value structs, and pandas as a list of pairs.
             (_, Some(DataType::Struct(pair))) if pair.iter().map(|field| field.name()).eq(["key", "value"]) => {
-                value(pair[1].data_type())?
+                compile_value(pair[1].data_type())?
                     .map(|value_view| list(View::Record(members(pair, [View::Key, value_view].into_iter()))))
             }
-            (_, Some(DataType::Null)) => value(&DataType::Null)?.map(|_| list(View::Nothing)),
+            (_, Some(DataType::Null)) => compile_value(&DataType::Null)?.map(|_| list(View::Nothing)),
             (_, Some(pair)) => match item_of(pair) {
-                Some(item) => value(item.data_type())?.map(|value_view| list(View::Pair(Box::new(value_view)))),
+                Some(item) => compile_value(item.data_type())?.map(|value_view| list(View::Pair(Box::new(value_view)))),
                 None => None,
             },
             (_, None) => match pair_of(kind) {
-                Some((_, values)) => value(values)?.map(|value_view| View::Map(Box::new([View::Key, value_view]))),
+                Some((_, values)) => {
+                    compile_value(values)?.map(|value_view| View::Map(Box::new([View::Key, value_view])))
+                }
                 None => None,
             },
         })

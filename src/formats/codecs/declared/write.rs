@@ -286,6 +286,7 @@ impl<'a> Writer<'a> {
             (_, Datum::List(pair) | Datum::Map(pair, _)) => (pair, 0),
             _ => return Err(format!(" is {value}: it must be a key-value pair")),
         };
+
         pair.each(&mut |name, part| {
             count += 1;
             match (count, name) {
@@ -330,7 +331,8 @@ impl<'a> Writer<'a> {
     fn tagged(&mut self, number: u32, is_group: bool, id: usize, datum: Datum<'_>) -> EncodeResult {
         let node = &self.nodes[id];
         let tag = u64::from(number) << 3;
-        let before = self.out.len();
+        let tag_start = self.out.len();
+
         match (&node.kind, datum) {
             (Type::List(item), Datum::List(parts)) if wire_type(&self.nodes[*item]) == BYTES => {
                 if let Some(length) = node.length {
@@ -352,12 +354,14 @@ impl<'a> Writer<'a> {
             }
             _ => {}
         }
+
         let wire_type = if is_group { GROUP } else { wire_type(node) };
         put_varint(self.out, tag | wire_type);
         let start = self.out.len();
         self.value(id, datum)?;
+
         match wire_type {
-            _ if matches!(node.kind, Type::List(_)) && self.out.len() == start => self.out.truncate(before),
+            _ if matches!(node.kind, Type::List(_)) && self.out.len() == start => self.out.truncate(tag_start),
             BYTES => self.insert(start, self.out.len() - start),
             GROUP => put_varint(self.out, tag | (GROUP + 1)),
             _ => {}
@@ -371,40 +375,47 @@ impl<'a> Writer<'a> {
         self.out.extend((self.form == Json).then_some(b'{'));
         let fields = &record.fields;
         let start = self.out.len();
-        let first = self.written.len();
+        let first_written = self.written.len();
         let mut next = 0;
         let mut is_sorted = true;
-        let place = |name: &str| match record.by_name.get(name).map(|at| &fields[*at].missing) {
+
+        let look_up = |name: &str| match record.by_name.get(name).map(|index| &fields[*index].missing) {
             Some(Missing::Refused) => FieldLookup::Required,
             Some(_) => FieldLookup::Optional,
             None if record.others.is_some() => FieldLookup::Unnamed,
             None => FieldLookup::Lacking,
         };
-        let walked = parts.each_field(&place, &mut |name, part| {
+
+        let walked = parts.each_field(&look_up, &mut |name, part| {
             let Datum::Text(name) = name else { return Err(format!(" has the name {name}: names must be text")) };
             let is_next = fields.get(next).is_some_and(|field| field.name == name);
             let found = if is_next { Some(next) } else { record.by_name.get(name).copied() };
-            let from = self.out.len();
+            let field_start = self.out.len();
+
             let written = match (found, record.others, part) {
-                (Some(at), ..) if self.try_write_direct(&fields[at], part) => Ok(()),
-                (Some(at), ..) => self.field(&fields[at], part, first, fields),
+                (Some(index), ..) if self.try_write_direct(&fields[index], part) => Ok(()),
+                (Some(index), ..) => self.field(&fields[index], part, first_written, fields),
                 (None, ..) if record.excluded.iter().any(|excluded_name| excluded_name == name) => return Ok(()),
                 (None, Some(kind), _) => {
-                    self.field(&Field { name: name.to_owned(), kind, ..Field::default() }, part, first, fields)
+                    self.field(&Field { name: name.to_owned(), kind, ..Field::default() }, part, first_written, fields)
                 }
                 // Dropping an unknown field loses no data if its value is null.
                 (None, None, Datum::Null) if self.fit != TypeCoercion::SchemaOrigin => return Ok(()),
                 (None, None, _) => Err(format!(" is {part}, but {} has no such field", self.nodes[id].name)),
             };
             written.map_err(|problem| format!(".{name}{problem}"))?;
-            let at = found.unwrap_or(fields.len());
-            (is_sorted, next) = (is_sorted && found == Some(next), at + 1);
-            self.written.push((at, from..self.out.len()));
+
+            let index = found.unwrap_or(fields.len());
+            (is_sorted, next) = (is_sorted && found == Some(next), index + 1);
+            self.written.push((index, field_start..self.out.len()));
             Ok(())
         });
-        let sorted = walked
-            .and_then(|()| if is_sorted && next == fields.len() { Ok(()) } else { self.sort(fields, start, first) });
-        self.written.truncate(first);
+
+        let sorted = walked.and_then(|()| {
+            if is_sorted && next == fields.len() { Ok(()) } else { self.sort(fields, start, first_written) }
+        });
+        self.written.truncate(first_written);
+
         if self.form == Json {
             self.out.pop_if(|last| *last == b',');
             self.out.push(b'}');
@@ -453,38 +464,39 @@ impl<'a> Writer<'a> {
         let Some(direct) = &field.direct else { return false };
         let node = &self.nodes[direct.kind];
         let is_avro = self.form == Avro;
-        let lead = |out: &mut Vec<u8>| {
+        let put_lead = |out: &mut Vec<u8>| {
             if let Some(lead) = direct.lead {
                 put_varint(out, lead);
             }
         };
+
         match (&node.kind, datum) {
             (_, Datum::Null) => match direct.null {
                 Some(branch) => put_varint(self.out, branch),
                 None => return field.omits_null,
             },
             (Type::Text, Datum::Text(text)) => {
-                lead(self.out);
+                put_lead(self.out);
                 // Avro lengths are zigzag-encoded, which doubles them.
                 put_varint(self.out, (text.len() as u64) << u8::from(is_avro));
                 self.out.extend_from_slice(text.as_bytes());
             }
             (Type::Int(min, max), Datum::Int(number)) if (*min..=*max).contains(&number) => {
-                lead(self.out);
+                put_lead(self.out);
                 self.integer(node, number);
             }
             (Type::Double, Datum::Float(number)) if !number.is_nan() => {
-                lead(self.out);
+                put_lead(self.out);
                 self.out.extend_from_slice(&number.to_le_bytes());
             }
             (Type::Float, Datum::Float(number))
                 if f64::from(number as f32) == number && self.fit != TypeCoercion::Own =>
             {
-                lead(self.out);
+                put_lead(self.out);
                 self.out.extend_from_slice(&(number as f32).to_le_bytes());
             }
             (Type::Bool, Datum::Bool(is_true)) => {
-                lead(self.out);
+                put_lead(self.out);
                 self.out.push(is_true.into());
             }
             (Type::Temporal(kind), _) if is_avro => {
@@ -501,21 +513,22 @@ impl<'a> Writer<'a> {
                     _ => None,
                 };
                 let Some(number) = number else { return false };
-                lead(self.out);
+                put_lead(self.out);
                 long(self.out, number);
             }
-            (&Type::Decimal(precision, scale, None), Datum::Decimal(unscaled, own))
-                if is_avro && scale == i64::from(own) =>
+            (&Type::Decimal(precision, scale, None), Datum::Decimal(unscaled, datum_scale))
+                if is_avro && scale == i64::from(datum_scale) =>
             {
                 let digits = unscaled.unsigned_abs().checked_ilog10().map_or(0, |exponent| exponent + 1);
                 if i64::from(digits) > precision {
                     return false;
                 }
-                lead(self.out);
+                put_lead(self.out);
                 return put_decimal(&unscaled.to_be_bytes(), None, self.out).is_ok();
             }
             _ => return false,
         }
+
         true
     }
 
@@ -543,9 +556,9 @@ impl<'a> Writer<'a> {
                 self.value(field.kind, datum).map(|()| self.out.push(b','))
             }
             (_, Protobuf) => {
-                let mut set =
-                    self.written[first..].iter().filter(|(_, span)| !span.is_empty()).map(|(at, _)| &fields[*at]);
-                match field.oneof.and_then(|_| set.find(|other| other.oneof == field.oneof)) {
+                let mut written_fields =
+                    self.written[first..].iter().filter(|(_, span)| !span.is_empty()).map(|(index, _)| &fields[*index]);
+                match field.oneof.and_then(|_| written_fields.find(|other| other.oneof == field.oneof)) {
                     Some(other) => Err(format!(" is {datum}, but {} in the same oneof is also set", other.name)),
                     None => self.tagged(field.number, field.is_group, field.kind, datum),
                 }
@@ -560,56 +573,63 @@ impl<'a> Writer<'a> {
         let nodes = self.nodes;
         let start = self.out.len();
         let fit = self.fit;
-        let null = branches.iter().position(|branch_id| matches!(nodes[*branch_id].kind, Type::Null));
-        let has_choice = branches.len() > 1 + usize::from(null.is_some());
-        let branch = |this: &mut Self, at: usize, datum: Datum<'_>| {
+        let null_index = branches.iter().position(|branch_id| matches!(nodes[*branch_id].kind, Type::Null));
+        let has_choice = branches.len() > 1 + usize::from(null_index.is_some());
+
+        let write_branch = |this: &mut Self, index: usize, datum: Datum<'_>| {
             this.out.truncate(start);
             if this.form == Avro {
-                long(this.out, at as i64);
+                long(this.out, index as i64);
             }
-            this.value(branches[at], datum)
+            this.value(branches[index], datum)
         };
-        match (null, datum) {
-            (Some(at), Datum::Null) => return branch(self, at, datum),
+
+        match (null_index, datum) {
+            (Some(index), Datum::Null) => return write_branch(self, index, datum),
             (_, Datum::Choices(choices)) => {
-                return choices.each(&mut |at, datum| match at {
-                    Datum::Int(at) if (0..branches.len() as i128).contains(&at) => branch(self, at as usize, datum),
+                return choices.each(&mut |index, datum| match index {
+                    Datum::Int(index) if (0..branches.len() as i128).contains(&index) => {
+                        write_branch(self, index as usize, datum)
+                    }
                     _ => Err(self.misfit(id, datum)),
                 });
             }
             _ if has_choice && fit == TypeCoercion::SchemaOrigin => return Err(self.misfit(id, datum)),
             (_, Datum::Map(parts, class)) if has_choice => {
-                let named = |name: &str| {
+                let branch_index = |name: &str| {
                     let names = || branches.iter().map(|branch_id| nodes[*branch_id].name.as_str());
                     names()
                         .position(|candidate| candidate == name)
                         .or_else(|| names().position(|candidate| candidate.rsplit('.').next() == Some(name)))
                 };
-                if let Some(at) = named(class).filter(|_| !class.is_empty()) {
-                    return branch(self, at, datum);
+                if let Some(index) = branch_index(class).filter(|_| !class.is_empty()) {
+                    return write_branch(self, index, datum);
                 }
+
                 // A scan returns a union as a struct with one field per branch, of which at most one is non-null.
                 let mut names = 0;
                 let mut values = 0;
                 let as_struct = parts.each(&mut |name, part| {
-                    let at = if let Datum::Text(name) = name { named(name) } else { None }.ok_or_else(String::new)?;
+                    let index =
+                        if let Datum::Text(name) = name { branch_index(name) } else { None }.ok_or_else(String::new)?;
                     (names, values) = (names + 1, values + usize::from(!matches!(part, Datum::Null)));
-                    if matches!(part, Datum::Null) { Ok(()) } else { branch(self, at, part) }
+                    if matches!(part, Datum::Null) { Ok(()) } else { write_branch(self, index, part) }
                 });
-                match (as_struct.is_ok() && self.form == Avro, values, null) {
+                match (as_struct.is_ok() && self.form == Avro, values, null_index) {
                     (true, 1, _) => return Ok(()),
-                    (true, 0, Some(at)) if names > 0 => return branch(self, at, Datum::Null),
+                    (true, 0, Some(index)) if names > 0 => return write_branch(self, index, Datum::Null),
                     _ => {}
                 }
             }
             _ => {}
         }
+
         let is_nested = matches!(datum, Datum::List(_) | Datum::Map(..));
-        let mut inner = None;
+        let mut branch_error = None;
         for attempt in [TypeCoercion::Own, fit].into_iter().skip(usize::from(!has_choice || fit == TypeCoercion::Own)) {
-            for at in (0..branches.len()).filter(|at| Some(*at) != null) {
+            for index in (0..branches.len()).filter(|index| Some(*index) != null_index) {
                 self.fit = attempt;
-                let written = branch(self, at, datum);
+                let written = write_branch(self, index, datum);
                 self.fit = fit;
                 let Err(problem) = written else { return Ok(()) };
                 self.attempts += usize::from(is_nested && has_choice);
@@ -618,16 +638,17 @@ impl<'a> Writer<'a> {
                 }
                 // An error from inside a branch is more informative than a list of all branch types.
                 if attempt == fit && !problem.starts_with(" is ") {
-                    inner.get_or_insert(problem);
+                    branch_error.get_or_insert(problem);
                 }
             }
         }
-        match (null, datum) {
+
+        match (null_index, datum) {
             // pandas uses NaN for a missing value of any type.
-            (Some(at), Datum::Float(number)) if number.is_nan() && fit == TypeCoercion::Exact => {
-                branch(self, at, Datum::Null)
+            (Some(index), Datum::Float(number)) if number.is_nan() && fit == TypeCoercion::Exact => {
+                write_branch(self, index, Datum::Null)
             }
-            _ => Err(inner.unwrap_or_else(|| self.misfit(id, datum))),
+            _ => Err(branch_error.unwrap_or_else(|| self.misfit(id, datum))),
         }
     }
 

@@ -160,18 +160,19 @@ impl Marks {
     /// Returns `columns` with their marks added. `schemas` ends with the newest schema, and only its first `used`
     /// entries are used by sampled records.
     pub(crate) fn put(&self, columns: &Fields, schemas: &[&JsonSchema], used: usize) -> Fields {
-        let mut names = HashSet::new();
+        let mut text_columns = HashSet::new();
         for schema in schemas {
             match described(schema) {
-                kind if is_single(schema) => names.extend(has_text(&kind).then(|| VALUE.to_owned())),
+                kind if is_single(schema) => text_columns.extend(has_text(&kind).then(|| VALUE.to_owned())),
                 DataType::Struct(fields) => {
-                    names.extend(
+                    text_columns.extend(
                         fields.iter().filter(|field| has_text(field.data_type())).map(|field| field.name().clone()),
                     );
                 }
                 _ => {}
             }
         }
+
         let may_be_whole = || schemas.iter().any(|schema| !schema.root().value["type"].is_string());
         let mark = |name: &str, kind: &DataType| match (name, self.has_whole, self.has_property) {
             // A string keeps its quotes only as a whole value, not as a list item.
@@ -180,15 +181,17 @@ impl Marks {
             (VALUE, true, true) if may_be_whole() => Some(Mark::Mixed),
             _ if self.untyped.contains(name) => Some(Mark::Untyped),
             (VALUE, false, true) if may_be_whole() => Some(Mark::Text),
-            _ => names.contains(name).then_some(Mark::Text),
+            _ => text_columns.contains(name).then_some(Mark::Text),
         };
+
         // A version that no record uses yet must not change how the declared strings of older versions are read.
         let newest = schemas[..used].last().filter(|schema| !has_inferred(schema.root().value)).or(schemas.last());
         let places = newest.map(|schema| places_by_name(schema, columns, is_single(schema))).unwrap_or_default();
-        let put = |column: &FieldRef| match mark(column.name(), column.data_type()) {
+        let put_mark = |column: &FieldRef| match mark(column.name(), column.data_type()) {
             Some(mark) => with_key(&with_key(column, KEY, mark.name()), PLACES, &places[column.name()].to_string()),
             None => column.clone(),
         };
+
         let properties = newest.map_or(&Value::Null, |schema| &schema.root().value["properties"]);
         let put_origin = |column: FieldRef| {
             if properties[column.name()][inferred::INFERRED].is_u64() {
@@ -197,7 +200,8 @@ impl Marks {
                 column
             }
         };
-        columns.iter().map(put).map(put_origin).collect()
+
+        columns.iter().map(put_mark).map(put_origin).collect()
     }
 }
 

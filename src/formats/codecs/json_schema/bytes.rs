@@ -61,17 +61,18 @@ fn has_other_bytes(column: &DataType, own: &DataType) -> bool {
 }
 
 /// Adds to `found` the paths of the binary columns for which `value` contains non-binary data.
-fn find_text(value: &[u8], column: &DataType, own: &DataType, path: &mut Path, found: &mut Vec<Path>) {
-    let mut inner = |index: usize, value: &[u8], column: &DataType, own: &DataType| {
+fn find_text(value: &[u8], column: &DataType, declared: &DataType, path: &mut Path, found: &mut Vec<Path>) {
+    let mut visit_child = |index: usize, value: &[u8], column: &DataType, declared: &DataType| {
         path.push(index);
-        find_text(value, column, own, path, found);
+        find_text(value, column, declared, path, found);
         path.pop();
     };
+
     match column {
         DataType::Struct(fields) => {
             for (name, value) in raw::members(value).unwrap_or_default() {
                 if let Some((index, field)) = fields.find(&name) {
-                    inner(index, value, field.data_type(), field_of(own, &name));
+                    visit_child(index, value, field.data_type(), field_of(declared, &name));
                 }
             }
         }
@@ -79,13 +80,13 @@ fn find_text(value: &[u8], column: &DataType, own: &DataType, path: &mut Path, f
             raw::items(value)
                 .into_iter()
                 .flatten()
-                .for_each(|element| inner(0, element, item.data_type(), content_of(own)));
+                .for_each(|element| visit_child(0, element, item.data_type(), content_of(declared)));
         }
         DataType::Map(..) => {
             let values = raw::members(value).into_iter().flatten();
-            values.for_each(|(_, value)| inner(1, value, content_of(column), content_of(own)));
+            values.for_each(|(_, value)| visit_child(1, value, content_of(column), content_of(declared)));
         }
-        column if column.is_binary() && !own.is_binary() && value != b"null" && !found.contains(path) => {
+        column if column.is_binary() && !declared.is_binary() && value != b"null" && !found.contains(path) => {
             found.push(path.clone());
         }
         _ => {}

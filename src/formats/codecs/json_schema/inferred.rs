@@ -83,12 +83,16 @@ fn of_kinds(column: &Field) -> Value {
 /// Returns a schema that accepts the values of both schemas. Both were generated from columns, so each lists at most
 /// one type, followed by null.
 fn either(mut known: Value, generated: &Value) -> Value {
-    let [one, other] = [&known, generated].map(|schema| schema["type"][0].as_str().or(schema["type"].as_str()));
+    let [known_type, generated_type] =
+        [&known, generated].map(|schema| schema["type"][0].as_str().or(schema["type"].as_str()));
     let widen = |part: &mut Value, generated: &Value| *part = either(part.take(), generated);
-    match (one, other) {
+
+    match (known_type, generated_type) {
         (None, _) | (_, Some("null")) => {}
         (Some("null"), _) => return generated.clone(),
-        _ if scale(&known).zip(scale(generated)).is_some_and(|(known, own)| own > known) => return generated.clone(),
+        _ if scale(&known).zip(scale(generated)).is_some_and(|(known, generated)| generated > known) => {
+            return generated.clone();
+        }
         (Some("integer"), _) if scale(generated) == Some(0) => {}
         // No change is needed, because a scan widens the column if a number has more digits than the schema declares.
         (Some("integer"), Some("integer")) | (Some("number"), Some("integer" | "number")) => {}
@@ -100,21 +104,24 @@ fn either(mut known: Value, generated: &Value) -> Value {
         // An empty dict may be either a map or an object.
         (Some("object"), Some("object")) if generated["properties"] == json!({}) => {}
         _ if is_map_as_list(&known, generated) => {}
-        _ if one != other || known[EXACT] != generated[EXACT] => return json!({}),
+        _ if known_type != generated_type || known[EXACT] != generated[EXACT] => return json!({}),
         (Some("array"), _) => widen(&mut known["items"], &generated["items"]),
         _ if generated["additionalProperties"].is_object() => {
             widen(&mut known["additionalProperties"], &generated["additionalProperties"]);
         }
         _ => {
-            for (name, own) in generated["properties"].as_object().into_iter().flatten() {
-                let all = known["properties"].as_object_mut();
-                let Some(all) = all.filter(|all| all.len() < MANY_FIELDS || all.contains_key(name)) else {
+            for (name, property) in generated["properties"].as_object().into_iter().flatten() {
+                let properties = known["properties"].as_object_mut();
+                let Some(properties) =
+                    properties.filter(|properties| properties.len() < MANY_FIELDS || properties.contains_key(name))
+                else {
                     return json!({});
                 };
-                widen(all.entry(name).or_insert(json!({"type": "null"})), own);
+                widen(properties.entry(name).or_insert(json!({"type": "null"})), property);
             }
         }
     }
+
     known
 }
 

@@ -247,12 +247,16 @@ fn parent(schema: &JsonSchema, node: Node<'_>, object: &Map<String, Value>, arou
             .resolve(reference, node.document)
             .map_or(DataType::Utf8, |target| kind_of(schema, target, around));
     }
-    for (keyword, all) in [("allOf", true), ("anyOf", false), ("oneOf", false)] {
+
+    for (keyword, is_all_of) in [("allOf", true), ("anyOf", false), ("oneOf", false)] {
         let Some(Value::Array(schemas)) = object.get(keyword) else { continue };
-        let own = properties(schema, node, around).map(DataType::Struct);
-        let kinds = schemas.iter().map(|value| kind_of(schema, Node { value, ..node }, around)).chain(own);
-        return kinds.reduce(|one, other| combined(&resolved(&one), &resolved(&other), all)).unwrap_or(DataType::Utf8);
+        let own_properties = properties(schema, node, around).map(DataType::Struct);
+        let kinds = schemas.iter().map(|value| kind_of(schema, Node { value, ..node }, around)).chain(own_properties);
+        return kinds
+            .reduce(|one, other| combined(&resolved(&one), &resolved(&other), is_all_of))
+            .unwrap_or(DataType::Utf8);
     }
+
     match object.get("type") {
         Some(Value::String(name)) => named(schema, node, name, around),
         Some(Value::Array(names)) => {

@@ -103,7 +103,8 @@ impl<'a> Texts<'a> {
     ) -> Option<Texts<'a>> {
         let marked = Mark::from_column(column).map(|_| scanned_places(column).unwrap_or(Value::Bool(true)));
         let scanned = marked.as_ref().unwrap_or(scanned);
-        let part = |own| if scanned.is_boolean() { scanned } else { own };
+
+        let part = |child| if scanned.is_boolean() { scanned } else { child };
         let each = |keywords: &[&str], kind: &DataType, column: &Field| {
             let get = |part: &'a Value| {
                 let listed = |value: &'a Value| value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
@@ -113,8 +114,9 @@ impl<'a> Texts<'a> {
             Some(Texts::Each(Box::new(texts)))
         };
         let last = |entries: &Field| children(entries.data_type()).pop();
+
         match (kind, &flat(column.data_type())) {
-            (_, own) if own.is_string() => (is_any(kind) && column.extension_type_name() != Some(JSON))
+            (_, column_type) if column_type.is_string() => (is_any(kind) && column.extension_type_name() != Some(JSON))
                 .then(|| Texts::Here(nodes(), *scanned == true)),
             (DataType::Struct(known), DataType::Struct(columns)) => {
                 let indexes = by_name(known);
@@ -122,7 +124,8 @@ impl<'a> Texts<'a> {
                 let places = columns.iter().filter_map(|column| {
                     let name = column.name();
                     let index = *indexes.get(column.name().as_str())?;
-                    let own = || within(schema, &nodes, &|part| part["properties"].get(name).into_iter().collect());
+                    let property_nodes =
+                        || within(schema, &nodes, &|part| part["properties"].get(name).into_iter().collect());
                     Some((
                         name.clone(),
                         Texts::for_column(schema, &own, known[index].data_type(), column, part(&scanned[name]))?,
@@ -131,10 +134,12 @@ impl<'a> Texts<'a> {
                 let places: HashMap<_, _> = places.collect();
                 (!places.is_empty()).then_some(Texts::Object(places))
             }
-            (DataType::Map(known, _), DataType::Map(own, _)) => {
-                each(&["additionalProperties"], last(known)?.data_type(), last(own)?.as_ref())
+            (DataType::Map(known, _), DataType::Map(column_type, _)) => {
+                each(&["additionalProperties"], last(known)?.data_type(), last(column_type)?.as_ref())
             }
-            (DataType::List(known), own) => each(&["items", "prefixItems"], known.data_type(), item_of(own)?),
+            (DataType::List(known), column_type) => {
+                each(&["items", "prefixItems"], known.data_type(), item_of(column_type)?)
+            }
             _ => None,
         }
     }
@@ -184,6 +189,7 @@ impl<'a> Restorer<'a> {
             put(self.texts.as_ref(), VALUE, json, context, out);
             return Ok(());
         };
+
         let whole = only_value(&members).and_then(|value| {
             let text = json_in(value).filter(|_| !self.has_json_value);
             let readings = text.as_deref().map(str::as_bytes).into_iter().chain([value]);
@@ -192,6 +198,7 @@ impl<'a> Restorer<'a> {
                 .find(|reading| context.0.check(self.root, reading).is_ok())
                 .map(<[u8]>::to_vec)
         });
+
         let problem = "the column \"value\" may have whole values or the property of that name";
         match (whole, self.top) {
             (Some(whole), RowLayout::Either) => {
@@ -211,6 +218,7 @@ impl<'a> Restorer<'a> {
             (None, RowLayout::Unknown) => {}
             (None, _) => members.retain(|(name, value)| name != VALUE || *value != b"null"),
         }
+
         put_members(self.texts.as_ref(), "", members, context, out);
         Ok(())
     }
@@ -256,6 +264,7 @@ fn put<'a>(texts: Option<&Texts<'a>>, name: &str, json: &[u8], context: &mut Con
         }
         None => {}
     }
+
     out.extend_from_slice(json);
 }
 

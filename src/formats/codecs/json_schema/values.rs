@@ -173,25 +173,29 @@ impl Preparer {
             }
             alone => (&self.root, alone),
         };
+
         let mut needs = Needs::default();
         self.visit(root, json, &mut needs);
         // Another branch of the schema may allow the non-string value.
         if needs.has_other && !self.for_table {
             check()?;
         }
+
         if needs.quoted.is_empty() && alone.is_none() {
             return Ok(Cow::Borrowed(data));
         }
+
         let mut out = alone.map(|name| format!("{{\"{name}\":").into_bytes()).unwrap_or_default();
-        let mut done = 0;
+        let mut copied = 0;
         for part in needs.quoted {
             let start = part.as_ptr() as usize - json.as_ptr() as usize;
-            out.extend_from_slice(&json[done..start]);
+            out.extend_from_slice(&json[copied..start]);
             quote(part, &mut out);
-            done = start + part.len();
+            copied = start + part.len();
         }
-        out.extend_from_slice(&json[done..]);
+        out.extend_from_slice(&json[copied..]);
         out.extend(alone.map(|_| b'}'));
+
         Ok(Cow::Owned(out))
     }
 

@@ -89,6 +89,7 @@ pub async fn framing(
     } else {
         known.map_or(RowLayout::Object, |known| RowLayout::for_columns(known, columns))
     };
+
     let mut is_loose = false;
     let mut changes = Vec::new();
     let wider = |column: &&Field| {
@@ -99,26 +100,30 @@ pub async fn framing(
     let is_first = |column: &&Field| known.is_none() && is_from_dicts(column) && is_inferred(column);
     let depends_on_versions = wider.iter().any(Option::is_some) || columns.iter().any(is_first);
     let is_fixed = depends_on_versions && rejects_widening(registry, topic).await;
+
     let described = columns.iter().zip(wider).map(|(column, wider)| {
-        let mut own = if is_fixed && is_first(column) { any(column) } else { described(column) };
+        let mut field = if is_fixed && is_first(column) { any(column) } else { described(column) };
         if known.is_none() {
-            own.set_data_type(for_new_field(column, own.data_type().clone()));
+            field.set_data_type(for_new_field(column, field.data_type().clone()));
         }
+
         if let Some((root, wider)) = wider.filter(|_| !is_fixed) {
             changes.push((root, Some(column.name().clone()), wider));
-            return any(&own);
+            return any(&field);
         }
+
         // The type of an all-null or inferred column is not reliable.
         let is_vague = is_empty(column) || is_inferred(column);
         let misfits = |known: &JsonSchema| {
             let property = inner(&parts(known, known.root()), |part| &part["properties"][column.name()]);
-            property.is_some_and(|node| compare(known, node, &value_schema(&own), &mut Vec::new()) != Ok(true))
+            property.is_some_and(|node| compare(known, node, &value_schema(&field), &mut Vec::new()) != Ok(true))
         };
         let is_any = is_vague && known.is_some_and(misfits);
         is_loose |= is_any;
-        if is_any { any(&own) } else { own }
+        if is_any { any(&field) } else { field }
     });
     let described: Vec<Field> = described.collect();
+
     let mut generated = match &described[..] {
         [column] if top.is_alone() => value_schema(column),
         _ if top == RowLayout::Either && !known.is_some_and(declares_value) => {
@@ -135,9 +140,10 @@ pub async fn framing(
     generated.insert("$schema".to_owned(), "http://json-schema.org/draft-07/schema#".into());
     generated.insert("title".to_owned(), title.into());
     let generated = Value::Object(generated);
-    let schema = JsonSchema::parse(&generated.to_string(), &[]).map(ParsedSchema::Json)?;
+    let schema = JsonSchema::parse(&generated.to_string(), &[]).map(ParsedSchema::Json).map_err(Error::Invalid)?;
+
     let invalid = |problem: String| Error::Invalid(format!("the columns do not match subject {subject}: {problem}"));
-    let done = |id: i32, reader: Arc<ParsedSchema>| {
+    let framing_for = |id: i32, reader: Arc<ParsedSchema>| {
         let mut prefix = Vec::new();
         let roles = SchemaPair { old: "the latest version", new_reads: false };
         put_prefix(&mut prefix, id, None);
@@ -148,26 +154,29 @@ pub async fn framing(
         let warning = if let ParsedSchema::Json(reader) = &*reader { warning(reader, columns, top) } else { None };
         Framing { prefix, checked: is_checked.then_some(reader), top, warning }
     };
+
     let mut next = (Definition::new(SchemaType::Json, generated.to_string()), schema.clone());
     let mut misfit = "it does not exist".to_owned();
     if let Some((latest, known)) = latest.as_ref().zip(known) {
         // No row is written as an object, so required properties do not need columns.
         if top == RowLayout::Either && columns.len() == 1 {
-            return Ok(done(latest.id, latest.parsed.clone()));
+            return Ok(framing_for(latest.id, latest.parsed.clone()));
         }
+
         misfit = "its values have a different type".to_owned();
         if compare(known, known.root(), &generated, &mut changes).map_err(invalid)? {
             // Without registration, keep a null type unchanged: rows that contain only nulls still match it.
             changes.retain(|(_, name, _)| name.is_some() || settings.registers);
-            let Some((_, name, _)) = changes.first() else { return Ok(done(latest.id, latest.parsed.clone())) };
+            let Some((_, name, _)) = changes.first() else { return Ok(framing_for(latest.id, latest.parsed.clone())) };
             if let Some(name) = name {
                 misfit = format!("it does not allow the property {name:?} with the type of its column");
             }
             next = latest.changed(known.edited(&edits(changes))).map_err(|error| invalid(error.0))?;
         }
     }
+
     check_can_register(registry, &subject, &misfit)?;
-    Ok(done(registry.register(&subject, &next.0).await?, Arc::new(next.1)))
+    Ok(framing_for(registry.register(&subject, &next.0).await?, Arc::new(next.1)))
 }
 
 /// Computes [`Framing::warning`].
@@ -337,25 +346,28 @@ fn compare<'a>(
     if is_map_as_list(node.value, generated) {
         return Ok(true);
     }
+
     let parts = parts(schema, node);
     let allowed: Vec<&str> = parts.iter().flat_map(|part| types(part.value)).collect();
-    if !allowed.is_empty() && types(generated).any(|own| !allowed.contains(&own)) {
+    if !allowed.is_empty() && types(generated).any(|name| !allowed.contains(&name)) {
         let is_text = types(generated).eq(["string"]) && generated[EXACT].is_null();
         return Ok(is_text && json_schema::is_json_text(schema, node));
     }
     if types(generated).eq(["string"]) {
         check_strings(&parts, generated)?;
     }
+
     let values = inner(&parts, |part| &part["additionalProperties"]).filter(|values| values.value.is_object());
     if let Some(values) = values.filter(|_| generated["additionalProperties"].is_object()) {
         // Keep only the changes that widen a null type. Map values are validated row by row.
-        let mut own = Vec::new();
-        compare(schema, values, &generated["additionalProperties"], &mut own)?;
-        changes.extend(own.into_iter().filter(|(_, name, _)| name.is_none()));
+        let mut value_changes = Vec::new();
+        compare(schema, values, &generated["additionalProperties"], &mut value_changes)?;
+        changes.extend(value_changes.into_iter().filter(|(_, name, _)| name.is_none()));
     }
     if let Some(items) = inner(&parts, |part| &part["items"]).filter(|_| generated["items"].is_object()) {
         return compare(schema, items, &generated["items"], changes);
     }
+
     let objects: Vec<_> = parts
         .iter()
         .filter(|part| part.value["properties"].is_object() || part.value["additionalProperties"] == false)
@@ -363,12 +375,14 @@ fn compare<'a>(
     if objects.is_empty() && values.is_none() && meaning(generated).is_none() && has_bytes(generated) {
         return Err(format!("the column has bytes, which the schema lacks: cast them, or mark them with {EXACT:?}"));
     }
+
     // With several candidate objects, validation decides row by row which one matches.
     let ([object], Some(columns)) = (&objects[..], generated["properties"].as_object()) else { return Ok(true) };
     let mut required = object.value["required"].as_array().into_iter().flatten().filter_map(Value::as_str);
     if let Some(name) = required.find(|name| !columns.contains_key(*name)) {
         return Err(format!("property {name:?} is required and has no column: add the column"));
     }
+
     let is_closed = object.value["additionalProperties"] == false && object.value["patternProperties"].is_null();
     for (name, column) in columns {
         let fits = match object.value["properties"].get(name) {
@@ -385,6 +399,7 @@ fn compare<'a>(
             }
         }
     }
+
     Ok(true)
 }
 
@@ -436,20 +451,20 @@ impl<'a> RowValidator<'a> {
             let parts = parts(self.schema, node);
             out.push(b'{');
             for (name, value) in members {
-                let own = inner(&parts, |part| &part["properties"][&*name]);
-                let own = own.or_else(|| inner(&parts, |part| &part["additionalProperties"]));
-                if value != b"null" || own.is_none_or(|own| self.validator.check(own, b"null").is_ok()) {
+                let property = inner(&parts, |part| &part["properties"][&*name]);
+                let property = property.or_else(|| inner(&parts, |part| &part["additionalProperties"]));
+                if value != b"null" || property.is_none_or(|property| self.validator.check(property, b"null").is_ok()) {
                     raw::put_name(out, &name);
-                    self.repair(own, value, out);
+                    self.repair(property, value, out);
                 }
             }
             out.push(b'}');
         } else if let Some(items) = raw::items(json) {
-            let own = inner(&parts(self.schema, node), |part| &part["items"]);
+            let item_node = inner(&parts(self.schema, node), |part| &part["items"]);
             out.push(b'[');
             for (index, item) in items.into_iter().enumerate() {
                 out.extend((index > 0).then_some(b','));
-                self.repair(own, item, out);
+                self.repair(item_node, item, out);
             }
             out.push(b']');
         } else if let Some(text) = raw::string(json)
@@ -494,6 +509,7 @@ fn plain_schema(column: &Field) -> Value {
     let kind = flat(column.data_type());
     let or_null = |name: &str| json!({"type": [name, "null"]});
     let formatted = |format: &str| json!({"type": ["string", "null"], "format": format});
+
     match (column.extension_type_name(), &kind) {
         (Some(JSON), _) | (_, Union(..)) => json!({}),
         (Some("arrow.uuid"), _) => formatted("uuid"),

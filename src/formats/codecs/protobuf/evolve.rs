@@ -59,26 +59,29 @@ pub(crate) fn extended(
     let mut file = schema.written().clone();
     let mut added = Added { syntax: file.syntax.clone(), is_result, imports: Vec::new() };
     let (name, _) = schema.message_at(path).ok_or("its schema has no message")?;
+
     let owned =
         |columns: &Columns<'_>| columns.iter().map(|(name, kind)| ((*name).to_owned(), flat(kind))).collect::<Vec<_>>();
     let mut pending = vec![(name.clone(), owned(columns))];
     while let Some((scope, columns)) = pending.pop() {
         let Some(ResolvedType::Message(message)) = schema.get(&scope) else { continue };
-        let mut new = Vec::new();
+
+        let mut new_columns = Vec::new();
         for (name, kind) in columns.iter().filter(|_| special(&scope, message).is_none()) {
             let field = schema.fields(&scope, message).find(|field| field.name == *name);
             let Some(field) = field.filter(|_| kind.is_null() || !is_placeholder(message, name)) else {
-                new.push((name.as_str(), kind));
+                new_columns.push((name.as_str(), kind));
                 continue;
             };
             if let (DataType::Struct(fields), Some(name)) = (values_of(kind), message_of(schema, field, &scope)) {
                 pending.push((name.to_owned(), owned(&named(&fields))));
             }
         }
-        match (find(&mut file.messages, &file.package, &scope), new.first()) {
+
+        match (find(&mut file.messages, &file.package, &scope), new_columns.first()) {
             (Some(message), _) => {
                 let earlier = earlier(history, &scope, (scope == name).then_some(path));
-                add_fields(message, &new, &earlier, &mut added)?;
+                add_fields(message, &new_columns, &earlier, &mut added)?;
             }
             (None, Some((name, _))) => {
                 return Err(format!(
@@ -88,6 +91,7 @@ pub(crate) fn extended(
             (None, None) => {}
         }
     }
+
     for path in added.imports {
         if !file.imports.iter().any(|import| import.path == path) {
             file.imports.push(Import { path: path.to_owned(), kind: None });
@@ -123,23 +127,25 @@ fn add_fields(
     earlier: &[&Message],
     added: &mut Added,
 ) -> Result<(), String> {
-    let mut in_json: HashMap<String, String> =
+    let mut by_json_name: HashMap<String, String> =
         message.fields.iter().flat_map(|field| json_names(field).map(|name| (name, field.name.clone()))).collect();
     for (name, kind) in columns {
-        let known = message.fields.iter().position(|field| field.name == *name);
-        if known.is_some() && !is_placeholder(message, name) {
+        let existing = message.fields.iter().position(|field| field.name == *name);
+        if existing.is_some() && !is_placeholder(message, name) {
             continue;
         }
+
         let is_name = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
         if !is_name || !name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_') {
             let problem = "Protobuf field names may contain only ASCII letters, digits and underscores, and cannot \
                            start with a digit";
             return Err(format!("column {name:?}: {problem}: rename it"));
         }
-        if let Some(other) = in_json.insert(json_name(name), (*name).to_owned()).filter(|_| known.is_none()) {
+        if let Some(other) = by_json_name.insert(json_name(name), (*name).to_owned()).filter(|_| existing.is_none()) {
             let problem = format!("field {other:?} has the same JSON name, {:?}", json_name(name));
             return Err(format!("column {name:?}: {problem}, which Protobuf does not allow: rename the column"));
         }
+
         mark(message, name, kind);
         let (label, kind) = field_type(message, name, kind, added)?;
         let (label, options) = match (&added.syntax, label, &kind) {
@@ -162,16 +168,18 @@ fn add_fields(
         while let Some((_, last)) = taken().find(|(first, last)| (*first..=*last).contains(&number)) {
             number = last.checked_add(1).ok_or("its message has no free field number")?;
         }
+
         let field = Field { options, ..Field::new(name, number, label, kind) };
-        match known.map(|at| &mut message.fields[at]) {
+        match existing.map(|index| &mut message.fields[index]) {
             None => message.fields.push(field),
-            Some(known) if (known.label, &known.kind) == (field.label, &field.kind) => {}
-            Some(known) => {
-                message.reserved.push((known.number, known.number));
-                *known = field;
+            Some(existing) if (existing.label, &existing.kind) == (field.label, &field.kind) => {}
+            Some(existing) => {
+                message.reserved.push((existing.number, existing.number));
+                *existing = field;
             }
         }
     }
+
     Ok(())
 }
 
@@ -193,7 +201,8 @@ fn field_type(
 ) -> Result<(Option<Label>, FieldType), String> {
     use DataType::*;
     let scalar = |scalar| Ok((Some(Label::Optional), FieldType::Scalar(scalar)));
-    let known = |name: &str| Ok((None, FieldType::Named(format!("google.protobuf.{name}"))));
+    let well_known = |name: &str| Ok((None, FieldType::Named(format!("google.protobuf.{name}"))));
+
     match flat(kind) {
         Boolean => scalar(Scalar::Bool),
         Int8 | Int16 | Int32 | UInt8 | UInt16 => scalar(Scalar::Int32),
@@ -206,11 +215,11 @@ fn field_type(
         Binary | LargeBinary | BinaryView | FixedSizeBinary(_) => scalar(Scalar::Bytes),
         Timestamp(..) => {
             added.imports.push("google/protobuf/timestamp.proto");
-            known("Timestamp")
+            well_known("Timestamp")
         }
         Duration(_) => {
             added.imports.push("google/protobuf/duration.proto");
-            known("Duration")
+            well_known("Duration")
         }
         List(item) | LargeList(item) | ListView(item) | LargeListView(item) | FixedSizeList(item, _) => {
             match field_type(message, column, item.data_type(), added)? {
@@ -236,14 +245,15 @@ fn field_type(
             }
         }
         Struct(fields) => {
-            let mut inner = Message { name: format!("{column}_value"), ..Message::default() };
-            while message.messages.iter().any(|known| known.name == inner.name) {
-                inner.name.push('_');
+            let mut nested = Message { name: format!("{column}_value"), ..Message::default() };
+            while message.messages.iter().any(|sibling| sibling.name == nested.name) {
+                nested.name.push('_');
             }
-            add_fields(&mut inner, &named(&fields), &[], added)?;
-            inner.reserved_names.extend((added.is_result && fields.is_empty()).then(|| PREFIX.to_owned()));
-            let name = inner.name.clone();
-            message.messages.push(inner);
+
+            add_fields(&mut nested, &named(&fields), &[], added)?;
+            nested.reserved_names.extend((added.is_result && fields.is_empty()).then(|| PREFIX.to_owned()));
+            let name = nested.name.clone();
+            message.messages.push(nested);
             Ok((None, FieldType::Named(name)))
         }
         other => {

@@ -54,6 +54,7 @@ pub(crate) async fn choose<E: From<Error>>(
         (_, [only]) if !only.is_part => return Ok(only.path.clone()),
         _ => {}
     }
+
     let used = names_of(registry, subject, newest.await?).await?;
     let rules = [
         matching(&|candidate| candidate.fits && used.contains(&candidate.name)),
@@ -64,13 +65,15 @@ pub(crate) async fn choose<E: From<Error>>(
         matching(&|candidate| candidate.path == [0]),
     ];
     let found = rules.into_iter().find(|found| !found.is_empty()).unwrap_or_default();
+
     let names: HashSet<&str> = columns.iter().map(|(name, _)| *name).collect();
-    let fit = found.iter().filter(|candidate| candidate.fits).count();
-    let rank = |candidate: &Candidate<'_>| match fit {
+    let fitting_count = found.iter().filter(|candidate| candidate.fits).count();
+    let rank = |candidate: &Candidate<'_>| match fitting_count {
         0 => candidate.message.fields.iter().filter(|field| names.contains(field.name.as_str())).count(),
-        _ => usize::from(fit == found.len() && candidate.message.fields.len() == names.len()),
+        _ => usize::from(fitting_count == found.len() && candidate.message.fields.len() == names.len()),
     };
     let best = found.iter().map(|candidate| rank(candidate)).max();
+
     match found.iter().filter(|candidate| Some(rank(candidate)) == best).collect::<Vec<_>>()[..] {
         [only] => Ok(only.path.clone()),
         ref several => {

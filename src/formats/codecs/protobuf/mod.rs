@@ -48,6 +48,7 @@ impl<'s> Input<'s> {
         self.budget.work(bytes.len() + message.fields.len())?;
         let fields: HashMap<u32, &Field> =
             self.schema.fields(name, message).map(|field| (field.number.unsigned_abs(), field)).collect();
+
         let mut out = Vec::new();
         let mut reader = Reader::new(bytes);
         // The singular fields, keyed by `oneof` or field number, with the concatenated bytes of their occurrences.
@@ -59,6 +60,7 @@ impl<'s> Input<'s> {
                 put(&mut out, number, value);
                 continue;
             }
+
             let key = (field.oneof, if field.oneof.is_some() { 0 } else { number });
             let known = singles.entry(key).or_insert((number, value, Vec::new()));
             if known.0 != number || matches!(field.kind, FieldType::Scalar(_)) {
@@ -69,6 +71,7 @@ impl<'s> Input<'s> {
                 known.2.extend_from_slice(piece);
             }
         }
+
         for (number, value, pieces) in singles.values() {
             put(&mut out, *number, if let Value::Bytes(_) = value { Value::Bytes(pieces) } else { *value });
         }
@@ -85,6 +88,7 @@ impl<'s> Input<'s> {
             merged = self.merged(&plan.name, message, bytes)?;
             reader = Reader::new(&merged);
         }
+
         while let Some((number, value)) = next(&mut reader)? {
             let Some(column) = plan.column(number) else { continue };
             let cells = &mut cells[column.index];
@@ -106,6 +110,7 @@ impl<'s> Input<'s> {
                 _ => return Err(MISFIT),
             }
         }
+
         for column in &plan.columns {
             let cells = &mut cells[column.index];
             match column.shape {
@@ -117,6 +122,7 @@ impl<'s> Input<'s> {
                 _ => {}
             }
         }
+
         plan.missing.iter().for_each(|(index, preset)| preset.push(&mut cells[*index]));
         Ok(())
     }
@@ -171,7 +177,7 @@ impl<'s> Input<'s> {
     #[inline]
     pub(crate) fn one(&self, read: &Read, value: Value<'_>, cells: &mut Cells, depth: usize) -> Decoded {
         match (read, value, &mut cells.store) {
-            (Read::Scalar(one), value, _) => return self.scalar(*one, value, cells),
+            (Read::Scalar(scalar), value, _) => return self.scalar(*scalar, value, cells),
             (Read::Enum(known), Value::Varint(number), Store::Symbols(keys, symbols)) => {
                 let number = number as i32;
                 let key = known.iter().find(|(known, _)| *known == number).map(|(_, key)| *key);
@@ -190,10 +196,10 @@ impl<'s> Input<'s> {
                 Some(number) if range.contains(&number) => values.push(number),
                 _ => return cells.overflow(&self.budget),
             },
-            (Read::Wrapper(one), Value::Bytes(bytes), _) => {
+            (Read::Wrapper(scalar), Value::Bytes(bytes), _) => {
                 return match entry_of(bytes)? {
-                    [Some(value), _] => self.scalar(*one, value, cells),
-                    _ => self.default(&Read::Scalar(*one), cells),
+                    [Some(value), _] => self.scalar(*scalar, value, cells),
+                    _ => self.default(&Read::Scalar(*scalar), cells),
                 };
             }
             (Read::Message(plan), Value::Bytes(bytes), Store::Struct(columns)) => {
@@ -216,6 +222,7 @@ impl<'s> Input<'s> {
             }
             _ => return Err(WRONG_WIRE_TYPE),
         }
+
         cells.done();
         Ok(())
     }
@@ -255,6 +262,7 @@ impl<'s> Input<'s> {
             (Store::Text(run), ..) => run.write(|out| scalar_json(kind, value, out, 0))?,
             _ => return Err(WRONG_WIRE_TYPE),
         }
+
         cells.done();
         Ok(())
     }

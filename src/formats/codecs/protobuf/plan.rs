@@ -121,6 +121,7 @@ impl Plan {
         let mut bits = None::<ByNumber>;
         let mut seen = (HashSet::new(), HashSet::new());
         let targets = targets.for_fields(schema.fields(scope, message).map(|field| field.name.as_str()));
+
         for (position, field) in schema.fields(scope, message).enumerate() {
             let number = field.number.unsigned_abs();
             if !seen.0.insert(number) || !seen.1.insert(&field.name) {
@@ -129,11 +130,13 @@ impl Plan {
             if let Some(oneof) = field.oneof {
                 bits.get_or_insert_default().insert(number, 63 - oneof % 64);
             }
+
             let Some(index) = targets.field(&field.name) else {
                 unmapped_fields.push(field.name.clone());
                 continue;
             };
             let cells = &mut cells[index];
+
             let is_plain = |read: &Read| {
                 matches!(read, Read::Scalar(_) | Read::Enum(_) | Read::Name(_)) && !schema.has_presence(scope, field)
             };
@@ -157,6 +160,7 @@ impl Plan {
                     (if is_plain(&read) { Shape::Plain } else { Shape::Optional }, read)
                 }
             };
+
             let has_pieces = matches!(read, Read::Message(_) | Read::Json(_)) || matches!(shape, Shape::Item { .. });
             if is_single && has_pieces && field.oneof.is_none() {
                 bits.get_or_insert_default().insert(number, position % 64);
@@ -164,6 +168,7 @@ impl Plan {
             by_number.insert(number, columns.len());
             columns.push(Column { number, index, shape, read });
         }
+
         let missing = targets.missing(columns.iter().map(|column| column.index));
         Ok(Plan { name: scope.to_owned(), columns, by_number, bits, missing })
     }
@@ -205,6 +210,7 @@ fn read(schema: &ProtoSchema, kind: &FieldType, scope: &str, cells: &mut Cells) 
     if let FieldType::Scalar(scalar) = kind {
         return can_store(cells, *scalar).then_some(Read::Scalar(*scalar)).ok_or(MISFIT);
     }
+
     let (values, kind) = match schema.type_of(kind, scope).ok_or(MISFIT)? {
         (_, ResolvedType::Enum(enum_type)) => (enum_type.values.iter(), cells.kind().clone()),
         (name, ResolvedType::Message(message)) => {
@@ -219,6 +225,7 @@ fn read(schema: &ProtoSchema, kind: &FieldType, scope: &str, cells: &mut Cells) 
             };
         }
     };
+
     match &mut cells.store {
         Store::Symbols(_, symbols) => {
             Ok(Read::Enum(values.map(|constant| (constant.number, symbols.key(&constant.name))).collect()))

@@ -56,7 +56,8 @@ pub async fn protobuf_rows<E: From<Error>>(
 ) -> Result<DeclaredRows, E> {
     let subject = registry.settings().subjects.subject(topic, &record_name(topic));
     let fields: Fields = columns.iter().map(|(_, field)| (*field).clone()).collect();
-    let all: Fields = fields.iter().map(|field| merged_field(field)).collect();
+    let merged_fields: Fields = fields.iter().map(|field| merged_field(field)).collect();
+
     // Replacing a placeholder field later may change its number, which breaks generated reader code. So a null-typed
     // column that the pipeline's query produces gets no field, unless it is marked `PLACEHOLDER` or all columns are
     // null-typed.
@@ -68,28 +69,32 @@ pub async fn protobuf_rows<E: From<Error>>(
     let needed: Fields = fields.iter().filter(needs_field).map(|field| merged_field(field)).collect();
     let named = named(&needed);
     let is_pipeline_result = fields.iter().all(|column| is_result(column));
+
     let compile_at = |schema: &ProtoSchema, path: &[usize]| {
         let (scope, message) = schema.message_at(path).ok_or("its schema has no message")?;
-        compile_message(schema, &scope, message, &fields, &DataType::Struct(all.clone()), None)
+        compile_message(schema, &scope, message, &fields, &DataType::Struct(merged_fields.clone()), None)
     };
-    let rows = |parsed: Arc<ParsedSchema>, id: i32, path: &[usize], view: View| -> Result<DeclaredRows, Error> {
-        let message = match &*parsed {
-            ParsedSchema::Protobuf(schema) => schema.message_at(path).map(|(name, _)| name),
-            _ => None,
+    let declared_rows =
+        |parsed: Arc<ParsedSchema>, id: i32, path: &[usize], view: View| -> Result<DeclaredRows, Error> {
+            let message = match &*parsed {
+                ParsedSchema::Protobuf(schema) => schema.message_at(path).map(|(name, _)| name),
+                _ => None,
+            };
+            let declared = DeclaredSchema::inferred(parsed, SchemaType::Protobuf, message)?;
+            declared.set_id(id);
+            Ok(DeclaredRows::viewed(Arc::new(declared), columns, view, false))
         };
-        let declared = DeclaredSchema::inferred(parsed, SchemaType::Protobuf, message)?;
-        declared.set_id(id);
-        Ok(DeclaredRows::viewed(Arc::new(declared), columns, view, false))
-    };
+
     let latest = registry.latest_version(&subject).await.map_err(Error::from)?;
     let (path, (definition, parsed)) = match latest.as_ref().map(|latest| (latest, &*latest.parsed)) {
         Some((latest, ParsedSchema::Protobuf(schema))) => {
             let fits = |path: &[usize]| compile_at(schema, path).is_ok();
             let path = choose(schema, &named, fits, (registry, &subject, newest)).await?;
             match compile_at(schema, &path) {
-                Ok(view) => return Ok(rows(latest.parsed.clone(), latest.id, &path, view)?),
+                Ok(view) => return Ok(declared_rows(latest.parsed.clone(), latest.id, &path, view)?),
                 Err(misfit) => check_can_register(registry, &subject, &misfit)?,
             }
+
             let history = registry.history(&subject).await.map_err(Error::from)?;
             let known = schema.message_at(&path).map(|(_, message)| message);
             let typed: Vec<DataType> =
@@ -102,7 +107,7 @@ pub async fn protobuf_rows<E: From<Error>>(
             let named: Vec<_> = named
                 .iter()
                 .zip(&typed)
-                .map(|((name, new), own)| (*name, if exists(name) { own } else { *new }))
+                .map(|((name, new_type), existing_type)| (*name, if exists(name) { existing_type } else { *new_type }))
                 .collect();
             let next = extended(schema, &path, &named, &history, is_pipeline_result)
                 .and_then(|text| Ok(latest.changed(text)?));
@@ -117,12 +122,13 @@ pub async fn protobuf_rows<E: From<Error>>(
             (vec![0], (Definition::new(SchemaType::Protobuf, text), ParsedSchema::Protobuf(schema)))
         }
     };
+
     let ParsedSchema::Protobuf(schema) = &parsed else {
         return Err(Error::Invalid("its schema is not Protobuf".into()).into());
     };
     let view = compile_at(schema, &path).map_err(Error::Invalid)?;
     let id = registry.register(&subject, &definition).await.map_err(Error::from)?;
-    Ok(rows(Arc::new(parsed), id, &path, view)?)
+    Ok(declared_rows(Arc::new(parsed), id, &path, view)?)
 }
 
 /// Returns the view that encodes `columns` as a message. `all` is the [`merged`] type of all values at this position.
@@ -143,6 +149,7 @@ fn compile_message(
     if let Some(missing) = required.find(|field| columns.find(&field.name).is_none()) {
         return Err(format!("field {:?} is required and has no column", missing.name));
     }
+
     let mut members = Vec::with_capacity(columns.len());
     for (index, column) in columns.iter().enumerate() {
         let name = column.name();
@@ -152,16 +159,19 @@ fn compile_message(
         if field.is_none() && is_untyped(column) {
             continue;
         }
+
         let field = field.ok_or_else(|| format!("message {scope} has no field {name:?}"))?;
         if is_placeholder(message, name) && !values_of(&merged_part(all, Some(name), &kind)).is_null() {
             return Err(format!("field {name:?} of message {scope} has no type yet"));
         }
+
         let is_enum = matches!(schema.type_of(&field.kind, scope), Some((_, ResolvedType::Enum(_))));
         let is_scalar = is_enum || matches!(field.kind, FieldType::Scalar(_));
         let is_plain = is_required(field) || is_scalar && !field.is_repeated() && !schema.has_presence(scope, field);
         let is_text = matches!(field.kind, FieldType::Scalar(Scalar::String)) && !field.is_repeated();
         let all = if is_text && may_be_text(column) { DataType::Utf8 } else { merged_part(all, Some(name), &kind) };
         let is_optional = !is_plain && !field.is_repeated() && !matches!(field.kind, FieldType::Map(..));
+
         let place = Place { schema, scope, field, is_optional, top };
         let view = match place.compile(&field.kind, field.is_repeated(), &kind, written_as(column, &all)) {
             Ok(Some(view)) => view,
@@ -172,6 +182,7 @@ fn compile_message(
             }
             Err(reason) => return Err(reason),
         };
+
         let may_have_nan = kind.is_floating() || matches!(kind, DataType::Union(..));
         let view = match (is_plain, place.takes_nan()) {
             (true, true) if has_nan_as_null(column) => View::NullAsNan(Box::new(view)),
@@ -180,6 +191,7 @@ fn compile_message(
         };
         members.push(Member { name: field.name.clone(), index, view });
     }
+
     Ok(View::Record(members))
 }
 
@@ -234,19 +246,20 @@ impl Place<'_> {
         Ok(match (kind, &column) {
             (_, DataType::Null) => Some(View::Nothing),
             (_, DataType::Union(kinds, _)) => {
-                let each = kinds.iter().map(|(id, child)| {
+                let views = kinds.iter().map(|(id, child)| {
                     let view = self.compile(kind, is_list, child.data_type(), written_as(child, all))?;
                     let is_null = child.name() == NAN && (self.is_optional || view.is_none());
                     Ok((id, if is_null { Some(View::Null) } else { view }))
                 });
-                let each = each.collect::<Result<Vec<_>, String>>()?;
-                let fits = each.iter().any(|(_, view)| !matches!(view, None | Some(View::Nothing | View::Null)))
-                    || each.iter().all(|(_, view)| view.is_some());
+                let views = views.collect::<Result<Vec<_>, String>>()?;
+
+                let fits = views.iter().any(|(_, view)| !matches!(view, None | Some(View::Nothing | View::Null)))
+                    || views.iter().all(|(_, view)| view.is_some());
                 if !fits && has_mixed_numbers(kinds, all) {
                     return self.compile(kind, is_list, &column, &DataType::Utf8);
                 }
                 fits.then(|| {
-                    View::Kinds(each.into_iter().map(|(id, view)| (id, view.unwrap_or(View::Nothing))).collect())
+                    View::Kinds(views.into_iter().map(|(id, view)| (id, view.unwrap_or(View::Nothing))).collect())
                 })
             }
             (FieldType::Map(_, value), _) => View::of_entries(&column, has_objects(self.top), |kind| {

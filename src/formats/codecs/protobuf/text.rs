@@ -62,10 +62,12 @@ impl Input<'_> {
         if depth > MAX_DEPTH {
             return Err(DEEP);
         }
+
         let Some(ResolvedType::Message(message)) = self.schema.get(name) else { return Err(MISFIT) };
         let merged = self.merged(name, message, bytes)?;
         let sent = sent(&merged)?;
         let values_of = |field: &Field| sent.get(&field.number.unsigned_abs());
+
         // These well-known types represent JSON values directly.
         match (name, message.fields.first()) {
             ("google.protobuf.Struct" | "google.protobuf.ListValue", Some(only)) => {
@@ -86,6 +88,7 @@ impl Input<'_> {
             }
             _ => {}
         }
+
         out.push(b'{');
         for (field, values) in self.schema.fields(name, message).filter_map(|field| Some((field, values_of(field)?))) {
             self.budget.grow(field.name.len() + STEP)?;

@@ -20,14 +20,15 @@ impl AvroSchema {
     /// Returns a message that identifies the invalid part of the schema.
     pub(crate) fn check(&self) -> Result<(), String> {
         let mut steps_left = MAX_STEPS;
-        for known in &self.types[self.referenced..] {
-            let Some(name) = known.kind.named().map(|named| &named.name) else { continue };
+        for avro_type in &self.types[self.referenced..] {
+            let Some(name) = avro_type.kind.named().map(|named| &named.name) else { continue };
             check_length(&name.to_string())?;
-            check_name(&name.name, known.kind.word())?;
+            check_name(&name.name, avro_type.kind.word())?;
             for part in name.namespace.split('.').filter(|_| !name.namespace.is_empty()) {
                 check_name(part, "namespace")?;
             }
-            match &known.kind {
+
+            match &avro_type.kind {
                 Kind::Enum(enum_type) => {
                     let mut seen = HashSet::new();
                     for symbol in &enum_type.symbols {
@@ -52,6 +53,7 @@ impl AvroSchema {
                 _ => {}
             }
         }
+
         Ok(())
     }
 
@@ -73,8 +75,10 @@ impl AvroSchema {
         if depth > MAX_DEPTH || *steps_left == 0 {
             return false;
         }
-        let fields = if let Kind::Record(record) = self.kind(id) { record.fields.len() } else { 0 };
-        *steps_left = steps_left.saturating_sub(1 + fields);
+
+        let field_count = if let Kind::Record(record) = self.kind(id) { record.fields.len() } else { 0 };
+        *steps_left = steps_left.saturating_sub(1 + field_count);
+
         let mut fits = |id: TypeId, value: &Value| self.is_valid_default(id, value, depth + 1, steps_left);
         match self.kind(id) {
             Kind::Null => value.is_null(),

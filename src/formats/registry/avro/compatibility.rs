@@ -93,6 +93,7 @@ impl Check<'_> {
     fn kinds(&mut self, reader: TypeId, writer: TypeId, path: &str) {
         let ours = self.reader.kind(reader);
         let theirs = self.writer.kind(writer);
+
         match (ours, theirs) {
             (_, Kind::Union(branches)) => {
                 for branch in branches {
@@ -115,10 +116,11 @@ impl Check<'_> {
                 if !self.names(&ours.named, &theirs.named, path) || ours.default.is_some() {
                     return;
                 }
+
                 self.spend((ours.symbols.len() + theirs.symbols.len()) / 16);
                 let known: HashSet<&String> = ours.symbols.iter().collect();
                 let missing: Vec<&str> =
-                    theirs.symbols.iter().filter(|s| !known.contains(s)).map(String::as_str).collect();
+                    theirs.symbols.iter().filter(|symbol| !known.contains(symbol)).map(String::as_str).collect();
                 if !missing.is_empty() {
                     let reader = self.roles.reader();
                     let writer = self.roles.writer();
@@ -165,8 +167,9 @@ impl Check<'_> {
     fn branch(&mut self, reader: TypeId, writer: TypeId, path: &str) {
         let Kind::Union(branches) = self.reader.kind(reader) else { return };
         // Prefer reporting why a branch with the same name is incompatible over reporting that no branch matches.
-        let named = self.writer.kind(writer).named().map(|named| &named.name.name);
+        let writer_name = self.writer.kind(writer).named().map(|writer_name| &writer_name.name.name);
         let mut same_name_differences = None;
+
         self.spend(branches.len() / 16);
         for (index, branch) in branches.iter().enumerate() {
             if self.left == 0 {
@@ -177,18 +180,21 @@ impl Check<'_> {
             {
                 continue;
             }
+
             let found = self.compare_isolated(*branch, writer, &format!("{path}/{index}"));
             if found.is_empty() {
                 return;
             }
-            let name = self.reader.kind(*branch).named().map(|named| &named.name.name);
-            if named.is_some() && name == named {
+            let branch_name = self.reader.kind(*branch).named().map(|writer_name| &writer_name.name.name);
+            if writer_name.is_some() && branch_name == writer_name {
                 same_name_differences = Some(found);
             }
         }
+
         if let Some(found) = same_name_differences {
             return self.found.extend(found);
         }
+
         self.spend(branches.len());
         let missing = self.writer.described(writer);
         let union = self.reader.described(reader);
@@ -217,6 +223,7 @@ impl Check<'_> {
     fn records(&mut self, ours: &Record, theirs: &Record, path: &str) {
         self.spend(ours.fields.len().max(theirs.fields.len()));
         let by_name: HashMap<&String, &Field> = theirs.fields.iter().map(|field| (&field.name, field)).collect();
+
         for (index, field) in ours.fields.iter().enumerate() {
             let path = format!("{path}/fields/{index}");
             match std::iter::once(&field.name).chain(&field.aliases).find_map(|name| by_name.get(name)) {

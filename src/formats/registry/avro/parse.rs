@@ -175,6 +175,7 @@ impl Parser {
             Some(inner) => return self.schema(inner, namespace, depth + 1),
             None => return Err("an object has no \"type\"".to_owned()),
         };
+
         let is_enum = word == "enum";
         let is_property = |key: &str| !(TYPE_ATTRIBUTES.contains(&key) || is_enum && key == "default");
         let properties: Map<String, Value> = object
@@ -182,28 +183,31 @@ impl Parser {
             .filter(|(key, _)| is_property(key))
             .map(|(key, value)| (key.clone(), value.clone()))
             .collect();
-        let inner = |key: &str| object.get(key).ok_or_else(|| format!("type {word} has no {key:?}"));
+
+        let attribute = |key: &str| object.get(key).ok_or_else(|| format!("type {word} has no {key:?}"));
         match word {
             "array" => {
-                let items = self.schema(inner("items")?, namespace, depth + 1)?;
+                let items = self.schema(attribute("items")?, namespace, depth + 1)?;
                 Ok(self.add(Kind::Array(items), properties))
             }
             "map" => {
-                let values = self.schema(inner("values")?, namespace, depth + 1)?;
+                let values = self.schema(attribute("values")?, namespace, depth + 1)?;
                 Ok(self.add(Kind::Map(values), properties))
             }
             "record" | "error" => self.record(object, properties, namespace, depth),
             "enum" => {
                 let named = self.named(object, namespace)?;
-                let symbols = strings(inner("symbols")?, "symbols")?;
+                let symbols = strings(attribute("symbols")?, "symbols")?;
                 let default =
                     object.get("default").map(|value| value.as_str().map_or_else(|| value.to_string(), str::to_owned));
                 self.define(Kind::Enum(Enum { named, symbols, default }), properties)
             }
             "fixed" => {
                 let named = self.named(object, namespace)?;
-                let size =
-                    inner("size")?.as_u64().filter(|size| *size <= MAX_FIXED).and_then(|s| usize::try_from(s).ok());
+                let size = attribute("size")?
+                    .as_u64()
+                    .filter(|size| *size <= MAX_FIXED)
+                    .and_then(|size| usize::try_from(size).ok());
                 let size = size.ok_or_else(|| format!("fixed {} has the size {}", named.name, object["size"]))?;
                 self.define(Kind::Fixed(Fixed { named, size }), properties)
             }
@@ -246,19 +250,25 @@ impl Parser {
         let Some(Value::String(name)) = object.get("name") else {
             return Err(format!("a field of record {record} has no \"name\""));
         };
-        let at = |problem: String| format!("field {name:?} of record {:.200}: {problem}", record.to_string());
-        let kind = object.get("type").ok_or_else(|| at("it has no \"type\"".to_owned()))?;
+
+        let with_location =
+            |problem: String| format!("field {name:?} of record {:.200}: {problem}", record.to_string());
+        let kind = object.get("type").ok_or_else(|| with_location("it has no \"type\"".to_owned()))?;
         let order = object
             .get("order")
             .map(|order_value| order_value.as_str().map_or_else(|| order_value.to_string(), str::to_ascii_lowercase));
+
         Ok(Field {
             name: name.clone(),
-            aliases: object.get("aliases").map_or(Ok(Vec::new()), |list| strings(list, "aliases")).map_err(at)?,
+            aliases: object
+                .get("aliases")
+                .map_or(Ok(Vec::new()), |list| strings(list, "aliases"))
+                .map_err(with_location)?,
             doc: text_of(object, "doc"),
             schema: self.schema(kind, &record.namespace, depth + 1).map_err(|problem| match depth {
                 // Only the innermost field adds its location to the message.
                 _ if problem.starts_with("field ") => problem,
-                _ => at(problem),
+                _ => with_location(problem),
             })?,
             default: object.get("default").cloned(),
             order: order.filter(|order| order != "ascending"),
@@ -314,12 +324,13 @@ fn strings(value: &Value, what: &str) -> Result<Vec<String>, String> {
 fn strict_json(text: &str) -> Vec<u8> {
     let mut rest = text.as_bytes();
     let mut out = Vec::new();
-    let after = |rest: &[u8], end: &[u8]| memchr::memmem::find(&rest[2..], end).map(|at| at + 2 + end.len());
+    let skip_past = |rest: &[u8], end: &[u8]| memchr::memmem::find(&rest[2..], end).map(|at| at + 2 + end.len());
+
     while let Some(first) = rest.first() {
         let word = ["NaN", "Infinity", "-Infinity"].into_iter().find(|word| rest.starts_with(word.as_bytes()));
-        let used = match (rest, word) {
-            ([b'/', b'/', ..], _) => after(rest, b"\n").unwrap_or(rest.len()),
-            ([b'/', b'*', ..], _) => after(rest, b"*/").unwrap_or(rest.len()),
+        let consumed = match (rest, word) {
+            ([b'/', b'/', ..], _) => skip_past(rest, b"\n").unwrap_or(rest.len()),
+            ([b'/', b'*', ..], _) => skip_past(rest, b"*/").unwrap_or(rest.len()),
             ([b'"', ..], _) => {
                 let end = Reader::new(rest).skip().map_or(rest.len(), <[u8]>::len);
                 out.extend_from_slice(&rest[..end]);
@@ -334,7 +345,7 @@ fn strict_json(text: &str) -> Vec<u8> {
                 1
             }
         };
-        rest = &rest[used..];
+        rest = &rest[consumed..];
     }
     out
 }

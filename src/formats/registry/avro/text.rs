@@ -34,9 +34,10 @@ struct Writer<'a> {
 
 impl Writer<'_> {
     fn schema(&mut self, id: TypeId, namespace: &str) -> Value {
-        let known = self.schema.get(id);
+        let avro_type = self.schema.get(id);
         let mut object = Map::new();
-        match &known.kind {
+
+        match &avro_type.kind {
             Kind::Union(branches) => {
                 return branches.iter().map(|branch| self.schema(*branch, namespace)).collect();
             }
@@ -49,7 +50,7 @@ impl Writer<'_> {
                 object.insert("values".to_owned(), self.schema(*values, namespace));
             }
             kind => match kind.named() {
-                None if known.properties.is_empty() => return kind.word().into(),
+                None if avro_type.properties.is_empty() => return kind.word().into(),
                 None => drop(object.insert("type".to_owned(), kind.word().into())),
                 Some(named) => {
                     let is_referenced = id.0 < self.schema.referenced && !self.with_references;
@@ -60,11 +61,13 @@ impl Writer<'_> {
                 }
             },
         }
-        object.extend(known.properties.clone());
-        if let Some(named) = known.kind.named().filter(|named| !named.aliases.is_empty()) {
+
+        object.extend(avro_type.properties.clone());
+        if let Some(named) = avro_type.kind.named().filter(|named| !named.aliases.is_empty()) {
             let aliases = named.aliases.iter().map(|alias| relative(alias, &named.name.namespace));
             object.insert("aliases".to_owned(), aliases.collect());
         }
+
         Value::Object(object)
     }
 
@@ -78,6 +81,7 @@ impl Writer<'_> {
         if let Some(doc) = &named.doc {
             object.insert("doc".to_owned(), doc.as_str().into());
         }
+
         match kind {
             Kind::Enum(enum_type) => {
                 object.insert("symbols".to_owned(), enum_type.symbols.iter().map(String::as_str).collect());

@@ -169,6 +169,7 @@ impl RegistryClient {
         if let Some(known) = self.known_of(key, subject) {
             return Ok(known);
         }
+
         let response = match key {
             SchemaKey::Guid(hash) => self.send("GET", &format!("/schemas/guids/{}", guid(hash)), None).await?,
             SchemaKey::Id(id) if subject.is_empty() => self.send("GET", &format!("/schemas/ids/{id}"), None).await?,
@@ -181,15 +182,18 @@ impl RegistryClient {
                 }
             }
         };
+
         let id = if let SchemaKey::Id(id) = key { *id } else { 0 };
         let names_context = self.settings.urls.iter().any(|url| url.path.contains("/contexts/"));
-        let rivals = response[AMBIGUOUS_SUBJECTS_FIELD].as_array().filter(|_| !names_context).into_iter().flatten();
-        let rivals: Vec<String> = rivals.filter_map(Value::as_str).map(str::to_owned).collect();
-        if !rivals.is_empty() && !is_version {
-            return Err(RegistryError::Schema(ambiguous(id, &rivals)));
+        let ambiguous_subjects =
+            response[AMBIGUOUS_SUBJECTS_FIELD].as_array().filter(|_| !names_context).into_iter().flatten();
+        let ambiguous_subjects: Vec<String> = ambiguous_subjects.filter_map(Value::as_str).map(str::to_owned).collect();
+        if !ambiguous_subjects.is_empty() && !is_version {
+            return Err(RegistryError::Schema(ambiguous(id, &ambiguous_subjects)));
         }
+
         let registered = RegisteredSchema { id, parsed: self.parse(id, &response, key).await?.parsed };
-        if rivals.is_empty() {
+        if ambiguous_subjects.is_empty() {
             self.known.lock().entry(subject.to_owned()).or_default().insert(*key, registered.clone());
         }
         Ok(registered)
@@ -332,20 +336,22 @@ impl RegistryClient {
         let definition = read(response)?;
         let subject = response.get("subject").and_then(Value::as_str).unwrap_or_default();
         let mut found: Vec<(String, Arc<Definition>)> = Vec::new();
+
         // Depth-first traversal: each fetched schema is pushed back on the stack, and completes after its own
         // references.
         let mut pending = pending_references(&definition, subject);
-        while let Some((name, open, reference)) = pending.pop() {
+        while let Some((name, fetched, reference)) = pending.pop() {
             if found.iter().any(|(known, _)| *known == name) {
                 continue;
             }
-            if let Some(schema) = open {
+            if let Some(schema) = fetched {
                 found.push((name, schema));
                 continue;
             }
             if found.len() + pending.len() > MAX_REFERENCES {
                 return Err(unusable(format!("it refers to more than {MAX_REFERENCES} schemas")));
             }
+
             let path = format!(
                 "/subjects/{}/versions/{}?deleted=true",
                 percent::encode(&reference.subject),
@@ -355,12 +361,13 @@ impl RegistryClient {
                 Err(error) if error.is_missing() => return Err(unusable(error.to_string())),
                 response => Arc::new(read(&response?)?),
             };
-            let inner = pending_references(&schema, &reference.subject);
+
+            let references = pending_references(&schema, &reference.subject);
             pending.push((name, Some(schema), reference));
-            pending.extend(inner);
+            pending.extend(references);
         }
-        let parsed =
-            ParsedSchema::read(definition.kind, &definition.text, &found).map_err(|error| unusable(error.0))?;
+
+        let parsed = ParsedSchema::read(definition.kind, &definition.text, &found).map_err(unusable)?;
         Ok(LatestVersion { id, parsed: Arc::new(parsed), definition, referenced: found })
     }
 }

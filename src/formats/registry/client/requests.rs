@@ -24,9 +24,10 @@ impl RegistryClient {
             largest: MAX_RESPONSE_BYTES,
         };
         let retries = self.settings.retries;
+
         let mut problem = "it has no address".to_owned();
         let mut delay = retries.first;
-        let mut requested = Duration::ZERO;
+        let mut retry_after = Duration::ZERO;
         let mut spent = Duration::ZERO;
         let mut attempt_start = self.clock.monotonic();
         for attempt in 0..=retries.max_retries {
@@ -35,10 +36,11 @@ impl RegistryClient {
                 if spent >= retries.budget {
                     break;
                 }
-                self.clock.sleep(delay.max(std::mem::take(&mut requested)).min(retries.longest)).await;
+                self.clock.sleep(delay.max(std::mem::take(&mut retry_after)).min(retries.longest)).await;
                 delay = delay.saturating_mul(2);
                 attempt_start = self.clock.monotonic();
             }
+
             let token = match &self.settings.tokens {
                 None => None,
                 Some(tokens) => match tokens.current(&self.transport, &self.clock).await {
@@ -50,6 +52,7 @@ impl RegistryClient {
                     Err(error) => return Err(RegistryError::Unreachable(error.message)),
                 },
             };
+
             for url in &self.settings.urls {
                 let target = HttpUrl { path: format!("{}{path}", url.path.trim_end_matches('/')), ..url.clone() };
                 let result = tokio::select! {
@@ -58,11 +61,12 @@ impl RegistryClient {
                         Err(format!("{}: no response within {:?}", url.authority(), self.settings.timeout))
                     }
                 };
+
                 match result {
                     Ok((response, _)) if !is_retriable(response.status) => return parse_response(url, &response),
                     Ok((response, headers)) => {
                         let seconds = header(&headers, "retry-after").and_then(|seconds| seconds.parse().ok());
-                        requested = requested.max(Duration::from_secs(seconds.unwrap_or(0)));
+                        retry_after = retry_after.max(Duration::from_secs(seconds.unwrap_or(0)));
                         let value: Value = serde_json::from_slice(&response.body).unwrap_or_default();
                         let reason =
                             value["message"].as_str().map(|message| format!(": {message}")).unwrap_or_default();
@@ -72,6 +76,7 @@ impl RegistryClient {
                 }
             }
         }
+
         Err(RegistryError::Unreachable(problem))
     }
 

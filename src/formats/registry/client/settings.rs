@@ -186,15 +186,58 @@ impl Settings {
             keys.insert(key.strip_prefix(PREFIX).unwrap_or(key), value);
         }
         keys.extend(own.into_iter().map(|(key, value)| (key.strip_prefix(PREFIX).unwrap_or(key), value)));
+
         let Some(url) = keys.get("url").filter(|url| !url.trim().is_empty()) else { return Ok(None) };
-        let (urls, user_info) = parse_urls(url)?;
-        let mut headers = credential_headers(&keys, kafka, user_info)?;
+        let mut urls = Vec::new();
+        let mut user_info = None;
+        for text in url.split(',').map(str::trim).filter(|text| !text.is_empty()) {
+            let (plain, user) = without_user(text);
+            user_info = user_info.or(user);
+            urls.push(HttpUrl::parse(&plain).ok_or_else(|| {
+// A comma in a password splits the URL, so no single part is safe to show.
+if url.contains('@') {
+                    return SecurityConfigError(format!(
+                        "the schema registry is {:?}: it must be http://HOST:PORT or https://HOST:PORT. Percent-encode any \
+                         credentials, with %2F for / and %2C for a comma, or pass them as basic.auth.user.info",
+                        redact_url(url)
+                    ));
+}
+                SecurityConfigError(format!(
+                    "the schema registry is {plain:?}: it must be http://HOST:PORT or https://HOST:PORT"
+                ))
+            })?);
+        }
+        let source = keys.get("basic.auth.credentials.source").copied().unwrap_or("USER_INFO");
+        let user_info = match source {
+            "SASL_INHERIT" => Some(inherited_user_info(kafka)?),
+            _ => keys.get("basic.auth.user.info").map(|info| (*info).to_owned()).or(user_info),
+        };
+        let mut headers = Vec::new();
+        if let Some(info) = user_info.filter(|info| !info.is_empty()) {
+            let value = Secret::new(format!("Basic {}", STANDARD.encode(info)));
+            headers.push(("authorization".to_owned(), value));
+        } else if let Some(token) = keys.get("bearer.auth.token") {
+            headers.push(("authorization".to_owned(), Secret::new(format!("Bearer {token}"))));
+        }
+        for (key, header) in [
+            ("bearer.auth.logical.cluster", "target-sr-cluster"),
+            ("bearer.auth.identity.pool.id", "confluent-identity-pool-id"),
+        ] {
+            headers.extend(keys.get(key).map(|value| (header.to_owned(), Secret::new(*value))));
+        }
+        if let Some((_, value)) = headers.iter().find(|(_, value)| value.reveal().contains(['\r', '\n'])) {
+            // The value is secret, so only its length is shown.
+            let length = value.reveal().len();
+            return Err(SecurityConfigError(format!(
+                "a schema registry credential ({length} characters) contains a line break"
+            )));
+        }
 
         let mut notices: Vec<String> = keys.keys().filter_map(|key| unknown(key)).collect();
         let proxy = proxy(&keys)?;
         let issuer = issuer(&keys, &mut notices)?;
-        let mut all = urls.iter().chain(proxy.as_ref().map(|proxy| &proxy.url)).chain(&issuer);
-        let tls = all.any(|url| url.is_secure).then(|| tls(&keys, kafka)).transpose()?;
+        let mut endpoints = urls.iter().chain(proxy.as_ref().map(|proxy| &proxy.url)).chain(&issuer);
+        let tls = endpoints.any(|url| url.is_secure).then(|| tls(&keys, kafka)).transpose()?;
 
         let timeout = Duration::from_secs_f64(number(&keys, "timeout", 30.0)?);
         let millis = |key, default| number(&keys, key, default).map(|millis| Duration::from_secs_f64(millis / 1000.0));
@@ -222,8 +265,10 @@ impl Settings {
         let subjects = strategy("value.subject.name.strategy")?;
         let key_subjects = strategy("key.subject.name.strategy")?;
         let registers = keys.get("auto.register.schemas").is_none_or(|text| !text.trim().eq_ignore_ascii_case("false"));
+
         let socks5_proxy = kafka.iter().rfind(|(key, _)| key.replace('_', ".") == "socks5.proxy");
         let socks5_proxy = Socks5Proxy::parse(socks5_proxy.map_or("", |(_, value)| value.as_str()))?;
+
         Ok(Some(Settings {
             urls,
             headers,

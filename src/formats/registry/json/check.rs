@@ -81,12 +81,14 @@ impl JsonSchema {
         if depth > MAX_DEPTH {
             return Err(format!("its parts are nested more than {MAX_DEPTH} deep"));
         }
+
         let object = match node.value {
             Value::Bool(_) => return Ok(()),
             Value::Object(object) => object,
             other => return Err(format!("{path} is {other}: a schema is an object, true or false")),
         };
-        let inner = |value, path: &Path<'_>| self.node(Node { value, ..node }, path, depth + 1);
+        let check_child = |value, path: &Path<'_>| self.node(Node { value, ..node }, path, depth + 1);
+
         match object.get("type") {
             None => {}
             Some(Value::String(name)) if TYPES.contains(&name.as_str()) => {}
@@ -95,26 +97,28 @@ impl JsonSchema {
                 return Err(format!("{path}/type is {other}: it must be one or more of {}", TYPES.join(", ")));
             }
         }
+
         // `required: true` on a property is draft 3 syntax, and has no effect.
         if let Some(required) = object.get("required").filter(|required| !required.is_boolean()) {
             must(Must::Strings, required)
                 .ok_or_else(|| format!("{path}/required is {required}: it must be a list of names"))?;
         }
+
         for (keyword, kind) in KEYWORDS {
             let Some(value) = object.get(*keyword) else { continue };
             let path = &Path(Some(path), keyword);
             match (kind, value) {
-                (Must::Schema, value) => inner(value, path)?,
+                (Must::Schema, value) => check_child(value, path)?,
                 (Must::Schemas, Value::Array(list)) | (Must::SchemaOrSchemas, Value::Array(list)) => {
                     for (index, value) in list.iter().enumerate() {
-                        inner(value, &Path(Some(path), &index))?;
+                        check_child(value, &Path(Some(path), &index))?;
                     }
                 }
-                (Must::SchemaOrSchemas, value) => inner(value, path)?,
+                (Must::SchemaOrSchemas, value) => check_child(value, path)?,
                 (Must::SchemasByName, Value::Object(schemas)) => {
                     for (name, value) in schemas {
                         check_length(name).map_err(|problem| format!("in {path}: {problem}"))?;
-                        inner(value, &Path(Some(path), name))?;
+                        check_child(value, &Path(Some(path), name))?;
                     }
                 }
                 (kind, value) => {
@@ -123,6 +127,7 @@ impl JsonSchema {
                 }
             }
         }
+
         if let Some(Value::String(reference)) = object.get("$ref")
             && self.resolve(reference, node.document).is_none()
         {
@@ -130,6 +135,7 @@ impl JsonSchema {
                 "{path}/$ref is {reference:?}, which does not exist: define it, or add a reference to its schema"
             ));
         }
+
         Ok(())
     }
 }

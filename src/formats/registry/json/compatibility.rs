@@ -111,6 +111,7 @@ impl<'a> Check<'a> {
         if written.iter().any(|constraint| matches!(constraint, Part::Never)) {
             return Vec::new();
         }
+
         if let Part::Choice { schemas: ours, is_exact: true } = part
             && written
                 .iter()
@@ -121,6 +122,7 @@ impl<'a> Check<'a> {
             let problem = format!("{writer} has anyOf, so a value may match several choices, and {reader} has oneOf");
             return vec![self.difference("COMBINED_TYPE_CHANGED", path, problem, "keep anyOf", "keep oneOf")];
         }
+
         // A written value may match any alternative, so every alternative must be compatible.
         let mut choice_differences = None;
         for constraint in written {
@@ -138,6 +140,7 @@ impl<'a> Check<'a> {
             }
             choice_differences = Some(found);
         }
+
         let found = match part {
             Part::Never => {
                 let reader = self.roles.reader();
@@ -158,6 +161,7 @@ impl<'a> Check<'a> {
                 if is_one_enough { Vec::new() } else { found }
             }
         };
+
         match choice_differences {
             // Differences found in the alternatives are more informative than those from the sibling keywords.
             Some(choice_differences) if !found.is_empty() => choice_differences,
@@ -173,6 +177,7 @@ impl<'a> Check<'a> {
                 _ => None,
             })
             .collect();
+
         for theirs in excluded {
             // The writer must exclude everything that the reader excludes, so compare with the roles swapped.
             let mut swapped = Check {
@@ -191,6 +196,7 @@ impl<'a> Check<'a> {
                 return Vec::new();
             }
         }
+
         let problem =
             format!("{} excludes values with \"not\" that {} allows", self.roles.reader(), self.roles.writer());
         vec![self.difference("NOT_TYPE_EXTENDED", &format!("{path}/not"), problem, "exclude no more than before", KEEP)]
@@ -221,22 +227,25 @@ impl<'a> Check<'a> {
     fn plain(&mut self, ours: &Plain<'a>, theirs: &Plain<'a>, path: &str) -> Vec<Difference> {
         let reader = self.roles.reader();
         let writer = self.roles.writer();
+
         if let Some(values) = theirs.values() {
             let listed: Option<HashSet<&Value>> = ours.values().map(HashSet::from_iter);
             self.spend((values.len() + listed.as_ref().map_or(0, HashSet::len)) / 16);
             let is_listed = |value: &Value| listed.as_ref().is_none_or(|listed| listed.contains(value));
-            let wrong = values.into_iter().find(|value| !is_listed(value) || !allows_type_of(ours, value));
-            let difference = wrong.map(|value| {
+            let rejected = values.into_iter().find(|value| !is_listed(value) || !allows_type_of(ours, value));
+            let difference = rejected.map(|value| {
                 let problem = format!("{writer} allows {value}, and {reader} does not");
                 let code = if ours.values().is_some() { "ENUM_ARRAY_CHANGED" } else { "TYPE_CHANGED" };
                 self.difference(code, path, problem, "keep the value", "omit it")
             });
             return difference.into_iter().collect();
         }
+
         if let Some(values) = ours.values() {
             let problem = format!("{reader} allows only {} values, and {writer} any", values.len());
             return vec![self.difference("ENUM_ARRAY_CHANGED", path, problem, "allow any", "list the same values")];
         }
+
         let our_types = ours.types();
         let their_types = theirs.types();
         let types = match (&our_types, &their_types) {
@@ -251,6 +260,7 @@ impl<'a> Check<'a> {
                 return vec![self.difference(code, path, problem, reads, "keep the type")];
             }
         };
+
         let mut found: Vec<Difference> = tightened(ours, theirs, &types)
             .into_iter()
             .map(|limit| {
@@ -265,6 +275,7 @@ impl<'a> Check<'a> {
                 )
             })
             .collect();
+
         if types.contains(&"object") {
             found.extend(self.properties(ours, theirs, path));
             found.extend(self.required(ours, theirs, path));
@@ -273,6 +284,7 @@ impl<'a> Check<'a> {
         if types.contains(&"array") {
             found.extend(self.items(ours, theirs, path));
         }
+
         found
     }
 
@@ -282,6 +294,7 @@ impl<'a> Check<'a> {
         let known = object(ours, "properties");
         let written = object(theirs, "properties");
         self.spend(known.iter().chain(&written).map(|(_, properties)| properties.len()).sum::<usize>() / 16);
+
         let mut found = Vec::new();
         for (name, schema) in known.iter().flat_map(|(_, known)| known.iter()) {
             let path = format!("{path}/properties/{name}");
@@ -291,12 +304,15 @@ impl<'a> Check<'a> {
                 found.extend(self.nodes(ours, Node { document, value }, &path));
                 continue;
             }
-            let Otherwise(other) = self.fallback_schema(theirs, name);
-            let is_open = other.value.as_bool() == Some(true) || other.value.as_object().is_some_and(Map::is_empty);
+
+            let Otherwise(fallback) = self.fallback_schema(theirs, name);
+            let is_open =
+                fallback.value.as_bool() == Some(true) || fallback.value.as_object().is_some_and(Map::is_empty);
             if is_open && self.is_lenient {
                 continue;
             }
-            let differences = self.nodes(ours, other, &path);
+
+            let differences = self.nodes(ours, fallback, &path);
             if is_open && !differences.is_empty() {
                 let problem = format!(
                     "{reader} restricts property {name:?}, of which {writer} allows any value, because it is open"
@@ -312,18 +328,21 @@ impl<'a> Check<'a> {
                 found.extend(differences);
             }
         }
+
         for (name, value) in written.iter().flat_map(|(_, written)| written.iter()) {
             if known.is_some_and(|(_, known)| known.contains_key(name)) {
                 continue;
             }
             let theirs = Node { document: written.map_or(0, |(document, _)| document), value };
-            let Otherwise(other) = self.fallback_schema(ours, name);
+
+            let Otherwise(fallback) = self.fallback_schema(ours, name);
             let path = format!("{path}/properties/{name}");
-            let is_closed = other.value.as_bool() == Some(false);
+            let is_closed = fallback.value.as_bool() == Some(false);
             if is_closed && self.is_lenient {
                 continue;
             }
-            let differences = self.nodes(other, theirs, &path);
+
+            let differences = self.nodes(fallback, theirs, &path);
             if is_closed && !differences.is_empty() {
                 let problem = format!("{reader} lacks property {name:?} and allows no others, and {writer} has it");
                 found.push(self.difference(
@@ -337,6 +356,7 @@ impl<'a> Check<'a> {
                 found.extend(differences);
             }
         }
+
         let ours = others(ours);
         let theirs = others(theirs);
         let differences = self.nodes(ours, theirs, &format!("{path}/additionalProperties"));
@@ -377,11 +397,13 @@ impl<'a> Check<'a> {
             Some(known) => known.get(name).is_some_and(|schema| schema.get("default").is_none()),
             None => true,
         };
+
         self.spend((needed.len() + given.len()) / 16);
         let given: HashSet<&str> = given.into_iter().collect();
         let missing = needed.into_iter().filter(|name| !given.contains(name) && is_needed(name));
         let missing: Vec<&str> = missing.take(self.left).collect();
         self.spend(missing.iter().map(|name| 1 + name.len() / 256).sum());
+
         let reader = self.roles.reader();
         let writer = self.roles.writer();
         missing
@@ -398,6 +420,7 @@ impl<'a> Check<'a> {
     fn dependencies(&mut self, ours: &Plain<'a>, theirs: &Plain<'a>, path: &str) -> Vec<Difference> {
         let reader = self.roles.reader();
         let writer = self.roles.writer();
+
         let mut found = Vec::new();
         for keyword in ["dependencies", "dependentRequired", "dependentSchemas"] {
             let Some((document, ours)) = object(ours, keyword) else { continue };
@@ -416,6 +439,7 @@ impl<'a> Check<'a> {
                     }
                     (_, None) => value.as_array().is_some_and(Vec::is_empty),
                 };
+
                 if !fits {
                     let code = if value.is_array() { "DEPENDENCY_ARRAY_ADDED" } else { "DEPENDENCY_SCHEMA_ADDED" };
                     let problem = format!("{reader} has a condition for objects with {name:?} that {writer} lacks");
@@ -423,6 +447,7 @@ impl<'a> Check<'a> {
                 }
             }
         }
+
         found
     }
 

@@ -39,8 +39,9 @@ const LIMITS: &[(&str, &str, Side, &str, &str)] = &[
 pub(super) fn tightened(reader: &Plain<'_>, writer: &Plain<'_>, types: &[&str]) -> Vec<Tightened> {
     let value = |plain: &Plain<'_>, keyword: &str| plain.get(keyword).map(|node| node.value.clone());
     let mut found = Vec::new();
-    let has = |kind: &str| types.contains(&kind) || (kind == "number" && types.contains(&"integer"));
-    for (_, keyword, side, added, tighter) in LIMITS.iter().filter(|(kind, ..)| has(kind)) {
+    let has_type = |kind: &str| types.contains(&kind) || (kind == "number" && types.contains(&"integer"));
+
+    for (_, keyword, side, added, tighter) in LIMITS.iter().filter(|(kind, ..)| has_type(kind)) {
         let Some(limit) = value(reader, keyword) else { continue };
         let old = value(writer, keyword);
         let code = match (&limit, &old) {
@@ -59,8 +60,9 @@ pub(super) fn tightened(reader: &Plain<'_>, writer: &Plain<'_>, types: &[&str]) 
         };
         found.push(Tightened { code, keyword, reader: limit.to_string(), writer: old.map(|old| old.to_string()) });
     }
-    let mut exact = |kind, keyword, added, changed, fits: &dyn Fn(&Value, &Value) -> bool| {
-        let (Some(ours), true) = (value(reader, keyword), has(kind)) else { return };
+
+    let mut check_keyword = |kind, keyword, added, changed, fits: &dyn Fn(&Value, &Value) -> bool| {
+        let (Some(ours), true) = (value(reader, keyword), has_type(kind)) else { return };
         let theirs = value(writer, keyword);
         if ours == Value::Bool(false) || theirs.as_ref().is_some_and(|theirs| fits(&ours, theirs)) {
             return;
@@ -69,11 +71,13 @@ pub(super) fn tightened(reader: &Plain<'_>, writer: &Plain<'_>, types: &[&str]) 
         found.push(Tightened { code, keyword, reader: ours.to_string(), writer: theirs.map(|old| old.to_string()) });
     };
     let divides = |ours: &Value, theirs: &Value| {
-        let times = theirs.as_f64().unwrap_or_default() / ours.as_f64().unwrap_or(1.0);
-        (times - times.round()).abs() < 1e-9 && times.abs() >= 0.5
+        let ratio = theirs.as_f64().unwrap_or_default() / ours.as_f64().unwrap_or(1.0);
+        (ratio - ratio.round()).abs() < 1e-9 && ratio.abs() >= 0.5
     };
-    exact("string", "pattern", "PATTERN_ADDED", "PATTERN_CHANGED", &|ours, theirs| ours == theirs);
-    exact("number", "multipleOf", "MULTIPLE_OF_ADDED", "MULTIPLE_OF_CHANGED", &divides);
-    exact("array", "uniqueItems", "UNIQUE_ITEMS_ADDED", "UNIQUE_ITEMS_ADDED", &|ours, theirs| ours == theirs);
+
+    check_keyword("string", "pattern", "PATTERN_ADDED", "PATTERN_CHANGED", &|ours, theirs| ours == theirs);
+    check_keyword("number", "multipleOf", "MULTIPLE_OF_ADDED", "MULTIPLE_OF_CHANGED", &divides);
+    check_keyword("array", "uniqueItems", "UNIQUE_ITEMS_ADDED", "UNIQUE_ITEMS_ADDED", &|ours, theirs| ours == theirs);
+
     found
 }

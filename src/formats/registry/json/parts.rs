@@ -138,10 +138,12 @@ fn collect<'a>(
         Value::Bool(false) => return parts.push(Part::Never),
         _ => return,
     };
+
     // Collect each subschema once, however many references lead to it.
     if steps > 0 && !seen.insert(std::ptr::from_ref(object) as usize) {
         return;
     }
+
     if steps < MAX_STEPS
         && let Some(reference) = object.get("$ref").and_then(Value::as_str)
         && let Some(target) = schema.resolve(reference, node.document)
@@ -151,6 +153,7 @@ fn collect<'a>(
     if object.keys().any(|keyword| !NOTES.contains(&keyword.as_str())) {
         parts.push(Part::Plain(Plain { objects: vec![(node.document, object)] }));
     }
+
     let nodes = |value: &'a Value| {
         let list = value.as_array().map(Vec::as_slice).unwrap_or_default();
         list.iter().map(|value| Node { value, ..node }).collect::<Vec<_>>()

@@ -171,8 +171,9 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
         depth: usize,
         seen: &mut Evaluated,
     ) -> Valid<'a, 'v, bool> {
-        let inner = |value: &'a Value| Node { value, ..node };
+        let child = |value: &'a Value| Node { value, ..node };
         let list = wanted.value.as_array().map(Vec::as_slice).unwrap_or_default();
+
         match keyword {
             "$ref" => {
                 let target = wanted.value.as_str().and_then(|name| self.validator.schema.resolve(name, node.document));
@@ -184,7 +185,7 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
             }
             "allOf" => {
                 for subschema in list {
-                    seen.extend(self.node(inner(subschema), value, depth)?);
+                    seen.extend(self.node(child(subschema), value, depth)?);
                 }
             }
             "anyOf" | "oneOf" => {
@@ -194,25 +195,26 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
                     _ => 1,
                 };
                 let valid =
-                    list.iter().filter_map(|subschema| self.node(inner(subschema), value, depth).ok()).take(enough);
+                    list.iter().filter_map(|subschema| self.node(child(subschema), value, depth).ok()).take(enough);
                 let valid: Vec<Evaluated> = valid.collect();
                 seen.extend(valid.iter().flatten());
                 return Ok(valid.len() == 1 || keyword == "anyOf" && !valid.is_empty());
             }
             "not" => return Ok(self.node(wanted, value, depth).is_err()),
             "if" => {
-                let next = self.node(wanted, value, depth).map(|own| seen.extend(own)).map_or("else", |()| "then");
+                let next =
+                    self.node(wanted, value, depth).map(|evaluated| seen.extend(evaluated)).map_or("else", |()| "then");
                 if let Some(next) = node.value.get(next) {
-                    seen.extend(self.node(inner(next), value, depth)?);
+                    seen.extend(self.node(child(next), value, depth)?);
                 }
             }
             "dependencies" | "dependentRequired" | "dependentSchemas" => {
-                let all = wanted.value.as_object().into_iter().flatten();
-                for (_, needed) in all.filter(|(name, _)| value.get(name.as_str()).is_some()) {
+                let dependencies = wanted.value.as_object().into_iter().flatten();
+                for (_, needed) in dependencies.filter(|(name, _)| value.get(name.as_str()).is_some()) {
                     if !has_all(value, needed) {
                         return Ok(false);
                     }
-                    seen.extend(self.node(inner(needed), value, depth)?);
+                    seen.extend(self.node(child(needed), value, depth)?);
                 }
             }
             "contains" => {
@@ -229,6 +231,7 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
             }
             _ => {}
         }
+
         Ok(true)
     }
 
@@ -249,21 +252,22 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
         let wanted = wanted.value;
         let list = wanted.as_array().map(Vec::as_slice).unwrap_or_default();
         let numbers = || document.number(value).zip(schema.number(wanted));
-        let order = || numbers().map(|(own, limit)| own.compare(&limit));
+        let order = || numbers().map(|(number, limit)| number.compare(&limit));
+
         match keyword {
             "type" => list
                 .iter()
                 .chain([wanted])
                 .filter_map(Value::as_str)
                 .any(|type_name| has_type(document, value, type_name)),
-            "enum" => list.iter().any(|one| schema.is_equal(one, document, value)),
+            "enum" => list.iter().any(|allowed| schema.is_equal(allowed, document, value)),
             "const" => schema.is_equal(wanted, document, value),
             // In draft 4, `exclusiveMinimum` and `exclusiveMaximum` are booleans.
             "minimum" if node.value["exclusiveMinimum"] != true => order().is_none_or(Ordering::is_ge),
             "maximum" if node.value["exclusiveMaximum"] != true => order().is_none_or(Ordering::is_le),
             "minimum" | "exclusiveMinimum" => order().is_none_or(Ordering::is_gt),
             "maximum" | "exclusiveMaximum" => order().is_none_or(Ordering::is_lt),
-            "multipleOf" => numbers().and_then(|(own, step)| own.is_multiple_of(&step)).unwrap_or(true),
+            "multipleOf" => numbers().and_then(|(number, step)| number.is_multiple_of(&step)).unwrap_or(true),
             "pattern" => value
                 .as_str()
                 .zip(wanted.as_str())

@@ -135,6 +135,7 @@ impl Check<'_> {
         let writer = self.roles.writer();
         let written: HashMap<i32, &Field> = theirs.fields.iter().map(|field| (field.number, field)).collect();
         let known: HashMap<i32, &Field> = ours.fields.iter().map(|field| (field.number, field)).collect();
+
         for field in &ours.fields {
             let path = format!("{path}/{}", field.number);
             match written.get(&field.number) {
@@ -150,8 +151,10 @@ impl Check<'_> {
                 None => {}
             }
         }
-        let stays = |old: &&Field| known.get(&old.number).is_some_and(|field| field.oneof.is_some());
-        let staying: HashSet<usize> = theirs.fields.iter().filter(stays).filter_map(|old| old.oneof).collect();
+
+        let stays_in_oneof = |old: &&Field| known.get(&old.number).is_some_and(|field| field.oneof.is_some());
+        let kept_oneofs: HashSet<usize> =
+            theirs.fields.iter().filter(stays_in_oneof).filter_map(|old| old.oneof).collect();
         for old in theirs.fields.iter().filter(|old| !known.contains_key(&old.number)) {
             let name = &old.name;
             let path = format!("{path}/{}", old.number);
@@ -160,19 +163,20 @@ impl Check<'_> {
                 self.add("REQUIRED_FIELD_REMOVED", &path, problem, "keep it", "make it optional");
             }
             // Other members of the removed field's `oneof` are still in a `oneof`.
-            if old.oneof.is_some_and(|oneof| staying.contains(&oneof)) {
+            if old.oneof.is_some_and(|oneof| kept_oneofs.contains(&oneof)) {
                 let problem = format!("field {name} of a oneof in {writer} is missing in {reader}");
                 self.add("ONEOF_FIELD_REMOVED", &path, problem, "keep it", "leave it out of the oneof");
             }
         }
+
         for (index, oneof) in ours.oneofs.iter().enumerate() {
             // Count the groups of these fields that the writer can set independently. Each standalone field is one
             // group, and so is each `oneof`.
             let old = ours.fields.iter().filter(|field| field.oneof == Some(index));
             let old = old.filter_map(|field| written.get(&field.number));
-            let places: HashSet<(i32, Option<usize>)> =
+            let groups: HashSet<(i32, Option<usize>)> =
                 old.map(|old| (if old.oneof.is_some() { 0 } else { old.number }, old.oneof)).collect();
-            if places.len() > 1 {
+            if groups.len() > 1 {
                 let name = &oneof.name;
                 let problem = format!("oneof {name} in {reader} joins fields that {writer} can set at the same time");
                 let path = format!("{path}/{name}");
@@ -191,6 +195,7 @@ impl Check<'_> {
     ) {
         let reader = self.roles.reader();
         let writer = self.roles.writer();
+
         match (shape(self.reader, ours, &scopes.0), shape(self.writer, theirs, &scopes.1)) {
             (Shape::Scalar(our_set), Shape::Scalar(their_set)) => {
                 if our_set != their_set {
@@ -225,25 +230,28 @@ impl Check<'_> {
 
     /// Compares the message types that a field has in the reader and the writer.
     fn named(&mut self, (ours, theirs): (&str, &str), field: &str, path: &str) {
-        let local = |schema: &ProtoSchema, name: &str| {
+        let local_name = |schema: &ProtoSchema, name: &str| {
             let package = schema.package_of(name);
             name.strip_prefix(package).map_or(name, |rest| rest.trim_start_matches('.')).to_owned()
         };
+
         let reader = self.reader;
         let writer = self.writer;
-        if local(reader, ours) != local(writer, theirs) {
+        if local_name(reader, ours) != local_name(writer, theirs) {
             let in_reader = self.roles.reader();
             let in_writer = self.roles.writer();
             let problem = format!("field {field} is a {ours} in {in_reader} and a {theirs} in {in_writer}");
             return self.add("FIELD_NAMED_TYPE_CHANGED", path, problem, NEW_NUMBER, NEW_NUMBER);
         }
+
         // Messages defined in the file itself are already compared as part of the file.
         let is_own = |schema: &ProtoSchema, name: &str| std::ptr::eq(schema.file_of(name), schema.file());
         if is_own(reader, ours) && is_own(writer, theirs) || !self.compared.insert((ours.to_owned(), theirs.to_owned()))
         {
             return;
         }
-        let path = format!("/{}", local(reader, ours).replace('.', "/"));
+
+        let path = format!("/{}", local_name(reader, ours).replace('.', "/"));
         self.waiting.push(((ours.to_owned(), theirs.to_owned()), path));
     }
 }

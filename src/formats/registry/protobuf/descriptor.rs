@@ -33,6 +33,7 @@ impl ProtoSchema {
         for import in &file.imports {
             put_bytes(&mut out, 3, import.path.as_bytes());
         }
+
         let writer = Writer { schema: self, is_proto3: file.syntax == Syntax::Proto3 };
         for message in &file.messages {
             put_bytes(&mut out, 4, &writer.message(message, &full(&file.package, &message.name)));
@@ -48,6 +49,7 @@ impl ProtoSchema {
         {
             put_bytes(&mut out, 7, &writer.field(field, &file.package, Some(extendee), None));
         }
+
         put_options(&mut out, 8, &file.options, OptionTarget::File);
         for (index, import) in file.imports.iter().enumerate() {
             match import.kind {
@@ -56,6 +58,7 @@ impl ProtoSchema {
                 None => {}
             }
         }
+
         match &file.syntax {
             Syntax::Proto2 => {}
             Syntax::Proto3 => put_bytes(&mut out, 12, b"proto3"),
@@ -65,6 +68,7 @@ impl ProtoSchema {
                 put_number(&mut out, 14, number);
             }
         }
+
         out
     }
 }
@@ -86,18 +90,20 @@ impl Writer<'_> {
     fn message(&self, message: &Message, scope: &str) -> Vec<u8> {
         let mut out = Vec::new();
         put_bytes(&mut out, 1, message.name.as_bytes());
+
         // In proto3, each explicitly `optional` field gets a synthetic `oneof`, placed after the real ones.
         let mut synthetic_oneofs = Vec::new();
         for field in &message.fields {
             let is_synthetic = self.is_proto3 && field.label == Some(Label::Optional);
-            let own = is_synthetic.then(|| {
+            let synthetic_oneof = is_synthetic.then(|| {
                 synthetic_oneofs.push(format!("_{}", field.name));
                 message.oneofs.len() + synthetic_oneofs.len() - 1
             });
-            put_bytes(&mut out, 2, &self.field(field, scope, None, own));
+            put_bytes(&mut out, 2, &self.field(field, scope, None, synthetic_oneof));
         }
-        for inner in &message.messages {
-            put_bytes(&mut out, 3, &self.message(inner, &full(scope, &inner.name)));
+
+        for nested in &message.messages {
+            put_bytes(&mut out, 3, &self.message(nested, &full(scope, &nested.name)));
         }
         for field in &message.fields {
             if let FieldType::Map(key, value) = &field.kind
@@ -107,6 +113,7 @@ impl Writer<'_> {
             }
         }
         message.enums.iter().for_each(|enum_def| put_bytes(&mut out, 4, &enum_type(enum_def)));
+
         for (first, last) in &message.extension_ranges {
             put_bytes(&mut out, 5, &range(*first, last.saturating_add(1)));
         }
@@ -115,6 +122,7 @@ impl Writer<'_> {
         {
             put_bytes(&mut out, 6, &self.field(field, scope, Some(extendee), None));
         }
+
         put_options(&mut out, 7, &message.options, OptionTarget::Message);
         let names = message.oneofs.iter().map(|oneof| oneof.name.clone()).chain(synthetic_oneofs);
         for name in names {
@@ -122,10 +130,12 @@ impl Writer<'_> {
             put_bytes(&mut oneof, 1, name.as_bytes());
             put_bytes(&mut out, 8, &oneof);
         }
+
         for (first, last) in &message.reserved {
             put_bytes(&mut out, 9, &range(*first, last.saturating_add(1)));
         }
         message.reserved_names.iter().for_each(|name| put_bytes(&mut out, 10, name.as_bytes()));
+
         out
     }
 
@@ -145,6 +155,7 @@ impl Writer<'_> {
             put_bytes(&mut out, 2, self.absolute(name, scope).as_bytes());
         }
         put_number(&mut out, 3, u64::from(field.number.unsigned_abs()));
+
         let is_map = matches!(field.kind, FieldType::Map(..));
         put_number(
             &mut out,
@@ -156,6 +167,7 @@ impl Writer<'_> {
                 _ => 1,
             },
         );
+
         let (kind, name) = match &field.kind {
             FieldType::Scalar(scalar) => (scalar.code(), None),
             FieldType::Map(..) => (MESSAGE, Some(format!(".{}", full(scope, &entry_name(&field.name))))),
@@ -170,6 +182,7 @@ impl Writer<'_> {
         if let Some(name) = name {
             put_bytes(&mut out, 6, name.as_bytes());
         }
+
         for option in &field.options {
             let text = match &option.value {
                 Constant::Text(text) => text.clone(),
@@ -181,6 +194,7 @@ impl Writer<'_> {
                 _ => {}
             }
         }
+
         put_options(&mut out, 8, &field.options, OptionTarget::Field);
         if let Some(index) = field.oneof.or(own_oneof) {
             put_number(&mut out, 9, index as u64);
@@ -188,6 +202,7 @@ impl Writer<'_> {
         if own_oneof.is_some() {
             put_number(&mut out, 17, 1);
         }
+
         out
     }
 

@@ -58,16 +58,19 @@ fn decode_file(bytes: &[u8]) -> Decoded<ProtoFile> {
             _ => {}
         }
     }
+
     if edition > 0 {
         let name = EDITIONS.iter().find(|(_, number)| *number == edition).map_or("2023", |(name, _)| name);
         file.syntax = Syntax::Edition(name.to_owned());
     }
+
     for (indexes, kind) in [(public, ImportKind::Public), (weak, ImportKind::Weak)] {
         for index in indexes {
             let import = usize::try_from(index).ok().and_then(|index| file.imports.get_mut(index));
             import.ok_or("an import is missing")?.kind = Some(kind);
         }
     }
+
     let has_labels = file.syntax == Syntax::Proto2;
     for bytes in messages {
         file.messages.push(decode_message(bytes, has_labels, 0)?);
@@ -87,6 +90,7 @@ fn decode_message(bytes: &[u8], has_labels: bool, depth: usize) -> Decoded<Messa
     if depth > MAX_DEPTH {
         return Err("messages are nested too deeply");
     }
+
     let mut message = Message::default();
     let mut fields = Vec::new();
     for field in wire::fields(bytes) {
@@ -113,6 +117,7 @@ fn decode_message(bytes: &[u8], has_labels: bool, depth: usize) -> Decoded<Messa
             _ => {}
         }
     }
+
     for RawField { mut field, is_own_oneof, .. } in fields {
         if is_own_oneof {
             field.oneof = None;
@@ -126,22 +131,24 @@ fn decode_message(bytes: &[u8], has_labels: bool, depth: usize) -> Decoded<Messa
         message.fields.push(field);
     }
     message.check_size()?;
+
     // Records identify a message by its index, which counts map entry messages. The `map<K, V>` syntax hides the entry
     // message, so use it only if no index would change.
-    let first = message.messages.iter().position(Message::is_map_entry).unwrap_or(message.messages.len());
-    if first < message.messages.len() && message.messages[first..].iter().all(Message::is_map_entry) {
+    let first_entry = message.messages.iter().position(Message::is_map_entry).unwrap_or(message.messages.len());
+    if first_entry < message.messages.len() && message.messages[first_entry..].iter().all(Message::is_map_entry) {
         let mut mapped = message.clone();
         find_maps(&mut mapped);
-        let maps = mapped.fields.iter().filter(|field| matches!(field.kind, FieldType::Map(..))).count();
-        if maps == mapped.messages.len() - first {
-            mapped.messages.truncate(first);
+        let map_count = mapped.fields.iter().filter(|field| matches!(field.kind, FieldType::Map(..))).count();
+        if map_count == mapped.messages.len() - first_entry {
+            mapped.messages.truncate(first_entry);
             message = mapped;
         }
     }
+
     // Drop the synthetic `oneof`s of proto3 `optional` fields.
-    let used = |index: usize| message.fields.iter().any(|field| field.oneof == Some(index));
-    let last = (0..message.oneofs.len()).rev().find(|index| used(*index)).map_or(0, |index| index + 1);
-    message.oneofs.truncate(last);
+    let is_used = |index: usize| message.fields.iter().any(|field| field.oneof == Some(index));
+    let oneof_count = (0..message.oneofs.len()).rev().find(|index| is_used(*index)).map_or(0, |index| index + 1);
+    message.oneofs.truncate(oneof_count);
     Ok(message)
 }
 
@@ -162,7 +169,8 @@ fn decode_field(bytes: &[u8]) -> Decoded<RawField> {
     let mut type_name = String::new();
     let field = Field::new("", 0, Some(Label::Optional), FieldType::Scalar(Scalar::Int32));
     let mut raw = RawField { field, extendee: String::new(), is_own_oneof: false };
-    let mut own = Vec::new();
+    let mut pseudo_options = Vec::new();
+
     for field in wire::fields(bytes) {
         match field? {
             (1, Value::Bytes(bytes)) => raw.field.name = text(bytes)?,
@@ -177,21 +185,23 @@ fn decode_field(bytes: &[u8]) -> Decoded<RawField> {
             }
             (5, Value::Varint(kind)) => code = kind,
             (6, Value::Bytes(bytes)) => type_name = text(bytes)?,
-            (7, Value::Bytes(bytes)) => own.push(("default", bytes)),
+            (7, Value::Bytes(bytes)) => pseudo_options.push(("default", bytes)),
             (8, Value::Bytes(bytes)) => raw.field.options = options::decode(bytes, OptionTarget::Field)?,
             (9, Value::Varint(index)) => raw.field.oneof = usize::try_from(index).ok(),
-            (10, Value::Bytes(bytes)) => own.push(("json_name", bytes)),
+            (10, Value::Bytes(bytes)) => pseudo_options.push(("json_name", bytes)),
             (17, Value::Varint(is_own)) => raw.is_own_oneof = is_own != 0,
             _ => {}
         }
     }
+
     raw.field.kind = match code {
         GROUP => FieldType::Group(type_name.rsplit('.').next().unwrap_or_default().to_owned()),
         MESSAGE | ENUM => FieldType::Named(type_name),
         code => FieldType::Scalar(Scalar::from_code(code).ok_or("a field has an unknown type")?),
     };
+
     let is_text = matches!(raw.field.kind, FieldType::Scalar(Scalar::String | Scalar::Bytes));
-    for (name, value) in own {
+    for (name, value) in pseudo_options {
         if name == "json_name" && value == json_name(&raw.field.name).as_bytes() {
             // `protoc` always fills in the default JSON name.
             continue;

@@ -51,8 +51,8 @@ impl ProtoSchema {
     /// Fails on a syntax error, reported with its line number, or on a missing import or type.
     pub fn parse(text: &str, references: &[(&str, &str)]) -> Result<ProtoSchema, SchemaParseError> {
         let mut files = vec![(String::new(), parse(text)?)];
-        let mut at = 0;
-        while let Some((_, file)) = files.get(at) {
+        let mut next_file = 0;
+        while let Some((_, file)) = files.get(next_file) {
             let missing = file.imports.iter().filter(|import| !files.iter().any(|(path, _)| *path == import.path));
             let mut found = Vec::new();
             for import in missing {
@@ -60,6 +60,7 @@ impl ProtoSchema {
                 if found.iter().any(|(known, _)| *known == path) {
                     continue;
                 }
+
                 let known = references.iter().find(|(name, _)| *name == path).map(|(_, text)| (*text).to_owned());
                 let text = known.or_else(|| well_known::text(&path)).ok_or_else(|| {
                     format!(
@@ -69,27 +70,33 @@ impl ProtoSchema {
                 let file = parse(&text).map_err(|problem| format!("in {path}: {problem}"))?;
                 found.push((path, file));
             }
+
             files.extend(found);
             if files.len() > MAX_FILES {
                 return Err(SchemaParseError(format!("it imports more than {MAX_FILES} files")));
             }
-            at += 1;
+            next_file += 1;
         }
+
         if files.iter().map(|(_, file)| file.size_of_names()).fold(0, usize::saturating_add) > MAX_NAMES {
             let advice = "use shorter names for packages and messages";
             return Err(SchemaParseError(format!(
                 "the full names of its types and fields take more than 64 MiB in total: {advice}"
             )));
         }
+
         let written = files[0].1.clone();
         files.iter_mut().for_each(|(_, file)| file.messages.iter_mut().for_each(find_all_maps));
+
         let mut types = HashMap::new();
         for (index, (_, file)) in files.iter().enumerate() {
             let mut path = Vec::new();
             collect(&mut types, index, &file.package, &file.messages, &file.enums, &mut path);
         }
+
         let mut schema = ProtoSchema { files, types, written, added: HashMap::new() };
         schema.check()?;
+
         let mut added = HashMap::new();
         for (_, file) in &schema.files {
             schema.add_extensions(&mut added, &file.package, &file.extensions, &file.messages);
@@ -151,12 +158,13 @@ impl ProtoSchema {
     /// them.
     pub fn custom_options(&self) -> Vec<(String, Vec<(String, String)>)> {
         // The descriptor omits all extension range options, so treat them all as custom.
-        let every = |options: &[ProtoOption]| -> Vec<ProtoOption> {
+        let as_custom = |options: &[ProtoOption]| -> Vec<ProtoOption> {
             options
                 .iter()
                 .map(|option| ProtoOption { name: format!("({})", option.name), value: option.value.clone() })
                 .collect()
         };
+
         let file = self.file();
         let mut found = Vec::new();
         let mut add = |scope: &str, name: &str, options: &[ProtoOption]| {
@@ -165,11 +173,13 @@ impl ProtoSchema {
                 found.push((full(scope, name), options));
             }
         };
+
         add("", "", &file.options);
         for service in &file.services {
             add("", &service.name, &service.options);
             service.methods.iter().for_each(|method| add(&service.name, &method.name, &method.options));
         }
+
         let mut pending = vec![(String::new(), &file.messages, &file.enums, &file.extensions)];
         while let Some((scope, messages, enums, extensions)) = pending.pop() {
             extensions
@@ -186,11 +196,12 @@ impl ProtoSchema {
                 message.fields.iter().for_each(|field| add(&name, &field.name, &field.options));
                 message.oneofs.iter().for_each(|oneof| add(&name, &oneof.name, &oneof.options));
                 for (ranges, options) in &message.range_options {
-                    add(&name, &format!("extensions {ranges:?}"), &every(options));
+                    add(&name, &format!("extensions {ranges:?}"), &as_custom(options));
                 }
                 pending.push((name, &message.messages, &message.enums, &message.extensions));
             }
         }
+
         found
     }
 
@@ -221,16 +232,18 @@ impl ProtoSchema {
 
     /// Returns the type with this full name.
     pub fn get(&self, name: &str) -> Option<ResolvedType<'_>> {
-        let place = self.types.get(name)?;
-        let file = &self.files[place.file].1;
-        let (last, around) = place.path.split_last()?;
+        let location = self.types.get(name)?;
+        let file = &self.files[location.file].1;
+        let (last, parents) = location.path.split_last()?;
+
         let mut messages = &file.messages;
         let mut enums = &file.enums;
-        for index in around {
+        for index in parents {
             let message = messages.get(*index)?;
             (messages, enums) = (&message.messages, &message.enums);
         }
-        if place.is_enum {
+
+        if location.is_enum {
             enums.get(*last).map(ResolvedType::Enum)
         } else {
             messages.get(*last).map(ResolvedType::Message)

@@ -121,15 +121,16 @@ pub(super) fn custom(options: &[ProtoOption]) -> Vec<(String, String)> {
             found.push((path.concat(), option.value.to_string()));
             continue;
         };
+
         // Parser state: the current field name, whether each enclosing message is in a list, and the previous token.
         let mut name = String::new();
         let mut in_list = Vec::new();
-        let mut last = TokenKind::Sign(',');
+        let mut previous = TokenKind::Sign(',');
         let mut is_list = false;
         let mut sign = "";
         for token in tokens(inside).unwrap_or_default() {
             let value = match &token.kind {
-                TokenKind::Word(word) if !is_list && !matches!(last, TokenKind::Sign(':' | '-')) => {
+                TokenKind::Word(word) if !is_list && !matches!(previous, TokenKind::Sign(':' | '-')) => {
                     name = format!(".{word}");
                     None
                 }
@@ -144,7 +145,7 @@ pub(super) fn custom(options: &[ProtoOption]) -> Vec<(String, String)> {
                         '}' | '>' if path.len() > 1 => {
                             (name, is_list) = (path.pop().unwrap_or_default(), in_list.pop().unwrap_or_default());
                         }
-                        '[' => is_list = matches!(last, TokenKind::Sign(':') | TokenKind::Word(_)),
+                        '[' => is_list = matches!(previous, TokenKind::Sign(':') | TokenKind::Word(_)),
                         ']' => is_list = false,
                         '-' => sign = "-",
                         _ => {}
@@ -152,11 +153,13 @@ pub(super) fn custom(options: &[ProtoOption]) -> Vec<(String, String)> {
                     None
                 }
             };
+
             // The innermost eight path segments are enough to distinguish values.
             found.extend(value.map(|value| (path[path.len().saturating_sub(8)..].concat() + &name, value)));
-            last = token.kind;
+            previous = token.kind;
         }
     }
+
     found.sort_by(|one, other| one.0.cmp(&other.0));
     found
 }
@@ -183,6 +186,7 @@ fn decode_meta(bytes: &[u8]) -> Result<String, &'static str> {
             _ => {}
         }
     }
+
     // Sort map entries, which can arrive in any order.
     params.sort();
     Ok([parts, params].concat().join(" "))
@@ -206,15 +210,17 @@ pub(super) fn encode(options: &[ProtoOption], target: OptionTarget) -> Vec<u8> {
             _ => {}
         }
     }
+
     let mut features = Vec::new();
     for ((name, values), number) in FEATURES.iter().zip(1..) {
-        if let Some(index) = feature(options, name).and_then(|own| values.iter().position(|value| *value == own)) {
+        if let Some(index) = feature(options, name).and_then(|word| values.iter().position(|value| *value == word)) {
             wire::put_number(&mut features, number, index as u64 + 1);
         }
     }
     if let Some((number, _)) = target.extras().filter(|_| !features.is_empty()) {
         wire::put_bytes(&mut out, number, &features);
     }
+
     out
 }
 
@@ -241,6 +247,7 @@ pub(super) fn decode(bytes: &[u8], target: OptionTarget) -> Result<Vec<ProtoOpti
             }
             _ => {}
         }
+
         let known = TABLE.iter().find(|(owner, _, known, _)| *owner == target && *known == number);
         let Some((_, name, _, kind)) = known else { continue };
         let value = match (kind, value) {
@@ -257,5 +264,6 @@ pub(super) fn decode(bytes: &[u8], target: OptionTarget) -> Result<Vec<ProtoOpti
         };
         options.push(ProtoOption { name: (*name).to_owned(), value });
     }
+
     Ok(options)
 }

@@ -139,6 +139,7 @@ impl Parser {
             self.sign(';')?;
         }
         self.is_proto3 = file.syntax == Syntax::Proto3;
+
         while self.peek().is_some() {
             let doc = self.doc();
             if self.eat_sign(';') {
@@ -175,6 +176,7 @@ impl Parser {
                 other => return Err(format!("{other} is not a valid top-level statement")),
             }
         }
+
         Ok(file)
     }
 
@@ -209,7 +211,7 @@ impl Parser {
             Some(TokenKind::Text(_)) => self.text().map(Constant::Text),
             Some(TokenKind::Sign('{')) => {
                 self.at += 1;
-                let mut inside = String::new();
+                let mut body = String::new();
                 let mut depth = 1;
                 loop {
                     let token = self.next()?;
@@ -218,13 +220,14 @@ impl Parser {
                         TokenKind::Sign('}') => -1,
                         _ => 0,
                     };
+
                     if depth == 0 {
-                        return Ok(Constant::Message(inside));
+                        return Ok(Constant::Message(body));
                     }
-                    if !inside.is_empty() {
-                        inside.push(' ');
+                    if !body.is_empty() {
+                        body.push(' ');
                     }
-                    inside.push_str(&shown(&token));
+                    body.push_str(&shown(&token));
                 }
             }
             _ => match self.next()? {
@@ -258,6 +261,7 @@ impl Parser {
         if depth > MAX_DEPTH {
             return Err(format!("messages are nested more than {MAX_DEPTH} deep"));
         }
+
         let mut message = Message { name, doc, ..Message::default() };
         self.sign('{')?;
         while !self.eat_sign('}') {
@@ -265,13 +269,15 @@ impl Parser {
             if self.eat_sign(';') {
                 continue;
             }
+
             // A field's type may be named like a keyword, so look ahead to tell them apart.
             let keyword = match self.peek() {
                 Some(TokenKind::Word(word)) => word.clone(),
                 _ => String::new(),
             };
-            let third = self.tokens.get(self.at + 2).map(|token| &token.kind);
-            let has_braces = third == Some(&TokenKind::Sign('{'));
+            let third_token = self.tokens.get(self.at + 2).map(|token| &token.kind);
+            let has_braces = third_token == Some(&TokenKind::Sign('{'));
+
             match keyword.as_str() {
                 "message" if has_braces => {
                     self.at += 1;
@@ -294,11 +300,11 @@ impl Parser {
                     self.at += 1;
                     message.options.push(self.option_line()?);
                 }
-                "reserved" if third != Some(&TokenKind::Sign('=')) => {
+                "reserved" if third_token != Some(&TokenKind::Sign('=')) => {
                     self.at += 1;
                     self.reserved(&mut message.reserved, &mut message.reserved_names)?;
                 }
-                "extensions" if third != Some(&TokenKind::Sign('=')) => {
+                "extensions" if third_token != Some(&TokenKind::Sign('=')) => {
                     self.at += 1;
                     let first = message.extension_ranges.len();
                     loop {
@@ -319,6 +325,7 @@ impl Parser {
                 }
             }
         }
+
         message.check_size()?;
         check(&message)?;
         Ok(message)
@@ -366,6 +373,7 @@ impl Parser {
         if label.is_some() {
             word = self.word()?;
         }
+
         if word == "group" && matches!(self.peek(), Some(TokenKind::Word(_))) {
             let name = self.name()?;
             // Stored schemas may contain `group Name name = 1;` in an extension, with the message defined separately.
@@ -380,6 +388,7 @@ impl Parser {
             let kind = FieldType::Group(name.clone());
             return Ok(Field { name: name.to_lowercase(), number, label, kind, oneof, doc, options });
         }
+
         let kind = if word == "map" && self.eat_sign('<') {
             let key = self.word()?;
             let is_key = |key: &Scalar| !matches!(key, Scalar::Double | Scalar::Float | Scalar::Bytes);
@@ -392,11 +401,13 @@ impl Parser {
         } else {
             kind(&word)
         };
+
         let name = self.name()?;
         self.sign('=')?;
         let number = self.integer()?;
         let options = self.inline_options()?;
         self.sign(';')?;
+
         if !(1..=MAX_NUMBER).contains(&number) || (19_000..20_000).contains(&number) {
             return Err(format!(
                 "field {name} has the number {number}: it must be 1 to {MAX_NUMBER}, without 19000 to 19999"
@@ -405,6 +416,7 @@ impl Parser {
         if self.is_proto3 && label == Some(Label::Required) {
             return Err(format!("field {name} is required: proto3 has only optional and repeated fields"));
         }
+
         let doc = self.with_trailing(doc);
         Ok(Field { name, number, label, kind, oneof, doc, options })
     }
@@ -452,6 +464,7 @@ impl Parser {
             if self.eat_sign(';') {
                 continue;
             }
+
             let is_value = self.tokens.get(self.at + 1).map(|token| &token.kind) == Some(&TokenKind::Sign('='));
             if !is_value && self.eat_word("option") {
                 enum_def.options.push(self.option_line()?);
@@ -467,6 +480,7 @@ impl Parser {
                 enum_def.values.push(EnumValue { name, number, doc, options });
             }
         }
+
         let name = &enum_def.name;
         match enum_def.values.first() {
             None => Err(format!("enum {name} has no constants")),
@@ -486,6 +500,7 @@ impl Parser {
             if self.eat_sign(';') {
                 continue;
             }
+
             if self.eat_word("option") {
                 service.options.push(self.option_line()?);
                 continue;
@@ -493,12 +508,14 @@ impl Parser {
             if !self.eat_word("rpc") {
                 return Err(format!("service {} may contain only rpc and option statements", service.name));
             }
+
             let mut method = Method { name: self.name()?, doc, ..Method::default() };
             method.request = self.message_name()?;
             if !self.eat_word("returns") {
                 return Err(format!("rpc {} has no returns", method.name));
             }
             method.response = self.message_name()?;
+
             if !self.eat_sign(';') {
                 self.sign('{')?;
                 while !self.eat_sign('}') {
@@ -511,6 +528,7 @@ impl Parser {
             }
             service.methods.push(method);
         }
+
         Ok(service)
     }
 

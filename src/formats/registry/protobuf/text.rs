@@ -117,6 +117,7 @@ impl Writer {
         if !file.package.is_empty() {
             writeln!(self.text, "package {};", file.package)?;
         }
+
         if !file.imports.is_empty() {
             self.text.push('\n');
         }
@@ -128,10 +129,12 @@ impl Writer {
             };
             writeln!(self.text, "import {kind}{};", quoted(import.path.as_bytes()))?;
         }
+
         if !file.options.is_empty() {
             self.text.push('\n');
         }
         self.options(&file.options)?;
+
         let mut inner = Inner::new(&file.messages, &[], &file.extensions);
         self.messages_before(file.messages.len(), &mut inner)?;
         for enum_def in &file.enums {
@@ -143,6 +146,7 @@ impl Writer {
             self.text.push('\n');
             self.service(service)?;
         }
+
         Ok(())
     }
 
@@ -162,17 +166,19 @@ impl Writer {
     fn message_body(&mut self, message: &Message) -> fmt::Result {
         self.options(&message.options)?;
         self.reserved(&message.reserved, &message.reserved_names, ((1 << 29) - 1, "max"))?;
+
         let mut next = 0;
         let mut with_options = message.range_options.iter().peekable();
         while next < message.extension_ranges.len() {
-            let own = with_options.next_if(|(indexes, _)| indexes.start == next);
-            let (end, options) = own
+            let with_shared_options = with_options.next_if(|(indexes, _)| indexes.start == next);
+            let (end, options) = with_shared_options
                 .map_or((next + 1, String::new()), |(indexes, shared_options)| (indexes.end, inline(shared_options)));
             let ranges =
                 message.extension_ranges[next..end].iter().map(|bounds| range(*bounds, ((1 << 29) - 1, "max")));
             writeln!(self.line(), "extensions {}{options};", ranges.collect::<Vec<_>>().join(", "))?;
             next = end;
         }
+
         let mut inner = Inner::new(&message.messages, &message.fields, &message.extensions);
         let mut written = vec![false; message.oneofs.len()];
         for field in &message.fields {
@@ -193,6 +199,7 @@ impl Writer {
                 None => self.field(field, &inner)?,
             }
         }
+
         self.messages_before(message.messages.len(), &mut inner)?;
         for enum_def in &message.enums {
             self.enum_type(enum_def)?;

@@ -38,6 +38,7 @@ pub(crate) fn tokens(text: &str) -> Result<Vec<Token>, String> {
         lexer.skip_blanks(&mut doc);
         let line = lexer.line;
         let Some(first) = lexer.rest.chars().next() else { return Ok(tokens) };
+
         let kind = match first {
             '/' if lexer.rest.starts_with("//") || lexer.rest.starts_with("/*") => {
                 match tokens.last_mut().filter(|last| last.line == line) {
@@ -64,6 +65,7 @@ pub(crate) fn tokens(text: &str) -> Result<Vec<Token>, String> {
                 TokenKind::Sign(c)
             }
         };
+
         let doc = std::mem::take(&mut doc);
         let doc = if doc.last_line + 1 >= line { doc.text } else { String::new() };
         tokens.push(Token { kind, line, doc, trailing: String::new() });
@@ -164,7 +166,8 @@ fn escape(rest: &[u8], text: &mut Vec<u8>) -> Option<usize> {
         let number = std::str::from_utf8(&rest[from..from + count]).ok()?;
         Some((u32::from_str_radix(number, radix).ok()?, from + count))
     };
-    let (code, used) = match *rest.first()? {
+
+    let (code, consumed) = match *rest.first()? {
         b'n' => (u32::from(b'\n'), 1),
         b't' => (u32::from(b'\t'), 1),
         b'r' => (u32::from(b'\r'), 1),
@@ -175,12 +178,13 @@ fn escape(rest: &[u8], text: &mut Vec<u8>) -> Option<usize> {
         b'x' | b'X' => digits(1, 2, 16)?,
         b'0'..=b'7' => digits(0, 3, 8)?,
         mark @ (b'u' | b'U') => {
-            let (code, used) = digits(1, if mark == b'u' { 4 } else { 8 }, 16)?;
+            let (code, consumed) = digits(1, if mark == b'u' { 4 } else { 8 }, 16)?;
             text.extend_from_slice(char::from_u32(code)?.encode_utf8(&mut [0; 4]).as_bytes());
-            return Some(used);
+            return Some(consumed);
         }
         other => (u32::from(other), 1),
     };
+
     text.push(code as u8);
-    Some(used)
+    Some(consumed)
 }

@@ -37,26 +37,29 @@ pub fn readable(text: &str) -> Cow<'_, str> {
     if !text.trim_start().starts_with(['{', '[', '"']) || !text.contains(r"\u") {
         return Cow::Borrowed(text);
     }
-    let unit = |at: usize| {
-        let digits = text.get(at..at + 6)?.strip_prefix(r"\u")?;
+
+    let code_unit = |position: usize| {
+        let digits = text.get(position..position + 6)?.strip_prefix(r"\u")?;
         u16::from_str_radix(digits, 16).ok()
     };
+
     let mut shown = String::new();
     let mut copied = 0;
-    let mut at = 0;
-    while let Some(next) = text[at..].find('\\').map(|next| at + next) {
-        let units: Vec<u16> = [unit(next), unit(next + 6)].into_iter().map_while(|unit| unit).collect();
+    let mut position = 0;
+    while let Some(backslash) = text[position..].find('\\').map(|backslash| position + backslash) {
+        let units: Vec<u16> = [unit(backslash), unit(backslash + 6)].into_iter().map_while(|unit| unit).collect();
         match char::decode_utf16(units).next() {
             Some(Ok(letter)) if letter > '\u{9f}' => {
-                shown.push_str(&text[copied..next]);
+                shown.push_str(&text[copied..backslash]);
                 shown.push(letter);
-                at = next + 6 * letter.len_utf16();
-                copied = at;
+                position = backslash + 6 * letter.len_utf16();
+                copied = position;
             }
             // Skip the backslash and the character that it escapes.
-            _ => at = next + 1 + text[next + 1..].chars().next().map_or(0, char::len_utf8),
+            _ => position = backslash + 1 + text[backslash + 1..].chars().next().map_or(0, char::len_utf8),
         }
     }
+
     shown.push_str(&text[copied..]);
     Cow::Owned(shown)
 }

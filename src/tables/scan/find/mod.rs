@@ -178,12 +178,14 @@ impl TopicSearcher {
         let end = if times.end.is_some() { ScanBound::Latest } else { end };
         let has_early_end = end != ScanBound::Latest;
         let options = ScanOptions { start, end, read_committed: false, ..ScanOptions::default() };
+
         let resolved = TopicScan::new(source.clone(), options)
             .and_then(|scan| Ok((scan, if has_early_end { source.bounds(false)? } else { Vec::new() })));
         let (scan, bounds) = match resolved {
             Ok(resolved) => resolved,
             Err(error) => return self.skip_topic(source.topic(), error),
         };
+
         let topic = Arc::new(TopicSearchInput {
             decoder: SchemaToJsonDecoder::new(source.topic(), catalog.clone()),
             source,
@@ -199,6 +201,7 @@ impl TopicSearcher {
                 cursor: RangeCursor::Unopened,
             });
         }
+
         Ok(())
     }
 
@@ -236,6 +239,7 @@ impl TopicSearcher {
         let Some(mut part) = self.parts.pop_front() else { return Ok(false) };
         let topic = part.topic.clone();
         let name = topic.source.topic();
+
         let has_more = match self.read(&mut part) {
             Ok(has_more) => has_more,
             Err(ScanError::Gone { log_start, .. }) => {
@@ -252,11 +256,13 @@ impl TopicSearcher {
                 false
             }
         };
+
         if has_more && (part.range.start < part.range.end || !self.open.is_empty()) {
             self.parts.push_front(part);
         } else {
             std::mem::take(&mut self.open).into_values().flatten().for_each(|hit| self.keep(hit));
         }
+
         if let Some(problem) = topic.decoder.problem() {
             let note =
                 format!("values of topic {name} seem to have schemas, but only their bytes were searched: {problem}");
@@ -264,6 +270,7 @@ impl TopicSearcher {
                 self.found.notes.push(note);
             }
         }
+
         Ok(true)
     }
 
@@ -368,9 +375,11 @@ impl TopicSearcher {
             }
             return Ok(());
         }
+
         if batch.base_offset() >= part.range.end || times.excludes(batch) {
             return Ok(());
         }
+
         let body = batch.body(DECOMPRESSED_LIMIT)?;
         let may_match = self.matcher.may_be_in(body.as_bytes());
         for record in body.iter() {
@@ -384,6 +393,7 @@ impl TopicSearcher {
             {
                 continue;
             }
+
             let headers =
                 record.headers.into_iter().map(|header| (matcher::shown(header.key), header.value.map(matcher::shown)));
             let hit = SearchHit {
@@ -398,6 +408,7 @@ impl TopicSearcher {
                 headers: headers.collect(),
                 transaction: batch.is_transactional().then_some("open"),
             };
+
             if !batch.is_transactional() {
                 self.keep(hit);
                 continue;
@@ -408,6 +419,7 @@ impl TopicSearcher {
                 self.found.has_more |= keep_oldest(open, self.limit);
             }
         }
+
         Ok(())
     }
 

@@ -22,6 +22,7 @@ impl SearchResult {
         let hits = || self.hits.iter();
         let times: TimestampMillisecondArray =
             hits().map(|hit| Some(hit.timestamp).filter(|timestamp| *timestamp != -1)).collect();
+
         let headers = || hits().flat_map(|hit| &hit.headers);
         let pairs = StructArray::try_from(vec![
             ("key", column(headers().map(|(key, _)| Some(key)).collect::<LargeStringArray>())),
@@ -29,7 +30,8 @@ impl SearchResult {
         ])?;
         let item = Arc::new(Field::new_list_field(pairs.data_type().clone(), true));
         let ends = OffsetBuffer::from_lengths(hits().map(|hit| hit.headers.len()));
-        let ids = |which: usize| {
+
+        let group_ids = |which: usize| {
             let mut lists = ListBuilder::new(StringBuilder::new());
             for hit in hits() {
                 lists.append_option(
@@ -38,6 +40,7 @@ impl SearchResult {
             }
             column(lists.finish())
         };
+
         let columns = [
             ("topic", column(hits().map(|hit| Some(hit.partition.topic.as_str())).collect::<StringArray>())),
             ("partition", column(hits().map(|hit| hit.partition.partition).collect::<Int32Array>())),
@@ -47,8 +50,8 @@ impl SearchResult {
             ("value", column(hits().map(|hit| hit.value.as_ref()).collect::<LargeStringArray>())),
             ("headers", column(ListArray::try_new(item, ends, Arc::new(pairs), None)?)),
             ("transaction", column(hits().map(|hit| hit.transaction).collect::<StringArray>())),
-            ("committed_by", ids(0)),
-            ("waiting_for", ids(1)),
+            ("committed_by", group_ids(0)),
+            ("waiting_for", group_ids(1)),
         ];
         RecordBatch::try_from_iter_with_nullable(columns.map(|(name, column)| (name, column, true)))
     }

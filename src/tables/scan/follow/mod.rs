@@ -117,6 +117,7 @@ impl TopicTailReader {
             let name = |partition| TopicPartition::new(parts.topic.as_str(), partition);
             consumer.assign_from(start_offsets.iter().map(|(partition, offset)| (name(*partition), Some(*offset))))?;
         }
+
         Ok(TopicTailReader {
             positions: start_offsets.clone(),
             ends: None,
@@ -196,10 +197,12 @@ impl TopicTailReader {
             }
             self.returned_at = None;
             self.discard_revoked_offsets();
+
             // The last poll may have buffered rows from a recreated topic.
             if self.consumer.network().view().topics.contains_key(&self.topic) {
                 self.check_topic_metadata()?;
             }
+
             let deadline = timeout.map(|timeout| self.now() + timeout);
             loop {
                 self.position_new_partitions().await?;
@@ -209,10 +212,12 @@ impl TopicTailReader {
                 if self.skip_empty_offsets() && self.commits {
                     self.auto_commit().await?;
                 }
+
                 let has_last_rows = !self.revoked.is_empty() && !self.buffer.batches.is_empty();
                 if self.events.as_ref().is_some_and(|events| !events.is_empty()) && !has_last_rows {
                     return Ok(None);
                 }
+
                 let now = self.now();
                 let batch_wait = self.buffer.time_until_due(self.limits, now);
                 let time_left = deadline.map(|deadline| deadline.saturating_sub(now));
@@ -221,9 +226,10 @@ impl TopicTailReader {
                     self.finish();
                     return Ok(None);
                 }
+
                 let expects_no_more = has_fetched_all || !self.revoked.is_empty();
-                let due = batch_wait == Some(Duration::ZERO) || (batch_wait.is_some() && expects_no_more);
-                if due || (batch_wait.is_some() && time_left == Some(Duration::ZERO)) {
+                let is_due = batch_wait == Some(Duration::ZERO) || (batch_wait.is_some() && expects_no_more);
+                if is_due || (batch_wait.is_some() && time_left == Some(Duration::ZERO)) {
                     let key_schemas = self.scan_schema.key_schemas.as_ref().map(|(schemas, _)| schemas);
                     for schemas in self.scan_schema.schemas.iter().chain(key_schemas) {
                         schemas.set_topic(&self.topic);
@@ -231,11 +237,13 @@ impl TopicTailReader {
                     }
                     return self.take_record_batch().map(Some);
                 }
+
                 let age = self.consumer.network().age();
                 let metadata_ttl = self.consumer.network().config().metadata_max_age.saturating_sub(age);
                 if metadata_ttl.is_zero() && self.consumer.config().group_id.is_none() {
                     self.refresh().await;
                 }
+
                 let end_check = self.ends.as_ref().map(|_| END_CHECK_INTERVAL);
                 let wait =
                     [batch_wait, time_left, end_check].into_iter().flatten().fold(TOPIC_CHECK_INTERVAL, Duration::min);
@@ -248,6 +256,7 @@ impl TopicTailReader {
                     }
                     polled => polled?,
                 };
+
                 let now = self.now();
                 for batch in batches {
                     if let Some(batch) = self.before_end(batch) {
@@ -255,6 +264,7 @@ impl TopicTailReader {
                     }
                 }
                 events.into_iter().for_each(|event| self.handle_rebalance(event));
+
                 self.check_topic_metadata()?;
                 if time_left == Some(Duration::ZERO) && self.buffer.batches.is_empty() {
                     return Ok(None);
@@ -342,6 +352,7 @@ impl TopicTailReader {
             RebalanceEvent::Revoked(_) if self.consumer.config().follows_coordinator => {}
             RebalanceEvent::Revoked(_) | RebalanceEvent::Lost(_) => self.has_assignment = false,
         }
+
         match event {
             RebalanceEvent::Assigned(partitions) => self.unpositioned.extend(partitions),
             RebalanceEvent::Revoked(partitions) => {
@@ -368,25 +379,29 @@ impl TopicTailReader {
         if self.unpositioned.is_empty() {
             return Ok(());
         }
+
         let committed = self.consumer.committed(&self.unpositioned).await?;
         let is_added =
             |name: &&TopicPartition| !self.start_offsets.contains_key(&name.partition) && !committed.contains_key(name);
         let added: HashMap<_, _> =
             self.unpositioned.iter().filter(is_added).map(|name| (name.clone(), EARLIEST)).collect();
         let log_starts = if added.is_empty() { HashMap::new() } else { self.consumer.list_offsets(&added).await? };
+
         for name in std::mem::take(&mut self.unpositioned) {
             if self.buffer.keeps_position(&name, committed.contains_key(&name)) {
                 self.started.insert(name.partition);
                 self.positions.extend(committed.get(&name).map(|committed| (name.partition, committed.offset)));
                 continue;
             }
+
             self.started.remove(&name.partition);
-            let first = log_starts.get(&name).map_or(0, |listed| listed.offset);
-            let offset = self.start_offsets.get(&name.partition).copied().unwrap_or(first);
+            let log_start = log_starts.get(&name).map_or(0, |listed| listed.offset);
+            let offset = self.start_offsets.get(&name.partition).copied().unwrap_or(log_start);
             self.consumer.seek(&name, offset)?;
             self.positions.insert(name.partition, offset);
             self.uncommitted.insert(name, CommittedOffset { topic_id: self.topic_id, ..CommittedOffset::new(offset) });
         }
+
         if self.commits { self.auto_commit().await } else { Ok(()) }
     }
 
@@ -457,10 +472,12 @@ impl TopicTailReader {
             let values = batch.records().filter_map(|record| record.value);
             values.for_each(|value| self.scan_schema.infer_from_value(&mut inference, value));
         }
-        let json = inference.finish(0, &Fields::empty())?.0;
+        let json = inference.finish(0, &Fields::empty()).map_err(ScanError::Invalid)?.0;
+
         if self.scan_schema.is_json_list && self.scan_schema.lacks_json_fields(&json) {
             return Ok(());
         }
+
         // Drop null placeholder fields whose names turned out to be paths into nested objects.
         let typed: Fields = json.fields().iter().filter(|field| !field.data_type().is_null()).cloned().collect();
         let is_path = |field: &Field| field.data_type().is_null() && FieldPath::find(&typed, field.name()).is_some();
@@ -468,6 +485,7 @@ impl TopicTailReader {
         if json.fields().iter().any(|field| !field.data_type().is_null()) {
             self.infers = false;
         }
+
         let has_headers = self.scan_schema.columns.iter().any(|(_, column)| *column == ScanColumn::Headers);
         self.scan_schema =
             ScanSchema { json: Some(Arc::new(json)), ..self.scan_schema.clone() }.choose(self.columns.as_deref())?;

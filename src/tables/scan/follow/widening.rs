@@ -29,24 +29,29 @@ impl TopicTailReader {
         if !decoded.misfits && !inferred.any(lacks_part) {
             return false;
         }
+
         let mut scan_schema = self.scan_schema.clone();
         if let (Some(schemas), Some(json)) = (&scan_schema.schemas, &mut scan_schema.json) {
-            let found = self.collected_fields(schemas);
-            let wider = |known: &FieldRef| match found.find(known.name()) {
+            let collected_fields = self.collected_fields(schemas);
+            let wider = |known: &FieldRef| match collected_fields.find(known.name()) {
                 // In JSON, a single value can require the wider type. Unless the error policy is to raise, let the
                 // policy handle that value.
-                Some((_, own))
-                    if scan_schema.on_error == DecodeErrorPolicy::Raise || is_inferred(known) || !settles(own) =>
+                Some((_, collected))
+                    if scan_schema.on_error == DecodeErrorPolicy::Raise
+                        || is_inferred(known)
+                        || !settles(collected) =>
                 {
-                    widened_field(known, own)
+                    widened_field(known, collected)
                 }
                 _ => known.clone(),
             };
             *json = Arc::new(Schema::new(json.fields().iter().map(wider).collect::<Fields>()));
         }
+
         if let Some((schemas, kind)) = &mut scan_schema.key_schemas {
             *kind = widened_type(kind, field_of(&DataType::Struct(self.collected_fields(schemas)), KEY), false);
         }
+
         self.schema = scan_schema.schema();
         std::mem::replace(&mut self.scan_schema, scan_schema) != self.scan_schema
     }

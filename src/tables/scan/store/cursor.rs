@@ -146,7 +146,8 @@ impl ObjectStoreCursor {
         let checked = self.checked.filter(|(index, _)| *index == part.segment);
         let mut next = checked.map_or(segment.start, |(_, next)| next);
         let object_end = names::end_of(&segment.object).unwrap_or(Offset::MAX);
-        let mut at = 0;
+
+        let mut position = 0;
         let mut needed = 0..0;
         let mut needed_end = self.range.start;
         for batch in batches(&part.bytes) {
@@ -157,6 +158,7 @@ impl ObjectStoreCursor {
                 Err(BatchError::Incomplete { .. }) if !part.is_last => break,
                 batch => batch.and_then(|batch| batch.verify_crc().map(|()| batch)).map_err(|error| damaged(&error))?,
             };
+
             // The CRC does not cover the base offset, so check it separately. A segment can start inside its first
             // batch if the earlier records were deleted.
             let has_start = next == segment.start && (batch.base_offset()..batch.next_offset()).contains(&next);
@@ -167,14 +169,16 @@ impl ObjectStoreCursor {
                     object_end - 1
                 )));
             }
-            (at, next) = (at + batch.size_in_bytes(), batch.next_offset());
+
+            (position, next) = (position + batch.size_in_bytes(), batch.next_offset());
             if next <= self.range.start {
-                needed = at..at;
+                needed = position..position;
             } else if batch.base_offset() < segment.end.min(self.range.end) {
-                (needed.end, needed_end) = (at, next);
+                (needed.end, needed_end) = (position, next);
             }
         }
-        (self.partial, self.checked) = (part.bytes.slice(at..), Some((part.segment, next)));
+
+        (self.partial, self.checked) = (part.bytes.slice(position..), Some((part.segment, next)));
         Ok((part.bytes.slice(needed), needed_end))
     }
 
