@@ -141,7 +141,7 @@ impl Schemas {
         if let Some(format) = self.formats.lock().get(&subject) {
             return Ok(*format);
         }
-        let format = runtime::wait(py, latest_format(registry, (topic, is_key)))?.map_err(send_table::error)?;
+        let format = runtime::wait(py, latest_format(registry, topic, is_key))?.map_err(send_table::error)?;
         self.formats.lock().insert(subject, format);
         Ok(format)
     }
@@ -245,7 +245,7 @@ impl Schemas {
 
         if let Some(declared) = self.declared(cluster, topic, encoding)? {
             if declared.needs_id() {
-                runtime::wait(py, declared.register(registry()?, (topic, encoding.is_key)))?
+                runtime::wait(py, declared.register(registry()?, topic, encoding.is_key))?
                     .map_err(send_table::error)?;
             }
             return write(&declared)?;
@@ -256,11 +256,10 @@ impl Schemas {
         }
 
         let kind = encoding.language()?.unwrap_or(SchemaType::Json);
-        let latest = runtime::wait(py, DeclaredSchema::latest(registry()?, (topic, encoding.is_key), kind))?;
+        let latest = runtime::wait(py, DeclaredSchema::latest(registry()?, topic, encoding.is_key, kind))?;
         let Some(latest) = latest.map_err(send_table::error)?.map(Arc::new) else {
-            return Err(PyErr::from_value(
-                names::declared::undeclared.call(py, (topic, what, kind.to_string(), value))?,
-            ));
+            let error = names::declared::undeclared.call(py, (topic, what, kind.to_string(), value))?;
+            return Err(PyErr::from_value(error));
         };
 
         self.keep(topic, encoding, &latest);

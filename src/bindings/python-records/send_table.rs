@@ -48,12 +48,8 @@ pub(crate) fn options(
         None => PartitioningStrategy::ByKey,
         Some(name) if name.is_instance_of::<PyString>() => PartitioningStrategy::Column(name.extract()?),
         Some(number) if convert::is_integer(number)? => {
-            let out_of_range = |_: PyErr| {
-                PyValueError::new_err(format!(
-                    "partition is {number}: it must be from 0 to \
-                                                                  2147483647"
-                ))
-            };
+            let out_of_range =
+                |_: PyErr| PyValueError::new_err(format!("partition is {number}: it must be from 0 to 2147483647"));
             PartitioningStrategy::At(number.extract().map_err(out_of_range)?)
         }
         Some(other) => {
@@ -285,7 +281,7 @@ impl Table {
             Rows::Scan(scan, spec) => Python::attach(|py| Read::checked(&scan.into_bound(py), &spec))?,
             Rows::Objects(rows, spec, kind) => {
                 // Ignore other registry errors here. Schema inference reports them after it has checked the rows.
-                let latest = match thread.wait(DeclaredSchema::latest(registry()?, (&topic, false), kind))? {
+                let latest = match thread.wait(DeclaredSchema::latest(registry()?, &topic, false, kind))? {
                     Err(error @ Error::Registry(RegistryError::Unreachable(_))) => return Err(error.into()),
                     latest => latest.ok().flatten().filter(DeclaredSchema::is_unambiguous).map(Arc::new),
                 };
@@ -309,7 +305,7 @@ impl Table {
             declared[at] = match schema {
                 Schema::Declared(own) => Some(own.clone()),
                 Schema::OfTopic(kind) if at == 0 => {
-                    let latest = thread.wait(DeclaredSchema::latest(registry()?, (&topic, true), *kind))??;
+                    let latest = thread.wait(DeclaredSchema::latest(registry()?, &topic, true, *kind))??;
                     let missing_schema_message =
                         || format!("topic {topic} has no {kind} schema for its keys: pass key_schema=");
                     Some(Arc::new(latest.ok_or_else(|| ArrowProduceError::Invalid(missing_schema_message()))?))
@@ -323,7 +319,7 @@ impl Table {
         }
         for (own, is_key) in declared.iter().zip([true, false]) {
             if let Some(own) = own.as_ref().filter(|schema| schema.needs_id()) {
-                thread.wait(own.register(registry()?, (&topic, is_key)))??;
+                thread.wait(own.register(registry()?, &topic, is_key))??;
             }
         }
         if let (Schema::OfTopic(kind), Some(records)) = (&schemas[1], records) {
@@ -333,7 +329,7 @@ impl Table {
                 first = batches.peek().and_then(|batch| batch.as_ref().ok().cloned());
                 Some(Ok(()))
             })?;
-            plan = thread.wait(plan.inferred(*kind, (&columns, first.as_ref()), registry()?, &records))??;
+            plan = thread.wait(plan.inferred(*kind, &columns, first.as_ref(), registry()?, &records))??;
         }
         let topic = thread
             .wait(Box::pin(producer.partitions(&topic, producer.config().max_block)))?

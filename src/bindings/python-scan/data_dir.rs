@@ -240,9 +240,8 @@ impl DataDir {
             Logs::Dir(dir, location, unpacked) => (dir, location.clone(), unpacked.clone()),
             Logs::Store(topics, location) => {
                 let source = store_logs::topic(py, topics, name)?;
-                return Ok(DataDirTopic {
-                    inner: ProcessLocal::new("topic", TopicLogs::Store(source, location.clone())),
-                });
+                let logs = TopicLogs::Store(source, location.clone());
+                return Ok(DataDirTopic { inner: ProcessLocal::new("topic", logs) });
             }
         };
 

@@ -42,7 +42,7 @@ impl NativeSearch {
     /// Adds a topic to the search.
     pub fn add(&self, py: Python<'_>, origin: &TopicOrigin<'_>, topic: &str) -> PyResult<()> {
         let parse = |given: &Option<Py<PyAny>>, what, default| {
-            given.as_ref().map_or(Ok(default), |given| position::parse(origin, (topic, None), given.bind(py), what))
+            given.as_ref().map_or(Ok(default), |given| position::parse(origin, topic, None, given.bind(py), what))
         };
         let positions =
             [parse(&self.start, "start", ScanBound::Earliest)?, parse(&self.end, "end", ScanBound::Latest)?];

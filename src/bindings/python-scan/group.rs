@@ -34,7 +34,8 @@ impl GroupOffsets {
         py: Python<'_>,
         source: &ClusterSource,
         group_id: &str,
-        (topic, partitions): (&str, Option<&[i32]>),
+        topic: &str,
+        partitions: Option<&[i32]>,
     ) -> PyResult<GroupOffsets> {
         let mut committed = committed_offsets(py, source.admin()?, group_id, topic)?;
         committed.retain(|partition, _| partitions.is_none_or(|partitions| partitions.contains(partition)));

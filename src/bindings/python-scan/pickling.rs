@@ -99,10 +99,12 @@ pub(crate) fn write<'py>(
     dict.set_item("parse_dates", crate::parse_dates::to_python(py, &scan_schema.date_fields)?)?;
     dict.set_item("schemas", scan_schema.schemas.as_ref().map(|schemas| schemas.form() == ColumnForm::Debezium))?;
 
-    let key = scan_schema.key_schemas.map(|(_, kind)| schema_bytes(&Schema::new(vec![Field::new("key", kind, true)])));
-    dict.set_item("key_type", key.transpose().map_err(arrow)?.as_deref().map(|bytes| PyBytes::new(py, bytes)))?;
-    let key = scan_schema.key_json.map(|fields| schema_bytes(&Schema::new(fields))).transpose().map_err(arrow)?;
-    dict.set_item("key_json", key.as_deref().map(|bytes| PyBytes::new(py, bytes)))?;
+    let key_type =
+        scan_schema.key_schemas.map(|(_, kind)| schema_bytes(&Schema::new(vec![Field::new("key", kind, true)])));
+    let key_type = key_type.transpose().map_err(arrow)?;
+    dict.set_item("key_type", key_type.as_deref().map(|bytes| PyBytes::new(py, bytes)))?;
+    let key_json = scan_schema.key_json.map(|fields| schema_bytes(&Schema::new(fields))).transpose().map_err(arrow)?;
+    dict.set_item("key_json", key_json.as_deref().map(|bytes| PyBytes::new(py, bytes)))?;
 
     dict.set_item("binary", if auto { "auto" } else { scan_schema.binary.name() })?;
     dict.set_item("errors", scan_schema.on_error.name())?;

@@ -35,7 +35,8 @@ pub fn group(given: &Bound<'_, PyAny>) -> PyResult<Option<String>> {
 /// now, "earliest", "latest", or a group's committed offsets. `what` names the argument in error messages.
 pub fn parse(
     origin: &TopicOrigin<'_>,
-    (topic, partitions): (&str, Option<&[i32]>),
+    topic: &str,
+    partitions: Option<&[i32]>,
     given: &Bound<'_, PyAny>,
     what: &str,
 ) -> PyResult<ScanBound> {
@@ -74,7 +75,7 @@ pub fn parse(
                 "{what} is committed({group:?}), which needs a running cluster: use offsets instead"
             )));
         };
-        return Ok(ScanBound::Offsets(GroupOffsets::fetch(py, source, &group, (topic, partitions))?.offsets));
+        return Ok(ScanBound::Offsets(GroupOffsets::fetch(py, source, &group, topic, partitions)?.offsets));
     }
 
     match convert::timestamp(given) {
@@ -93,7 +94,7 @@ pub fn time(origin: &TopicOrigin<'_>, topic: &str, given: &Bound<'_, PyAny>, wha
     if convert::is_integer(given)? {
         return convert::timestamp(given);
     }
-    match parse(origin, (topic, None), given, what) {
+    match parse(origin, topic, None, given, what) {
         Ok(ScanBound::Time(timestamp)) => Ok(timestamp),
         _ => Err(PyValueError::new_err(format!(
             "{what} is {}: it must be a datetime or ISO 8601, or a timedelta or a relative time ('15m', '7d')",

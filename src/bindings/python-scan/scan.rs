@@ -45,7 +45,8 @@ pub fn make<'py>(
     topic: &str,
     given: ScanArguments<'_, 'py>,
 ) -> PyResult<Bound<'py, PyAny>> {
-    let [is_key_unnamed, is_value_unnamed] = [given.key.is_none(), given.value.is_none()];
+    let is_key_unnamed = given.key.is_none();
+    let is_value_unnamed = given.value.is_none();
     let range_check = RangeCheck::new(origin, given.strict);
     let ResolvedScan { scan, auto, least, start_group, .. } = resolve_scan(py, origin, topic, given)?;
 

@@ -242,7 +242,7 @@ pub fn make<'py>(
     let has_default_start = given.start.is_none();
     let isolation = given.isolation.to_owned();
 
-    if let (false, Some(group)) = (reads_all_partitions, group_id) {
+    if !reads_all_partitions && let Some(group) = group_id {
         let message = format!(
             "partitions and group_id cannot be used together, because group {group:?} assigns the partitions: remove \
              one of them"
@@ -278,20 +278,7 @@ pub fn make<'py>(
         parts.scan_schema.binary = Binary::Large;
     }
 
-    // If retention has removed the next records, a group member logs a warning and resets its position. A strict stream,
-    // or one without a group, returns an error.
-    let reset = if group_id.is_some() && !is_strict { "earliest" } else { "none" };
-    let overrides = [
-        ("enable.auto.commit", "false"),
-        ("auto.offset.reset", reset),
-        ("isolation.level", &isolation),
-        // Following a deleted topic must not create it again.
-        ("allow.auto.create.topics", "false"),
-    ];
-    // Always override `group.id`, so that a stream without a group does not inherit the client's.
-    let overrides: Vec<_> = overrides.into_iter().chain([("group.id", group_id.unwrap_or_default())]).collect();
-    let values = source.values(py, ConfigScope::Consumer, None, None, &overrides)?;
-    let consumer = Consumer::new(source.connector()?, &values).map_err(errors::client)?;
+    let consumer = new_consumer(py, source, group_id, is_strict, &isolation)?;
 
     let scan_schema = parts.scan_schema.clone();
     let mut follow = TopicTailReader::new(consumer, &parts, reads_all_partitions, max_wait, following.commit)
@@ -352,20 +339,8 @@ pub fn make<'py>(
     names::stream::Stream.call(py, (native, following.callbacks))
 }
 
-fn check_callbacks(callbacks: &[Option<Bound<'_, PyAny>>], group_id: Option<&str>) -> PyResult<()> {
-    if callbacks.iter().any(Option::is_some) && group_id.is_none() {
-        return Err(PyValueError::new_err("on_assign, on_revoke and on_lost require a consumer group: pass group_id"));
-    }
-    if let Some(wrong) = callbacks.iter().flatten().find(|callback| !callback.is_callable()) {
-        return Err(PyTypeError::new_err(format!(
-            "a callback is {wrong:?}: it must be a function that accepts the partitions"
-        )));
-    }
-    Ok(())
-}
-
-/// Creates the consumer that a stream reads through.
-fn stream_consumer(
+/// Creates the consumer that a stream reads from.
+fn new_consumer(
     py: Python<'_>,
     source: &Arc<ClusterSource>,
     group_id: Option<&str>,
@@ -381,9 +356,9 @@ fn stream_consumer(
         ("isolation.level", isolation),
         // Following a deleted topic must not create it again.
         ("allow.auto.create.topics", "false"),
+        // Always override `group.id`, so that a stream without a group does not inherit the client's.
+        ("group.id", group_id.unwrap_or_default()),
     ];
-    // Always override `group.id`, so that a stream without a group does not inherit the client's.
-    let overrides: Vec<_> = overrides.into_iter().chain([("group.id", group_id.unwrap_or_default())]).collect();
 
     let values = source.values(py, ConfigScope::Consumer, None, None, &overrides)?;
     Consumer::new(source.connector()?, &values).map_err(errors::client)

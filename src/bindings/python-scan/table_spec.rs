@@ -105,7 +105,7 @@ impl TableSpec {
 
         options.key = KeyOrValueColumnMapping::Column(TEXT_KEY.to_owned());
         let key = Field::new(TEXT_KEY, DataType::LargeUtf8, true);
-        Ok((Box::new(with_key(batches, (index, keeps_original), key)), options))
+        Ok((Box::new(with_key(batches, index, keeps_original, key)), options))
     }
 }
 

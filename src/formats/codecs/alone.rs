@@ -100,7 +100,8 @@ pub enum Group<'a> {
 /// Fails if the schema registry is unavailable.
 pub fn by_schema<'a>(
     schemas: &Arc<ValueSchemas>,
-    (values, headers): (&'a BinaryArray, &'a ListArray),
+    values: &'a BinaryArray,
+    headers: &'a ListArray,
     depth: usize,
     lists: usize,
 ) -> Result<Vec<Group<'a>>, Error> {
@@ -133,11 +134,11 @@ pub fn by_schema<'a>(
 
         let mut by_message: BTreeMap<&[u8], Vec<(u32, FramedPayload<'a>)>> = BTreeMap::new();
         for (row, framed) in rows {
-            match if let ParsedSchema::Protobuf(_) = *schema {
-                framed.message().map(|message| message.0)
-            } else {
-                Ok(&[][..])
-            } {
+            let indexes = match *schema {
+                ParsedSchema::Protobuf(_) => framed.message().map(|message| message.0),
+                _ => Ok(&[][..]),
+            };
+            match indexes {
                 Ok(indexes) => by_message.entry(indexes).or_default().push((row, framed)),
                 Err(reason) => groups.push(Group::Bad(row, reason.to_owned())),
             }
@@ -145,9 +146,12 @@ pub fn by_schema<'a>(
 
         for (indexes, rows) in by_message {
             let fields = columns::columns(&schema, indexes, ColumnForm::Value).unwrap_or_default();
-            let row = DataType::Struct(fields);
-            let row = if let ParsedSchema::Json(_) = *schema { crate::json_schema::without_exact(&row) } else { row };
-            let DataType::Struct(fields) = for_table(&row, depth + 1, lists) else { continue };
+            let mut row_type = DataType::Struct(fields);
+            if let ParsedSchema::Json(_) = *schema {
+                row_type = crate::json_schema::without_exact(&row_type);
+            }
+            let DataType::Struct(fields) = for_table(&row_type, depth + 1, lists) else { continue };
+
             if let Some(mut as_json) = AsJson::for_schema(&schema, ColumnForm::Value, indexes) {
                 if let AsJson::Value(preparer) = &mut as_json {
                     preparer.set_for_table();
@@ -157,17 +161,16 @@ pub fn by_schema<'a>(
                 groups.push(Group::Json(rows.into_iter().filter_map(object).collect(), fields));
                 continue;
             }
-
             let rows = rows.into_iter().map(|(row, _)| row).collect();
-            decode_typed(schemas, values, headers, rows, fields, &mut groups)?;
+            push_typed_groups(schemas, values, headers, rows, fields, &mut groups)?;
         }
     }
+
     Ok(groups)
 }
 
-/// Decodes rows that share a schema into `fields`, and adds them to `groups`. A row that overflows a column is decoded
-/// again with a wider type.
-fn decode_typed(
+/// Decodes `rows` into `fields` and appends the results to `groups`. Rows that overflow are retried with wider columns.
+fn push_typed_groups(
     schemas: &Arc<ValueSchemas>,
     values: &BinaryArray,
     headers: &ListArray,
@@ -175,21 +178,20 @@ fn decode_typed(
     fields: Fields,
     groups: &mut Vec<Group<'_>>,
 ) -> Result<(), Error> {
-    let header = |row: u32| infer::header(headers, row as usize, ColumnForm::Value.header());
-
     let mut pending = vec![(rows, fields)];
     while let Some((mut rows, fields)) = pending.pop() {
         let mut builder = SchemaBuilder::new(schemas, Arc::new(Schema::new(fields.clone())), SchemaOrigin::Types);
         let mut count = 0;
         while count < rows.len() && builder.size() < infer::PIECE {
-            builder.push_with(Some(values.value(rows[count] as usize)), header(rows[count]));
+            let row = rows[count] as usize;
+            builder.push_with(Some(values.value(row)), infer::header(headers, row, ColumnForm::Value.header()));
             count += 1;
         }
         if count < rows.len() {
             pending.push((rows.split_off(count), fields.clone()));
         }
-
         let finished = builder.finish()?;
+
         let mut is_good = vec![true; rows.len()];
         let mut overflowed = Vec::new();
         for bad in finished.bad {
@@ -202,18 +204,19 @@ fn decode_typed(
 
         match (&overflowed[..], finished.overflows.len()) {
             ([], _) => {}
-            // Retry each row separately if several columns overflowed, so that a value widens only the columns
-            // it needs.
+            // Retry each row separately if several columns overflowed, so that a value widens only the columns it
+            // needs.
             ([_], _) if rows.len() == 1 => pending.push((overflowed, widened(&fields, &finished.overflows, &wider))),
             (_, 1) => pending.push((overflowed, widened(&fields, &finished.overflows, &wider))),
             _ => pending.extend(overflowed.into_iter().map(|row| (vec![row], fields.clone()))),
         }
 
-        let rows = rows.into_iter().zip(&is_good).filter(|(_, is_good)| **is_good).map(|(row, _)| row).collect();
-        let is_good = BooleanArray::from(is_good);
-        let columns = finished.columns.iter().map(|column| filter(column, &is_good));
-        groups.push(Group::Typed(rows, fields, columns.collect::<Result<_, _>>()?));
+        let good_rows = rows.into_iter().zip(&is_good).filter(|(_, is_good)| **is_good).map(|(row, _)| row).collect();
+        let mask = BooleanArray::from(is_good);
+        let columns = finished.columns.iter().map(|column| filter(column, &mask));
+        groups.push(Group::Typed(good_rows, fields, columns.collect::<Result<_, _>>()?));
     }
+
     Ok(())
 }
 

@@ -322,17 +322,17 @@ impl SchemaBuilder {
         if self.inferred != SchemaOrigin::Fields {
             left_out.clear();
         }
-        cells.iter_mut().zip(fields).for_each(|(cells, field)| cells.take_lacks(field.name(), &mut left_out));
+        for (cells, field) in cells.iter_mut().zip(fields) {
+            cells.take_lacks(field.name(), &mut left_out);
+        }
         left_out.sort_unstable();
         left_out.dedup();
 
         let needs_fields = matches!(read, Ok(Read::Json(_))) && !self.byte_columns.is_empty();
+        let declared = if needs_fields { columns::columns(&schema.parsed, indexes, form) } else { None };
         let schema_name = if key == PLAIN_KEY { "the schema".to_owned() } else { key.to_string() };
         self.plans.push(Plan {
-            declared: needs_fields
-                .then(|| columns::columns(&schema.parsed, indexes, form))
-                .flatten()
-                .unwrap_or_default(),
+            declared: declared.unwrap_or_default(),
             key,
             indexes: indexes.to_vec(),
             schema: schema.parsed.clone(),
@@ -340,8 +340,9 @@ impl SchemaBuilder {
             left_out,
             rows: 0,
         });
-        self.by_key.insert((key, indexes.to_vec()), self.plans.len() - 1);
-        self.plans.len() - 1
+        let index = self.plans.len() - 1;
+        self.by_key.insert((key, indexes.to_vec()), index);
+        index
     }
 
     /// Finishes the current part and starts a new one: for JSON if `to_json` is set, otherwise for Avro and Protobuf.
@@ -369,14 +370,16 @@ impl SchemaBuilder {
     }
 
     fn end_part(&mut self, part: Part) -> Result<(), ArrowError> {
-        let before = std::mem::replace(&mut self.before, self.rows);
-        if before == self.rows {
+        let first_row = std::mem::replace(&mut self.before, self.rows);
+        if first_row == self.rows {
             return Ok(());
         }
 
         let columns = match part {
             Part::Cells(mut cells) => {
-                (0..).zip(&mut cells).for_each(|(index, cells)| cells.overflows(&mut vec![index], &mut self.overflows));
+                for (index, cells) in (0..).zip(&mut cells) {
+                    cells.overflows(&mut vec![index], &mut self.overflows);
+                }
                 cells.into_iter().map(Cells::finish).collect::<Result<Vec<_>, _>>()?
             }
             Part::Json(json) => {
@@ -393,13 +396,13 @@ impl SchemaBuilder {
 
                 // Assuming that inference saw every record, a key without a column means that its parent object has too
                 // many distinct keys for a struct. Mark the parent column for widening.
-                let parents = decoded.left_out.keys().filter_map(|field| Some(field.rsplit_once('.')?.0));
-                let parents = parents
-                    .collect::<HashSet<_>>()
-                    .into_iter()
-                    .filter_map(|parent| types::find(self.wanted.fields(), parent));
+                let parent_names: HashSet<_> =
+                    decoded.left_out.keys().filter_map(|field| Some(field.rsplit_once('.')?.0)).collect();
+                let parents = parent_names.into_iter().filter_map(|parent| types::find(self.wanted.fields(), parent));
                 self.overflows.extend(parents.filter(|(_, kind)| kind.is_nested()).map(|(path, _)| path));
-                decoded.left_out.into_iter().for_each(|(field, rows)| count(&mut self.left_out, field, rows));
+                for (field, rows) in decoded.left_out {
+                    count(&mut self.left_out, field, rows);
+                }
                 decoded.columns
             }
         };

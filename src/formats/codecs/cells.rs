@@ -328,12 +328,8 @@ impl Cells {
             }
             Store::List(ends, items) => {
                 let DataType::List(item) = &self.kind else { return Err(unexpected(&self.kind)) };
-                Arc::new(ListArray::try_new(
-                    item.clone(),
-                    OffsetBuffer::new(offsets(ends)?.into()),
-                    items.finish()?,
-                    nulls,
-                )?)
+                let offsets = OffsetBuffer::new(offsets(ends)?.into());
+                Arc::new(ListArray::try_new(item.clone(), offsets, items.finish()?, nulls)?)
             }
             Store::Map(ends, keys, values) => {
                 let DataType::Map(entry, sorted) = &self.kind else { return Err(unexpected(&self.kind)) };

@@ -161,8 +161,8 @@ impl<'a> Sample<'a> {
             _ => joinable_columns(parsed, indexes, form),
         });
         let join = if is_protobuf { joined_messages } else { joined_fields };
-        let fields =
-            resolved_fields(&version_columns.chain(self.declared.clone()).reduce(|one, other| join(&one, &other))?);
+        let joined = version_columns.chain(self.declared.clone()).reduce(|one, other| join(&one, &other))?;
+        let fields = resolved_fields(&joined);
 
         // When JSON is mixed with another format, avoid binary columns: a JSON string would be parsed as hex.
         let json_count = versions.iter().filter(|(parsed, _)| matches!(parsed, ParsedSchema::Json(_))).count();
@@ -259,7 +259,8 @@ impl Sample<'_> {
     /// Returns [`Error::Invalid`] if there are records but none has a schema, and propagates errors from `each`.
     pub fn finish<E: From<Error>>(
         mut self,
-        (topic, rows): (&str, u64),
+        topic: &str,
+        rows: u64,
         each: impl Fn(SampleVisitor<'_>) -> Result<(), E>,
     ) -> Result<Schema, E> {
         let schemas = self.schemas;
@@ -273,11 +274,9 @@ impl Sample<'_> {
             schemas.get(key).map_err(Error::from)?;
         }
 
-        let observed;
-        (observed, self.marks.untyped) = self
-            .objects
-            .finish(rows, &declared.clone().unwrap_or_default())
-            .map_err(|error| Error::Invalid(error.0))?;
+        let (observed, untyped) =
+            self.objects.finish(rows, &declared.clone().unwrap_or_default()).map_err(Error::Invalid)?;
+        self.marks.untyped = untyped;
         let fields = match declared.map(|declared| json_schema::with_observed(&declared, &observed.fields)) {
             Some(row) if form == ColumnForm::Debezium => debezium::with_metadata_columns(&row),
             fields => fields.unwrap_or_default(),
@@ -285,10 +284,8 @@ impl Sample<'_> {
 
         if let Some(reason) = self.other.filter(|_| fields.is_empty()) {
             let what = if form == ColumnForm::Key { KEY } else { VALUE };
-            return Err(Error::Invalid(format!(
-                "no {what} of topic {topic} has a schema that defines columns: {reason}"
-            ))
-            .into());
+            let message = format!("no {what} of topic {topic} has a schema that defines columns: {reason}");
+            return Err(Error::Invalid(message).into());
         }
 
         let versions = self.found.values().filter_map(|(schema, _)| schema.as_deref());
@@ -296,13 +293,8 @@ impl Sample<'_> {
         let is_latest_used = latest.as_ref().is_some_and(|version| self.found.contains_key(&SchemaKey::Id(version.id)));
         let used = versions.clone().count() + usize::from(is_latest_used);
         let versions = versions.chain(latest.as_ref().map(|version| &*version.parsed));
-        let json_schemas: Option<Vec<_>> = versions
-            .map(
-                |parsed_schema| {
-                    if let ParsedSchema::Json(parsed_schema) = parsed_schema { Some(parsed_schema) } else { None }
-                },
-            )
-            .collect();
+        let json_schemas: Option<Vec<_>> =
+            versions.map(|parsed| if let ParsedSchema::Json(schema) = parsed { Some(schema) } else { None }).collect();
         let json_schemas = json_schemas.filter(|_| form == ColumnForm::Value && !schemas.is_connect());
 
         let has_text_times = |fields: &Fields| {

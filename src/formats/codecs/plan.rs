@@ -112,14 +112,11 @@ impl Read {
                         debezium::Plan::protobuf(schema, &name, message, columns, cells, unmapped_fields)
                             .map(Read::Change)
                     }
-                    ColumnForm::Value => protobuf::plan::Plan::new(
-                        schema,
-                        (&name, message),
-                        &Targets::new(columns),
-                        cells,
-                        unmapped_fields,
-                    )
-                    .map(Read::Message),
+                    ColumnForm::Value => {
+                        let targets = Targets::new(columns);
+                        protobuf::plan::Plan::new(schema, &name, message, &targets, cells, unmapped_fields)
+                            .map(Read::Message)
+                    }
                     ColumnForm::Key => {
                         protobuf::plan::whole(schema, &name, message, cells.first_mut().ok_or(no_column)?)
                             .map(Read::SingleMessage)

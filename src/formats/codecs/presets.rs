@@ -41,11 +41,11 @@ impl Preset {
             Binary => Preset::Bytes(cells.as_binary::<i32>().value(row).into()),
             List(_) => {
                 let items = cells.as_list::<i32>().value(row);
-                Preset::List((0..items.len()).map(|at| Preset::at(&items, at)).collect())
+                Preset::List((0..items.len()).map(|index| Preset::at(&items, index)).collect())
             }
             Map(..) => {
                 let entries = cells.as_map().value(row);
-                let entry = |at| [Preset::at(entries.column(0), at), Preset::at(entries.column(1), at)];
+                let entry = |index| [Preset::at(entries.column(0), index), Preset::at(entries.column(1), index)];
                 Preset::Map((0..entries.len()).map(entry).collect())
             }
             Struct(_) => {

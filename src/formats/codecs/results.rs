@@ -22,7 +22,8 @@ use crate::{Error, rejects_widening};
 /// Fails if the registry is unavailable.
 pub async fn written_columns(
     registry: &RegistryClient,
-    (topic, kind): (&str, SchemaType),
+    topic: &str,
+    kind: SchemaType,
     mut columns: Vec<(usize, Field)>,
 ) -> Result<Vec<(usize, Field)>, Error> {
     let settings = registry.settings();
@@ -33,7 +34,9 @@ pub async fn written_columns(
         return Ok(columns);
     }
 
-    columns.iter_mut().for_each(|(_, column)| set_null_as_text(column));
+    for (_, column) in &mut columns {
+        set_null_as_text(column);
+    }
     if columns.iter().all(|(_, column)| is_untyped(column)) {
         return Ok(columns);
     }

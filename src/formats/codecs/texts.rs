@@ -54,7 +54,8 @@ pub(crate) fn decimal(bytes: &[u8], scale: i64) -> Decoded<String> {
         let mut carry = u64::from(byte);
         for group in &mut groups {
             let sum = *group * factor + carry;
-            (*group, carry) = (sum % 1_000_000_000, sum / 1_000_000_000);
+            *group = sum % 1_000_000_000;
+            carry = sum / 1_000_000_000;
         }
         groups.extend((carry > 0).then_some(carry));
     }
@@ -64,7 +65,9 @@ pub(crate) fn decimal(bytes: &[u8], scale: i64) -> Decoded<String> {
     let scale = usize::try_from(scale).unwrap_or(0);
     let digits = format!("{:0>width$}", digits.trim_start_matches('0'), width = scale + 1);
     let (whole, fraction) = digits.split_at(digits.len() - scale);
-    Ok(format!("{}{whole}{}{fraction}", if is_negative { "-" } else { "" }, if scale > 0 { "." } else { "" }))
+    let sign = if is_negative { "-" } else { "" };
+    let point = if scale > 0 { "." } else { "" };
+    Ok(format!("{sign}{whole}{point}{fraction}"))
 }
 
 /// Formats a fraction of a second with three, six or nine digits, whichever is the shortest exact form.

@@ -81,7 +81,8 @@ pub fn recast(column: &ArrayRef, kind: &DataType) -> Result<ArrayRef, ArrowError
 /// Follows unions down to the child array and row that store a cell.
 fn resolved(mut column: &ArrayRef, mut row: usize) -> (&ArrayRef, usize) {
     while let Some(union) = column.as_union_opt() {
-        (column, row) = (union.child(union.type_id(row)), union.value_offset(row));
+        column = union.child(union.type_id(row));
+        row = union.value_offset(row);
     }
     (column, row)
 }

@@ -61,7 +61,8 @@ pub fn map_array(entry: FieldRef, sorted: bool, ends: Vec<i32>, pair: [ArrayRef;
     let mut is_kept = vec![true; keys.len()];
     let mut lengths = Vec::with_capacity(maps.len());
     for (start, length) in maps.offsets().iter().zip(maps.offsets().lengths()) {
-        let (start, end) = (*start as usize, *start as usize + length);
+        let start = *start as usize;
+        let end = start + length;
         for index in (start..end).rev().filter(|index| keys.is_valid(*index)) {
             is_kept[index] = match length < HASH_LOOKUP_THRESHOLD {
                 true => (index + 1..end).all(|other| keys.value(other) != keys.value(index)),

@@ -126,12 +126,10 @@ impl Column {
             (_, Some(parse)) => Cells::Numbers(MutableBuffer::new(0), kind.primitive_width().unwrap_or(0), parse),
             (Utf8 | LargeUtf8 | Utf8View, _) => Cells::Texts(Vec::new(), vec![0]),
             (Binary | LargeBinary | BinaryView | FixedSizeBinary(_), _) => Cells::Bytes(Vec::new(), vec![0]),
-            (Struct(fields), _) => Cells::Objects(Box::new(Object::new(
-                fields,
-                &format!("{path}."),
-                rules,
-                rules.inferred != SchemaOrigin::No,
-            ))),
+            (Struct(fields), _) => {
+                let is_inferred = rules.inferred != SchemaOrigin::No;
+                Cells::Objects(Box::new(Object::new(fields, &format!("{path}."), rules, is_inferred)))
+            }
             (Map(entry, _), _) => match entry.data_type() {
                 Struct(pair) if pair.len() == 2 => Cells::Maps(Box::new([inner(&pair[0]), inner(&pair[1])]), vec![0]),
                 _ => Cells::Unsupported,
@@ -344,12 +342,10 @@ impl Column {
             (Cells::Texts(bytes, ends) | Cells::Bytes(bytes, ends), _) => {
                 byte_array_as(self.field.data_type(), ends, bytes.into(), nulls)?
             }
-            (Cells::Lists(items, ends), _) => Arc::new(ListArray::try_new(
-                items.field.clone(),
-                OffsetBuffer::new(ends.into()),
-                items.finish()?,
-                nulls,
-            )?),
+            (Cells::Lists(items, ends), _) => {
+                let offsets = OffsetBuffer::new(ends.into());
+                Arc::new(ListArray::try_new(items.field.clone(), offsets, items.finish()?, nulls)?)
+            }
             (Cells::Maps(pair, ends), DataType::Map(entry, sorted)) => {
                 let [keys, values] = *pair;
                 map_array(entry, sorted, ends, [keys.finish()?, values.finish()?], nulls)?
@@ -437,7 +433,8 @@ impl Object {
 
             column.rank = rank;
             column.read(json, notes)?;
-            (filled, guess) = (filled + 1, index + 1);
+            filled += 1;
+            guess = index + 1;
         }
 
         if filled < self.columns.len() {
@@ -488,9 +485,9 @@ impl Object {
         if position == self.expected.len() && position < MAX_EXPECTED {
             self.expected.push(Default::default());
         }
-        if let Some(expected) = self.expected.get_mut(position) {
-            expected.0.set(json.since(name_start));
-            expected.1 = column;
+        if let Some((lead, target)) = self.expected.get_mut(position) {
+            lead.set(json.since(name_start));
+            *target = column;
         }
         Some(column)
     }

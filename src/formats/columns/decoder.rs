@@ -127,7 +127,8 @@ impl JsonBuilder {
             self.report(value, read);
         }
 
-        (self.rows, self.size) = (self.rows + 1, self.size + value.len());
+        self.rows += 1;
+        self.size += value.len();
     }
 
     /// Adds the value of a record as a [list of objects](lists).

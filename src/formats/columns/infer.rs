@@ -116,7 +116,8 @@ impl Inference {
 
     /// Adds the value of a record.
     pub fn push(&mut self, value: &[u8]) {
-        (self.rows, self.bytes) = (self.rows + 1, self.bytes + value.len() as u64);
+        self.rows += 1;
+        self.bytes += value.len() as u64;
         if let Some(members) = raw::members(data(value)) {
             self.root.see_object(&members, 0, self.date_fields != DateFields::None);
         }
@@ -178,11 +179,13 @@ impl Kind {
     fn keep(&mut self, kind: &DataType) {
         match kind {
             DataType::List(item) => {
-                (self.own, self.is_kept) = (Type::List, true);
+                self.own = Type::List;
+                self.is_kept = true;
                 self.item.get_or_insert_default().keep(item.data_type());
             }
             DataType::Struct(fields) => {
-                (self.own, self.is_kept) = (Type::Object, true);
+                self.own = Type::Object;
+                self.is_kept = true;
                 for field in fields {
                     let index = self.index(field.name(), 0);
                     self.fields[index].kind.keep(field.data_type());
@@ -208,11 +211,16 @@ impl Kind {
                 let items = raw::items(value).unwrap_or_default();
                 let kind = self.item.get_or_insert_default();
                 self.items += items.len() as u64;
-                items.into_iter().for_each(|item| kind.see(item, level + 1, parses_dates));
+                for item in items {
+                    kind.see(item, level + 1, parses_dates);
+                }
             }
             Type::Object => self.see_object(&raw::members(value).unwrap_or_default(), level, parses_dates),
             Type::Double | Type::Json => match number::integer(value).map(Type::of_integer) {
-                Some(Type::Small) => (value_type, self.has_point) = (Type::Small, true),
+                Some(Type::Small) => {
+                    value_type = Type::Small;
+                    self.has_point = true;
+                }
                 Some(Type::Long) if !number::is_printed_double(value) => value_type = Type::Long,
                 Some(Type::Unsigned) if value_type == Type::Json => value_type = Type::Unsigned,
                 _ => {}
@@ -230,7 +238,9 @@ impl Kind {
             return;
         }
 
-        (self.objects, self.widest) = (self.objects + 1, self.widest.max(members.len()));
+        self.objects += 1;
+        self.widest = self.widest.max(members.len());
+
         let mut indexes: Vec<usize> = Vec::with_capacity(members.len());
         for (name, _) in members {
             indexes.push(self.index(name, indexes.last().map_or(0, |last| last + 1)));
@@ -270,7 +280,8 @@ impl Kind {
 
         let width: u64 = self.fields.iter_mut().map(|field| field.kind.find_maps(rows, max_cells)).sum();
         if !self.is_kept && (self.has_too_many_names() || width.saturating_mul(rows) > max_cells) {
-            (self.own, self.fields) = (Type::Json, Vec::new());
+            self.own = Type::Json;
+            self.fields = Vec::new();
         }
         if self.own == Type::Object { width.max(1) } else { 1 }
     }

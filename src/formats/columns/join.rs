@@ -27,31 +27,37 @@ use crate::types::{MAX_DIGITS, by_name, list, map, pair_of, retyped};
 /// Returns the common supertype of two types, or `None` if they conflict. The caller must handle lists, maps and
 /// structs by joining their child types.
 pub fn join(one: &DataType, other: &DataType) -> Option<DataType> {
+    if one == other {
+        return Some(one.clone());
+    }
+    join_ordered(one, other).or_else(|| join_ordered(other, one))
+}
+
+/// Joins two different types. Each pair is listed in only one order, so the caller tries both.
+fn join_ordered(one: &DataType, other: &DataType) -> Option<DataType> {
     use DataType::*;
-    // Each pair is listed in only one order, so both orders are tried below.
-    let ordered = |one: &DataType, other: &DataType| {
-        Some(match (one, other) {
-            (Null, kind) => kind.clone(),
-            (Int32, Int64 | UInt32) | (UInt32, Int64) => Int64,
-            (UInt32, UInt64) => UInt64,
-            (Int32 | Int64, UInt64) => Decimal128(20, 0),
-            (Int32 | UInt32 | Float16 | Float32, Float16 | Float32 | Float64) => Float64,
-            (Timestamp(one, zone), Timestamp(other, other_zone)) if zone == other_zone => {
-                Timestamp(*one.max(other), zone.clone())
-            }
-            (Time32(_), kind @ Time64(_)) => kind.clone(),
-            (Time64(one), Time64(other)) => Time64(*one.max(other)),
-            (Decimal128(p, s), Decimal128(q, t)) => {
-                let scale = *s.max(t);
-                let whole = (i16::from(*p) - i16::from(*s)).max(i16::from(*q) - i16::from(*t));
-                Decimal128((whole + i16::from(scale)).clamp(1, MAX_DIGITS.into()) as u8, scale)
-            }
-            (FixedSizeBinary(_), Binary | FixedSizeBinary(_)) | (Utf8, Binary) => Binary,
-            (Dictionary(..), Utf8) => Utf8,
-            _ => return None,
-        })
-    };
-    if one == other { Some(one.clone()) } else { ordered(one, other).or_else(|| ordered(other, one)) }
+    Some(match (one, other) {
+        (Null, kind) => kind.clone(),
+        (Int32, Int64 | UInt32) | (UInt32, Int64) => Int64,
+        (UInt32, UInt64) => UInt64,
+        (Int32 | Int64, UInt64) => Decimal128(20, 0),
+        (Int32 | UInt32 | Float16 | Float32, Float16 | Float32 | Float64) => Float64,
+        (Timestamp(one, zone), Timestamp(other, other_zone)) if zone == other_zone => {
+            Timestamp(*one.max(other), zone.clone())
+        }
+        (Time32(_), kind @ Time64(_)) => kind.clone(),
+        (Time64(one), Time64(other)) => Time64(*one.max(other)),
+        (Decimal128(one_digits, one_scale), Decimal128(other_digits, other_scale)) => {
+            let scale = *one_scale.max(other_scale);
+            let one_whole = i16::from(*one_digits) - i16::from(*one_scale);
+            let other_whole = i16::from(*other_digits) - i16::from(*other_scale);
+            let whole = one_whole.max(other_whole);
+            Decimal128((whole + i16::from(scale)).clamp(1, MAX_DIGITS.into()) as u8, scale)
+        }
+        (FixedSizeBinary(_), Binary | FixedSizeBinary(_)) | (Utf8, Binary) => Binary,
+        (Dictionary(..), Utf8) => Utf8,
+        _ => return None,
+    })
 }
 
 /// All JSON types, in discriminant order.

@@ -69,7 +69,8 @@ pub(crate) fn parser(kind: &DataType, rules: Rules) -> Option<Parse> {
     };
     if rules.has_schema && kind.is_temporal() {
         let range = range_of(kind);
-        (first, last) = (first.max((*range.start()).into()), last.min((*range.end()).into()));
+        first = first.max((*range.start()).into());
+        last = last.min((*range.end()).into());
     }
 
     let integer =

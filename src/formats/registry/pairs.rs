@@ -23,7 +23,8 @@ fn compatibility_results_match_other_registries() {
     for line in include_str!("pairs.txt").lines().skip_while(|line| !line.is_empty()) {
         let [backward, forward, old, new] = line.split('\t').collect::<Vec<_>>()[..] else {
             if let Some((name, text)) = line.split_once('\t') {
-                (kind, source) = (SchemaType::named(name).unwrap(), text);
+                kind = SchemaType::named(name).unwrap();
+                source = text;
             }
             continue;
         };

@@ -94,34 +94,7 @@ impl RegistryImage {
                 })
             }
             Operation::ReferencedBy(subject, number, shown) => self.referenced_by(subject, *number, shown),
-            Operation::ById(id, hint) => self.find(*id, hint).map(|(context, definition)| {
-                let scope = Subject::all_of(&context);
-                let mut response = Map::new();
-                response.insert("schemaType".to_owned(), definition.kind.name().into());
-                response.insert("schema".to_owned(), self.formatted(&definition, &scope, &hint.shown.format).into());
-                response.insert("guid".to_owned(), definition.guid().into());
-
-                let mut definition = (*definition).clone();
-                if context != hint.subject.context {
-                    // Qualify the references, which the client would otherwise resolve in the context of its request.
-                    for reference in &mut definition.references {
-                        let subject = Subject::parse(&reference.subject, &context);
-                        reference.subject = format!(":{}:{}", subject.context, subject.name);
-                    }
-                }
-                definition.describe(&mut response);
-
-                // This field is a Strandline extension. Other clients ignore it, and get the schema that Confluent's
-                // registry would return.
-                let ambiguous_subjects = self.ambiguous_subjects(*id, &hint.subject);
-                if !ambiguous_subjects.is_empty() {
-                    response.insert(AMBIGUOUS_SUBJECTS_FIELD.to_owned(), ambiguous_subjects.into());
-                }
-                if hint.with_max_id {
-                    response.insert("maxId".to_owned(), (self.next_id(&context) - 1).into());
-                }
-                RegistryResponse::Json(Value::Object(response))
-            }),
+            Operation::ById(id, hint) => self.schema_response(*id, hint),
             Operation::TextById(id, hint) => self.find(*id, hint).map(|(context, definition)| {
                 RegistryResponse::Text(self.formatted(&definition, &Subject::all_of(&context), &hint.shown.format))
             }),
@@ -167,6 +140,39 @@ impl RegistryImage {
             | Operation::PutMode(..)
             | Operation::DeleteMode(_) => return None,
         })
+    }
+
+    /// Returns the response to a request for the schema with ID `id`.
+    fn schema_response(&self, id: i32, hint: &LookupHint) -> Result<RegistryResponse, RegistryApiError> {
+        let (context, definition) = self.find(id, hint)?;
+        let scope = Subject::all_of(&context);
+
+        let mut response = Map::new();
+        response.insert("schemaType".to_owned(), definition.kind.name().into());
+        response.insert("schema".to_owned(), self.formatted(&definition, &scope, &hint.shown.format).into());
+        response.insert("guid".to_owned(), definition.guid().into());
+
+        let mut definition = (*definition).clone();
+        if context != hint.subject.context {
+            // Qualify the references, which the client would otherwise resolve in the context of its request.
+            for reference in &mut definition.references {
+                let subject = Subject::parse(&reference.subject, &context);
+                reference.subject = format!(":{}:{}", subject.context, subject.name);
+            }
+        }
+        definition.describe(&mut response);
+
+        // This field is a Strandline extension. Other clients ignore it, and get the schema that Confluent's registry
+        // would return.
+        let ambiguous_subjects = self.ambiguous_subjects(id, &hint.subject);
+        if !ambiguous_subjects.is_empty() {
+            response.insert(AMBIGUOUS_SUBJECTS_FIELD.to_owned(), ambiguous_subjects.into());
+        }
+        if hint.with_max_id {
+            response.insert("maxId".to_owned(), (self.next_id(&context) - 1).into());
+        }
+
+        Ok(RegistryResponse::Json(Value::Object(response)))
     }
 
     /// Resolves a subject alias. A subject that has versions of its own is returned unchanged.
@@ -461,19 +467,15 @@ impl RegistryImage {
             let name = format!("version {number}");
             // A stored schema that this registry cannot parse cannot be compared.
             let old = self.parsed(&version.definition, subject).map_err(|problem| {
-                RegistryApiError::new(
-                    42201,
-                    format!("version {number} of subject {subject} is not a valid schema: {problem}"),
-                )
+                let message = format!("version {number} of subject {subject} is not a valid schema: {problem}");
+                RegistryApiError::new(42201, message)
             })?;
 
-            let mut add =
-                |found: Vec<Difference>| {
-                    let found = found.into_iter().take(MAX_DIFFERENCES);
-                    messages.extend(found.map(|difference| {
-                        format!("{} ({} at {})", difference.message, difference.code, difference.path)
-                    }));
-                };
+            let mut add = |differences: Vec<Difference>| {
+                for difference in differences.into_iter().take(MAX_DIFFERENCES) {
+                    messages.push(format!("{} ({} at {})", difference.message, difference.code, difference.path));
+                }
+            };
 
             if level.backward {
                 add(new.differences(&old, SchemaPair { old: &name, new_reads: true }, is_lenient));

@@ -113,10 +113,10 @@ impl Record {
             "CONFIG" => {
                 Some(Record::Config(subject, value.map(|object| object.trees(|name| name != "subject")).transpose()?))
             }
-            "MODE" => Some(Record::Mode(
-                subject,
-                value.map(|object| object.text("mode").unwrap_or_else(|| "READWRITE".into())),
-            )),
+            "MODE" => {
+                let mode = value.map(|object| object.text("mode").unwrap_or_else(|| "READWRITE".into()));
+                Some(Record::Mode(subject, mode))
+            }
             // Ignore tombstones for these two types, because each version has its own record.
             "DELETE_SUBJECT" => match value {
                 Some(value) => {

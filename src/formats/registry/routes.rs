@@ -364,10 +364,8 @@ impl PostedSchema {
             Some(_) => return Err(invalid_schema("the schema is not text: it must be a JSON string".to_owned())),
         };
         if text.len() > MAX_SCHEMA {
-            return Err(RegistryApiError::new(
-                42209,
-                format!("the schema has {} bytes: the limit is {MAX_SCHEMA}", text.len()),
-            ));
+            let message = format!("the schema has {} bytes: the limit is {MAX_SCHEMA}", text.len());
+            return Err(RegistryApiError::new(42209, message));
         }
 
         let references = match object.get("references") {

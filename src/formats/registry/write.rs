@@ -73,29 +73,23 @@ impl RegistryImage {
                         return Err(RegistryApiError::new(40408, message));
                     }
                 };
-                Ok(WritePlan {
-                    records: vec![Record::Config(name(scope), None)],
-                    answer: RegistryResponse::Json(old.into()),
-                })
+                let records = vec![Record::Config(name(scope), None)];
+                Ok(WritePlan { records, answer: RegistryResponse::Json(old.into()) })
             }
             Operation::PutMode(scope, mode, force) => self.put_mode(scope, *mode, *force),
             Operation::DeleteMode(scope) => {
                 let old = self.own_mode(scope).or(scope.is_context().then_some(Mode::ReadWrite));
                 let old = old.ok_or_else(|| {
-                    RegistryApiError::new(
-                        40409,
-                        format!("Subject '{scope}' does not have subject-level mode configured"),
-                    )
+                    let message = format!("Subject '{scope}' does not have subject-level mode configured");
+                    RegistryApiError::new(40409, message)
                 })?;
                 let records = vec![Record::Mode(name(scope), None)];
                 Ok(WritePlan { records, answer: RegistryResponse::Json(json!({"mode": old.name()})) })
             }
             Operation::DeleteContext(context) => {
                 if self.in_context(context).next().is_some() {
-                    return Err(RegistryApiError::new(
-                        42211,
-                        format!("The specified context '{context}' is not empty."),
-                    ));
+                    let message = format!("The specified context '{context}' is not empty.");
+                    return Err(RegistryApiError::new(42211, message));
                 }
                 Ok(WritePlan { records: Vec::new(), answer: RegistryResponse::Nothing })
             }
@@ -128,9 +122,8 @@ impl RegistryImage {
         }
         match (self.mode(subject), posted.id) {
             (Mode::Import, _) => {
-                return Err(RegistryApiError::forbidden_by_mode(format!(
-                    "Subject {subject} is in import mode: give the schema's id"
-                )));
+                let message = format!("Subject {subject} is in import mode: give the schema's id");
+                return Err(RegistryApiError::forbidden_by_mode(message));
             }
             (_, Some(_)) => {
                 return Err(RegistryApiError::forbidden_by_mode(format!("Subject {subject} is not in import mode")));

@@ -54,8 +54,7 @@ impl BatchWriter<'_> {
             }
             ValueColumns::WithSchemas(schemas) => {
                 let lists = list_depth_limit(&self.files.columns.schema.fields);
-                let groups =
-                    by_schema(schemas, (bytes, headers.as_list()), MAX_DEPTH, lists).map_err(ScanError::from)?;
+                let groups = by_schema(schemas, bytes, headers.as_list(), MAX_DEPTH, lists).map_err(ScanError::from)?;
                 for group in groups {
                     match group {
                         Group::Bad(row, reason) => bad.push((row, reason)),

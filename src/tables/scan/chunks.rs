@@ -166,9 +166,8 @@ impl ChunkReader {
             let mut has_gaps = false;
             // A cached chunk may begin with batches that have already been read.
             let unread = active.at..active.range.end;
-            for batch in
-                batches(&chunk.batches).map_while(Result::ok).filter(|batch| batch.next_offset() > unread.start)
-            {
+            let valid_batches = batches(&chunk.batches).map_while(Result::ok);
+            for batch in valid_batches.filter(|batch| batch.next_offset() > unread.start) {
                 let is_compacted = batch.record_count() <= batch.last_offset_delta();
                 has_gaps |= end < active.range.end && (end < batch.base_offset() || is_compacted);
                 end = batch.next_offset().clamp(active.at, active.range.end);

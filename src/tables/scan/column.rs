@@ -127,7 +127,9 @@ impl ColumnBuilder {
 
                 let nulls = without(array.nulls(), array.len(), &bad);
                 let mut views = array.views().to_vec();
-                bad.iter().for_each(|(row, _)| views[*row] = 0);
+                for (row, _) in &bad {
+                    views[*row] = 0;
+                }
                 let array = BinaryViewArray::try_new(views.into(), array.data_buffers().to_vec(), nulls)?;
                 Ok(DecodedArrowColumn { array: Arc::new(array.to_string_view()?), bad })
             }

@@ -176,13 +176,14 @@ impl RowEncoder {
             });
             let timestamp = self.timestamp.as_ref().filter(|times| times.is_valid(row)).map(|times| times.value(row));
             let is_tombstone = self.tombstones.as_ref().is_some_and(|marks| marks.is_valid(row) && marks.value(row));
-            let record =
-                match (problem, key.get(row, None), if is_tombstone { Ok(None) } else { value.get(row, advice) }) {
-                    (None, Ok(key), Ok(value)) => {
-                        Ok(ProducerRecord { topic, partition, timestamp, key, value, headers: &headers })
-                    }
-                    (Some(problem), ..) | (None, Err(problem), _) | (None, Ok(_), Err(problem)) => Err(problem),
-                };
+            let key = key.get(row, None);
+            let value = if is_tombstone { Ok(None) } else { value.get(row, advice) };
+            let record = match (problem, key, value) {
+                (None, Ok(key), Ok(value)) => {
+                    Ok(ProducerRecord { topic, partition, timestamp, key, value, headers: &headers })
+                }
+                (Some(problem), ..) | (None, Err(problem), _) | (None, Ok(_), Err(problem)) => Err(problem),
+            };
 
             if !sink(row, record) {
                 return Ok(row);
@@ -313,10 +314,8 @@ impl HeaderColumnValues {
                 (lists.offsets().clone(), lists.nulls().cloned(), lists.values().clone())
             }
             other => {
-                return Err(ArrowError::InvalidArgumentError(format!(
-                    "the headers are {other}: they must be a list \
-                 or a map"
-                )));
+                let message = format!("the headers are {other}: they must be a list or a map");
+                return Err(ArrowError::InvalidArgumentError(message));
             }
         };
 

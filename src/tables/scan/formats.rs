@@ -114,20 +114,11 @@ impl TopicScan {
         catalog: &SchemaLookup,
         rows: Option<usize>,
     ) -> Result<DetectedPayloadFormat, ScanError> {
-        let survey = |scan: TopicScan| {
-            let mut survey = PayloadFormatDetector::default();
-            scan.for_each_payload(form, &mut |data, header| {
-                survey.add(data, header);
-                Ok(())
-            })?;
-            Ok::<_, ScanError>(survey)
-        };
-
         let mut surveyed = self.clone();
-        let mut found = survey(self.sample_or_all(rows))?;
+        let mut found = self.sample_or_all(rows).survey_payloads(form)?;
         if !found.has_data {
             surveyed = self.whole_topic()?;
-            found = survey(surveyed.sample(INFERRED_FROM as u64))?;
+            found = surveyed.sample(INFERRED_FROM as u64).survey_payloads(form)?;
         }
         if !found.has_data || found.lacks_ids {
             return Ok(found.plain_format());
@@ -149,6 +140,16 @@ impl TopicScan {
         // Unrelated bytes, such as the int64 16777216, can start with a valid schema ID.
         let is_usable = self.scan_schema.on_error != DecodeErrorPolicy::Raise || surveyed.sample_decodes(&schemas)?;
         Ok(if is_usable { DetectedPayloadFormat::Schema(schemas) } else { found.plain_format() })
+    }
+
+    /// Passes every key or value of this scan to a format detector.
+    fn survey_payloads(&self, form: ColumnForm) -> Result<PayloadFormatDetector, ScanError> {
+        let mut detector = PayloadFormatDetector::default();
+        self.for_each_payload(form, &mut |data, header| {
+            detector.add(data, header);
+            Ok(())
+        })?;
+        Ok(detector)
     }
 
     /// Returns whether the keys or the values of a sample can be decoded with their schemas.

@@ -130,7 +130,7 @@ impl TopicScan {
         let infer_schemas = |schemas: &Arc<ValueSchemas>| {
             let mut seen = Sample::new(schemas);
             payloads(schemas.form(), &mut |data, header| seen.add(data, header))?;
-            seen.finish((self.topic(), self.offsets()), |visit| payloads(schemas.form(), visit))
+            seen.finish(self.topic(), self.offsets(), |visit| payloads(schemas.form(), visit))
         };
 
         let mut scan_schema = match &self.scan_schema.schemas {
@@ -229,7 +229,7 @@ impl TopicScan {
             let all = self.whole_topic()?.sample(INFERRED_FROM as u64);
             all.for_each_payload(form, &mut |data, header| seen.add(data, header))?;
         }
-        seen.finish((self.topic(), rows.map_or(0, |_| self.offsets())), |visit| match rows {
+        seen.finish(self.topic(), rows.map_or(0, |_| self.offsets()), |visit| match rows {
             None => self.for_each_payload(form, visit),
             Some(_) => Ok(sample.iter().try_for_each(|(data, header)| visit(data, header.as_deref()))?),
         })

@@ -79,14 +79,10 @@ impl TopicScan {
         }
 
         let field_count = scan_schema.json.as_ref().map_or(0, |json| json.fields().len());
-        if let Some((name, _)) = scan_schema
-            .columns
-            .iter()
-            .find(|(_, column)| matches!(column, ScanColumn::Field(index) if *index >= field_count))
-        {
-            return Err(ScanError::Invalid(format!(
-                "column {name:?} refers to a field that is missing from the value"
-            )));
+        let is_missing = |column: &ScanColumn| matches!(column, ScanColumn::Field(index) if *index >= field_count);
+        if let Some((name, _)) = scan_schema.columns.iter().find(|(_, column)| is_missing(column)) {
+            let message = format!("column {name:?} refers to a field that is missing from the value");
+            return Err(ScanError::Invalid(message));
         }
         if let Some(range) = ranges.iter().find(|range| range.start < 0 || range.end < range.start) {
             let PartitionOffsetRange { partition, start, end } = range;
@@ -141,7 +137,8 @@ impl TopicScan {
                 let taken = capacity.min((range.end - start) as u64);
                 let end = start + taken as i64;
                 part.push(PartitionOffsetRange { partition: range.partition, start, end });
-                (start, position) = (end, position + taken);
+                start = end;
+                position += taken;
                 if taken == capacity {
                     parts.push(std::mem::take(&mut part));
                 }

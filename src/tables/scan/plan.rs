@@ -209,33 +209,8 @@ impl ArrowProducePlan {
             KeyOrValueColumnMapping::Rest | KeyOrValueColumnMapping::RestAndKey => object(&columns, what, &rest),
         };
 
-        let partition = match &options.partition {
-            PartitioningStrategy::ByKey => ResolvedPartitioning::ByKey,
-            PartitioningStrategy::At(partition) => ResolvedPartitioning::At(*partition),
-            PartitioningStrategy::Column(name) => {
-                let (index, field) = columns.find("partition", name)?;
-                let kind = flat(field.data_type());
-                if !(kind.is_integer() || kind.is_null()) {
-                    return Err(invalid_column("partition", field, "it must contain integers"));
-                }
-                ResolvedPartitioning::Column(index)
-            }
-        };
-
-        let timestamp = options.timestamp.as_ref().map(|name| {
-            let (index, field) = columns.find("timestamp", name)?;
-            match flat(field.data_type()) {
-                DataType::Timestamp(..) | DataType::Date32 | DataType::Date64 | DataType::Int64 | DataType::Null => {
-                    Ok(index)
-                }
-                kind if kind.is_string() => Ok(index),
-                _ => Err(invalid_column(
-                    "timestamp",
-                    field,
-                    "it must contain timestamps, dates, ISO 8601 strings, or milliseconds since 1970 as int64",
-                )),
-            }
-        });
+        let partition = resolve_partitioning(&columns, &options.partition)?;
+        let timestamp = options.timestamp.as_ref().map(|name| find_timestamp_column(&columns, name));
 
         let headers = options.headers.as_ref().map(|name| {
             let (index, field) = columns.find("headers", name)?;
@@ -256,12 +231,17 @@ impl ArrowProducePlan {
 
         let key = encoding_plan("key", &options.key)?;
         let mut value = encoding_plan("value", &options.value)?;
-        if let (KeyOrValueEncodingPlan::Object(object), true) = (&mut value, options.allow_nan) {
+        if options.allow_nan
+            && let KeyOrValueEncodingPlan::Object(object) = &mut value
+        {
             object.format.options.allow_nan = true;
         }
 
         let timestamp = timestamp.transpose()?;
-        let has_time = |encoding: &KeyOrValueEncodingPlan| matches!(encoding, KeyOrValueEncodingPlan::Object(object) if timestamp.is_some_and(|at| object.columns.contains(&at)));
+        let has_time = |encoding: &KeyOrValueEncodingPlan| match (encoding, timestamp) {
+            (KeyOrValueEncodingPlan::Object(object), Some(index)) => object.columns.contains(&index),
+            _ => false,
+        };
         let only_timestamp = options.timestamp.clone().filter(|_| !has_time(&key) && !has_time(&value));
         let is_in_value = |name: &str| {
             matches!(options.value, KeyOrValueColumnMapping::Rest | KeyOrValueColumnMapping::RestAndKey)
@@ -330,7 +310,8 @@ fn timestamp_column(columns: &ColumnIndexByName<'_>, name: &str) -> Result<usize
 /// The original column is removed unless `keep_original` is set.
 pub fn with_key(
     batches: impl RecordBatchReader,
-    (index, keep_original): (usize, bool),
+    index: usize,
+    keep_original: bool,
     key: Field,
 ) -> impl RecordBatchReader {
     let schema = batches.schema();
@@ -358,6 +339,38 @@ pub fn with_key(
     });
 
     RecordBatchIterator::new(batches, Schema::new(fields).into())
+}
+
+/// Resolves the column that `strategy` names, if any, and checks its type.
+fn resolve_partitioning(
+    columns: &ColumnIndexByName<'_>,
+    strategy: &PartitioningStrategy,
+) -> Result<ResolvedPartitioning, ArrowProduceError> {
+    match strategy {
+        PartitioningStrategy::ByKey => Ok(ResolvedPartitioning::ByKey),
+        PartitioningStrategy::At(partition) => Ok(ResolvedPartitioning::At(*partition)),
+        PartitioningStrategy::Column(name) => {
+            let (index, field) = columns.find("partition", name)?;
+            let kind = flat(field.data_type());
+            if !(kind.is_integer() || kind.is_null()) {
+                return Err(invalid_column("partition", field, "it must contain integers"));
+            }
+            Ok(ResolvedPartitioning::Column(index))
+        }
+    }
+}
+
+/// Returns the index of column `name`, after checking that it can supply record timestamps.
+fn find_timestamp_column(columns: &ColumnIndexByName<'_>, name: &str) -> Result<usize, ArrowProduceError> {
+    let (index, field) = columns.find("timestamp", name)?;
+    match flat(field.data_type()) {
+        DataType::Timestamp(..) | DataType::Date32 | DataType::Date64 | DataType::Int64 | DataType::Null => Ok(index),
+        kind if kind.is_string() => Ok(index),
+        _ => {
+            let advice = "it must contain timestamps, dates, ISO 8601 strings, or milliseconds since 1970 as int64";
+            Err(invalid_column("timestamp", field, advice))
+        }
+    }
 }
 
 /// Formats UUIDs as hyphenated strings.

@@ -38,9 +38,11 @@ impl ArrowProducePlan {
             }
         }
 
-        if let Some(fields) = value.as_ref().and_then(|declared| declared.fields()).filter(|_| {
-            adjusted.value == KeyOrValueColumnMapping::Rest || adjusted.value == KeyOrValueColumnMapping::RestAndKey
-        }) {
+        let has_rest_value =
+            adjusted.value == KeyOrValueColumnMapping::Rest || adjusted.value == KeyOrValueColumnMapping::RestAndKey;
+        if let Some(fields) = value.as_ref().and_then(|declared| declared.fields())
+            && has_rest_value
+        {
             let wanted: HashSet<String> = fields.into_iter().chain(adjusted.rest(schema)).collect();
             let names: Vec<_> = schema
                 .fields()
@@ -48,7 +50,9 @@ impl ArrowProducePlan {
                 .map(|column| column.name().clone())
                 .filter(|column| wanted.contains(column))
                 .collect();
-            adjusted.value = if names.is_empty() { adjusted.value } else { KeyOrValueColumnMapping::Object(names) };
+            if !names.is_empty() {
+                adjusted.value = KeyOrValueColumnMapping::Object(names);
+            }
         }
 
         let mut plan = ArrowProducePlan::new(schema, &adjusted)?;
@@ -59,18 +63,16 @@ impl ArrowProducePlan {
             if let (KeyOrValueEncodingPlan::Object(object), Some(declared)) = (&*encoding, declared) {
                 let columns: Vec<_> =
                     object.columns.iter().copied().zip(object.fields.iter().map(AsRef::as_ref)).collect();
-                let rows = DeclaredRows::new(
-                    declared.clone(),
-                    &columns,
-                    matches!(mapping, KeyOrValueColumnMapping::Column(_)),
-                );
+                let is_alone = matches!(mapping, KeyOrValueColumnMapping::Column(_));
+                let rows = DeclaredRows::new(declared.clone(), &columns, is_alone);
                 *encoding = KeyOrValueEncodingPlan::Schema(Box::new(rows));
             }
         }
 
-        [plan.has_key_id, plan.has_schema_id] = [key, value].map(|declared| {
-            declared.is_some_and(|declared| declared.needs_id() || declared.is_plain() || !declared.prefix().is_empty())
-        });
+        let has_id =
+            |declared: Arc<DeclaredSchema>| declared.needs_id() || declared.is_plain() || !declared.prefix().is_empty();
+        plan.has_key_id = key.is_some_and(has_id);
+        plan.has_schema_id = value.is_some_and(has_id);
         Ok(plan)
     }
 
@@ -120,7 +122,8 @@ impl ArrowProducePlan {
     pub fn inferred<'a>(
         self,
         kind: SchemaType,
-        (schema, first): (&'a Schema, Option<&'a RecordBatch>),
+        schema: &'a Schema,
+        first: Option<&'a RecordBatch>,
         registry: &'a RegistryClient,
         source: &'a SharedScanSource,
     ) -> BoxFuture<'a, Result<ArrowProducePlan, ArrowProduceError>> {
@@ -161,8 +164,7 @@ impl ArrowProducePlan {
             let untyped = fields.iter().find_map(annotations::warning);
             let declaration = column_hints::declaration(&fields, kind);
             let encoding = async {
-                let written =
-                    written_columns(registry, (topic, kind), indexes.into_iter().zip(fields).collect()).await?;
+                let written = written_columns(registry, topic, kind, indexes.into_iter().zip(fields).collect()).await?;
                 let columns: Vec<(usize, &Field)> = written.iter().map(|(index, field)| (*index, field)).collect();
                 Ok::<_, ArrowProduceError>(match kind {
                     SchemaType::Avro => {
@@ -176,9 +178,8 @@ impl ArrowProducePlan {
                     }
                     SchemaType::Protobuf => {
                         let newest = Box::pin(newest_messages(source.clone()));
-                        KeyOrValueEncodingPlan::Schema(Box::new(
-                            protobuf_rows(registry, (topic, newest), &columns).await?,
-                        ))
+                        let rows = protobuf_rows(registry, topic, newest, &columns).await?;
+                        KeyOrValueEncodingPlan::Schema(Box::new(rows))
                     }
                 })
             };

@@ -88,12 +88,9 @@ impl TopicScan {
         // Use the requested types, but keep the scan's nullability. Types that differ only in nested field names need
         // no cast.
         let fields = scanned.fields().iter().zip(wanted.fields()).map(|(scanned, wanted)| {
-            let same = scanned.data_type().equals_datatype(wanted.data_type());
-            if same {
-                scanned.as_ref().clone()
-            } else {
-                scanned.as_ref().clone().with_data_type(wanted.data_type().clone())
-            }
+            let field = scanned.as_ref().clone();
+            let is_same = scanned.data_type().equals_datatype(wanted.data_type());
+            if is_same { field } else { field.with_data_type(wanted.data_type().clone()) }
         });
         let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
         Ok(self.read_as(schema, scan_schema))

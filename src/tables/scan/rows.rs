@@ -560,9 +560,8 @@ impl<'a> ArrowRowsBuilder<'a> {
                 ScanColumn::Offset => Arc::new(Int64Array::new(offsets.clone(), None)),
                 ScanColumn::Timestamp => {
                     let values = std::mem::take(&mut self.timestamps);
-                    Arc::new(
-                        TimestampMillisecondArray::new(values.into(), timestamp_validity.take()).with_timezone("UTC"),
-                    )
+                    let timestamps = TimestampMillisecondArray::new(values.into(), timestamp_validity.take());
+                    Arc::new(timestamps.with_timezone("UTC"))
                 }
                 ScanColumn::Key => key.take().ok_or_else(missing)?,
                 ScanColumn::Value => value.take().ok_or_else(missing)?,

@@ -279,7 +279,8 @@ impl ScanSchema {
     /// # Errors
     /// [`ScanError::Invalid`] for a missing column, with the names of all columns, and for conflicting names.
     pub fn choose(mut self, wanted: Option<&[(String, String)]>) -> Result<ScanSchema, ScanError> {
-        if let (Some(json), Some(wanted), true) = (&mut self.json, wanted, self.inferred != SchemaOrigin::No)
+        if let (Some(json), Some(wanted)) = (&mut self.json, wanted)
+            && self.inferred != SchemaOrigin::No
             && json.fields().is_empty()
         {
             let is_value_field = |name: &&str| !is_record_column(name);

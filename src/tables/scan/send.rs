@@ -136,17 +136,13 @@ impl<'a> ArrowTableProducer<'a> {
             )
         });
 
-        let timestamp_warning = self
-            .plan
-            .only_timestamp
-            .iter()
-            .filter(|(_, is_truncated)| is_truncated.get().is_some())
-            .map(|(name, _)| {
-                format!(
-                    "timestamp: column {name:?} has fractions of a millisecond, which a record's timestamp truncates: \
+        let truncated = self.plan.only_timestamp.iter().filter(|(_, is_truncated)| is_truncated.get().is_some());
+        let timestamp_warning = truncated.map(|(name, _)| {
+            format!(
+                "timestamp: column {name:?} has fractions of a millisecond, which a record's timestamp truncates: \
                  keep=True keeps them in the value; or round the column"
-                )
-            });
+            )
+        });
 
         cell_warnings.into_iter().chain(name_warning).chain(timestamp_warning).collect()
     }

@@ -65,7 +65,8 @@ impl TimeRange {
         for record in batch.body(DECOMPRESSED_LIMIT)?.iter() {
             let record = record?;
             if range.contains(&record.offset) && self.contains(record.timestamp) {
-                (count, last) = (count + 1, Some(record.offset));
+                count += 1;
+                last = Some(record.offset);
             }
         }
         Ok((count, last))

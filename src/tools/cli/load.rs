@@ -277,7 +277,7 @@ impl Load {
         // Append a NUL byte so that the name cannot collide with a real column.
         let name = format!("{key}\0");
         let field = Field::new(&name, kind, true);
-        let batches = with_key(reader, (index, !self.no_keep_key), field);
+        let batches = with_key(reader, index, !self.no_keep_key, field);
         Ok((Box::new(batches), ArrowProduceOptions { key: KeyOrValueColumnMapping::Column(name), ..options }))
     }
 
@@ -365,7 +365,7 @@ impl Load {
 
         connect::run_outside(|connector: ConnectionFactory| {
             let runtime = connector.runtime.clone();
-            runtime.block_on(self.schema.register(declared.as_deref(), &self.topic, (&self.connect, &connector)))?;
+            runtime.block_on(self.schema.register(declared.as_deref(), &self.topic, &self.connect, &connector))?;
             let producer = Producer::new(connector, &values)?;
             let topic = runtime.block_on(producer.partitions(&self.topic, producer.config().max_block))?;
 

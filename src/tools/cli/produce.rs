@@ -109,7 +109,7 @@ impl Produce {
         let declared = self.schema.read()?;
 
         connect::run(async |connector: ConnectionFactory| {
-            self.schema.register(declared.as_deref(), &topic, (&self.connect, &connector)).await?;
+            self.schema.register(declared.as_deref(), &topic, &self.connect, &connector).await?;
             let producer = Producer::new(connector, &values)?;
             let mut sender = RecordSender {
                 producer: &producer,

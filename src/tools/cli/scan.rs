@@ -193,7 +193,10 @@ impl ScanTopic {
                     Ok::<_, Failure>((topics.files, topic.ok_or_else(missing)?))
                 });
                 let (files, topic) = stored?;
-                topic.notes.iter().for_each(|note| eprintln!("strandline: {note}"));
+                for note in &topic.notes {
+                    eprintln!("strandline: {note}");
+                }
+
                 let source = ObjectStoreSource::new(
                     files,
                     connector.runtime.clone(),
@@ -306,26 +309,14 @@ impl ScanTopic {
         unexplained: &dyn Fn(Vec<ExpiredTimeRange>) -> Result<Vec<ExpiredTimeRange>, ScanError>,
     ) -> Result<(), Failure> {
         let scan_schema = options.scan_schema.clone();
-        let pinned = (options.start.clone(), options.end.clone());
+        let start = options.start.clone();
+        let end = options.end.clone();
         let scan = TopicScan::searching(source, options, self.read_to_end)?.with_gap_policy(GapPolicy::Skip);
+
         for expired in unexplained(scan.expired_time_ranges(scan.initial_logs())?)? {
             eprintln!("strandline: {expired}");
         }
-        let first = scan.initial_logs().iter().map(|log| log.start).max().unwrap_or(0);
-        if matches!(pinned.0, ScanBound::Offset(start) if start < first) && pinned.0 != pinned.1 {
-            eprintln!("strandline: rows are missing: records before offset {first} were deleted");
-        }
-        if let ScanBound::Offset(end) = pinned.1 {
-            let last = scan.ranges().iter().map(|range| range.end).max().unwrap_or(0);
-            if last < end {
-                eprintln!("strandline: rows may be missing: --end is {end}, but the topic ends at offset {last}");
-            }
-        }
-        if scan.may_lack_rows() {
-            eprintln!(
-                "strandline: rows may be missing if timestamps are not sorted: pass --read-to-end to include them"
-            );
-        }
+        Self::warn_of_missing_rows(&scan, &start, &end);
 
         // Read one extra row to detect whether the output is truncated.
         let max_rows = (self.format == Format::Table && self.limit.is_none()).then_some(TABLE_ROWS);
@@ -353,15 +344,11 @@ impl ScanTopic {
             scan.auto_shape(scan_schema, [key == ReadFormat::Auto, value == ReadFormat::Auto], catalog, None)?;
 
         if self.format == Format::Table {
-            match scan.auto_shape(
-                scan_schema.clone(),
-                [
-                    self.key_format.is_none() && key == ReadFormat::BINARY,
-                    self.value_format.is_none() && value == ReadFormat::BINARY,
-                ],
-                catalog,
-                None,
-            ) {
+            let is_default = [
+                self.key_format.is_none() && key == ReadFormat::BINARY,
+                self.value_format.is_none() && value == ReadFormat::BINARY,
+            ];
+            match scan.auto_shape(scan_schema.clone(), is_default, catalog, None) {
                 Ok(readable_schema) => scan_schema = readable_schema,
                 Err(error @ (ScanError::Registry(_) | ScanError::Invalid(_))) => {
                     eprintln!("strandline: showing raw bytes because decoding failed: {error}");
@@ -375,10 +362,33 @@ impl ScanTopic {
         let mut reader = scan.reader();
         let next_batch = || {
             let batch = reader.next_batch();
-            reader.take_lost().iter().for_each(|lost| eprintln!("strandline: {lost}"));
+            for lost in reader.take_lost() {
+                eprintln!("strandline: {lost}");
+            }
             batch.transpose()
         };
         print(self.format, &scan.schema(), max_rows, std::iter::from_fn(next_batch))
+    }
+
+    /// Prints a warning for each reason that `scan` may not return every row from `start` to `end`.
+    fn warn_of_missing_rows(scan: &TopicScan, start: &ScanBound, end: &ScanBound) {
+        let first = scan.initial_logs().iter().map(|log| log.start).max().unwrap_or(0);
+        if matches!(*start, ScanBound::Offset(offset) if offset < first) && start != end {
+            eprintln!("strandline: rows are missing: records before offset {first} were deleted");
+        }
+
+        if let ScanBound::Offset(end) = *end {
+            let last = scan.ranges().iter().map(|range| range.end).max().unwrap_or(0);
+            if last < end {
+                eprintln!("strandline: rows may be missing: --end is {end}, but the topic ends at offset {last}");
+            }
+        }
+
+        if scan.may_lack_rows() {
+            eprintln!(
+                "strandline: rows may be missing if timestamps are not sorted: pass --read-to-end to include them"
+            );
+        }
     }
 }
 

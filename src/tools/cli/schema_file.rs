@@ -47,7 +47,8 @@ impl SchemaFile {
         &self,
         declared: Option<&DeclaredSchema>,
         topic: &str,
-        (connect, connector): (&Connect, &ConnectionFactory),
+        connect: &Connect,
+        connector: &ConnectionFactory,
     ) -> Result<(), Failure> {
         let Some(declared) = declared.filter(|schema| schema.needs_id()) else { return Ok(()) };
         let settings = connect.registry(self.schema_registry.as_deref())?;
@@ -56,7 +57,7 @@ impl SchemaFile {
         )?;
 
         let registry = RegistryClient::new(settings, connector.transport.clone(), connector.clock.clone());
-        Ok(declared.register(&registry, (topic, false)).await?)
+        Ok(declared.register(&registry, topic, false).await?)
     }
 }
 

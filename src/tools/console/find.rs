@@ -121,8 +121,8 @@ fn read(
             group.iter().map(|topic| Arc::new(KafkaFetchSource::new(network.clone(), topic, REQUEST_TIMEOUT)));
         let searches = sources.map(|source| (source as _, catalog.clone(), [start.clone(), ScanBound::Latest]));
         finder.add_all(searches.collect())?;
-        if let Some(position) = resume.take() {
-            finder.skip_to(&group[0], position);
+        if let Some((partition, offset)) = resume.take() {
+            finder.skip_to(&group[0], partition, offset);
         }
 
         while finder.step()? {

@@ -38,9 +38,11 @@ impl Bounds {
         let base = base.map(|base| base.get().scan.get().cloned()).transpose()?;
         let start = given.start.filter(|_| base.is_none());
 
-        let read = (topic, given.partitions.as_deref());
+        let partitions = given.partitions.as_deref();
         let fetch_offsets = |group_id: Option<&str>| match (origin, group_id) {
-            (TopicOrigin::Cluster(source), Some(group_id)) => GroupOffsets::fetch(py, source, group_id, read).map(Some),
+            (TopicOrigin::Cluster(source), Some(group_id)) => {
+                GroupOffsets::fetch(py, source, group_id, topic, partitions).map(Some)
+            }
             _ => Ok(None),
         };
         let start_group = fetch_offsets(start.map(position::group).transpose()?.flatten().as_deref())?;
@@ -48,11 +50,12 @@ impl Bounds {
 
         let start = match (&start_group, start) {
             (Some(group), _) => ScanBound::Offsets(group.offsets.clone()),
-            (None, Some(start)) => position::parse(origin, read, start, "start")?,
+            (None, Some(start)) => position::parse(origin, topic, partitions, start, "start")?,
             (None, None) if given.follows => ScanBound::Latest,
             (None, None) => ScanBound::Earliest,
         };
-        let end = given.end.map_or(Ok(ScanBound::Latest), |end| position::parse(origin, read, end, "end"))?;
+        let end =
+            given.end.map_or(Ok(ScanBound::Latest), |end| position::parse(origin, topic, partitions, end, "end"))?;
         Ok(Bounds { start, end, base, start_group, member_offsets })
     }
 

@@ -48,10 +48,10 @@ pub(crate) fn diff<'py>(
         return Err(pyo3::exceptions::PyTypeError::new_err(message));
     };
 
-    let there = handle.call0()?.cast::<SourceHandle>()?.get().0.clone();
-    let brokers = (source.brokers().cloned(), there.brokers().cloned());
+    let other_source = handle.call0()?.cast::<SourceHandle>()?.get().0.clone();
+    let brokers = (source.brokers().cloned(), other_source.brokers().cloned());
     let our_admin = source.owned_admin()?;
-    let there = there.owned_admin()?;
+    let their_admin = other_source.owned_admin()?;
 
     let mut work = runtime::apart(move || {
         let shared = |partition: &TopicPartition, leaders| match &brokers {

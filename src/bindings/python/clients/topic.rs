@@ -469,12 +469,9 @@ impl Topic {
         guesses::reject_unknown("Topic", "stream", unknown)?;
         let (source, name) = self.parts()?;
 
-        let end = None;
-        let limit = None;
-        let follows = true;
         let given = ScanArguments {
             start,
-            end,
+            end: None,
             partitions,
             columns,
             key: either!(key_format, key)?,
@@ -485,14 +482,14 @@ impl Topic {
             binary,
             errors,
             batch_rows,
-            limit,
+            limit: None,
             isolation: either!(isolation_level, isolation)?.unwrap_or("read_committed"),
             headers,
             read_to_end: false,
             tombstones,
             strict,
             check_crcs: true,
-            follows,
+            follows: true,
             group_id,
             for_job: false,
         };

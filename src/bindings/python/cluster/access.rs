@@ -48,7 +48,7 @@ fn write_client_file(data_dir: &Path, name: &str, content: &str) -> std::io::Res
     Ok(path)
 }
 
-fn write_certificate(data_dir: &Path, (certificate, key): (&str, &Secret)) -> std::io::Result<PathBuf> {
+fn write_certificate(data_dir: &Path, certificate: &str, key: &Secret) -> std::io::Result<PathBuf> {
     write_client_file(data_dir, "client-certificate.pem", &format!("{certificate}{}", key.reveal()))
 }
 
@@ -63,8 +63,9 @@ pub(crate) fn registry_config<'py>(
 ) -> PyResult<Bound<'py, PyDict>> {
     let config = PyDict::new(py);
     config.set_item("url", url)?;
-    if let Some(certificate) = access.certificate(access.protocol, None) {
-        config.set_item("ssl.certificate.location", write_certificate(data_dir, certificate)?.to_string_lossy())?;
+    if let Some((certificate, key)) = access.certificate(access.protocol, None) {
+        config
+            .set_item("ssl.certificate.location", write_certificate(data_dir, certificate, key)?.to_string_lossy())?;
     }
     if let Some(authority) = access.authority.as_ref().filter(|_| access.protocol.has_tls()) {
         let path = write_client_file(data_dir, "schema-registry-authority.pem", authority)?;
@@ -79,7 +80,8 @@ pub(crate) fn registry_config<'py>(
 /// Returns the config for connecting to a listener, in the format of the client library that `style` names.
 pub(crate) fn client_config<'py>(
     py: Python<'py>,
-    (listener, bootstrap): (SecurityProtocol, &str),
+    listener: SecurityProtocol,
+    bootstrap: &str,
     access: &ClusterAccess,
     user: Option<&str>,
     style: &str,
@@ -144,9 +146,10 @@ pub(crate) fn client_config<'py>(
                 let trusted = PyDict::new(py);
                 trusted.set_item("cadata", authority)?;
                 let context = py.import("ssl")?.call_method("create_default_context", (), Some(&trusted))?;
-                if let Some(certificate) = certificate {
+                if let Some((certificate, key)) = certificate {
                     let directory = TemporaryDir::new()?;
-                    context.call_method1("load_cert_chain", (write_certificate(directory.path(), certificate)?,))?;
+                    context
+                        .call_method1("load_cert_chain", (write_certificate(directory.path(), certificate, key)?,))?;
                 }
                 config.set_item("ssl_context", context)?;
             }

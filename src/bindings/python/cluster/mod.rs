@@ -410,7 +410,7 @@ impl Cluster {
         let main = brokers.access.protocol;
         let protocol = protocol.map_or(Ok(main), |name| access::protocol_named(name, brokers.access.protocols()))?;
         let bootstrap = if protocol == main { source.bootstrap() } else { brokers.local.addresses_of(protocol.name()) };
-        access::client_config(py, (protocol, &bootstrap), &brokers.access, user, style)
+        access::client_config(py, protocol, &bootstrap, &brokers.access, user, style)
     }
 
     /// The data directory as a `pathlib.Path`, or as a URL string for an object store.

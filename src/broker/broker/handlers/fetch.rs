@@ -109,12 +109,11 @@ pub(super) async fn handle(
         && node >= 0
         && !is_denied
         && let Some(outcome) =
-            fetch_replica::handle(partitions, context, &request, config, (node, broker_epoch), turn.as_mut()).await
+            fetch_replica::handle(partitions, context, &request, config, node, broker_epoch, turn.as_mut()).await
     {
         return outcome;
     }
-
-    let targets = requested_targets(&request, by_id);
+    let targets = fetch_targets(&request, by_id);
     let forgotten = forgotten_partitions(&request, by_id);
     let session = (request.session_id, request.session_epoch);
     let fetch_context = match sessions.next_context(session, targets, &forgotten, clock.monotonic()) {
@@ -185,13 +184,13 @@ pub(super) async fn handle(
         0.. => FetchRequester::Replica { node, broker_epoch, noted: false },
         _ => FetchRequester::Consumer { nearby: context.version >= 11 },
     };
+    // Cap the response at the quota's burst size.
+    let burst = quota.as_ref().map_or(usize::MAX, ClientQuotaLimit::burst);
     let read_params = FetchReadParams {
         partitions,
         sessions,
         reader,
-        // Cap the response at the quota's burst size.
-        limit: (request.max_bytes.clamp(0, config.max_bytes) as usize)
-            .min(quota.as_ref().map_or(usize::MAX, ClientQuotaLimit::burst)),
+        limit: (request.max_bytes.clamp(0, config.max_bytes) as usize).min(burst),
         read_committed: request.isolation_level == 1,
         near: (!request.rack_id.is_empty()).then_some(&*request.rack_id),
         now: clock.monotonic(),
@@ -237,6 +236,39 @@ pub(super) async fn handle(
         record_fetch_metrics(&fetch);
     }
     ApiHandlerOutcome::Reply(respond(&fetch.read_params, context, &fetch_context, fetch.read))
+}
+
+fn topic_key(name: &strandline_protocol::Str, id: strandline_common::ids::Uuid, by_id: bool) -> FetchTopicKey {
+    if by_id { FetchTopicKey::Id(id) } else { FetchTopicKey::Name(name.clone()) }
+}
+
+/// Returns the partitions that `request` lists.
+fn fetch_targets(request: &FetchRequest, by_id: bool) -> Vec<PartitionFetchTarget> {
+    let targets = request.topics.iter().flat_map(|topic| {
+        topic.partitions.iter().map(move |partition| PartitionFetchTarget {
+            topic: topic_key(&topic.topic, topic.topic_id, by_id),
+            partition: partition.partition,
+            current_leader_epoch: partition.current_leader_epoch,
+            fetch_offset: partition.fetch_offset,
+            last_fetched_epoch: partition.last_fetched_epoch,
+            max_bytes: partition.partition_max_bytes,
+            log_start_offset: partition.log_start_offset,
+            high_watermark: partition.high_watermark,
+            sent: None,
+        })
+    });
+    targets.collect()
+}
+
+/// Returns the partitions that `request` removes from its fetch session.
+fn forgotten_partitions(request: &FetchRequest, by_id: bool) -> Vec<(FetchTopicKey, i32)> {
+    let mut forgotten = Vec::new();
+    for topic in &request.forgotten_topics_data {
+        for partition in &topic.partitions {
+            forgotten.push((topic_key(&topic.topic, topic.topic_id, by_id), *partition));
+        }
+    }
+    forgotten
 }
 
 /// Finds the partition of each target. Consecutive targets in the same topic share one topic lookup.
@@ -575,8 +607,8 @@ fn respond(
     read: FetchReadResults,
 ) -> FetchResponse {
     let summarize = |data: &PartitionData| {
-        let offsets = data.error_code == ErrorCode::NONE && data.diverging_epoch.end_offset < 0;
-        let offsets = offsets.then(|| sent(data.high_watermark, data.log_start_offset));
+        let has_offsets = data.error_code == ErrorCode::NONE && data.diverging_epoch.end_offset < 0;
+        let offsets = has_offsets.then(|| sent(data.high_watermark, data.log_start_offset));
         let has_data =
             data.records.as_ref().is_some_and(|records| !records.is_empty()) || data.preferred_read_replica >= 0;
         (offsets, has_data)

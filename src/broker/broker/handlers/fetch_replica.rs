@@ -36,7 +36,8 @@ pub(super) async fn handle(
     context: &RequestContext,
     request: &FetchRequest,
     config: FetchConfig,
-    (node, broker_epoch): (NodeId, i64),
+    node: NodeId,
+    broker_epoch: i64,
     turn: impl Future<Output = ()>,
 ) -> Option<ApiHandlerOutcome<FetchResponse>> {
     let sessions: &FollowerFetchSessions = context.part();

@@ -79,10 +79,8 @@ impl SchemaRegistry {
                 None if self.node.shutdown.has_begun() => return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
                 // Another attempt would panic too.
                 None => {
-                    return Ok(Err(RegistryApiError::new(
-                        50001,
-                        "the registry failed on this request: see the broker's log",
-                    )));
+                    let message = "the registry failed on this request: see the broker's log";
+                    return Ok(Err(RegistryApiError::new(50001, message)));
                 }
             };
 

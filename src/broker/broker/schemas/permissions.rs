@@ -166,9 +166,9 @@ impl SchemaRegistry {
             }
             SchemaRegistryPermission::OfSchema(hint, id) => {
                 let query = format!("deleted=true&subject={}", percent::encode(&hint.to_string()));
-                let named = self.get_list_with_query(format!("/schemas/ids/{id}/subjects"), query).await?;
-                let named = named.first().and_then(Value::as_str).map(|name| Subject::parse(name, "."));
-                if self.may_see(client, &named.as_ref().unwrap_or(hint).context, id).await? {
+                let subjects = self.get_list_with_query(format!("/schemas/ids/{id}/subjects"), query).await?;
+                let first_subject = subjects.first().and_then(Value::as_str).map(|name| Subject::parse(name, "."));
+                if self.may_see(client, &first_subject.as_ref().unwrap_or(hint).context, id).await? {
                     return Ok(());
                 }
                 (Permission::Describe, format!("the subjects of schema {id}"))

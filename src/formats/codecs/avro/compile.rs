@@ -153,7 +153,8 @@ impl<'a> Compiler<'a> {
 
         // If the column also contains non-decimal numbers, they can match the field without a new schema version, so
         // its decimals must be converted to the field's type.
-        let before = (self.converts_decimals, self.converts_zones);
+        let converted_decimals = self.converts_decimals;
+        let converted_zones = self.converts_zones;
         self.converts_decimals |=
             kinds.iter().any(|(_, field)| field.data_type().is_numeric() && !field.data_type().is_decimal());
         self.converts_zones |= kinds.iter().any(|(_, field)| matches!(field.data_type(), DataType::Timestamp(_, None)));
@@ -173,7 +174,8 @@ impl<'a> Compiler<'a> {
                 }
             }
         }
-        (self.converts_decimals, self.converts_zones) = before;
+        self.converts_decimals = converted_decimals;
+        self.converts_zones = converted_zones;
 
         match first_misfit.filter(|_| !fits) {
             Some(_) if has_mixed_numbers(kinds, all) => self.kinds(id, kinds, &DataType::Utf8),
@@ -195,7 +197,9 @@ impl<'a> Compiler<'a> {
         }
 
         // A struct with one field per branch, which is how a scan returns a union.
-        if let (DataType::Struct(fields), true) = (column, branches(schema, id).count() > 1) {
+        if let DataType::Struct(fields) = column
+            && branches(schema, id).count() > 1
+        {
             let branch_index = |name: &str| {
                 let names = || branch_ids.iter().map(|branch| branch_names(schema.kind(*branch)));
                 names().position(|(_, full)| full == name).or_else(|| names().position(|(short, _)| short == name))
@@ -255,19 +259,7 @@ impl<'a> Compiler<'a> {
         }
 
         // Prefer a branch of the column's own type over a branch that requires a conversion.
-        fitting.sort_by_key(|(index, view)| {
-            let branch = schema.get(branch_ids[*index]);
-            match (&branch.kind, Logical::of_avro(branch), view) {
-                (_, Some(Logical::Decimal { .. }), _) if column.is_decimal() => -1,
-                (_, Some(Logical::Decimal { .. }), _) | (.., View::Utf8) => 4,
-                (Kind::Int | Kind::Long, Some(_), _) => 2,
-                (Kind::Int | Kind::Long, None, _) => i8::from(column.is_floating()) * 3,
-                (Kind::Double, ..) => i8::from(*column != DataType::Float64),
-                (Kind::Float, ..) => i8::from(*column != DataType::Float32) * 2,
-                (Kind::Bytes | Kind::Map(_), ..) | (.., View::Text(_)) => 1,
-                _ => 0,
-            }
-        });
+        fitting.sort_by_key(|(index, view)| conversion_cost(schema, branch_ids[*index], column, view));
 
         match (fitting.is_empty(), fewest_changes, field_misfit) {
             (true, Some(changes), _) => self.changes.extend(changes),
@@ -304,33 +296,33 @@ impl<'a> Compiler<'a> {
         for field in &record.fields {
             let Some(index) = by_name.remove(&field.name) else {
                 let default = field.default.as_ref().unwrap_or(&Value::Null);
-                put_default(schema, field.schema, default, &mut Vec::new(), &mut { MAX_DEFAULT }).map_err(
-                    |problem| {
-                        let problem = if field.default.is_some() { problem.as_str() } else { "no default" };
-                        Misfit::Field(format!(
-                            "field {:?} of {name} has no column and {problem}: add the column",
-                            field.name
-                        ))
-                    },
-                )?;
+                let mut remaining = MAX_DEFAULT;
+                if let Err(problem) = put_default(schema, field.schema, default, &mut Vec::new(), &mut remaining) {
+                    let problem = if field.default.is_some() { problem.as_str() } else { "no default" };
+                    let reason =
+                        format!("field {:?} of {name} has no column and {problem}: add the column", field.name);
+                    return Err(Misfit::Field(reason));
+                }
                 continue;
             };
 
             let column = &columns[index];
-            let changes = self.changes.len();
+            let change_count = self.changes.len();
             let is_text =
                 branches(schema, field.schema).any(|branch| matches!(schema.kind(branch), Kind::String | Kind::Bytes));
             let all =
                 if is_text && may_be_text(column) { DataType::Utf8 } else { merged_column(column).data_type().clone() };
 
             let was_in_objects = self.has_objects;
-            (self.has_fractions, self.has_objects) = (has_fractions(column), was_in_objects || has_objects(column));
+            self.has_fractions = has_fractions(column);
+            self.has_objects = was_in_objects || has_objects(column);
             let mut view = self.inner(field.schema, column.data_type(), written_as(column, &all));
-            (self.has_fractions, self.has_objects) = (false, was_in_objects);
+            self.has_fractions = false;
+            self.has_objects = was_in_objects;
 
             let is_optional = matches!(schema.kind(field.schema), Kind::Union(all) if all.len() > 1);
-            if is_empty(column) && is_optional && (view.is_err() || self.changes.len() > changes) {
-                self.changes.truncate(changes);
+            if is_empty(column) && is_optional && (view.is_err() || self.changes.len() > change_count) {
+                self.changes.truncate(change_count);
                 view = self.inner(field.schema, &DataType::Null, &DataType::Null);
             }
 
@@ -373,5 +365,20 @@ pub(crate) fn is_nullable(schema: &AvroSchema, id: TypeId) -> bool {
     match schema.kind(id) {
         Kind::Union(all) => all.iter().any(|branch| matches!(schema.kind(*branch), Kind::Null)),
         kind => matches!(kind, Kind::Null),
+    }
+}
+
+/// Ranks a union branch by the conversion needed to write `column` to it. The lowest cost is preferred.
+fn conversion_cost(schema: &AvroSchema, branch: TypeId, column: &DataType, view: &View) -> i8 {
+    let branch = schema.get(branch);
+    match (&branch.kind, Logical::of_avro(branch), view) {
+        (_, Some(Logical::Decimal { .. }), _) if column.is_decimal() => -1,
+        (_, Some(Logical::Decimal { .. }), _) | (.., View::Utf8) => 4,
+        (Kind::Int | Kind::Long, Some(_), _) => 2,
+        (Kind::Int | Kind::Long, None, _) => i8::from(column.is_floating()) * 3,
+        (Kind::Double, ..) => i8::from(*column != DataType::Float64),
+        (Kind::Float, ..) => i8::from(*column != DataType::Float32) * 2,
+        (Kind::Bytes | Kind::Map(_), ..) | (.., View::Text(_)) => 1,
+        _ => 0,
     }
 }

@@ -48,7 +48,8 @@ pub(crate) fn changed(
                 let needs_doubles = has_fractions(column) && (converts_decimals || !has_decimal(column.data_type()));
                 let is_promoted = needs_doubles && promote(&mut field["type"], column.data_type());
                 if !is_promoted && !widen_null(&mut field["type"], &new_field["type"]) {
-                    (field["type"], field["default"]) = (new_field["type"].clone(), Value::Null);
+                    field["type"] = new_field["type"].clone();
+                    field["default"] = Value::Null;
                     replaces.get_or_insert_with(|| reason.clone());
                 }
             }

@@ -133,8 +133,9 @@ impl<'a, 's> Input<'a, 's> {
                 values.push(i32::try_from(self.long()?).map_err(|_| "an int is too large")?);
             }
             (Read::Integer, Store::U64(values)) => {
-                values
-                    .push(u64::try_from(self.long()?).map_err(|_| "a number is negative, but its column is unsigned")?);
+                let number =
+                    u64::try_from(self.long()?).map_err(|_| "a number is negative, but its column is unsigned")?;
+                values.push(number);
             }
             (Read::Integer, Store::F64(values)) => match self.long()? {
                 number if number as f64 as i128 == i128::from(number) => values.push(number as f64),
@@ -197,11 +198,11 @@ impl<'a, 's> Input<'a, 's> {
             (Read::Record(fields), Store::Struct(columns)) => self.fields(fields, columns)?,
             (Read::Branch(selected, read), Store::Struct(columns)) => {
                 self.cell(read, &mut columns[*selected])?;
-                columns
-                    .iter_mut()
-                    .enumerate()
-                    .filter(|(index, _)| index != selected)
-                    .for_each(|(_, other)| other.push_null());
+                for (index, column) in columns.iter_mut().enumerate() {
+                    if index != *selected {
+                        column.push_null();
+                    }
+                }
             }
             (Read::Json(id), Store::Text(run)) => run.write(|out| self.json(*id, out, 0))?,
             (Read::JsonBranch(union, id), Store::Text(run)) => {

@@ -184,9 +184,8 @@ pub(crate) fn whole(
 
     let Kind::Union(branch_ids) = schema.kind(root) else { return compile_top(root).map(Whole::One) };
     let tops = branch_ids.iter().map(|id| compile_top(*id)).collect::<Decoded<Vec<Top>>>()?;
-    check_distinct_columns(
-        tops.iter().filter_map(|top| if let Top::Column(index, _) = top { Some(*index) } else { None }),
-    )?;
+    let columns = tops.iter().filter_map(|top| if let Top::Column(index, _) = top { Some(*index) } else { None });
+    check_distinct_columns(columns)?;
     Ok(Whole::Union(tops))
 }
 
@@ -219,9 +218,8 @@ pub(crate) fn compile(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Dec
 
     let Kind::Union(branch_ids) = schema.kind(id) else { return compile_branch(id) };
     let reads = branch_ids.iter().map(|id| compile_branch(*id)).collect::<Decoded<Vec<Read>>>()?;
-    check_distinct_columns(
-        reads.iter().filter_map(|read| if let Read::Branch(index, _) = read { Some(*index) } else { None }),
-    )?;
+    let columns = reads.iter().filter_map(|read| if let Read::Branch(index, _) = read { Some(*index) } else { None });
+    check_distinct_columns(columns)?;
     Ok(Read::Union(reads))
 }
 

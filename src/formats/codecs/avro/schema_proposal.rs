@@ -68,7 +68,8 @@ async fn find(
     let fields: Vec<&Field> = columns.iter().map(|(_, field)| *field).collect();
     // A scan returns non-record values in a column named `value`.
     let is_single = |latest: &LatestVersion| matches!(&*latest.parsed, ParsedSchema::Avro(schema) if is_single(schema));
-    let alone = alone || matches!(fields[..], [only] if only.name() == VALUE) && latest.as_ref().is_some_and(is_single);
+    let is_value_column = matches!(fields[..], [only] if only.name() == VALUE);
+    let alone = alone || is_value_column && latest.as_ref().is_some_and(is_single);
     let kind = match (&fields[..], alone) {
         ([field], true) => field.data_type().clone(),
         _ => DataType::Struct(fields.iter().map(|field| (*field).clone()).collect::<Fields>()),
@@ -92,8 +93,7 @@ async fn find(
     let (definition, parsed) = match latest.as_ref().map(|latest| (latest, &*latest.parsed)) {
         Some((latest, ParsedSchema::Avro(schema))) => {
             let mut compiler = Compiler::new(schema, converts_decimals);
-            let text;
-            (text, replaces) = match compiler.compile(schema.root(), &kind, &all) {
+            let (text, replace_reason) = match compiler.compile(schema.root(), &kind, &all) {
                 Ok(view) if compiler.changes.is_empty() => {
                     return declared_rows(latest.parsed.clone(), latest.id, view);
                 }
@@ -110,6 +110,7 @@ async fn find(
                 }
                 Err(Misfit::Field(reason)) => return Err(invalid(reason)),
             };
+            replaces = replace_reason;
             next_version(latest, text, replaces.as_deref()).map_err(invalid)?
         }
         _ => {

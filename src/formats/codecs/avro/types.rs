@@ -101,16 +101,18 @@ fn kind_of(types: &[TypeInSchema<'_>], enclosing: &mut Records) -> DataType {
         let names = branches(schema, *id).map(|branch| branch_names(schema.kind(branch)).0);
         ambiguous.extend(names.filter(|name| !seen.insert(*name)));
     }
-    let groups = grouped(branch_types.map(|branch_type| {
-        let (short, full) = branch_names(branch_type.0.kind(branch_type.1));
-        (if ambiguous.contains(short) { full } else { short.to_owned() }, branch_type)
+    let groups = grouped(branch_types.map(|(schema, branch)| {
+        let (short, full) = branch_names(schema.kind(branch));
+        let name = if ambiguous.contains(short) { full } else { short.to_owned() };
+        (name, (schema, branch))
     }));
 
     // Add 1 to the schema address so that the union's key differs from the key of `types[0]`, which may be a record.
     let (address, id) = key(types[0]);
     enclosing.column((address + 1, id), groups.len(), |enclosing| {
         let fields = groups.iter().map(|(name, types)| {
-            let is_full = ambiguous.contains(branch_names(types[0].0.kind(types[0].1)).0);
+            let (schema, branch) = types[0];
+            let is_full = ambiguous.contains(branch_names(schema.kind(branch)).0);
             marked(name, without_union(types, enclosing), BRANCH, if is_full { name } else { "" })
         });
         DataType::Struct(fields.collect())
@@ -149,9 +151,9 @@ fn without_union(types: &[TypeInSchema<'_>], enclosing: &mut Records) -> DataTyp
             let fields = records.iter().flat_map(|(schema, _, record)| {
                 record.fields.iter().map(|field| (field.name.clone(), (*schema, field.schema)))
             });
-            DataType::Struct(
-                grouped(fields).iter().map(|(name, types)| field(name, kind_of(types, enclosing))).collect(),
-            )
+            let groups = grouped(fields);
+            let columns = groups.iter().map(|(name, types)| field(name, kind_of(types, enclosing)));
+            DataType::Struct(columns.collect())
         }));
     }
 

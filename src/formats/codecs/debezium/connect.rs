@@ -321,7 +321,8 @@ impl Changes {
         if raw::get(&change, OPERATION).is_none() && change.iter().any(|(name, _)| name == "payload") {
             if let Some(schema) = raw::get(&change, "schema") {
                 if schema != self.schema {
-                    (self.row, self.schema) = (Arc::new(Connect::of_envelope(schema)?), schema.to_vec());
+                    self.row = Arc::new(Connect::of_envelope(schema)?);
+                    self.schema = schema.to_vec();
                     self.columns = self.row.columns();
                 }
                 self.had_schema = true;
@@ -368,8 +369,10 @@ impl Changes {
             raw::put_name(&mut out, name);
             out.extend_from_slice(operation);
         }
-        let source = self.own[1].as_ref().and_then(|name| Some((name, raw::members(raw::get(&change, "source")?)?)));
-        if let Some((name, time)) = source.and_then(|(name, source)| Some((name, raw::get(&source, "ts_ms")?))) {
+        if let Some(name) = &self.own[1]
+            && let Some(source) = raw::get(&change, "source").and_then(raw::members)
+            && let Some(time) = raw::get(&source, "ts_ms")
+        {
             raw::put_name(&mut out, name);
             out.extend_from_slice(time);
         }

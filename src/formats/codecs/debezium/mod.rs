@@ -97,7 +97,9 @@ impl MetadataColumns {
     ) -> Decoded {
         // Decoding the row appended nulls to the metadata columns, because they are not fields of the row. Remove those
         // nulls.
-        [self.operation, self.time].into_iter().flatten().for_each(|index| cells[index].truncate(row));
+        for index in [self.operation, self.time].into_iter().flatten() {
+            cells[index].truncate(row);
+        }
 
         if let Some(index) = self.operation {
             match operation {
@@ -226,7 +228,7 @@ impl Plan {
         let [before, after, source] = ["before", "after", "source"].map(|field| number(message, field).unwrap_or(0));
         let time = inner("source").and_then(|(_, source)| number(source, "ts_ms")).unwrap_or(0);
         let own = MetadataColumns::find(columns);
-        let row = protobuf::plan::Plan::new(schema, (row_name, row), &Targets::new(columns), cells, unmapped_fields)?;
+        let row = protobuf::plan::Plan::new(schema, row_name, row, &Targets::new(columns), cells, unmapped_fields)?;
         Ok(Plan::Protobuf { numbers: Numbers { before, after, operation, source, time }, row, own })
     }
 
@@ -261,8 +263,9 @@ impl Plan {
                 }
                 input.end()?;
 
-                rows[1] = rows[1].filter(|_| operation != Some(UPDATE));
-                for (start, row_plan) in rows.into_iter().zip([after, before]) {
+                let [after_start, before_start] = rows;
+                let before_start = before_start.filter(|_| operation != Some(UPDATE));
+                for (start, row_plan) in [(after_start, after), (before_start, before)] {
                     let (Some((start, id)), Some(row_plan)) = (start, row_plan) else { continue };
                     input.bytes = start;
                     if input.branch(id)? == row_plan.record {
@@ -288,7 +291,9 @@ impl Plan {
                         Wire::Bytes(bytes) if number == numbers.source => {
                             let mut source = Reader::new(bytes);
                             while let Some((number, value)) = source.field()? {
-                                if let (true, Wire::Varint(millis)) = (number == numbers.time, value) {
+                                if number == numbers.time
+                                    && let Wire::Varint(millis) = value
+                                {
                                     time = Some(millis as i64);
                                 }
                             }

@@ -243,10 +243,8 @@ impl<'a> Values<'a> {
             }
             (View::Kinds(kinds), Union(..)) => {
                 let union = column.as_union();
-                Values::Kinds(
-                    union,
-                    kinds.iter().map(|(id, child_view)| (*id, Cells::new(child_view, union.child(*id)))).collect(),
-                )
+                let children = kinds.iter().map(|(id, child_view)| (*id, Cells::new(child_view, union.child(*id))));
+                Values::Kinds(union, children.collect())
             }
             (View::Record(fields), Struct(_)) => Values::Record(members(fields)),
             (View::Entries(fields), Struct(_)) => Values::Entries(members(fields)),

@@ -126,10 +126,12 @@ fn subject(registry: &RegistryClient, topic: &str, is_key: bool, name: Option<&s
 /// Fails if the registry is unavailable.
 pub fn latest_format<'a>(
     registry: &'a RegistryClient,
-    (topic, is_key): (&'a str, bool),
+    topic: &'a str,
+    is_key: bool,
 ) -> BoxFuture<'a, Result<Option<&'static str>, Error>> {
     Box::pin(async move {
-        Ok(registry.latest(&subject(registry, topic, is_key, None)).await?.map(|latest| match *latest.parsed {
+        let latest = registry.latest(&subject(registry, topic, is_key, None)).await?;
+        Ok(latest.map(|latest| match *latest.parsed {
             ParsedSchema::Avro(_) => "avro",
             ParsedSchema::Json(_) => "json-schema",
             ParsedSchema::Protobuf(_) => "protobuf",
@@ -198,7 +200,8 @@ impl DeclaredSchema {
     /// Fails if the registry is unavailable.
     pub fn latest<'a>(
         registry: &'a RegistryClient,
-        (topic, is_key): (&'a str, bool),
+        topic: &'a str,
+        is_key: bool,
         kind: SchemaType,
     ) -> BoxFuture<'a, Result<Option<DeclaredSchema>, Error>> {
         Box::pin(async move {
@@ -245,7 +248,8 @@ impl DeclaredSchema {
     pub fn register<'a>(
         &'a self,
         registry: &'a RegistryClient,
-        (topic, is_key): (&'a str, bool),
+        topic: &'a str,
+        is_key: bool,
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             let subject = subject(registry, topic, is_key, self.types.name.as_deref());

@@ -58,7 +58,8 @@ impl Writer<'_> {
                     Datum::Int(given) => self.form == Protobuf && given == i128::from(*number),
                     _ => false,
                 };
-                self.integer(node, symbols.iter().find(is_named)?.1.into());
+                let (_, number) = symbols.iter().find(is_named)?;
+                self.integer(node, (*number).into());
             }
             (Type::Decimal(precision, scale, size), _) => {
                 let digits = match datum {
@@ -82,7 +83,8 @@ impl Writer<'_> {
             (Type::Bytes(size), Datum::Text(text)) if self.is_from_json => {
                 let digit = |digit: u8| char::from(digit).to_digit(16);
                 let byte = |pair: &[u8]| Some((digit(pair[0])? * 16 + digit(*pair.get(1)?)?) as u8);
-                self.bytes(*size, &text.as_bytes().chunks(2).map(byte).collect::<Option<Vec<u8>>>()?)?;
+                let bytes = text.as_bytes().chunks(2).map(byte).collect::<Option<Vec<u8>>>()?;
+                self.bytes(*size, &bytes)?;
             }
             (Type::Bytes(size), Datum::Text(text)) => self.bytes(*size, text.as_bytes())?,
             (Type::Uuid, Datum::Uuid(bytes) | Datum::Bytes(bytes)) => self.bytes(Some(16), bytes)?,
@@ -181,12 +183,11 @@ impl Writer<'_> {
     /// Writes a date, time, timestamp or duration. A naive timestamp is treated as UTC.
     fn time(&mut self, kind: &DataType, datum: Datum<'_>) -> Option<()> {
         use DataType::{Date32, Duration, Time32, Time64, Timestamp};
-        let (unit_nanos, time_unit) = match kind {
-            Timestamp(unit_nanos, _) | Time32(unit_nanos) | Time64(unit_nanos) | Duration(unit_nanos) => {
-                (nanos(1, *unit_nanos), Some(*unit_nanos))
-            }
-            _ => (DAY, None),
+        let time_unit = match kind {
+            Timestamp(unit, _) | Time32(unit) | Time64(unit) | Duration(unit) => Some(*unit),
+            _ => None,
         };
+        let unit_nanos = time_unit.map_or(DAY, |unit| nanos(1, unit));
 
         let nanos = match (kind, datum) {
             (Timestamp(_, None), Datum::Timestamp(_, true)) if self.form == Avro && self.fit != TypeCoercion::Exact => {

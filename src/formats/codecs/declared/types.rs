@@ -300,10 +300,11 @@ impl Compiler {
                         let mut bytes = Vec::new();
                         // A model's field may have a default that the generated schema cannot express, so do not
                         // substitute null.
-                        let missing = put_default(schema, field.schema, default, &mut bytes, &mut { MAX_DEFAULT })
-                            .ok()
-                            .filter(|()| field.default.is_some() || this.defaults.is_none())
-                            .map_or(Missing::Refused, |()| Missing::Bytes(bytes));
+                        let mut remaining = MAX_DEFAULT;
+                        let is_valid = put_default(schema, field.schema, default, &mut bytes, &mut remaining).is_ok();
+                        let has_default = is_valid && (field.default.is_some() || this.defaults.is_none());
+                        let missing = if has_default { Missing::Bytes(bytes) } else { Missing::Refused };
+
                         let kind = this.avro(schema, field.schema)?;
                         fields.push(Field { name: field.name.clone(), kind, missing, ..Field::default() });
                     }
@@ -394,14 +395,17 @@ impl Compiler {
         let value = node.value;
         self.once(address(value), &mut |this| {
             let mut branches = Vec::new();
-            for name in value["type"].as_array().into_iter().flatten().chain([&value["type"]]).filter_map(Value::as_str)
-            {
+            let type_names = value["type"].as_array().into_iter().flatten().chain([&value["type"]]);
+            for name in type_names.filter_map(Value::as_str) {
                 let kind = this.json_type(schema, node, name)?;
                 branches.push(this.add(kind, value[EXACT].as_str().filter(|_| name != "null").unwrap_or(name)));
             }
 
-            if let (Type::Record(_), Some(title)) = (&this.nodes[this.nodes.len() - 1].kind, value["title"].as_str()) {
-                branches.last().into_iter().for_each(|id| this.nodes[*id].name = title.to_owned());
+            if let Type::Record(_) = &this.nodes[this.nodes.len() - 1].kind
+                && let Some(title) = value["title"].as_str()
+                && let Some(id) = branches.last()
+            {
+                this.nodes[*id].name = title.to_owned();
             }
 
             if branches.is_empty() {

@@ -238,10 +238,10 @@ impl<'a> Writer<'a> {
                 self.collection(*b"[]", parts, &mut |this, _, part| this.value(ANY, part))
             }
             (Type::Map(keys, values), Datum::Map(parts, _) | Datum::List(parts)) => {
-                self.collection(*b"{}", parts, &mut |this, key, part| this.entry(datum, (*keys, key), (*values, part)))
+                self.collection(*b"{}", parts, &mut |this, key, part| this.entry(datum, *keys, key, *values, part))
             }
             (Type::Any, Datum::Map(parts, _)) => {
-                self.collection(*b"{}", parts, &mut |this, key, part| this.entry(datum, (TEXT, key), (ANY, part)))
+                self.collection(*b"{}", parts, &mut |this, key, part| this.entry(datum, TEXT, key, ANY, part))
             }
             _ => Err(self.misfit(id, datum)),
         }
@@ -275,18 +275,14 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes a map entry. If the map is given as a list, as in pandas and Polars, `value` is a key-value pair.
-    fn entry(
-        &mut self,
-        map: Datum<'_>,
-        (keys, key): (usize, Datum<'_>),
-        (values, value): (usize, Datum<'_>),
-    ) -> EncodeResult {
-        let (pair, mut count) = match (map, value) {
+    fn entry(&mut self, map: Datum<'_>, keys: usize, key: Datum<'_>, values: usize, value: Datum<'_>) -> EncodeResult {
+        let pair = match (map, value) {
             (Datum::Map(..), _) => return self.key(keys, key).and_then(|()| self.entry_value(values, value)),
-            (_, Datum::List(pair) | Datum::Map(pair, _)) => (pair, 0),
+            (_, Datum::List(pair) | Datum::Map(pair, _)) => pair,
             _ => return Err(format!(" is {value}: it must be a key-value pair")),
         };
 
+        let mut count = 0;
         pair.each(&mut |name, part| {
             count += 1;
             match (count, name) {
@@ -344,7 +340,7 @@ impl<'a> Writer<'a> {
                 return self.collection([0; 2], parts, &mut |this, key, part| {
                     put_varint(this.out, tag | BYTES);
                     let start = this.out.len();
-                    this.entry(datum, (*keys, key), (*values, part))?;
+                    this.entry(datum, *keys, key, *values, part)?;
                     this.insert(start, this.out.len() - start);
                     Ok(())
                 });
@@ -406,14 +402,14 @@ impl<'a> Writer<'a> {
             written.map_err(|problem| format!(".{name}{problem}"))?;
 
             let index = found.unwrap_or(fields.len());
-            (is_sorted, next) = (is_sorted && found == Some(next), index + 1);
+            is_sorted = is_sorted && found == Some(next);
+            next = index + 1;
             self.written.push((index, field_start..self.out.len()));
             Ok(())
         });
 
-        let sorted = walked.and_then(|()| {
-            if is_sorted && next == fields.len() { Ok(()) } else { self.sort(fields, start, first_written) }
-        });
+        let is_complete = is_sorted && next == fields.len();
+        let sorted = walked.and_then(|()| if is_complete { Ok(()) } else { self.sort(fields, start, first_written) });
         self.written.truncate(first_written);
 
         if self.form == Json {
@@ -612,8 +608,10 @@ impl<'a> Writer<'a> {
                 let as_struct = parts.each(&mut |name, part| {
                     let index =
                         if let Datum::Text(name) = name { branch_index(name) } else { None }.ok_or_else(String::new)?;
-                    (names, values) = (names + 1, values + usize::from(!matches!(part, Datum::Null)));
-                    if matches!(part, Datum::Null) { Ok(()) } else { write_branch(self, index, part) }
+                    let is_null = matches!(part, Datum::Null);
+                    names += 1;
+                    values += usize::from(!is_null);
+                    if is_null { Ok(()) } else { write_branch(self, index, part) }
                 });
                 match (as_struct.is_ok() && self.form == Avro, values, null_index) {
                     (true, 1, _) => return Ok(()),
@@ -626,7 +624,8 @@ impl<'a> Writer<'a> {
 
         let is_nested = matches!(datum, Datum::List(_) | Datum::Map(..));
         let mut branch_error = None;
-        for attempt in [TypeCoercion::Own, fit].into_iter().skip(usize::from(!has_choice || fit == TypeCoercion::Own)) {
+        let skips_own_type = !has_choice || fit == TypeCoercion::Own;
+        for attempt in [TypeCoercion::Own, fit].into_iter().skip(usize::from(skips_own_type)) {
             for index in (0..branches.len()).filter(|index| Some(*index) != null_index) {
                 self.fit = attempt;
                 let written = write_branch(self, index, datum);

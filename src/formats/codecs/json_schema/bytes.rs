@@ -77,14 +77,14 @@ fn find_text(value: &[u8], column: &DataType, declared: &DataType, path: &mut Pa
             }
         }
         DataType::List(item) => {
-            raw::items(value)
-                .into_iter()
-                .flatten()
-                .for_each(|element| visit_child(0, element, item.data_type(), content_of(declared)));
+            for element in raw::items(value).unwrap_or_default() {
+                visit_child(0, element, item.data_type(), content_of(declared));
+            }
         }
         DataType::Map(..) => {
-            let values = raw::members(value).into_iter().flatten();
-            values.for_each(|(_, value)| visit_child(1, value, content_of(column), content_of(declared)));
+            for (_, value) in raw::members(value).unwrap_or_default() {
+                visit_child(1, value, content_of(column), content_of(declared));
+            }
         }
         column if column.is_binary() && !declared.is_binary() && value != b"null" && !found.contains(path) => {
             found.push(path.clone());

@@ -126,10 +126,14 @@ impl<'a> Texts<'a> {
                     let index = *indexes.get(column.name().as_str())?;
                     let property_nodes =
                         || within(schema, &nodes, &|part| part["properties"].get(name).into_iter().collect());
-                    Some((
-                        name.clone(),
-                        Texts::for_column(schema, &own, known[index].data_type(), column, part(&scanned[name]))?,
-                    ))
+                    let texts = Texts::for_column(
+                        schema,
+                        &property_nodes,
+                        known[index].data_type(),
+                        column,
+                        part(&scanned[name]),
+                    )?;
+                    Some((name.clone(), texts))
                 });
                 let places: HashMap<_, _> = places.collect();
                 (!places.is_empty()).then_some(Texts::Object(places))

@@ -217,10 +217,14 @@ impl Preparer {
                 }
             }
             (Expected::Map(inner), _) => {
-                raw::members(value).into_iter().flatten().for_each(|(_, value)| self.visit(inner, value, needs));
+                for (_, value) in raw::members(value).unwrap_or_default() {
+                    self.visit(inner, value, needs);
+                }
             }
             (Expected::List(inner), _) => {
-                raw::items(value).into_iter().flatten().for_each(|item| self.visit(inner, item, needs));
+                for item in raw::items(value).unwrap_or_default() {
+                    self.visit(inner, item, needs);
+                }
             }
             _ => {}
         }

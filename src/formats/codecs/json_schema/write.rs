@@ -136,17 +136,15 @@ pub async fn framing(
             mark(property, 0);
         }
     }
-    let mut generated = generated.as_object().cloned().unwrap_or_default();
-    generated.insert("$schema".to_owned(), "http://json-schema.org/draft-07/schema#".into());
-    generated.insert("title".to_owned(), title.into());
-    let generated = Value::Object(generated);
+    let generated = with_header(&generated, title);
     let schema = JsonSchema::parse(&generated.to_string(), &[]).map(ParsedSchema::Json).map_err(Error::Invalid)?;
 
     let invalid = |problem: String| Error::Invalid(format!("the columns do not match subject {subject}: {problem}"));
     let framing_for = |id: i32, reader: Arc<ParsedSchema>| {
         let mut prefix = Vec::new();
-        let roles = SchemaPair { old: "the latest version", new_reads: false };
         put_prefix(&mut prefix, id, None);
+
+        let roles = SchemaPair { old: "the latest version", new_reads: false };
         let needs_rows = |reader: &JsonSchema| reader.has_conditions() || Restorer::new(reader, columns, top).is_some();
         let is_checked = is_loose
             || matches!(&*reader, ParsedSchema::Json(reader) if needs_rows(reader))
@@ -176,7 +174,17 @@ pub async fn framing(
     }
 
     check_can_register(registry, &subject, &misfit)?;
-    Ok(framing_for(registry.register(&subject, &next.0).await?, Arc::new(next.1)))
+    let (definition, parsed) = next;
+    let id = registry.register(&subject, &definition).await?;
+    Ok(framing_for(id, Arc::new(parsed)))
+}
+
+/// Returns `schema` with the `$schema` and `title` keywords of a top-level schema.
+fn with_header(schema: &Value, title: String) -> Value {
+    let mut keywords = schema.as_object().cloned().unwrap_or_default();
+    keywords.insert("$schema".to_owned(), "http://json-schema.org/draft-07/schema#".into());
+    keywords.insert("title".to_owned(), title.into());
+    Value::Object(keywords)
 }
 
 /// Computes [`Framing::warning`].

@@ -157,17 +157,7 @@ fn add_fields(
             ),
             _ => (label, Vec::new()),
         };
-        let versions = || earlier.iter().copied().chain([&*message]);
-        let mut number =
-            versions().flat_map(|entry| &entry.fields).map(|entry| entry.number).max().unwrap_or(0).saturating_add(1);
-        let taken = || {
-            versions()
-                .flat_map(|version| version.reserved.iter().chain(&version.extension_ranges))
-                .chain(&[(19_000, 19_999)])
-        };
-        while let Some((_, last)) = taken().find(|(first, last)| (*first..=*last).contains(&number)) {
-            number = last.checked_add(1).ok_or("its message has no free field number")?;
-        }
+        let number = next_field_number(message, earlier)?;
 
         let field = Field { options, ..Field::new(name, number, label, kind) };
         match existing.map(|index| &mut message.fields[index]) {
@@ -181,6 +171,23 @@ fn add_fields(
     }
 
     Ok(())
+}
+
+/// Returns a field number above those of `message` and its `earlier` versions, outside their reserved ranges.
+fn next_field_number(message: &Message, earlier: &[&Message]) -> Result<i32, &'static str> {
+    let versions = || earlier.iter().copied().chain([message]);
+    let highest = versions().flat_map(|version| &version.fields).map(|field| field.number).max().unwrap_or(0);
+    let reserved = || {
+        versions()
+            .flat_map(|version| version.reserved.iter().chain(&version.extension_ranges))
+            .chain(&[(19_000, 19_999)])
+    };
+
+    let mut number = highest.saturating_add(1);
+    while let Some((_, last)) = reserved().find(|(first, last)| (*first..=*last).contains(&number)) {
+        number = last.checked_add(1).ok_or("its message has no free field number")?;
+    }
+    Ok(number)
 }
 
 /// Returns a field's default JSON name and its `json_name` option. `protoc` rejects a conflict with either.

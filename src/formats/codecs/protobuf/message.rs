@@ -43,7 +43,9 @@ pub(crate) async fn choose<E: From<Error>>(
     schema: &ProtoSchema,
     columns: &Columns<'_>,
     fits: impl Fn(&[usize]) -> bool,
-    (registry, subject, newest): (&RegistryClient, &str, RecentSchemas<'_, E>),
+    registry: &RegistryClient,
+    subject: &str,
+    newest: RecentSchemas<'_, E>,
 ) -> Result<Vec<usize>, E> {
     let all = candidates(schema, fits);
     let matching =
@@ -74,7 +76,8 @@ pub(crate) async fn choose<E: From<Error>>(
     };
     let best = found.iter().map(|candidate| rank(candidate)).max();
 
-    match found.iter().filter(|candidate| Some(rank(candidate)) == best).collect::<Vec<_>>()[..] {
+    let best_candidates: Vec<_> = found.iter().filter(|candidate| Some(rank(candidate)) == best).collect();
+    match best_candidates[..] {
         [only] => Ok(only.path.clone()),
         ref several => {
             let names: Vec<&str> = several.iter().take(10).map(|candidate| candidate.name.as_str()).collect();

@@ -62,13 +62,14 @@ impl<'s> Input<'s> {
             }
 
             let key = (field.oneof, if field.oneof.is_some() { 0 } else { number });
-            let known = singles.entry(key).or_insert((number, value, Vec::new()));
-            if known.0 != number || matches!(field.kind, FieldType::Scalar(_)) {
-                known.2.clear();
+            let (last_number, last_value, pieces) = singles.entry(key).or_insert((number, value, Vec::new()));
+            if *last_number != number || matches!(field.kind, FieldType::Scalar(_)) {
+                pieces.clear();
             }
-            (known.0, known.1) = (number, value);
+            *last_number = number;
+            *last_value = value;
             if let Value::Bytes(piece) = value {
-                known.2.extend_from_slice(piece);
+                pieces.extend_from_slice(piece);
             }
         }
 
@@ -123,7 +124,9 @@ impl<'s> Input<'s> {
             }
         }
 
-        plan.missing.iter().for_each(|(index, preset)| preset.push(&mut cells[*index]));
+        for (index, preset) in &plan.missing {
+            preset.push(&mut cells[*index]);
+        }
         Ok(())
     }
 
@@ -178,17 +181,15 @@ impl<'s> Input<'s> {
     pub(crate) fn one(&self, read: &Read, value: Value<'_>, cells: &mut Cells, depth: usize) -> Decoded {
         match (read, value, &mut cells.store) {
             (Read::Scalar(scalar), value, _) => return self.scalar(*scalar, value, cells),
-            (Read::Enum(known), Value::Varint(number), Store::Symbols(keys, symbols)) => {
+            (Read::Enum(constants), Value::Varint(number), Store::Symbols(keys, symbols)) => {
                 let number = number as i32;
-                let key = known.iter().find(|(known, _)| *known == number).map(|(_, key)| *key);
+                let key = constants.iter().find(|(constant, _)| *constant == number).map(|(_, key)| *key);
                 keys.push(key.unwrap_or_else(|| symbols.key(&number.to_string())));
             }
-            (Read::Name(known), Value::Varint(number), Store::Text(run)) => {
+            (Read::Name(constants), Value::Varint(number), Store::Text(run)) => {
                 let number = number as i32;
-                let name = known
-                    .iter()
-                    .find(|(known, _)| *known == number)
-                    .map_or(number.to_string(), |entry| entry.1.clone());
+                let constant = constants.iter().find(|(constant, _)| *constant == number);
+                let name = constant.map_or(number.to_string(), |(_, name)| name.clone());
                 self.budget.grow(name.len())?;
                 run.push(name.as_bytes());
             }
@@ -209,11 +210,8 @@ impl<'s> Input<'s> {
             (Read::Decimal(precision, scale), Value::Bytes(digits), Store::I128(values)) => {
                 let unscaled =
                     NumberParts::parse(digits).and_then(|number| number.scaled((*scale).into(), (*precision).into()));
-                values.push(
-                    unscaled
-                        .and_then(|text| text.parse().ok())
-                        .ok_or("a string is not a valid decimal for its column")?,
-                );
+                let unscaled = unscaled.and_then(|text| text.parse().ok());
+                values.push(unscaled.ok_or("a string is not a valid decimal for its column")?);
             }
             (Read::Overflow, ..) => return cells.overflow(&self.budget),
             (Read::Presence, Value::Bytes(_), Store::Bool(values)) => values.append(true),

@@ -111,7 +111,8 @@ impl Plan {
     /// Fails if a column cannot store its field's values.
     pub(crate) fn new(
         schema: &ProtoSchema,
-        (scope, message): (&str, &Message),
+        scope: &str,
+        message: &Message,
         targets: &Targets<'_>,
         cells: &mut [Cells],
         unmapped_fields: &mut Vec<String>,
@@ -119,12 +120,13 @@ impl Plan {
         let mut columns = Vec::new();
         let mut by_number = ByNumber::default();
         let mut bits = None::<ByNumber>;
-        let mut seen = (HashSet::new(), HashSet::new());
+        let mut seen_numbers = HashSet::new();
+        let mut seen_names = HashSet::new();
         let targets = targets.for_fields(schema.fields(scope, message).map(|field| field.name.as_str()));
 
         for (position, field) in schema.fields(scope, message).enumerate() {
             let number = field.number.unsigned_abs();
-            if !seen.0.insert(number) || !seen.1.insert(&field.name) {
+            if !seen_numbers.insert(number) || !seen_names.insert(&field.name) {
                 return Err("its schema has a duplicate field");
             }
             if let Some(oneof) = field.oneof {
@@ -177,7 +179,7 @@ impl Plan {
     fn nested(schema: &ProtoSchema, name: &str, message: &Message, cells: &mut Cells) -> Decoded<Plan> {
         let DataType::Struct(fields) = cells.kind().clone() else { return Err(MISFIT) };
         let Store::Struct(columns) = &mut cells.store else { return Err(MISFIT) };
-        Plan::new(schema, (name, message), &Targets::new(&fields), columns, &mut cells.unmapped_fields)
+        Plan::new(schema, name, message, &Targets::new(&fields), columns, &mut cells.unmapped_fields)
     }
 
     #[inline]

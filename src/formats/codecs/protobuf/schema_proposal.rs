@@ -51,7 +51,8 @@ pub type RecentSchemas<'a, E> = BoxFuture<'a, Result<HashSet<(SchemaKey, Vec<usi
 /// column.
 pub async fn protobuf_rows<E: From<Error>>(
     registry: &RegistryClient,
-    (topic, newest): (&str, RecentSchemas<'_, E>),
+    topic: &str,
+    newest: RecentSchemas<'_, E>,
     columns: &[(usize, &Field)],
 ) -> Result<DeclaredRows, E> {
     let subject = registry.settings().subjects.subject(topic, &record_name(topic));
@@ -89,7 +90,7 @@ pub async fn protobuf_rows<E: From<Error>>(
     let (path, (definition, parsed)) = match latest.as_ref().map(|latest| (latest, &*latest.parsed)) {
         Some((latest, ParsedSchema::Protobuf(schema))) => {
             let fits = |path: &[usize]| compile_at(schema, path).is_ok();
-            let path = choose(schema, &named, fits, (registry, &subject, newest)).await?;
+            let path = choose(schema, &named, fits, registry, &subject, newest).await?;
             match compile_at(schema, &path) {
                 Ok(view) => return Ok(declared_rows(latest.parsed.clone(), latest.id, &path, view)?),
                 Err(misfit) => check_can_register(registry, &subject, &misfit)?,
@@ -267,13 +268,9 @@ impl Place<'_> {
             })?,
             _ if is_list => {
                 let Some(item) = item_of(&column) else { return Ok(None) };
-                self.compile(
-                    kind,
-                    false,
-                    item.data_type(),
-                    written_as(item, &merged_part(all, None, item.data_type())),
-                )?
-                .map(|item| View::List(Box::new(item)))
+                let all = merged_part(all, None, item.data_type());
+                let item_view = self.compile(kind, false, item.data_type(), written_as(item, &all))?;
+                item_view.map(|item| View::List(Box::new(item)))
             }
             _ => match self.single(kind, &column, all)? {
                 None if *all == DataType::Utf8 => self.single(kind, all, all)?.map(|_| View::Text(column)),

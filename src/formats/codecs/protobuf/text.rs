@@ -75,12 +75,8 @@ impl Input<'_> {
             }
             ("google.protobuf.Value", _) => {
                 // Field 1 is `null_value`.
-                match message
-                    .fields
-                    .iter()
-                    .filter(|field| field.number != 1)
-                    .find_map(|candidate| Some((candidate, values_of(candidate)?)))
-                {
+                let mut kinds = message.fields.iter().filter(|field| field.number != 1);
+                match kinds.find_map(|field| Some((field, values_of(field)?))) {
                     Some((field, values)) => self.field_json(field, name, values, out, depth)?,
                     None => out.extend_from_slice(b"null"),
                 }

@@ -167,7 +167,7 @@ impl Check<'_> {
     fn branch(&mut self, reader: TypeId, writer: TypeId, path: &str) {
         let Kind::Union(branches) = self.reader.kind(reader) else { return };
         // Prefer reporting why a branch with the same name is incompatible over reporting that no branch matches.
-        let writer_name = self.writer.kind(writer).named().map(|writer_name| &writer_name.name.name);
+        let writer_name = self.writer.kind(writer).named().map(|named| &named.name.name);
         let mut same_name_differences = None;
 
         self.spend(branches.len() / 16);
@@ -185,7 +185,7 @@ impl Check<'_> {
             if found.is_empty() {
                 return;
             }
-            let branch_name = self.reader.kind(*branch).named().map(|writer_name| &writer_name.name.name);
+            let branch_name = self.reader.kind(*branch).named().map(|named| &named.name.name);
             if writer_name.is_some() && branch_name == writer_name {
                 same_name_differences = Some(found);
             }

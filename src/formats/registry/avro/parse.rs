@@ -257,19 +257,18 @@ impl Parser {
         let order = object
             .get("order")
             .map(|order_value| order_value.as_str().map_or_else(|| order_value.to_string(), str::to_ascii_lowercase));
+        let aliases =
+            object.get("aliases").map_or(Ok(Vec::new()), |list| strings(list, "aliases")).map_err(with_location)?;
+        let schema = self.schema(kind, &record.namespace, depth + 1).map_err(|problem| {
+            // Only the innermost field adds its location to the message.
+            if problem.starts_with("field ") { problem } else { with_location(problem) }
+        })?;
 
         Ok(Field {
             name: name.clone(),
-            aliases: object
-                .get("aliases")
-                .map_or(Ok(Vec::new()), |list| strings(list, "aliases"))
-                .map_err(with_location)?,
+            aliases,
             doc: text_of(object, "doc"),
-            schema: self.schema(kind, &record.namespace, depth + 1).map_err(|problem| match depth {
-                // Only the innermost field adds its location to the message.
-                _ if problem.starts_with("field ") => problem,
-                _ => with_location(problem),
-            })?,
+            schema,
             default: object.get("default").cloned(),
             order: order.filter(|order| order != "ascending"),
             properties: object

@@ -7,7 +7,7 @@ use std::collections::HashSet;
 
 use serde_json::{Map, Value};
 
-use super::{AvroSchema, Kind, Name, Named, TypeId};
+use super::{AvroSchema, Field, Kind, Name, Named, TypeId};
 
 impl AvroSchema {
     /// Returns the schema as text.
@@ -51,7 +51,9 @@ impl Writer<'_> {
             }
             kind => match kind.named() {
                 None if avro_type.properties.is_empty() => return kind.word().into(),
-                None => drop(object.insert("type".to_owned(), kind.word().into())),
+                None => {
+                    object.insert("type".to_owned(), kind.word().into());
+                }
                 Some(named) => {
                     let is_referenced = id.0 < self.schema.referenced && !self.with_references;
                     if is_referenced || !self.written.insert(id) {
@@ -89,32 +91,37 @@ impl Writer<'_> {
                     object.insert("default".to_owned(), default.as_str().into());
                 }
             }
-            Kind::Fixed(fixed) => drop(object.insert("size".to_owned(), fixed.size.into())),
+            Kind::Fixed(fixed) => {
+                object.insert("size".to_owned(), fixed.size.into());
+            }
             Kind::Record(record) => {
-                let fields = record.fields.iter().map(|field| {
-                    let mut object = Map::new();
-                    object.insert("name".to_owned(), field.name.as_str().into());
-                    object.insert("type".to_owned(), self.schema(field.schema, &named.name.namespace));
-                    if let Some(doc) = &field.doc {
-                        object.insert("doc".to_owned(), doc.as_str().into());
-                    }
-                    if let Some(default) = &field.default {
-                        object.insert("default".to_owned(), default.clone());
-                    }
-                    if let Some(order) = &field.order {
-                        object.insert("order".to_owned(), order.as_str().into());
-                    }
-                    if !field.aliases.is_empty() {
-                        object.insert("aliases".to_owned(), field.aliases.iter().map(String::as_str).collect());
-                    }
-                    object.extend(field.properties.clone());
-                    Value::Object(object)
-                });
-                let fields = fields.collect();
+                let fields = record.fields.iter().map(|field| self.field(field, &named.name.namespace)).collect();
                 object.insert("fields".to_owned(), fields);
             }
             _ => {}
         }
+    }
+
+    fn field(&mut self, field: &Field, namespace: &str) -> Value {
+        let mut object = Map::new();
+        object.insert("name".to_owned(), field.name.as_str().into());
+        object.insert("type".to_owned(), self.schema(field.schema, namespace));
+
+        if let Some(doc) = &field.doc {
+            object.insert("doc".to_owned(), doc.as_str().into());
+        }
+        if let Some(default) = &field.default {
+            object.insert("default".to_owned(), default.clone());
+        }
+        if let Some(order) = &field.order {
+            object.insert("order".to_owned(), order.as_str().into());
+        }
+        if !field.aliases.is_empty() {
+            object.insert("aliases".to_owned(), field.aliases.iter().map(String::as_str).collect());
+        }
+
+        object.extend(field.properties.clone());
+        Value::Object(object)
     }
 }
 

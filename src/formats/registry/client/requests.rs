@@ -36,7 +36,8 @@ impl RegistryClient {
                 if spent >= retries.budget {
                     break;
                 }
-                self.clock.sleep(delay.max(std::mem::take(&mut retry_after)).min(retries.longest)).await;
+                let wait = delay.max(std::mem::take(&mut retry_after)).min(retries.longest);
+                self.clock.sleep(wait).await;
                 delay = delay.saturating_mul(2);
                 attempt_start = self.clock.monotonic();
             }

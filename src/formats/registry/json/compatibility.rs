@@ -191,7 +191,8 @@ impl<'a> Check<'a> {
                 depth: self.depth,
             };
             let is_excluded = swapped.nodes(theirs, inner, path).is_empty();
-            (self.left, self.patterns) = (swapped.left, swapped.patterns);
+            self.left = swapped.left;
+            self.patterns = swapped.patterns;
             if is_excluded {
                 return Vec::new();
             }
@@ -261,20 +262,13 @@ impl<'a> Check<'a> {
             }
         };
 
-        let mut found: Vec<Difference> = tightened(ours, theirs, &types)
-            .into_iter()
-            .map(|limit| {
-                let old = limit.writer.unwrap_or_else(|| "none".to_owned());
-                let problem = format!("{} is {} in {reader} and {old} in {writer}", limit.keyword, limit.reader);
-                self.difference(
-                    limit.code,
-                    &format!("{path}/{}", limit.keyword),
-                    problem,
-                    "allow as much as before",
-                    KEEP,
-                )
-            })
-            .collect();
+        let mut found = Vec::new();
+        for limit in tightened(ours, theirs, &types) {
+            let old = limit.writer.unwrap_or_else(|| "none".to_owned());
+            let problem = format!("{} is {} in {reader} and {old} in {writer}", limit.keyword, limit.reader);
+            let path = format!("{path}/{}", limit.keyword);
+            found.push(self.difference(limit.code, &path, problem, "allow as much as before", KEEP));
+        }
 
         if types.contains(&"object") {
             found.extend(self.properties(ours, theirs, path));
@@ -406,15 +400,14 @@ impl<'a> Check<'a> {
 
         let reader = self.roles.reader();
         let writer = self.roles.writer();
-        missing
-            .into_iter()
-            .map(|name| {
-                let problem = format!("{reader} requires property {name:?}, and {writer} does not");
-                let path = format!("{path}/required/{name}");
-                let reads = "give it a default, or make it optional";
-                self.difference("REQUIRED_ATTRIBUTE_ADDED", &path, problem, reads, "keep it required")
-            })
-            .collect()
+        let mut found = Vec::new();
+        for name in missing {
+            let problem = format!("{reader} requires property {name:?}, and {writer} does not");
+            let path = format!("{path}/required/{name}");
+            let reads = "give it a default, or make it optional";
+            found.push(self.difference("REQUIRED_ATTRIBUTE_ADDED", &path, problem, reads, "keep it required"));
+        }
+        found
     }
 
     fn dependencies(&mut self, ours: &Plain<'a>, theirs: &Plain<'a>, path: &str) -> Vec<Difference> {

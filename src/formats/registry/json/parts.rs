@@ -161,7 +161,9 @@ fn collect<'a>(
     for (keyword, value) in object {
         match keyword.as_str() {
             "allOf" if steps < MAX_STEPS => {
-                nodes(value).into_iter().for_each(|inner| collect(schema, inner, steps + 1, seen, parts));
+                for subschema in nodes(value) {
+                    collect(schema, subschema, steps + 1, seen, parts);
+                }
             }
             "anyOf" | "oneOf" => parts.push(Part::Choice { schemas: nodes(value), is_exact: keyword == "oneOf" }),
             "not" => parts.push(Part::Not(Node { value, ..node })),

@@ -138,9 +138,11 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
         };
         let ignored = self.validator.ignored;
         for (keyword, wanted) in keywords.iter().filter(|(keyword, _)| !ignored.contains(&keyword.as_str())) {
-            let condition = (keyword.as_str(), Node { value: wanted, ..node });
-            if !self.applies(node, condition, value, depth + 1, &mut seen)? || !self.holds(node, condition, value) {
-                return Err(Violation { path: Vec::new(), value, condition: Some(condition) });
+            let wanted = Node { value: wanted, ..node };
+            if !self.applies(node, keyword, wanted, value, depth + 1, &mut seen)?
+                || !self.holds(node, keyword, wanted, value)
+            {
+                return Err(Violation { path: Vec::new(), value, condition: Some((keyword.as_str(), wanted)) });
             }
         }
         match value {
@@ -166,7 +168,8 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
     fn applies(
         &mut self,
         node: Node<'a>,
-        (keyword, wanted): (&str, Node<'a>),
+        keyword: &str,
+        wanted: Node<'a>,
         value: &'v Value,
         depth: usize,
         seen: &mut Evaluated,
@@ -202,9 +205,14 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
             }
             "not" => return Ok(self.node(wanted, value, depth).is_err()),
             "if" => {
-                let next =
-                    self.node(wanted, value, depth).map(|evaluated| seen.extend(evaluated)).map_or("else", |()| "then");
-                if let Some(next) = node.value.get(next) {
+                let branch = match self.node(wanted, value, depth) {
+                    Ok(evaluated) => {
+                        seen.extend(evaluated);
+                        "then"
+                    }
+                    Err(_) => "else",
+                };
+                if let Some(next) = node.value.get(branch) {
                     seen.extend(self.node(child(next), value, depth)?);
                 }
             }
@@ -246,7 +254,7 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
 
     /// Returns whether a value satisfies an assertion keyword, which has no subschemas. Returns true for other
     /// keywords.
-    fn holds(&mut self, node: Node<'a>, (keyword, wanted): (&str, Node<'a>), value: &Value) -> bool {
+    fn holds(&mut self, node: Node<'a>, keyword: &str, wanted: Node<'a>, value: &Value) -> bool {
         let schema = &self.validator.schema.documents[node.document].1;
         let document = self.document;
         let wanted = wanted.value;
@@ -276,11 +284,8 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
             "required" => has_all(value, wanted),
             "uniqueItems" if wanted == true => {
                 let mut texts = HashSet::new();
-                value
-                    .as_array()
-                    .into_iter()
-                    .flatten()
-                    .all(|item| texts.insert(document.text(item, true, &DocumentEdits::new())))
+                let mut items = value.as_array().into_iter().flatten();
+                items.all(|item| texts.insert(document.text(item, true, &DocumentEdits::new())))
             }
             _ => {
                 let size = match (keyword, value) {
@@ -289,9 +294,8 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
                     ("minProperties" | "maxProperties", Value::Object(fields)) => fields.len(),
                     _ => return true,
                 } as f64;
-                wanted
-                    .as_f64()
-                    .is_none_or(|limit| if keyword.starts_with("min") { size >= limit } else { size <= limit })
+                let is_minimum = keyword.starts_with("min");
+                wanted.as_f64().is_none_or(|limit| if is_minimum { size >= limit } else { size <= limit })
             }
         }
     }

@@ -219,7 +219,7 @@ impl Check<'_> {
                 }
             }
             (Shape::Message(our_name), Shape::Message(their_name)) => {
-                self.named((&our_name, &their_name), name, path);
+                self.named(&our_name, &their_name, name, path);
             }
             _ => {
                 let problem = format!("field {name} is {ours} in {reader} and {theirs} in {writer}");
@@ -229,7 +229,7 @@ impl Check<'_> {
     }
 
     /// Compares the message types that a field has in the reader and the writer.
-    fn named(&mut self, (ours, theirs): (&str, &str), field: &str, path: &str) {
+    fn named(&mut self, ours: &str, theirs: &str, field: &str, path: &str) {
         let local_name = |schema: &ProtoSchema, name: &str| {
             let package = schema.package_of(name);
             name.strip_prefix(package).map_or(name, |rest| rest.trim_start_matches('.')).to_owned()

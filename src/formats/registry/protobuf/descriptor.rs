@@ -44,10 +44,10 @@ impl ProtoSchema {
         for service in &file.services {
             put_bytes(&mut out, 6, &writer.service(service));
         }
-        for (extendee, field) in
-            file.extensions.iter().flat_map(|ext| ext.fields.iter().map(|field| (&ext.extendee, field)))
-        {
-            put_bytes(&mut out, 7, &writer.field(field, &file.package, Some(extendee), None));
+        for extension in &file.extensions {
+            for field in &extension.fields {
+                put_bytes(&mut out, 7, &writer.field(field, &file.package, Some(&extension.extendee), None));
+            }
         }
 
         put_options(&mut out, 8, &file.options, OptionTarget::File);
@@ -112,15 +112,17 @@ impl Writer<'_> {
                 put_bytes(&mut out, 3, &self.map_entry(field, *key, value, scope));
             }
         }
-        message.enums.iter().for_each(|enum_def| put_bytes(&mut out, 4, &enum_type(enum_def)));
+        for enum_def in &message.enums {
+            put_bytes(&mut out, 4, &enum_type(enum_def));
+        }
 
         for (first, last) in &message.extension_ranges {
             put_bytes(&mut out, 5, &range(*first, last.saturating_add(1)));
         }
-        for (extendee, field) in
-            message.extensions.iter().flat_map(|ext| ext.fields.iter().map(|field| (&ext.extendee, field)))
-        {
-            put_bytes(&mut out, 6, &self.field(field, scope, Some(extendee), None));
+        for extension in &message.extensions {
+            for field in &extension.fields {
+                put_bytes(&mut out, 6, &self.field(field, scope, Some(&extension.extendee), None));
+            }
         }
 
         put_options(&mut out, 7, &message.options, OptionTarget::Message);
@@ -134,7 +136,9 @@ impl Writer<'_> {
         for (first, last) in &message.reserved {
             put_bytes(&mut out, 9, &range(*first, last.saturating_add(1)));
         }
-        message.reserved_names.iter().for_each(|name| put_bytes(&mut out, 10, name.as_bytes()));
+        for name in &message.reserved_names {
+            put_bytes(&mut out, 10, name.as_bytes());
+        }
 
         out
     }
@@ -157,16 +161,13 @@ impl Writer<'_> {
         put_number(&mut out, 3, u64::from(field.number.unsigned_abs()));
 
         let is_map = matches!(field.kind, FieldType::Map(..));
-        put_number(
-            &mut out,
-            4,
-            match field.label {
-                Some(Label::Repeated) => 3,
-                _ if is_map => 3,
-                Some(Label::Required) => 2,
-                _ => 1,
-            },
-        );
+        let label = match field.label {
+            Some(Label::Repeated) => 3,
+            _ if is_map => 3,
+            Some(Label::Required) => 2,
+            _ => 1,
+        };
+        put_number(&mut out, 4, label);
 
         let (kind, name) = match &field.kind {
             FieldType::Scalar(scalar) => (scalar.code(), None),

@@ -103,15 +103,7 @@ fn decode_message(bytes: &[u8], has_labels: bool, depth: usize) -> Decoded<Messa
             5 => message.extension_ranges.push(decode_range(bytes).map(|(first, end)| (first, end.saturating_sub(1)))?),
             6 => add_extension(&mut message.extensions, bytes)?,
             7 => message.options = options::decode(bytes, OptionTarget::Message)?,
-            8 => {
-                let mut oneof = Oneof::default();
-                for field in wire::fields(bytes) {
-                    if let (1, Value::Bytes(bytes)) = field? {
-                        oneof.name = text(bytes)?;
-                    }
-                }
-                message.oneofs.push(oneof);
-            }
+            8 => message.oneofs.push(decode_oneof(bytes)?),
             9 => message.reserved.push(decode_range(bytes).map(|(first, end)| (first, end.saturating_sub(1)))?),
             10 => message.reserved_names.push(text(bytes)?),
             _ => {}
@@ -150,6 +142,16 @@ fn decode_message(bytes: &[u8], has_labels: bool, depth: usize) -> Decoded<Messa
     let oneof_count = (0..message.oneofs.len()).rev().find(|index| is_used(*index)).map_or(0, |index| index + 1);
     message.oneofs.truncate(oneof_count);
     Ok(message)
+}
+
+fn decode_oneof(bytes: &[u8]) -> Decoded<Oneof> {
+    let mut oneof = Oneof::default();
+    for field in wire::fields(bytes) {
+        if let (1, Value::Bytes(bytes)) = field? {
+            oneof.name = text(bytes)?;
+        }
+    }
+    Ok(oneof)
 }
 
 fn decode_range(bytes: &[u8]) -> Decoded<(i32, i32)> {
@@ -228,18 +230,7 @@ fn decode_enum(bytes: &[u8]) -> Decoded<Enum> {
         let (field, Value::Bytes(bytes)) = field? else { continue };
         match field {
             1 => enum_def.name = text(bytes)?,
-            2 => {
-                let mut constant = EnumValue::default();
-                for field in wire::fields(bytes) {
-                    match field? {
-                        (1, Value::Bytes(bytes)) => constant.name = text(bytes)?,
-                        (2, Value::Varint(value)) => constant.number = number(value),
-                        (3, Value::Bytes(bytes)) => constant.options = options::decode(bytes, OptionTarget::EnumValue)?,
-                        _ => {}
-                    }
-                }
-                enum_def.values.push(constant);
-            }
+            2 => enum_def.values.push(decode_enum_value(bytes)?),
             3 => enum_def.options = options::decode(bytes, OptionTarget::Enum)?,
             4 => enum_def.reserved.push(decode_range(bytes)?),
             5 => enum_def.reserved_names.push(text(bytes)?),
@@ -249,30 +240,45 @@ fn decode_enum(bytes: &[u8]) -> Decoded<Enum> {
     Ok(enum_def)
 }
 
+fn decode_enum_value(bytes: &[u8]) -> Decoded<EnumValue> {
+    let mut constant = EnumValue::default();
+    for field in wire::fields(bytes) {
+        match field? {
+            (1, Value::Bytes(bytes)) => constant.name = text(bytes)?,
+            (2, Value::Varint(value)) => constant.number = number(value),
+            (3, Value::Bytes(bytes)) => constant.options = options::decode(bytes, OptionTarget::EnumValue)?,
+            _ => {}
+        }
+    }
+    Ok(constant)
+}
+
 fn decode_service(bytes: &[u8]) -> Decoded<Service> {
     let mut service = Service::default();
     for field in wire::fields(bytes) {
         let (field, Value::Bytes(bytes)) = field? else { continue };
         match field {
             1 => service.name = text(bytes)?,
-            2 => {
-                let mut method = Method::default();
-                for field in wire::fields(bytes) {
-                    match field? {
-                        (1, Value::Bytes(bytes)) => method.name = text(bytes)?,
-                        (2, Value::Bytes(bytes)) => method.request.0 = text(bytes)?,
-                        (3, Value::Bytes(bytes)) => method.response.0 = text(bytes)?,
-                        (4, Value::Bytes(bytes)) => method.options = options::decode(bytes, OptionTarget::Service)?,
-                        (5, Value::Varint(is_stream)) => method.request.1 = is_stream != 0,
-                        (6, Value::Varint(is_stream)) => method.response.1 = is_stream != 0,
-                        _ => {}
-                    }
-                }
-                service.methods.push(method);
-            }
+            2 => service.methods.push(decode_method(bytes)?),
             3 => service.options = options::decode(bytes, OptionTarget::Service)?,
             _ => {}
         }
     }
     Ok(service)
+}
+
+fn decode_method(bytes: &[u8]) -> Decoded<Method> {
+    let mut method = Method::default();
+    for field in wire::fields(bytes) {
+        match field? {
+            (1, Value::Bytes(bytes)) => method.name = text(bytes)?,
+            (2, Value::Bytes(bytes)) => method.request.0 = text(bytes)?,
+            (3, Value::Bytes(bytes)) => method.response.0 = text(bytes)?,
+            (4, Value::Bytes(bytes)) => method.options = options::decode(bytes, OptionTarget::Service)?,
+            (5, Value::Varint(is_stream)) => method.request.1 = is_stream != 0,
+            (6, Value::Varint(is_stream)) => method.response.1 = is_stream != 0,
+            _ => {}
+        }
+    }
+    Ok(method)
 }

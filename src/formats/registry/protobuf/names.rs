@@ -86,7 +86,9 @@ impl ProtoSchema {
         }
 
         let written = files[0].1.clone();
-        files.iter_mut().for_each(|(_, file)| file.messages.iter_mut().for_each(find_all_maps));
+        for (_, file) in &mut files {
+            file.messages.iter_mut().for_each(find_all_maps);
+        }
 
         let mut types = HashMap::new();
         for (index, (_, file)) in files.iter().enumerate() {
@@ -177,24 +179,31 @@ impl ProtoSchema {
         add("", "", &file.options);
         for service in &file.services {
             add("", &service.name, &service.options);
-            service.methods.iter().for_each(|method| add(&service.name, &method.name, &method.options));
+            for method in &service.methods {
+                add(&service.name, &method.name, &method.options);
+            }
         }
 
         let mut pending = vec![(String::new(), &file.messages, &file.enums, &file.extensions)];
         while let Some((scope, messages, enums, extensions)) = pending.pop() {
-            extensions
-                .iter()
-                .flat_map(|block| &block.fields)
-                .for_each(|field| add(&scope, &field.name, &field.options));
+            for field in extensions.iter().flat_map(|block| &block.fields) {
+                add(&scope, &field.name, &field.options);
+            }
             for enum_def in enums {
                 add(&scope, &enum_def.name, &enum_def.options);
-                enum_def.values.iter().for_each(|value| add(&scope, &value.name, &value.options));
+                for value in &enum_def.values {
+                    add(&scope, &value.name, &value.options);
+                }
             }
             for message in messages {
                 let name = full(&scope, &message.name);
                 add(&scope, &message.name, &message.options);
-                message.fields.iter().for_each(|field| add(&name, &field.name, &field.options));
-                message.oneofs.iter().for_each(|oneof| add(&name, &oneof.name, &oneof.options));
+                for field in &message.fields {
+                    add(&name, &field.name, &field.options);
+                }
+                for oneof in &message.oneofs {
+                    add(&name, &oneof.name, &oneof.options);
+                }
                 for (ranges, options) in &message.range_options {
                     add(&name, &format!("extensions {ranges:?}"), &as_custom(options));
                 }
@@ -240,7 +249,8 @@ impl ProtoSchema {
         let mut enums = &file.enums;
         for index in parents {
             let message = messages.get(*index)?;
-            (messages, enums) = (&message.messages, &message.enums);
+            messages = &message.messages;
+            enums = &message.enums;
         }
 
         if location.is_enum {
@@ -342,7 +352,8 @@ pub(super) fn find_maps(message: &mut Message) {
             && let FieldType::Scalar(key) = key.kind
             && !matches!(value.kind, FieldType::Map(..))
         {
-            (field.label, field.kind) = (None, FieldType::Map(key, Box::new(value.kind.clone())));
+            field.label = None;
+            field.kind = FieldType::Map(key, Box::new(value.kind.clone()));
         }
     }
 }

@@ -143,7 +143,8 @@ pub(super) fn custom(options: &[ProtoOption]) -> Vec<(String, String)> {
                             in_list.push(std::mem::take(&mut is_list));
                         }
                         '}' | '>' if path.len() > 1 => {
-                            (name, is_list) = (path.pop().unwrap_or_default(), in_list.pop().unwrap_or_default());
+                            name = path.pop().unwrap_or_default();
+                            is_list = in_list.pop().unwrap_or_default();
                         }
                         '[' => is_list = matches!(previous, TokenKind::Sign(':') | TokenKind::Word(_)),
                         ']' => is_list = false,

@@ -186,11 +186,10 @@ impl Writer {
                 continue;
             }
             let group = match field.oneof {
-                Some(_) => message
-                    .fields
-                    .iter()
-                    .filter(|member| member.oneof == field.oneof)
-                    .find_map(|member| inner.group(member)),
+                Some(_) => {
+                    let mut members = message.fields.iter().filter(|member| member.oneof == field.oneof);
+                    members.find_map(|member| inner.group(member))
+                }
                 None => inner.group(field),
             };
             self.messages_before(group.unwrap_or(0), &mut inner)?;

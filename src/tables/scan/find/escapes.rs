@@ -46,8 +46,9 @@ pub fn readable(text: &str) -> Cow<'_, str> {
     let mut shown = String::new();
     let mut copied = 0;
     let mut position = 0;
-    while let Some(backslash) = text[position..].find('\\').map(|backslash| position + backslash) {
-        let units: Vec<u16> = [unit(backslash), unit(backslash + 6)].into_iter().map_while(|unit| unit).collect();
+    while let Some(backslash) = text[position..].find('\\').map(|distance| position + distance) {
+        let units: Vec<u16> =
+            [code_unit(backslash), code_unit(backslash + 6)].into_iter().map_while(|unit| unit).collect();
         match char::decode_utf16(units).next() {
             Some(Ok(letter)) if letter > '\u{9f}' => {
                 shown.push_str(&text[copied..backslash]);

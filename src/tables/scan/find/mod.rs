@@ -220,7 +220,7 @@ impl TopicSearcher {
 
     /// Resumes from a saved [position](TopicSearcher::position), which must be in the first topic. Call this before the
     /// first step.
-    pub fn skip_to(&mut self, topic: &str, (partition, offset): (i32, Offset)) {
+    pub fn skip_to(&mut self, topic: &str, partition: i32, offset: Offset) {
         self.parts.retain(|part| part.topic.source.topic() != topic || part.range.partition >= partition);
         if let Some(part) = self.parts.front_mut()
             && part.topic.source.topic() == topic
@@ -243,7 +243,8 @@ impl TopicSearcher {
         let has_more = match self.read(&mut part) {
             Ok(has_more) => has_more,
             Err(ScanError::Gone { log_start, .. }) => {
-                (part.range.start, part.cursor) = (log_start, RangeCursor::Own(None));
+                part.range.start = log_start;
+                part.cursor = RangeCursor::Own(None);
                 log_start < part.log_end
             }
             Err(error) => {
@@ -260,7 +261,9 @@ impl TopicSearcher {
         if has_more && (part.range.start < part.range.end || !self.open.is_empty()) {
             self.parts.push_front(part);
         } else {
-            std::mem::take(&mut self.open).into_values().flatten().for_each(|hit| self.keep(hit));
+            for hit in std::mem::take(&mut self.open).into_values().flatten() {
+                self.keep(hit);
+            }
         }
 
         if let Some(problem) = topic.decoder.problem() {
@@ -371,7 +374,9 @@ impl TopicSearcher {
             if let Some(marker) = EndTxnMarker::read(batch)? {
                 let transaction = Some(if marker.committed { "committed" } else { "aborted" });
                 let hits = self.open.remove(&batch.producer_id()).unwrap_or_default();
-                hits.into_iter().for_each(|hit| self.keep(SearchHit { transaction, ..hit }));
+                for hit in hits {
+                    self.keep(SearchHit { transaction, ..hit });
+                }
             }
             return Ok(());
         }
@@ -388,9 +393,11 @@ impl TopicSearcher {
             let is_wanted = (part.range.start..part.range.end).contains(&record.offset)
                 && times.contains(record.timestamp)
                 && record.timestamp <= self.newest;
-            if !is_wanted
-                || !((may_match && matcher.matches_bytes(&record)) || matcher.matches_decoded(&record, decoder))
-            {
+            if !is_wanted {
+                continue;
+            }
+            let is_match = (may_match && matcher.matches_bytes(&record)) || matcher.matches_decoded(&record, decoder);
+            if !is_match {
                 continue;
             }
 

@@ -34,9 +34,8 @@ impl SearchResult {
         let group_ids = |which: usize| {
             let mut lists = ListBuilder::new(StringBuilder::new());
             for hit in hits() {
-                lists.append_option(
-                    groups.map(|groups| groups.split_by_progress(hit)[which].clone().into_iter().map(Some)),
-                );
+                let ids = groups.map(|groups| groups.split_by_progress(hit)[which].clone());
+                lists.append_option(ids.map(|ids| ids.into_iter().map(Some)));
             }
             column(lists.finish())
         };

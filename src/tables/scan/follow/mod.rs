@@ -149,7 +149,8 @@ impl TopicTailReader {
 
     /// Defers JSON schema inference until the first rows with fields arrive, and then selects `columns`.
     pub fn infer_from_first_rows(&mut self, columns: Option<Vec<(String, String)>>) {
-        (self.infers, self.columns) = (true, columns);
+        self.infers = true;
+        self.columns = columns;
     }
 
     /// Returns the reader's column definitions.
@@ -263,7 +264,9 @@ impl TopicTailReader {
                         self.buffer.push(batch, now);
                     }
                 }
-                events.into_iter().for_each(|event| self.handle_rebalance(event));
+                for event in events {
+                    self.handle_rebalance(event);
+                }
 
                 self.check_topic_metadata()?;
                 if time_left == Some(Duration::ZERO) && self.buffer.batches.is_empty() {
@@ -358,7 +361,9 @@ impl TopicTailReader {
             RebalanceEvent::Revoked(partitions) => {
                 self.unpositioned.retain(|name| !partitions.contains(name));
                 if self.buffer.batches.is_empty() && self.events.is_none() {
-                    partitions.iter().for_each(|name| drop(self.uncommitted.remove(name)));
+                    for name in &partitions {
+                        self.uncommitted.remove(name);
+                    }
                 } else {
                     // Keep the uncommitted offsets until the buffered rows and the event have been returned, so that
                     // the caller can still commit them.
@@ -367,7 +372,9 @@ impl TopicTailReader {
             }
             RebalanceEvent::Lost(partitions) => {
                 self.unpositioned.retain(|name| !partitions.contains(name));
-                partitions.iter().for_each(|name| drop(self.uncommitted.remove(name)));
+                for name in &partitions {
+                    self.uncommitted.remove(name);
+                }
                 self.buffer.forget(&partitions);
             }
         }
@@ -469,8 +476,9 @@ impl TopicTailReader {
         let named = self.scan_schema.json.iter().flat_map(|json| json.fields()).map(|field| field.name().as_str());
         let mut inference = Inference::new(named).parsing_dates(self.scan_schema.date_fields.clone());
         for batch in &self.buffer.batches {
-            let values = batch.records().filter_map(|record| record.value);
-            values.for_each(|value| self.scan_schema.infer_from_value(&mut inference, value));
+            for value in batch.records().filter_map(|record| record.value) {
+                self.scan_schema.infer_from_value(&mut inference, value);
+            }
         }
         let json = inference.finish(0, &Fields::empty()).map_err(ScanError::Invalid)?.0;
 

@@ -65,7 +65,7 @@ impl TopicTailReader {
         };
         let mut sample = Sample::new(schemas);
         let found =
-            each(&mut |data, header| sample.add(data, header)).and_then(|()| sample.finish((&self.topic, 0), each));
+            each(&mut |data, header| sample.add(data, header)).and_then(|()| sample.finish(&self.topic, 0, each));
         found.map(|schema| schema.fields).unwrap_or_default()
     }
 }

@@ -170,15 +170,18 @@ impl ObjectStoreCursor {
                 )));
             }
 
-            (position, next) = (position + batch.size_in_bytes(), batch.next_offset());
+            position += batch.size_in_bytes();
+            next = batch.next_offset();
             if next <= self.range.start {
                 needed = position..position;
             } else if batch.base_offset() < segment.end.min(self.range.end) {
-                (needed.end, needed_end) = (position, next);
+                needed.end = position;
+                needed_end = next;
             }
         }
 
-        (self.partial, self.checked) = (part.bytes.slice(position..), Some((part.segment, next)));
+        self.partial = part.bytes.slice(position..);
+        self.checked = Some((part.segment, next));
         Ok((part.bytes.slice(needed), needed_end))
     }
 
